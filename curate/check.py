@@ -1,7 +1,7 @@
-"""The base class of checks: scores that are measured once, and thresholds on them that users may change at any time.
+"""Defines the base class of quality checks, and the thresholds on their scores.
 
-`measure` runs when a clip is annotated, and its scores are stored. `curate.verdicts.rules` compares them with the
-thresholds.
+A check measures its scores when a clip is annotated, and they are stored. `curate.verdicts.rules` later compares them
+with the thresholds, which users may change at any time.
 """
 
 from collections import defaultdict
@@ -24,8 +24,7 @@ OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
 """The outcomes of a check, from best to worst."""
 
 EFFECTS = ("fail", "exclude", "flag", "note")
-"""What a threshold can do, the strongest first: reject the clip, exclude a region, sample it less often, or only
-report."""
+"""What a threshold can do, strongest first: fail the clip, exclude a region, sample it less often, or only report."""
 
 WHOLE_CLIP = with_dependents("video")
 FLOW = with_dependents("flow")
@@ -34,18 +33,19 @@ DEPTH = with_dependents("depth")
 MASKS = with_dependents("dynamic")
 SCENE_FLOW = ("scene_flow",)
 ALONG_RAY = ("scene_flow_along",)
-"""Values for `Check.doubts`. `WHOLE_CLIP` drops the clip. `ALONG_RAY` excludes only the scene flow along the viewing
-ray."""
+"""Values for `Check.doubts`. `WHOLE_CLIP` drops the clip. `ALONG_RAY` excludes only the objects' motion in depth."""
 
 INSTANCE_SEPARATOR = "#"
 """The separator in `NAME#ID`, under which the score of one instance is stored. The threshold of `NAME` judges it."""
 MAX_INSTANCES = 256
-"""The number of instance IDs with scores of their own, each a column of the index. Higher IDs count only for the whole
-clip."""
+"""The number of instance IDs that get score columns of their own. Higher IDs count only for the whole clip."""
 
 FAST_PX = 20.0
-"""The flow, in px per frame at 720 wide, above which errors are judged relative to the flow. Chosen on
-`mujoco:100-111`: with 20, scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off above 3.7."""
+"""The flow above which errors are judged relative to the flow, in px per frame at a longer side of 720.
+
+Chosen on `mujoco:100-111`: with 20, scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off
+stays above 3.7 px.
+"""
 
 
 class Threshold(NamedTuple):
@@ -80,7 +80,7 @@ class Thresholds(Config):
     def follow(self, flag: float | None) -> float | None:
         """Returns the `exclude_above` or `note_above` that applies if a user sets only `flag_above`, to `flag`.
 
-        Call it on a score's default thresholds. The result is never below their value.
+        Call it on a score's default thresholds. The result is at least their value, or None if `flag` is None.
         """
         return None if flag is None else max(flag, getattr(self, self.follower))
 
@@ -123,8 +123,7 @@ def error_above(threshold: float) -> Thresholds:
 
 
 class Check(Config):
-    """The base class of checks. A subclass has a field of the type `Thresholds | None` for each score that it
-    judges."""
+    """The base class of quality checks. A subclass has a `Thresholds | None` field for each score that it judges."""
 
     complaint: ClassVar[str]
     """What is wrong with a clip beyond the thresholds: a clause in plain words."""
@@ -145,19 +144,16 @@ class Check(Config):
     """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel
     evaluate calibrate` measures how many of them the threshold rejects."""
     is_confidence: ClassVar[bool] = False
-    """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their
-    thresholds."""
+    """Whether the scores are label errors, which grade a clip's quality and whose thresholds a sweep scales."""
     exceptions: ClassVar[Mapping[str, str]] = {}
-    """Maps a score to a derived score that rejects only some clips. Setting where the first fails switches the
-    second off."""
+    """Maps a score to a variant that judges only some clips. Setting the first's `fail_above` disables the variant."""
 
     @model_validator(mode="before")
     @classmethod
     def _complete_scores(cls, options: Any) -> Any:
         """Fills in the thresholds that a recipe file leaves out, but that depend on thresholds which it sets.
 
-        For example, a file that raises only `flag_above` also raises `exclude_above`. `implied_by` does the same for
-        `--set`.
+        For example, a file that raises only `flag_above` also raises `exclude_above`. For `--set`, see `implied_by`.
         """
         if not isinstance(options, dict):
             return options
@@ -256,8 +252,7 @@ def depth_region_of(check: Config) -> Exclusion:
 def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[str]:
     """Returns help text that says what each threshold of a score does, as in "fail_above: drops the clip."
 
-    Thresholds that are not set are listed too. `all_fail` stands for `keep=pass`, with which every threshold fails a
-    clip.
+    Unset thresholds are listed too. With `all_fail`, as for the option `keep=pass`, every threshold fails a clip.
     """
     thresholds = dict(check).get(score)
     if not isinstance(thresholds, Thresholds):
@@ -286,17 +281,13 @@ def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str
 
     if effect == "exclude" and depth_region_of(check) == BEHIND_SCENE:
         return "keeps the clip, and excludes the depth and scene flow of the pixels behind the background"
+    if effect == "exclude" and "depth" in labels:
+        return "keeps the clip, and excludes its low-confidence depth"
     if effect == "exclude":
-        region = (
-            "its low-confidence depth"
-            if "depth" in labels
-            else "the 3-D motion of the objects that exceed the threshold"
-        )
-        return f"keeps the clip, and excludes {region}"
-    return (
-        f"excludes {', '.join(label for label in labels if label != ACROSS)} from training; "
-        "the other labels stay usable"
-    )
+        return "keeps the clip, and excludes the 3-D motion of the objects that exceed the threshold"
+
+    label_names = ", ".join(label for label in labels if label != ACROSS)
+    return f"excludes {label_names} from training; the other labels stay usable"
 
 
 def rejecting_thresholds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:

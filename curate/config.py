@@ -95,6 +95,7 @@ class Splits(Config):
 
     @model_validator(mode="after")
     def _validate_group_and_fractions(self) -> "Splits":
+        """Raises InputError if `group` is no regular expression, or if the held-out fractions add up to 1 or more."""
         try:
             re.compile(self.group or "")
         except re.error as error:

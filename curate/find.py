@@ -18,9 +18,10 @@ _MAX_SHOWN = 5
 
 
 def expand_prefix(prefix: str, clip_ids: Iterable[str]) -> str:
-    """Returns the one ID that begins with `prefix`. A whole ID, or a text that abbreviates none, is returned unchanged.
+    """Expands an abbreviated clip ID, as git does for a commit hash.
 
-    Raises InputError if several IDs begin with it.
+    The text is returned unchanged if it is a whole ID, is shorter than `MIN_PREFIX_LENGTH`, or begins no ID. Raises
+    InputError if it begins several.
     """
     if len(prefix) < MIN_PREFIX_LENGTH:
         return prefix

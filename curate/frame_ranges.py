@@ -14,7 +14,7 @@ from jaxtyping import Float
 from ..shared.labels.exclusions import Frames, other_frames
 
 STEPS = 8
-"""The length of a frame range in steps between frames. It then has 9 frames, the fewest that can be trained on."""
+"""The usual length of a frame range, in steps between frames. That is 9 frames, the fewest that can be trained on."""
 MAX_RANGES = 12
 """The maximum number of ranges in a clip, because each is a column of the index. Long clips get longer ranges."""
 SEPARATOR = "@"
@@ -39,10 +39,10 @@ def score_names(score: str) -> list[str]:
 def reduce_by_frame_range(
     score: str, pair_values: Float[np.ndarray, " P"], worst: Callable[[Iterable[float]], float] = max
 ) -> dict[str, float]:
-    """Reduces a measurement per pair of consecutive frames to its worst value in each frame range and in the clip.
+    """Reduces per-frame-pair measurements to the worst value of the clip, and of each segment of about 8 frames.
 
-    The keys of the result are `score` for the whole clip, and `score@0`, `score@1` and so on for its frame ranges.
-    Values that are not finite count as not measured.
+    The keys of the result are `score` for the whole clip, and `score@0`, `score@1` and so on for the segments, which
+    are longer in long clips. Values that are not finite count as not measured.
     """
     scores = {}
     for name, (first, last) in zip(score_names(score), split(len(pair_values) + 1)):

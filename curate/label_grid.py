@@ -24,14 +24,14 @@ NUM_POINTS = 4096
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Landing:
-    """The reprojection of frame t's grid points into frame t + stride, as if the scene were static."""
+    """The reprojection of a sparse grid of pixels into a later frame, as if the scene were static."""
 
     uv: Float64[Tensor, "P N 2"]
-    """Pixel coordinates in the later frame; meaningless where `z` is not above 0."""
+    """Pixel coordinates in the later frame; meaningless if the point has no depth, or is behind the later camera."""
     z: Float64[Tensor, "P N"]
-    """Depth in the later camera; at most 0 if the point is behind it, or has no depth."""
+    """Depth in the later camera; at most 0 if the point is behind it, and meaningless if the point has no depth."""
     usable: Bool[Tensor, "P N"]
-    """True where depth is valid, nothing moves, and the point lands in the image."""
+    """True where the point has a depth, belongs to the static scene, and lands in the image."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -52,7 +52,7 @@ class View:
         self.clip = clip
         self.num_frames, self.height, self.width = clip.shape
         self.to_reference = REFERENCE_SIDE_PX / max(self.height, self.width)
-        """The factor from pixels of the labels to pixels at 720 wide, the unit of scores."""
+        """The factor from pixels of the labels to pixels at a longer side of 720, the unit of scores."""
         step = max(1, math.ceil(math.sqrt(self.height * self.width / NUM_POINTS)))
         self._sparse = slice(step // 2, None, step)
         grid = camera.pixel_centers(self.height, self.width)[self._sparse, self._sparse]
@@ -168,7 +168,7 @@ class View:
         return Landing(uv=uv, z=z, usable=usable)
 
     def depth_at(self, frames: Tensor, uv: Float64[Tensor, "P N 2"]) -> Float64[Tensor, "P N"]:
-        """Samples the depth at subpixel positions in 1/z, which is exact on planes. It is 0 next to invalid pixels."""
+        """Samples depth by interpolating 1/z, which is exact on planes. The result is 0 next to invalid pixels."""
         assert self.depth is not None
         pixels, weights = self.around(frames, uv)
         z, valid = (torch.from_numpy(images[pixels]) for images in self.depth)

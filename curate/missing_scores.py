@@ -1,8 +1,7 @@
 """Tells from a clip's index row which scores it lacks, so that `tools score` need not read complete clips.
 
 No clip has every score. For example, a clip without moving objects has no score for their speed. The tables below say
-when a built-in score can be expected. A score that they do not name is expected of every clip, so a new one is
-measured.
+when a built-in score can be expected. Any other score is expected of every clip, so that new scores get measured.
 """
 
 import contextlib
@@ -56,7 +55,7 @@ class MissingScores:
     names: list[str]
     """The missing scores and motion columns."""
     checks: list[str]
-    """The checks that must run to add them. It is empty if the clip is complete."""
+    """The checks to run. Plug-ins that do not declare their scores are always among them."""
     plug_ins: list[str]
     """The plug-in checks that name a missing score."""
     is_outdated: bool

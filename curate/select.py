@@ -2,7 +2,7 @@
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then
 follows what depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only
-to verify duplicates. Memory stays bounded: some 150 bytes a clip, 1.5 kB to search its sketch, and the sort's share.
+for the duplicate search. A clip takes about 150 bytes of memory, and 1.5 kB more while its thumbnails are searched.
 The same clips give the same selection, whatever files and order they come in.
 """
 
@@ -41,13 +41,11 @@ BATCH = 50_000
 BATCH_BYTES = 32 << 20
 """The size limit of a batch, which matters because embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
-"""Rows in a Parquet row group. The trainer reads a whole group to get one row, if a selection is too large for its
-memory."""
+"""The size of a Parquet row group. With a large selection, the trainer reads a whole group to get one row."""
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
 _SCALE_FACTS = [name for name in scale.COLUMNS if name != "annotators"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
-"""The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object
-motion."""
+"""The weights of a clip's motion score: path in median depths, rotation in radians, and 30 frames of object motion."""
 
 
 class _PreviousSelection(NamedTuple):
@@ -75,7 +73,7 @@ def curate(
             are combined with the recipe's file of reviews.
 
     Raises:
-        InputError: If there is no annotated clip, or a dataset of the mixture has no kept clip.
+        InputError: If there is no annotated clip, or if a list, the reviews or an option does not fit the dataset.
     """
     with nullcontext() if dry_run else selection.write(to or out_uri):
         if marks is None:
@@ -87,7 +85,10 @@ def curate(
 def _select(
     dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str], target: str, *, dry_run: bool
 ) -> Summary:
-    """Judges each clip, decides duplicates, weights and splits over all clips, and writes the result to `target`."""
+    """Judges each clip, decides duplicates, weights and splits over all clips, and returns the statistics.
+
+    Unless this is a `dry_run`, it writes the selection, its options and the manual reviews (`marks`) to `target`.
+    """
     summary = Summary()
     sample = ScoreSample(recipe.report.sample)
     splitter = Splitter(dataset_folder, recipe.splits)
@@ -137,7 +138,7 @@ def _select(
         if dry_run:
             deque(decided, maxlen=0)  # only counts
         else:
-            # The decisions come first: if the command is killed in between, the next one applies them.
+            # Reviews and options are written first: if the command is killed in between, the next one applies them.
             reviews.store(target, marks)
             files.write_whole(files.join(target, OPTIONS), save(recipe))
             write_selection(target, decided, CURATED.with_metadata(recipe.pixels.metadata()), row_group=ROW_GROUP)
@@ -197,7 +198,7 @@ def _concatenate(tables: list[pa.Table]) -> pa.Table:
 def _build_preliminary_rows(
     judged: JudgedTable, source_hashes: UInt64[np.ndarray, " N"], recipe: CurateRecipe, shard_prefix: str
 ) -> pa.Table:
-    """Builds the selection's rows for a batch of clips, from each clip's own verdicts.
+    """Builds the rows of `selection.parquet` for a batch of clips, from the results of thresholds and filters.
 
     Duplicates, balancing and splits are applied later, so the table also has the helper columns that they need.
     """
@@ -247,7 +248,7 @@ def _distinct_rows(cases: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _scale_sources(table: pa.Table) -> pa.Array:
-    """Returns where the scale of each clip's geometry comes from, or null if the clip has no unit of length."""
+    """Returns where each clip's scale comes from, such as `measured` or `network`, or null if it has no geometry."""
     annotators = [distinct_texts(rules.annotator(table, slot))[1] for slot in ("depth", "cameras")]
     signs = [np.sign(table[name].cast(pa.float32()).to_numpy()) for name in _SCALE_FACTS if name in table.column_names]
     examples, case_of_row = _distinct_rows(np.column_stack([*annotators, *signs]))

@@ -86,7 +86,7 @@ class FormerBodySize(Check):
 
 
 class FormerHeldOut(Check):
-    """Judges the clips that lack `depth_error` as their release did."""
+    """The depth threshold for clips of older releases, which lack the score `depth_error`."""
 
     exceptions: ClassVar = {"depth_held_out": "depth_held_out_alone"}
     depth_held_out_alone: Thresholds | None = Thresholds(fail_above=0.105)
@@ -108,7 +108,7 @@ def convert_recipe(options: Any) -> Any:
         if not isinstance(thresholds, dict) or thresholds.keys() != Thresholds.model_fields.keys():
             continue
 
-        # `flag_above` had effects that now have thresholds of their own.
+        # In that release, `flag_above` had the effects of the thresholds in `names`.
         changes: dict[str, Any] = {score: {"flag_above": None} | dict.fromkeys(names, thresholds["flag_above"])}
         if (score, thresholds["fail_above"]) == ("depth_held_out", 0.16):
             changes["depth_held_out_alone"] = {"fail_above": 0.105}
@@ -136,8 +136,7 @@ def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
 def rename_checks(options: Any) -> Any:
     """Translates the old names of checks and scores in a recipe, such as `picture`, into their current names.
 
-    The values are merged. `old_options` cannot do this: it would replace all thresholds of a check where `--set` names
-    one.
+    Values under both names are merged. `old_options` would instead replace all thresholds of a check by a single one.
     """
     if not isinstance(options, dict):
         return options

@@ -1,9 +1,9 @@
-"""Whether cameras move as real ones do, and SpatialVID's statistics of how they move.
+"""Checks that the camera moves as a real one does, and computes the camera statistics of the SpatialVID dataset.
 
-SpatialVID measures the cam-from-world translation, which a turning camera changes while it stands still. We measure
-camera centers, take q and -q for one rotation, count no turns of a motionless camera, and tell forward from the moving
-camera, not from the first. SpatialVID's lengths are in units in which near surfaces (the 98th percentile of inverse
-depth) are half a unit away; so are ours.
+SpatialVID measures the cam-from-world translation, which changes even if a camera only turns. We measure camera centers
+instead. We also treat q and -q as one rotation, count no turns for a motionless camera, and measure directions along
+the current camera's axes, not the first one's. As in SpatialVID, the unit of `move_dist` puts near surfaces (the 98th
+percentile of inverse depth) half a unit away.
 """
 
 from typing import TYPE_CHECKING, ClassVar
@@ -154,7 +154,7 @@ def count_turns(centers: Centers) -> int:
     """Counts the turns in a camera path. A motionless camera has none.
 
     At each position, it takes the angle between the directions from the path's start and to its end. A turn is a peak
-    of at least 0.45 rad in these angles, after smoothing (σ 5). The largest angle is a peak even at either end.
+    of at least 0.45 rad in these angles, after Gaussian smoothing. The largest angle is a peak even at either end.
     """
     from_start = centers[1:-1] - centers[0]
     to_end = centers[-1] - centers[1:-1]
@@ -163,15 +163,15 @@ def count_turns(centers: Centers) -> int:
         return 0
 
     cosine = np.divide((from_start * to_end).sum(1), lengths, out=np.ones_like(lengths), where=lengths > 0)
-    theta = smooth(np.arccos(cosine.clip(-1, 1)), 5.0).round(9)  # on an arc it is constant, but for rounding
-    highest = int(theta.argmax())
-    theta = np.pad(theta, (int(highest == 0), int(highest == len(theta) - 1)))  # else an end is no peak
+    angles = smooth(np.arccos(cosine.clip(-1, 1)), 5.0).round(9)  # on an arc it is constant, but for rounding
+    highest = int(angles.argmax())
+    angles = np.pad(angles, (int(highest == 0), int(highest == len(angles) - 1)))  # else an end is no peak
 
     # A peak is a rise followed by a fall, perhaps with a plateau between them.
-    steps = np.diff(theta)
-    moves = np.flatnonzero(steps)
-    peaks = moves[1:][(steps[moves[:-1]] > 0) & (steps[moves[1:]] < 0)]
-    return int((theta[peaks] >= 0.45).sum())
+    steps = np.diff(angles)
+    changes = np.flatnonzero(steps)
+    peaks = changes[1:][(steps[changes[:-1]] > 0) & (steps[changes[1:]] < 0)]
+    return int((angles[peaks] >= 0.45).sum())
 
 
 def smooth(values: Float64[np.ndarray, " N"], sigma: float) -> Float64[np.ndarray, " N"]:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 REACH_PX = 24
-"""The distance from a depth edge within which pixels are judged, in px at 720 wide."""
+"""The distance from a depth edge within which pixels are judged, in px at a longer side of 720."""
 OFF_RATIO = 0.1
 """The relative depth error over four frames above which a pixel is wrong, even if its depth explains its flow."""
 MIN_FLOW_RANGE_PX = 2 * OFF_PX
@@ -53,7 +53,7 @@ class DepthEdges(Check):
 
 
 def _mark_near_depth_edges(view: "View") -> "Tensor":
-    """Marks the grid points within `REACH_PX` of a depth edge, in every latent frame but the last."""
+    """Marks the grid points within `REACH_PX` of a depth edge, in the frames 0, 4, 8, ... but the last of these."""
     assert view.depth is not None
     z, valid = view.depth
     frames = range(0, view.num_frames - 4, 4)

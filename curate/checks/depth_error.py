@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 MIN_PARALLAX_PX, MIN_PARALLAX_SHARE = 4.0, 0.25
-"""Flow measures depth if this share of the static pixels has this parallax over four frames, in px at 720 wide."""
+"""Flow measures depth if this share of the static pixels has this parallax over four frames (longer side 720)."""
 DEPTH_SHARE = 0.6
 """The fraction of the parallax error that is blamed on the depth. The rest comes from the flow and the cameras."""
 
@@ -35,7 +35,7 @@ class HeldOut(FormerHeldOut):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        """Estimates the relative error of a network's depth from the parallax and its differences between frames."""
+        """Estimates the relative error of a network's depth, from its reprojection error and its flicker."""
         frame_difference = view.clip.scores.get("depth_held_out")
         if frame_difference is None:
             return {}
@@ -50,7 +50,8 @@ class HeldOut(FormerHeldOut):
 def _parallax_error(view: "View") -> float | None:
     """Returns the median reprojection error of static pixels over four frames, as a fraction of their parallax.
 
-    Parallax is the part of the flow that the camera's translation causes. Returns None if there is too little of it.
+    Parallax is the part of the flow that the camera's translation causes. Returns None if there is too little of it, or
+    if the clip lacks depth, cameras or the flow over four frames.
     """
     reprojected = view.landing(4, every=4)
     rotation_only = view.landing(4, every=4, translates=False)

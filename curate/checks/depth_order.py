@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 MIN_POINTS = 100
 MIN_RELIEF = 0.01
-"""The standard deviation of ln z below which the order in depth is noise. A reversed hillside has little more."""
+"""The standard deviation of log depth below which a frame is too flat to judge. An inverted slope has little more."""
 
 
 class NetworkDepth(Check):
@@ -49,7 +49,7 @@ class Ground(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        """Measures whether lower pixels are nearer in triangulated depth, as a mean correlation over frames."""
+        """Correlates image row with nearness in triangulated depth. A negative score suggests inverted depth."""
         import torch
 
         if view.z is None or view.clip.depth is None or not view.clip.depth.source.startswith("multiview"):

@@ -59,7 +59,10 @@ class ScaleDrift(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        """Chains depth ratios between frames into a log scale over time, and returns its standard deviation."""
+        """Measures the drift of the depth's scale, as the standard deviation of its logarithm over time.
+
+        The scale is chained from the median depth ratios between frames. Clips with `depth_held_out` get no score.
+        """
         import torch
 
         if "depth_held_out" in view.clip.scores:  # where that score exists, this one only rejects correct depth

@@ -13,8 +13,7 @@ if TYPE_CHECKING:
 
 
 MIN_MASK = 0.02
-"""Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little
-harm."""
+"""The least share of the clip that a mask must cover to be judged. Stray pixels always flicker, but do little harm."""
 STRAY_SHARE = MIN_MASK / 4
 """The share of a frame that stray pixels may cover. It is added to the denominators of the mask scores."""
 DERIVED_MASKS = ("motion_unet(", "rigid(")
@@ -86,12 +85,12 @@ class Mask(FormerMask):
 
 
 def _compare_with_detector(view: "View") -> dict[str, float]:
-    """Returns the score `mask_detected`: the IoU of the motion masks and the instances that the detector named."""
+    """Returns the score `mask_detected`: a smoothed IoU of the motion masks and the detected objects' masks."""
     motion = view.clip.motion
     if motion is None or motion.instances is None:
         return {}
-    named = [number for number, name in enumerate(motion.classes, 1) if name]
-    detected = np.isin(view.grid(motion.instances).numpy(), named)
+    detected_ids = [number for number, name in enumerate(motion.classes, 1) if name]
+    detected = np.isin(view.grid(motion.instances).numpy(), detected_ids)
     dynamic = view.grid(motion.dynamic).numpy()
     return {"mask_detected": float(1 - np.mean(detected != dynamic) / (np.mean(detected | dynamic) + STRAY_SHARE))}
 
@@ -127,9 +126,9 @@ def _measure_mask_changes(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
 
 
 def _find_gaps(areas: np.ndarray) -> np.ndarray:
-    """Returns how far each frame's mask area dips below the areas both before and after it.
+    """Returns how far each frame's mask area dips below the areas both before and after it, within `GAP_FRAMES`.
 
-    An object that starts or stops moving causes no dip.
+    A dip means that the mask briefly lost an object. An object that starts or stops moving causes none.
     """
     nearby = np.lib.stride_tricks.sliding_window_view(np.pad(areas, GAP_FRAMES, "edge"), GAP_FRAMES + 1).max(axis=1)
     return np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:]) - areas
@@ -138,15 +137,15 @@ def _find_gaps(areas: np.ndarray) -> np.ndarray:
 def _measure_object_speed(view: "View") -> float | None:
     """Returns the median flow of moving objects without the camera's motion, as a fraction of the longer image side.
 
-    It is 0 if nothing moves, and None if the clip lacks depth, cameras, flow or motion masks.
+    It is 0 if no moving pixel has a depth, and None if the clip lacks depth, cameras, flow or motion masks.
     """
-    landing = view.landing(1)
+    reprojected = view.landing(1)
     cycle = view.cycle.get(1)
-    if landing is None or cycle is None or view.z is None or view.clip.motion is None:
+    if reprojected is None or cycle is None or view.z is None or view.clip.motion is None:
         return None
 
-    moving = view.grid(view.clip.motion.dynamic[:-1]) & (view.z[:-1] > 0) & (landing.z > 0)
+    moving = view.grid(view.clip.motion.dynamic[:-1]) & (view.z[:-1] > 0) & (reprojected.z > 0)
     if not moving.any():
         return 0.0
-    object_flow_px = (cycle.forward - (landing.uv - view.uv))[moving].norm(dim=-1)
+    object_flow_px = (cycle.forward - (reprojected.uv - view.uv))[moving].norm(dim=-1)
     return float(object_flow_px.median()) / max(view.height, view.width)

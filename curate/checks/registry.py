@@ -58,9 +58,9 @@ _BUILT_IN = _discover_checks()
 
 
 def _disable_replaced_thresholds(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
-    """Switches off the default thresholds of the built-in scores that a plug-in check also measures.
+    """Returns the options with the default thresholds switched off for built-in scores that a plug-in also measures.
 
-    The plug-in's value replaces ours, so our defaults do not apply to it. Thresholds that `options` sets stay.
+    The plug-in's value replaces the built-in one, so the defaults do not fit it. Thresholds that `options` sets stay.
     """
     plug_ins = [check for check in checks.values() if not issubclass(check, tuple(_BUILT_IN.values()))]
     measuring = [check for check in plug_ins if getattr(check, "measure", None) is not Check.measure]
@@ -68,12 +68,9 @@ def _disable_replaced_thresholds(checks: dict[str, type[Config]], options: dict[
 
     for name, check in _BUILT_IN.items():
         check_options = options.get(name, {})
-        if (
-            checks[name] is check
-            and isinstance(check_options, dict)
-            and (scores := plug_in_scores & check.model_fields.keys())
-        ):
-            options = options | {name: dict.fromkeys(scores) | check_options}
+        replaced_scores = plug_in_scores & check.model_fields.keys()
+        if checks[name] is check and isinstance(check_options, dict) and replaced_scores:
+            options = options | {name: dict.fromkeys(replaced_scores) | check_options}
     return options
 
 

@@ -13,8 +13,7 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 OFF_PX, OFF_SHARE = 4.0, 0.05
-"""The outlier threshold, in px at 720 wide and as a share of the flow. On texture, the flow's own errors stay below
-it."""
+"""The outlier threshold, in px at a longer side of 720 and as a share of the flow. Flow on texture errs by less."""
 
 
 class RigidFlow(FormerRigidFlow):
@@ -76,23 +75,25 @@ class RigidFlow(FormerRigidFlow):
 def rigid_flow_error(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
     """Compares the optical flow over `stride` frames with the flow that depth and cameras predict for static pixels.
 
+    Errors are in px at a longer side of 720. For estimated depth, they are scaled down where the motion is fast.
+
     Returns:
-        The endpoint error in px at 720 wide, and its validity mask, both of shape (frame pairs, grid points).
-        They are empty if the clip lacks this flow, depth or cameras.
+        The endpoint error and its validity mask, both of shape (frame pairs, grid points). They are empty if the clip
+        lacks this flow, depth or cameras.
     """
     import torch
 
-    landing = view.landing(stride, every=stride)
+    reprojected = view.landing(stride, every=stride)
     cycle = view.cycle.get(stride)
-    if landing is None or cycle is None:
+    if reprojected is None or cycle is None:
         return torch.zeros(0), torch.zeros(0, dtype=torch.bool)
 
-    error = view.to_reference * (landing.uv - view.uv - cycle.forward).norm(dim=-1)
+    error = view.to_reference * (reprojected.uv - view.uv - cycle.forward).norm(dim=-1)
 
     # In fast motion, the error of estimated labels counts relative to the flow's length.
     if view.is_depth_estimated:
         error /= (view.to_reference * cycle.forward.norm(dim=-1) / stride / FAST_PX).clamp(min=1)
-    return error, landing.usable & cycle.agrees
+    return error, reprojected.usable & cycle.agrees
 
 
 def is_outlier(view: "View", error: "Tensor") -> "Tensor":

@@ -28,8 +28,10 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 SIZE_NOISE = 0.005
-"""The relative change of size per frame that skin, clothes and the bias of flow cause in correct labels. It counts as
-motion."""
+"""The relative change of size per frame that skin, clothes and the bias of flow cause even in correct labels.
+
+It is added to an object's motion, by which the error is divided.
+"""
 
 
 class SceneFlow(Check):
@@ -96,11 +98,16 @@ class BodySize(FormerBodySize):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        """Measures the relative error in each object's motion that its change of size in 3-D implies."""
+        """Estimates the error of each object's scene flow from how much that flow makes the object grow or shrink.
+
+        The error is relative to the object's motion. Clips with ground-truth depth get no score.
+        """
         if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
             return {}
-        pixels, in_depth, length, z = np.transpose(list(changes.values()))
-        return _score_instances_and_clip("size_error", changes, pixels, in_depth / (length + SIZE_NOISE * z))
+        pixels, depth_motion_error, motion_length, z = np.transpose(list(changes.values()))
+        return _score_instances_and_clip(
+            "size_error", changes, pixels, depth_motion_error / (motion_length + SIZE_NOISE * z)
+        )
 
 
 class UnseenMotion(Check):
@@ -132,7 +139,10 @@ class UnseenMotion(Check):
 def _score_instances_and_clip(
     score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray
 ) -> dict[str, float]:
-    """Returns each instance's error as its score. The clip's score is their 25th percentile, weighted by pixels."""
+    """Turns per-object errors into scores: `score#ID` for each ID below `MAX_INSTANCES`, and `score` for the clip.
+
+    The clip's score is the 25th percentile of the errors, weighted by each object's number of `pixels`.
+    """
     order = errors.argsort()
     clip_error = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
     instance_scores = {
@@ -144,7 +154,8 @@ def _score_instances_and_clip(
 def _reprojection_px(view: "View") -> float | None:
     """Returns the median distance between the projected scene flow and the optical flow of moving objects.
 
-    It is in px at 720 wide, and scaled down for objects faster than `FAST_PX`. Returns None if a label is missing.
+    It is in px at a longer side of 720, and scaled down for objects faster than `FAST_PX`. Returns None if a label is
+    missing, or if no moving pixel has valid depth and scene flow.
     """
     from ...shared import camera
     from ..label_grid import median

@@ -23,11 +23,10 @@ def beyond_cap(groups: Groups, max_clips: int) -> Bool[np.ndarray, " N"]:
 def factors(
     weights: Float64[np.ndarray, " N"], facets: Sequence[Groups], max_factor: float
 ) -> Float64[np.ndarray, " N"]:
-    """Returns a factor for each clip's sampling weight, such that all groups of clips are sampled equally often.
+    """Returns a factor for each clip's sampling weight, so that all groups of clips are sampled about equally often.
 
     Each of `facets` groups the clips by one property, such as camera motion. Iterative proportional fitting balances
-    them all, and preserves the sum of the weights. No factor exceeds `max_factor`, so very small groups stay less
-    frequent.
+    them together, and preserves the sum of the weights. No factor exceeds `max_factor`, so tiny groups stay rarer.
     """
     codes = [np.unique(groups, return_inverse=True)[1] for groups in facets]
     factor = np.ones(len(weights))

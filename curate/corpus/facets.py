@@ -22,8 +22,7 @@ MOTION_AMOUNTS = {"none": 0.0, "little": 0.002, "some": 0.03, "much": 0.15}
 UNKNOWN = "unknown"
 
 MOST_COUNTED, MOST_SHOWN = 1000, 12
-"""How many groups of one facet are counted, and how many shown. Clips come in hash order, so large groups appear
-early."""
+"""How many groups of a facet are counted, and how many shown. Clips come in hash order, so large groups come early."""
 
 
 def groups(table: pa.Table, facet: Facet) -> pa.Array:

@@ -32,8 +32,7 @@ log = logging.getLogger(__name__)
 
 Columns = dict[str, np.ndarray]
 _EMBEDDING_CANDIDATES = 3
-"""The number of best clips with a like embedding that a clip is compared with. One camera may have thousands of
-takes."""
+"""How many of the best clips with a similar embedding a clip is compared with. There may be thousands of them."""
 
 
 class Corpus:
@@ -43,7 +42,7 @@ class Corpus:
     """
 
     def __init__(self, dataset_folder: str, recipe: CurateRecipe, *, may_write: bool = False) -> None:
-        """With `may_write`, comparisons of frames are remembered in the dataset folder."""
+        """Prepares to deduplicate and balance a dataset. `may_write` caches frame comparisons in its folder."""
         self._stored = stored.StoredClips(dataset_folder, may_write=may_write)
         self._recipe = recipe
         self._columns: dict[str, list[np.ndarray]] = {}
@@ -51,8 +50,7 @@ class Corpus:
         self._dataset_codes: dict[str, int] = {}
         self._embeddings = Embeddings()
         self._rejections: list[tuple[np.ndarray, str, pa.Array | None]] = []
-        """For each reason: the sorted hashes of the rejected clips, the reason, and for duplicates the IDs of their
-        originals."""
+        """For each reason: the sorted hashes of the rejected clips, its text, and the IDs of any originals."""
         self._balanced = np.zeros(0, np.uint64), np.zeros(0, np.float32)
         """Sorted hashes of the kept clips, and their factors."""
         self._mixture_factors: dict[str, float] = {}
@@ -72,10 +70,10 @@ class Corpus:
         given_splits: Hashes,
         quality: Float32[np.ndarray, " N"],
     ) -> None:
-        """Collects the columns of a batch that are needed to rank and deduplicate its clips.
+        """Collects the index columns that are needed to rank and deduplicate a batch of clips.
 
-        It takes the clips that may be used, and those whose footage the user withholds, so that their duplicates are
-        found.
+        It takes the usable clips, and also those that the user dropped or held out, to find copies of their footage.
+        `clip` and `source` are the hashes of the clips' IDs and videos, and `given_splits` their predefined splits.
         """
         table = judged.table
         level = judged.levels()
@@ -84,11 +82,11 @@ class Corpus:
         needed_rows = np.flatnonzero(is_needed)
 
         config = self._recipe.balance
-        position = np.full(len(table), -1)
+        embedding_positions = np.full(len(table), -1)
         if "embedding" in table.column_names:
             rows, vectors = search.embeddings(table)
             is_vector_needed = is_needed[rows]
-            position[rows[is_vector_needed]] = self._embeddings.add(vectors[is_vector_needed])
+            embedding_positions[rows[is_vector_needed]] = self._embeddings.add(vectors[is_vector_needed])
 
         groups = {
             facets.column(facet): hash_texts(facets.groups(table, facet))[needed_rows]
@@ -120,7 +118,7 @@ class Corpus:
             "barred_by": withheld.barred_by(judged, given_splits)[needed_rows],
             "phash": phash.fill_null(0).to_numpy().astype(np.uint64),
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
-            "embedding": position[needed_rows].astype(np.int32),
+            "embedding": embedding_positions[needed_rows].astype(np.int32),
             "level": level[needed_rows],
             "weight": judged.sampling_weights(self._recipe.flagged_weight)[needed_rows],
             "quality": quality[needed_rows],
@@ -144,8 +142,8 @@ class Corpus:
         columns = {name: np.concatenate(self._columns.pop(name)) for name in list(self._columns)}  # frees each at once
         recipe = self._recipe
         level = columns["level"]
-        is_whole = level <= OUTCOMES.index(recipe.keep)
-        used = is_whole | ~np.isin(columns["clip"], columns["clip"][is_whole])  # a clip may be in two shards
+        passes_checks = level <= OUTCOMES.index(recipe.keep)
+        used = passes_checks | ~np.isin(columns["clip"], columns["clip"][passes_checks])  # a clip may be in two shards
         used &= columns["is_chosen"]
 
         if recipe.duplicates is not None:
@@ -156,7 +154,7 @@ class Corpus:
             rows = _rank_rows(used, columns["clip"], -columns["quality"], level)
             beyond = rows[balance.beyond_cap(columns[facets.column(facet)][rows], max_clips)]
             self._reject(columns, used, beyond, f"balance: more than {max_clips} clips have its {facet}")
-        kept = used & is_whole
+        kept = used & passes_checks
         self._keep_best(columns, kept, recipe.best)
 
         weight = columns["weight"].astype(np.float64) * kept
@@ -173,9 +171,8 @@ class Corpus:
         }
         for name in recipe.mixture:
             if not dataset_weights.get(name):
-                available = (
-                    ", ".join(sorted(name for name, number in dataset_weights.items() if number)) or "none at all"
-                )
+                kept_datasets = sorted(name for name, number in dataset_weights.items() if number)
+                available = ", ".join(kept_datasets) or "none at all"
                 raise InputError(
                     f"mixture: asks for {name}, but no clip of that dataset is kept. "
                     f"Datasets with kept clips: {available}."
@@ -185,7 +182,7 @@ class Corpus:
         self._mixture_factors = {n: share / shares * total / dataset_weights[n] for n, share in recipe.mixture.items()}
 
     def rejections(self, clip: Hashes) -> Iterator[tuple[int, str]]:
-        """Yields the row and the reason for each of these clips that `decide` rejected."""
+        """Yields (index in `clip`, reason) for each of these clip hashes that `decide` rejected."""
         for hashes, reason, originals in self._rejections:
             rows, indices = _search_sorted_hashes(hashes, clip)
             ids = [""] * len(rows) if originals is None else originals.take(pa.array(indices)).to_pylist()
@@ -208,10 +205,10 @@ class Corpus:
                 self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
 
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
-        """Finds the clips that duplicate a better clip or show withheld footage, and removes them from `kept`.
+        """Removes from the mask `kept` the clips that duplicate a better clip, or show dropped or held-out footage.
 
-        Candidate pairs come from perceptual hashes, then from tiny thumbnails (sketches), then from embeddings. Each
-        pair is verified by comparing its frames.
+        Candidate pairs come from perceptual hashes, then from tiny thumbnails (sketches), then from embeddings. They
+        are verified on their frames, where those are stored. Videos that share footage are noted in `duplicates`.
         """
         source = columns["clip" if config.within_source else "source"]
         is_candidate = (kept | ~columns["is_chosen"]) & (columns["has_phash"] | (columns["embedding"] >= 0))
@@ -227,8 +224,8 @@ class Corpus:
         rows = finder.remaining(columns["has_phash"])
         group = group_alike(columns["phash"][rows], config.max_distance_bits)
         finder.examine_withheld(rows, group)
-        is_free = finder.barred[rows] == 0
-        finder.examine(rows[is_free][proposals.pair_with_group_leaders(group[is_free], 1)])
+        is_allowed = finder.barred[rows] == 0
+        finder.examine(rows[is_allowed][proposals.pair_with_group_leaders(group[is_allowed], 1)])
 
         finder.search_sketches()
 
@@ -252,7 +249,7 @@ class Corpus:
         self._reject_and_report_matches(columns, kept, finder)
 
     def _reject_and_report_matches(self, columns: Columns, kept: np.ndarray, finder: DuplicateFinder) -> None:
-        """Rejects the clips that `finder` matched to dropped footage, held-out footage or a better clip.
+        """Applies the result of the duplicate search: rejects copies of dropped, held-out or better clips.
 
         It warns about clips that share footage with one that the user dropped, whether they are rejected or kept.
         """
@@ -299,8 +296,7 @@ class Corpus:
     ) -> None:
         """Sets the mask `kept` to False at `rows`, and records why these clips are rejected.
 
-        For duplicates, `originals` has the row of the clip that each one duplicates, whose ID is appended to the
-        reason.
+        For duplicates, `originals` has the row of each one's original, whose ID is appended to the reason.
         """
         if not len(rows):
             return

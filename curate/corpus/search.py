@@ -14,6 +14,8 @@ from ...shared.errors import InputError
 
 @dataclass(frozen=True)
 class Matches:
+    """The result of a search for clips by their embeddings."""
+
     rows: pa.Table
     """`clip_id`, `source`, `caption` and `similarity` (the cosine), the most similar clip first."""
     num_without: int

@@ -1,8 +1,8 @@
-"""Near-duplicates by embedding: duplicates that were re-encoded, cropped or mirrored, which a perceptual hash misses.
+"""Finds near-duplicates by their embeddings, including cropped or mirrored ones, which a perceptual hash misses.
 
-Embeddings wait in a temporary file. FAISS proposes neighbors from short codes, and the whole embeddings confirm them.
-Its cells grow in number with the clips and are themselves found through a graph, so the time per clip stays about the
-same.
+The embeddings are kept in a temporary file. FAISS proposes neighbors from quantized codes, and the full embeddings
+confirm them. The number of IVF cells grows with the dataset, and an HNSW graph finds the nearest cells, so the time per
+clip stays about the same.
 """
 
 import tempfile
@@ -34,7 +34,7 @@ class Embeddings:
         self._count = self._size = 0
 
     def add(self, vectors: Float32[np.ndarray, "N E"]) -> Rows:
-        """Stores embeddings, and returns the positions by which `originals` refers to them."""
+        """Stores embeddings, and returns the positions by which a search refers to them."""
         if len(vectors):
             self._size = self._size or vectors.shape[1]
             check_size(vectors.shape[1], self._size)
@@ -43,7 +43,7 @@ class Embeddings:
         return np.arange(self._count - len(vectors), self._count)
 
     def originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
-        """Finds, for each clip, the best-ranked clip before it whose embedding is nearly the same.
+        """Finds, for each clip, a better-ranked clip with nearly the same embedding, by a nearest-neighbor search.
 
         Args:
             ranked: The positions that `add` returned for the clips, the best clip first.
@@ -100,8 +100,7 @@ def _build_faiss_index(vectors: Vectors, ranked: Rows) -> Any:
     else:
         index = faiss.index_factory(size, f"PCAR{min(size, CODE_SIZE)},IVF{cells}_HNSW32,SQ8")
         inverted: Any = faiss.downcast_index(faiss.extract_index_ivf(index))
-        # otherwise cells near the mean take most clips
-        inverted.cp.spherical = True
+        inverted.cp.spherical = True  # otherwise, cells near the mean take most clips
         inverted.by_residual = False
         inverted.nprobe = PROBED_CELLS
         inverted.cp.niter = 4

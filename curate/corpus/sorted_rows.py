@@ -56,7 +56,10 @@ class SortedRows:
             self._spill()
 
     def parts(self) -> Iterator[tuple[Hashes, pa.Table]]:
-        """Yields all rows sorted by hash, in chunks of hashes and their table. Call it once, after the last `add`."""
+        """Yields the added rows sorted by hash, as chunks of (hashes, table). A repeated hash keeps only one row.
+
+        Call it once, after the last `add`.
+        """
         if not self._writers:
             if self._held:
                 yield _sort_and_deduplicate(*self._take_held())

@@ -5,8 +5,7 @@ footage cannot enter training. A new video takes the key of its duplicates or it
 content. A scene of a dataset has no such hash, and uses the path at which it was first seen.
 
 A split that comes from a folder name, a list or a publication takes precedence over the key. With `given=auto`, a
-video that was given `train` can still be held out: if no video was given that held-out split, or if it was held out
-before.
+video that was given `train` can still be held out, if no video was given that split or if it was held out before.
 """
 
 import logging
@@ -57,8 +56,7 @@ class Splitter:
         previous = read_split_keys(dataset_folder)
         source = self.hash_sources(previous)
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
-        """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier
-        releases."""
+        """The modular inverse of `_factor`. It turns a source's hash into a key with earlier releases' split."""
         keys = previous["split_key"].to_numpy() if "split_key" in previous.column_names else source * self._inverse
         clip = hash_texts(previous["clip_id"])
         self._by_clip = _MinLookup(clip, keys)
@@ -77,7 +75,8 @@ class Splitter:
     def given(self, table: pa.Table, clip: Hashes) -> Hashes:
         """Returns the split that came with each clip's video, for example through a folder named `val`.
 
-        A split is a number that is lower if it takes precedence (test, validation, train), or `NOT_GIVEN`.
+        The values are `TEST`, `VALIDATION`, `TRAIN`, `_TRAIN_UNLESS_SAMPLED` or `NOT_GIVEN`, in the order of their
+        precedence. `clip` has the hashes of the clip IDs.
         """
         if not self._config.given:
             return np.full(len(table), NOT_GIVEN)
@@ -86,15 +85,14 @@ class Splitter:
         if self._config.given == "auto" and (splits == TRAIN).any():
             splits = np.where((splits == TRAIN) & ~_is_published(table), _TRAIN_UNLESS_SAMPLED, splits)
 
-        # A tar does not know a split that was given after it was written.
+        # A shard without its index lacks the splits that were given later, so its held-out clips stay held out.
         names, index = distinct_texts(table["shard"])
         return np.where(np.isin(names, self._lone_tars)[index], np.minimum(splits, self._held_out(clip)), splits)
 
     def add(self, table: pa.Table, clip: Hashes, source: Hashes, given_splits: Hashes) -> None:
-        """Collects what determines the split of each video in a batch of clips, for `decide`.
+        """Registers the videos of a batch of clips, so that `decide` can assign them to train, validation or test.
 
-        That is its content hash, its group under `splits.group`, the split that it came with, and its previous
-        assignment.
+        It stores each video's content hash, its group under `splits.group`, and its predefined and previous splits.
         """
         sha256 = table["source_sha256"]
         content = np.where(sha256.is_valid().to_numpy(), hash_texts(sha256), source * self._inverse)
@@ -188,8 +186,8 @@ class Splitter:
     def _report_leaks(self, source: Hashes, related: Hashes, splits: Hashes, is_given: Bool[np.ndarray, " N"]) -> None:
         """Warns about leaks between splits, such as a training video that has a duplicate in the test split.
 
-        `related` is equal for videos that belong in one split. `is_given` marks those whose held-out split the user
-        chose, which need different advice.
+        `related` is equal for videos that belong in one split. `is_given` marks the groups in which the user held out a
+        video, because they need different advice.
         """
         winning = _MinLookup(related, splits)(related)
         other = _MinLookup(related[splits == winning], source[splits == winning])(related)

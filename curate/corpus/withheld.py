@@ -1,7 +1,7 @@
-"""Footage that the user withholds from training, by dropping a clip or by giving its video a held-out split.
+"""Tracks the footage that the user withholds from training, by dropping a clip or by holding its video out.
 
-The decision is about the footage, so it bars every clip of another video that shows some of it. Reasons are bits of a
-mask.
+The decision is about the footage, so it can also reject clips of other videos that show some of it. The reasons for
+withholding a clip are the bits of a mask.
 """
 
 import numpy as np

@@ -35,7 +35,7 @@ LARGEST_PANEL = 640
 
 
 class PieceLink(NamedTuple):
-    """A link on a video's timeline to the viewer page of one run of clips that were joined into a single scene."""
+    """A link in the viewer's timeline of a video. It leads to the page of the frames `first_frame` to `last_frame`."""
 
     clip_id: str
     file: str
@@ -79,17 +79,17 @@ def page(
     pieces: Sequence[PieceLink] = (),
     notes: Sequence[str] = (),
 ) -> str:
-    """Returns the HTML page of a clip.
+    """Renders the HTML page that shows a clip in 3-D, with its quality scores and its curation result.
 
     Args:
         row: The clip's row of the index.
         selected: Its row of the selection, if there is one.
         recipe: The thresholds to show beside the scores.
-        scripts: Script elements that hold the output of `labels`, or link to it. With two, the page shows two clips.
+        scripts: Script elements that hold the clip's encoded labels, or link to them. Two show two clips side by side.
         names: The captions that tell those two clips apart.
         back: The address of the report that the page belongs to.
         scale_source: Where the unit comes from. Give it if the row lacks the clip's scores.
-        pieces: All pieces of the clip's video, which are shown as a timeline if there are several.
+        pieces: Links to the pages of the video's segments, which are shown as a timeline if there are several.
         notes: Lines to show below the title.
     """
     checks = [
@@ -177,7 +177,7 @@ def _pack(rows: np.ndarray) -> str:
 
 
 def _describe_missing_geometry(clip: AnnotatedClip, scene: Scene | None) -> str:
-    """Returns the viewer's note on why a clip has no 3-D view or has hatched objects, or else an empty string."""
+    """Returns the viewer's note that a clip has no 3-D view, or that some objects lack depth. Otherwise returns ""."""
     if scene is None:
         missing = "cameras" if clip.cameras is None else "pixel with depth"
         flags = clip.cameras.degenerate if clip.cameras else None

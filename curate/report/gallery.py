@@ -22,8 +22,7 @@ from ..verdicts.explain import describe_usable_labels, object_words, plain_reaso
 from . import clip_page
 
 MOST_ROWS = 20_000
-"""The number of rows of the selection that the gallery is sampled from. Rows are in hash order, so the first are a fair
-sample."""
+"""The number of rows after which sampling stops. Rows are in hash order, so the first ones are a fair sample."""
 THUMBNAIL_PX = 224
 """Pixels of the longer side of one label's panel."""
 PAGE_VERSION = 5
@@ -49,11 +48,11 @@ class Card:
     """The reasons in plain words, the main one first, each with the scores that cause it."""
     quality: float | None
     usable_labels: str
-    """The labels that may be used of a clip that is partly usable, or kept without some motion; otherwise empty."""
+    """The labels that may be trained on, if the clip is partly usable or kept with exclusions; otherwise empty."""
     caption: str
     camera_motion: list[str]
     object_motion: list[str]
-    """Class and direction of each dynamic instance, as far as they are known."""
+    """The distinct classes and directions of the moving objects, such as `dog left`."""
     classes: list[str]
     shape: str
     """Width and height, as CSS writes a ratio."""
@@ -68,7 +67,7 @@ class Card:
 def cards(target: Output, recipe: CurateRecipe) -> list[Card]:
     """Samples clips for the report's gallery, and returns their cards with the highest quality first.
 
-    It writes or reuses their previews in report/clips, and deletes those of all other clips.
+    Some of them get a preview in report/clips, which is written or reused. All other previews are deleted.
     """
     rows = _sample_clips(target.folder, recipe.report.clips)
     names, damage = _write_pages(target, _choose_previews(rows, recipe.report.previews), recipe)
@@ -160,7 +159,8 @@ def _write_pages(
     errors: dict[str, str] = {}
     contents: dict[str, Content] = {}
 
-    def stage_labels(row: SelectionRow) -> None:
+    def stage_preview(row: SelectionRow) -> None:
+        """Encodes a clip's preview video and 3-D viewer data into `contents`, or notes in `errors` why it cannot."""
         try:
             clip = shards.read_clip(target.folder, row)
         except InputError as error:
@@ -171,13 +171,13 @@ def _write_pages(
         contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
         contents[f"{path}.js"] = target.stage(clip_page.labels(clip).encode())
 
-    def has_labels(row: SelectionRow) -> bool:
+    def has_preview(row: SelectionRow) -> bool:
         return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row)}.{suffix}", "") for suffix in ("mp4", "js"))
 
     index = read_index_rows(target.folder, selected)
     names = {}
     with ThreadPoolExecutor(THREADS) as pool:
-        list(pool.map(stage_labels, [row for row in selected if not has_labels(row)]))
+        list(pool.map(stage_preview, [row for row in selected if not has_preview(row)]))
 
     for row in selected:  # not in threads: a page parses the source of the checks, which Python 3.11 cannot do there
         if row["clip_id"] not in errors:

@@ -36,8 +36,7 @@ class Histogram:
     """The number of sampled clips that have this score."""
     svg: str
     moves: list[tuple[str, list[tuple[float, float]]]]
-    """For each threshold that rejects (`above 2`): other values for it, and the share of the sample that each would
-    keep."""
+    """For each rejecting threshold, such as `above 2`: other values, each with the share of clips that it keeps."""
 
 
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
@@ -51,7 +50,7 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
     # These clips fail for another reason, such as a licence or a per-source threshold.
     otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (num_rejecting == 0)
 
-    histograms = []
+    charts = []
     for name, check in recipe.checks:
         for score, thresholds in thresholds_of(check).items():
             values = rules.column(sample, score)
@@ -63,28 +62,28 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
             for effect, side, threshold in thresholds.active():
                 if effect == "fail" and threshold:
                     candidates = ~otherwise_rejected & (num_rejecting - is_beyond(values, side, threshold) == 0)
-                    bounds = [factor * threshold for factor in THRESHOLD_FACTORS]
-                    kept = [float((candidates & ~is_beyond(values, side, moved)).mean()) for moved in bounds]
-                    moves.append((f"{side} {threshold:g}", list(zip(bounds, kept))))
+                    alternatives = [factor * threshold for factor in THRESHOLD_FACTORS]
+                    kept_shares = [
+                        float((candidates & ~is_beyond(values, side, moved)).mean()) for moved in alternatives
+                    ]
+                    moves.append((f"{side} {threshold:g}", list(zip(alternatives, kept_shares))))
             svg = _draw_histogram(measured, thresholds)
-            histograms.append(Histogram(check=name, score=score, measured=len(measured), svg=svg, moves=moves))
-    return histograms
+            charts.append(Histogram(check=name, score=score, measured=len(measured), svg=svg, moves=moves))
+    return charts
 
 
 def _draw_histogram(values: np.ndarray, thresholds: Thresholds) -> str:
     """Draws a score's histogram as SVG, with its thresholds as lines and its bars colored by pass, flag or fail.
 
-    The outermost bars also hold the outer half percent of the values.
+    The axis covers the thresholds and the central 99 % of the values. Values beyond it count in the outermost bars.
     """
     import matplotlib as mpl
     from matplotlib.figure import Figure
 
     bounds = [(threshold.outcome, threshold.value) for threshold in thresholds.active()]
     low, high = np.quantile(values, (0.005, 0.995))
-    low, high = (
-        min([low, *(threshold for _, threshold in bounds)]),
-        max([high, *(threshold for _, threshold in bounds)]),
-    )
+    low = min([low, *(threshold for _, threshold in bounds)])
+    high = max([high, *(threshold for _, threshold in bounds)])
 
     levels = np.zeros(len(values), int)
     for crossed in reversed(thresholds.active()):

@@ -17,12 +17,11 @@ EDGE_THRESHOLD = 0.05
 """Neighboring pixels are on two surfaces if their inverse depths differ by this share of the larger one, or of the
 clip's median if that is larger. The median keeps distant ground whole, where depth grows quickly from row to row."""
 EDGE_FOCAL_PX = 300.0
-"""The focal length, in vertices, below which the edge threshold grows, because a slanted surface then makes larger
-steps."""
+"""The focal length, in vertices, below which the edge threshold grows, because slopes then make larger steps."""
 MIN_PIXELS = 9
 """The size of the smallest connected region that is drawn, in pixels. Smaller ones are noise."""
 COARSE_STRIDE = 3
-"""The number of vertices that a coarse triangle spans."""
+"""The spacing of the vertices that the coarse triangles connect."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -50,7 +49,7 @@ def join(meshes: list[Mesh]) -> Mesh:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class View:
-    """One frame with its camera and depth."""
+    """One frame's image, depth, masks and camera, from which the 3-D viewer's meshes are built."""
 
     rgb: UInt8[np.ndarray, "H W 3"]
     rays: Float32[np.ndarray, "H W 3"]
@@ -114,7 +113,7 @@ class View:
 def triangulate(view: View, shown: Bool[np.ndarray, "H W"], stride: int = 1) -> Mesh:
     """Turns the `shown` pixels of a depth map into a colored mesh whose triangles do not bridge depth edges.
 
-    Every `stride`-th pixel with a valid depth becomes a vertex.
+    Every `stride`-th pixel with a valid depth becomes a vertex, except in tiny isolated regions.
     """
     shown = shown & (view.z > 0)
     if not shown.any():

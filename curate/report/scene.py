@@ -18,14 +18,13 @@ from .mesh import MAX_DEPTH_IN_MEDIANS, Mesh, View, triangulate
 VERTEX = np.dtype([("p", "<u2", 3), ("padding", "<u2"), ("color", "u1", 4)])
 """The layout of a vertex in the page's buffer. Positions are in units of `Scene.step`."""
 Range = tuple[int, int]
-"""The first index and the count: of triangles in a layer of surfaces, and of vertices in the others."""
+"""The first index and the count: of vertices in the modes `lines` and `image`, and of triangles in the others."""
 Mode = Literal["surfaces", "hatched", "sky", "lines", "image"]
 
 LARGEST_CARD = 0.3
-"""The largest share of the frame that is drawn as a flat card. A larger dynamic region without depth is fog or
-water."""
+"""The largest share of the frame that is drawn as a billboard. Larger regions are taken for fog or water."""
 DYNAMIC_VERTICES, FLOW_LINES, TRACKS = 400_000, 60, 400
-"""The largest numbers of vertices of dynamic objects in a clip, of flow lines in a frame, and of tracks in a clip."""
+"""The rough budgets for the vertices of a clip's moving objects, the flow lines of a frame, and a clip's tracks."""
 FLOW_SECONDS, TRACK_FRAMES = 0.25, 8
 """The duration of motion that a line of scene flow shows, in seconds, and the length of a track's tail, in frames."""
 MAX_INSTANCES = 12
@@ -86,22 +85,22 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
 
     Returns None if the clip has no cameras, or no pixel with a depth.
     """
-    if clip.cameras is None or (depth := _median_depth(clip)) is None:
+    if clip.cameras is None or (median_depth := _median_depth(clip)) is None:
         return None
 
     num_frames = len(clip.rgb)
     instances = dynamic_instances(clip)
     dynamic_ids = [instance.id for instance in instances]
-    buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * MAX_DEPTH_IN_MEDIANS * depth)
-    views = [View.from_clip(clip, t, depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
-    sky = static_scene.sky(views, MAX_DEPTH_IN_MEDIANS * depth)
+    buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * MAX_DEPTH_IN_MEDIANS * median_depth)
+    views = [View.from_clip(clip, t, median_depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
+    sky = static_scene.sky(views, MAX_DEPTH_IN_MEDIANS * median_depth)
 
     layers = [
         _static_layer("world", "surfaces", static_scene.surfaces(views), num_frames, buffers),
         _static_layer("sky", "sky", replace(sky, p_world=sky.p_world + buffers.center), num_frames, buffers),
-        *_build_dynamic_layers(clip, depth, dynamic_ids, buffers),
+        *_build_dynamic_layers(clip, median_depth, dynamic_ids, buffers),
         *(_build_trajectory_layer(instance, num_frames, buffers) for instance in instances[:MAX_INSTANCES]),
-        *_build_camera_layers(clip, 0.035 * depth, buffers),
+        *_build_camera_layers(clip, 0.035 * median_depth, buffers),
     ]
     tracks = clip.tracks or find_trails(clip)
     if tracks is not None and tracks.valid.any():
@@ -113,7 +112,7 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
         layers=tuple(layer for layer in layers if any(count for _, count in layer.ranges)),
         low=buffers.low,
         step=buffers.step,
-        distance=depth,
+        distance=median_depth,
         up=static_scene.find_up(views),
         sky_color=np.median(sky.color, axis=0) if len(sky.color) else None,
     )
@@ -126,7 +125,7 @@ class _Buffers:
     """
 
     def __init__(self, centers: Float64[np.ndarray, "T 3"], reach: float) -> None:
-        """Sets up the cube for quantizing positions, which extends at least `reach` beyond all camera centers."""
+        """Creates empty mesh buffers, with 16-bit positions in a cube that extends `reach` beyond the cameras."""
         side = float(np.ptp(centers, axis=0).max() + 2 * reach)
         self.low = (centers.min(0) - reach).astype(np.float32)
         self.step = side / 65535
@@ -180,14 +179,14 @@ def _build_dynamic_layers(
 ) -> Iterator[Layer]:
     """Yields the 3-D viewer's layers with a mesh of each moving object in every frame, and with scene flow lines.
 
-    The largest objects get layers of their own, and the others share the ID 0. Objects without depth become flat cards.
+    The largest objects get layers of their own, and the others share the ID 0. Objects without depth become billboards.
     """
     if (motion := clip.motion) is None:
         return
 
     largest_ids = dynamic_ids[:MAX_INSTANCES]
     surfaces: dict[int, list[Range]] = {instance: [] for instance in (0, *largest_ids)}
-    cards: dict[int, list[Range]] = {instance: [] for instance in surfaces}
+    billboards: dict[int, list[Range]] = {instance: [] for instance in surfaces}
     flow: list[Range] = []
 
     for t in range(len(clip.rgb)):
@@ -198,11 +197,11 @@ def _build_dynamic_layers(
         for instance in surfaces:
             mask = view.moves & (ids == instance)
             surfaces[instance].append(buffers.add_mesh(triangulate(view, mask, stride)))
-            cards[instance].append(buffers.add_mesh(_build_billboards(view, mask, stride)))
+            billboards[instance].append(buffers.add_mesh(_build_billboards(view, mask, stride)))
         flow.append(buffers.add_vertices(_flow_lines(clip, t, view), np.array(FLOW)))
 
     yield from (_instance_layer("dynamic", "surfaces", ranges, instance) for instance, ranges in surfaces.items())
-    yield from (_instance_layer("guess", "hatched", ranges, instance) for instance, ranges in cards.items())
+    yield from (_instance_layer("guess", "hatched", ranges, instance) for instance, ranges in billboards.items())
     yield Layer(name="flow", mode="lines", ranges=flow)
 
 
@@ -221,7 +220,8 @@ def _build_trajectory_layer(instance: Instance, num_frames: int, buffers: _Buffe
 def _build_billboards(view: View, mask: Bool[np.ndarray, "H W"], stride: int) -> Mesh:
     """Builds flat stand-ins for the moving regions of `mask` that have no depth, so that the viewer can show them.
 
-    Each is placed at the depth of the ground just below it, or else of the static scene around it.
+    Each is placed at the depth of the ground just below it, or else of the static scene around it. Regions that are
+    tiny or huge, or that touch the top of the frame, get none.
     """
     if view.z[mask].all():
         return Mesh()

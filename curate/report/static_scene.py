@@ -19,15 +19,13 @@ MIN_VIEWS, MAX_VIEWS, FRAMES_PER_VIEW = 9, 32, 6
 VIEW_VERTICES = 120_000
 """The most vertices of one view. Frames with more pixels are subsampled."""
 OCCLUSION_RATIO = 1.2
-"""The ratio of a point's depth to a view's depth above which the point is occluded. A nearer point is on the same
-surface."""
+"""A point is occluded in a frame if its depth exceeds that frame's depth map by this factor."""
 MARGIN_PX = 3
 """Pixels this close to a dynamic object often have its color or depth, so another frame is preferred for them."""
 SEAM_PIXELS = 9
 """The scale, in pixels, over which an added part is bent to the depth of its neighbors."""
 MAX_TILT_DEG, GROUND_DEG, MIN_GROUND = 55.0, 12.0, 0.06
-"""The ground's largest tilt against the cameras, the largest angle between its normals, and its least share of the
-frames."""
+"""The ground's largest tilt against the cameras, the tolerance for its normals, and its least share of the pixels."""
 
 
 def choose_frames(num_frames: int) -> list[int]:

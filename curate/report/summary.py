@@ -22,7 +22,7 @@ _VALUE = r"( is )\S+(, )|(?:looks like|footage of) .*"
 
 @dataclass(kw_only=True, eq=False)
 class Summary:
-    """The statistics of a `curate` run. A gate is a score with thresholds (`check.score`) or a filter."""
+    """The statistics of a `curate` run: how many clips were kept, flagged or rejected, and why."""
 
     found: int = 0
     status: Counter[str] = field(default_factory=Counter)
@@ -58,7 +58,7 @@ class Summary:
     complaints: dict[str, list[str]] = field(default_factory=dict)
     """The plain explanations for each outcome and threshold, under keys such as `fail image.luminance`."""
     outdated: int = 0
-    """Clips that lack a score of a newer release."""
+    """The number of clips whose verdict could change if the scores of a newer release were measured."""
     kept_frames: Counter[float] = field(default_factory=Counter)
     """Frame rate -> kept frames."""
     kept_captions: int = 0
@@ -70,7 +70,7 @@ class Summary:
     evaluation: dict[str, list[str]] = field(default_factory=dict)
     """The clip IDs of the evaluation sets `general` and `complex`."""
     composition: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
-    """The clip counts by camera motion and other properties; see `curate.corpus.facets.Composition.largest`."""
+    """The clip counts by camera motion and other properties; see `curate.corpus.facets.Composition`."""
     newly_kept: int | None = None
     """The number of kept clips that the previous selection did not keep; None if there was none."""
     newly_dropped: int | None = None
@@ -78,8 +78,7 @@ class Summary:
     newly_partial: int = 0
     """The number of clips that are partly usable, and that the previous selection dropped."""
     sample: pa.Table | None = None
-    """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, sampled by hash whatever the order of the
-    index."""
+    """The scores, outcomes and reasons of a random sample of the clips; see `ScoreSample`."""
 
     def count(self, judged: JudgedTable) -> None:
         """Counts a batch's clips by their annotation status, and by the thresholds and filters that they violate."""
@@ -112,9 +111,8 @@ class Summary:
         self.kept += len(kept)
         self.partial += int(np.count_nonzero(table["partial_weight"].to_numpy()))
 
-        dropped = table.select(["keep", "num_frames", "kept_frames", "reasons"]).filter(
-            table["annotated"].to_numpy() & ~table["keep"].to_numpy()
-        )
+        is_dropped = table["annotated"].to_numpy() & ~table["keep"].to_numpy()
+        dropped = table.select(["keep", "num_frames", "kept_frames", "reasons"]).filter(is_dropped)
         self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
         for reason, number in _count_first_reasons(dropped).items():
             self.main_reasons[_main_gate(reason)] += number

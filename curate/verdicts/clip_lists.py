@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 OPTIONS = ("keep_list", "drop_list")
 _NAMING = ("clipid", "video", "source", "path", "file", "filename", "uri", "url")
-"""The columns that name a clip or its video. The first that a table has counts."""
+"""The columns that name a clip or its video, in order of preference."""
 _DECIDING = ("keep", "drop", "weight", "partialweight")
 _TRUE = ("true", "t", "yes", "1", "1.0")
 _FALSE = ("false", "f", "no", "0", "0.0")
@@ -55,7 +55,7 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
     """Reads the user's file of clips or videos to keep or drop, and resolves its entries to clip IDs.
 
     `option` is `keep_list` or `drop_list`. Entries that the dataset lacks cause a warning. Raises InputError if the
-    file is missing, is the selection itself, or does not fit this dataset at all.
+    file is missing, malformed or ambiguous, is `selection.parquet` itself, or does not fit this dataset at all.
     """
     if not files.exists(uri):
         raise InputError(
@@ -92,8 +92,8 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
 def _resolve_clip_ids(dataset_folder: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
     """Resolves the entries of a user's list, which are clip IDs or video paths, to clip IDs.
 
-    Returns:
-        The IDs of the matching clips, and the entries that match neither a present nor a removed clip.
+    Returns the IDs of the matching clips, and the entries that match neither a present nor a removed clip. Raises
+    InputError if a path fits several videos.
     """
     ids = set[str]()
     for table in shards.iter_index(dataset_folder, ["clip_id"]):
@@ -154,8 +154,7 @@ def _normalize_accents(path: str) -> str:
 def _read_names(uri: str, option: str) -> Iterator[str]:
     """Yields the clip IDs and video paths in a `keep_list` or `drop_list` file.
 
-    The file has one name per line, or is a table. In a table, columns such as `keep` and `drop` decide which rows
-    count.
+    The file has one name per line, or is a table in which columns such as `keep` and `drop` choose the rows.
     """
     table = tables.Table(uri, lambda name: tables.column_name(name) in _NAMING + _DECIDING, "a column clip_id or video")
     if table.is_plain_text() and not table.has_header():

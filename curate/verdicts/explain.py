@@ -38,7 +38,7 @@ _COMPLAINTS = {
     "drop_list": "in your list of clips to drop",
     "review": "rejected in a review",
 }
-"""The plain explanation for each cause of rejection other than a quality check."""
+"""The plain explanations of rejections by a filter, a review or a comparison with other clips."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,7 +60,7 @@ class ExplainedCheck:
     name: str
     about: str
     outcome: Outcome | None
-    """The worst outcome of the check's scores; None if the clip lacks what the check needs."""
+    """The worst outcome of the check's scores; None if the clip has no score that the check has thresholds for."""
     scores: tuple[ExplainedScore, ...]
 
 

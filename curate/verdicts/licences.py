@@ -51,7 +51,7 @@ def refusal(config: Licences, video_licence: str | None, model_licences: Iterabl
 
 
 def _is_allowed(licence: str, allowed: Iterable[str]) -> bool:
-    """Checks that the user's globs allow each of the licences in a text, or name their combination."""
+    """Returns whether the user's globs match every licence in a text such as `MIT AND CC0`, or the whole text."""
     globs = [glob.lower() for glob in allowed]
     combinations = [glob for glob in globs if " and " in glob]
     if _matches(licence.strip().lower(), combinations):

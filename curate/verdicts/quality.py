@@ -1,7 +1,8 @@
 """Grades each clip's quality from 0 to 1 by its stored scores. The formula was chosen by hand, not fitted.
 
-Each check gives the grade 1 / (1 + r ** STEEPNESS), where r is its worst error over the threshold that rejects: 1
-without an error, and a half at the threshold. The quality is the product of these grades.
+Each check that measures label errors gives the grade 1 / (1 + r ** STEEPNESS), where r is its worst error divided by
+the failure threshold. That is 1 without an error, and a half at the threshold. The quality is the product of these
+grades, times one of `FACTORS` for a failure or for a flag of another check.
 """
 
 import numpy as np
@@ -20,8 +21,7 @@ FACTORS = {"flag": 0.85, "fail": 0.3}
 """The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal
 length. A clip that is kept without the motion of its objects ranks as one that fails."""
 USUAL_FLOW_PX = 4.0
-"""The mean flow of a usual clip, in px per frame at 720 wide. Faster clips may err more, or static ones would always
-rank first."""
+"""The mean flow of a usual clip, in px per frame at a longer side of 720. Faster clips may have larger errors."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 
@@ -52,10 +52,10 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
 
 
 def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
-    """Returns the factor, at least 1, by which each clip's errors are discounted because it has fast motion.
+    """Returns the factor, at least 1, by which each clip's errors are divided to make up for fast motion.
 
-    Without it, static clips would always rank first. Clips of earlier releases have only the score `motion`, which is
-    the flow over half a second at 640 wide.
+    Without it, static clips would always rank first. For clips without the score `flow_px`, the speed comes from the
+    score `motion`, which is the flow over half a second at 640 wide.
     """
     from_screening = rules.column(table, "motion") * (720 / 640) / (table["fps"].to_numpy() / 2)
     flow_px = rules.column(table, "flow_px")

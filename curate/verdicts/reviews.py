@@ -59,7 +59,7 @@ def read_stored(dataset_folder: str) -> dict[str, str] | None:
 def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) -> None:
     """Warns if new manual reviews from the file `uri` refer to clips that the dataset does not have.
 
-    Raises InputError if no review matches any clip, because the file then belongs to another dataset.
+    Raises InputError if no review at all matches a complete dataset, because the file then belongs to another one.
     """
     stored = read_stored(dataset_folder) or {}
     if not uri or marks.keys() <= stored.keys():

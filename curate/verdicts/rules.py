@@ -1,4 +1,4 @@
-"""Judges the rows of an index. All verdicts come from here.
+"""Judges each clip by its own index row. `curate.corpus` adds the verdicts that compare clips with each other.
 
 A *filter* drops a clip for every consumer. An *exclusion* removes an unreliable part from a clip that passed the
 filters. A *gate* is anything that can give a reason against a clip: a score with its thresholds, or a filter.
@@ -43,7 +43,7 @@ from .reviews import EXCLUDED_BY_MARK
 Rows = Int64[np.ndarray, " N"]
 FAIL = OUTCOMES.index("fail")
 JUDGED = (*LABELS, ACROSS)
-"""The labels along the axis L."""
+"""The labels that get a verdict, in the order of the axis L of this module's arrays."""
 _SLOTS = {
     "flow": ("flow",),
     "cameras": ("cameras",),
@@ -55,7 +55,7 @@ _DERIVED = {
     "large_size_error": ("size_error", "dyn_ratio", lambda share: ~(share < MIN_MASK)),
     "depth_held_out_alone": ("depth_held_out", "depth_error", np.isnan),
 }
-"""The scores that are not stored. Each equals the first stored score in the clips whose second one passes the test."""
+"""The scores that are not stored, as (score A, score B, test). Each equals A in clips whose B passes the test."""
 
 
 class Finding(NamedTuple):
@@ -72,15 +72,14 @@ class Finding(NamedTuple):
 
 
 class JudgedTable:
-    """A batch of index rows that collects the verdicts of thresholds and filters on its clips.
-
-    `keep` is the worst outcome with which a clip is kept.
-    """
+    """A batch of index rows that collects the verdicts of thresholds and filters on its clips."""
 
     def __init__(self, table: pa.Table, keep: Outcome = "flag") -> None:
+        """Starts with no clip of the table flagged or rejected. `keep` is the worst outcome that keeps a clip."""
         self.table = table
         self.findings: list[Finding] = []
         self.is_chosen = np.ones(len(table), bool)
+        """False for the clips that are dropped entirely, and not just in some labels."""
         self.marks = np.full(len(table), "")
         """Each clip's manual review, such as `keep` or `drop`, or an empty string."""
         self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
@@ -90,7 +89,7 @@ class JudgedTable:
         self._failed = np.zeros((len(table), len(JUDGED)), np.int32)
 
     def reject(self, finding: Finding) -> None:
-        """Records that a filter or a manual review rejects some clips, in all their frames."""
+        """Records that a filter or a manual review rejects some clips, or some of their labels, in all frames."""
         if len(finding.rows):
             self.findings.append(finding)
             self._fail(finding.rows, finding.labels, frame_ranges.ALL)
@@ -126,14 +125,14 @@ class JudgedTable:
                 self.findings.append(Finding(f"{name}.{score}", unreported, reasons, threshold.outcome, labels))
             has_reason[beyond] = True
 
-    def _fail(self, rows: Rows, labels: tuple[str, ...], where: np.ndarray | int) -> None:
+    def _fail(self, rows: Rows, labels: tuple[str, ...], range_masks: np.ndarray | int) -> None:
         self.is_chosen[rows] &= bool(labels) and "video" not in labels
-        self._failed[rows] |= np.outer(where, np.isin(JUDGED, labels))
+        self._failed[rows] |= np.outer(range_masks, np.isin(JUDGED, labels))
 
     def _list_excludable_regions(
         self, check: Config, score: str, labels: tuple[str, ...]
     ) -> list[tuple[Exclusion, str]]:
-        """Lists the parts of a clip's labels that a bad score can exclude from training while the clip is kept.
+        """Lists the image regions and objects that a bad score can exclude from training while the clip is kept.
 
         A depth score can exclude a region of the depth. A motion score can exclude the scene flow of all objects or of
         single ones. Each exclusion is paired with the name of the score that decides it.
@@ -153,10 +152,10 @@ class JudgedTable:
         return is_beyond(column(self.table, score), threshold.side, threshold.value)
 
     def _ranges_beyond(self, score: str, threshold: Threshold, rows: Rows) -> Int64[np.ndarray, " N"]:
-        """Returns a bit mask of each clip's frame ranges that cross the threshold, or of all if none is known to."""
+        """Returns a bit mask of each clip's frame ranges that cross the threshold. If none does, all bits are set."""
         names = enumerate(frame_ranges.score_names(score))
-        where = sum(self._is_beyond(name, threshold)[rows] * 2**number for number, name in names)
-        return np.where(where == 0, frame_ranges.ALL, where)
+        range_masks = sum(self._is_beyond(name, threshold)[rows] * 2**number for number, name in names)
+        return np.where(range_masks == 0, frame_ranges.ALL, range_masks)
 
     @cached_property
     def failed(self) -> Int32[np.ndarray, "N L"]:
@@ -203,8 +202,7 @@ class JudgedTable:
     def reasons(self) -> pa.ListArray:
         """Returns, for each clip, the list of reasons why it was rejected or flagged, with the main reason first.
 
-        Rejections come before flags. Otherwise they keep the order of the checks, which has causes before their
-        effects.
+        Rejections come before flags. Within each, reviews and filters come first, and then the checks in their order.
         """
         findings = sorted(self.findings, key=lambda finding: finding.outcome != "fail")
         rows = np.concatenate([np.zeros(0, np.int64), *(finding.rows for finding in findings)])
@@ -344,13 +342,17 @@ def _apply_metadata_filters(table: pa.Table, recipe: CurateRecipe, lists: Sequen
 
     if recipe.fps is not None:
         fps = table["fps"].to_numpy()
-        other = np.flatnonzero(annotated & ~(np.abs(fps / recipe.fps - 1) <= 0.05))  # NaN is another rate
-        yield Finding("fps", other, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[other].tolist()])
+        wrong_rate = np.flatnonzero(annotated & ~(np.abs(fps / recipe.fps - 1) <= 0.05))  # NaN is another rate
+        yield Finding(
+            "fps", wrong_rate, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[wrong_rate].tolist()]
+        )
 
     if recipe.mixture:
         dataset = table["dataset"].fill_null("").to_numpy().astype(str)
-        unnamed = np.flatnonzero(annotated & ~np.isin(dataset, list(recipe.mixture)))
-        yield Finding("mixture", unnamed, [f"mixture: names no share of {name}" for name in dataset[unnamed]])
+        not_in_mixture = np.flatnonzero(annotated & ~np.isin(dataset, list(recipe.mixture)))
+        yield Finding(
+            "mixture", not_in_mixture, [f"mixture: names no share of {name}" for name in dataset[not_in_mixture]]
+        )
 
     if _judges_licences(recipe):
         refusal = cache(lambda pixels, annotators: licences.refusal(recipe.licences, pixels, annotators))

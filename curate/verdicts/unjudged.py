@@ -17,13 +17,13 @@ from . import rules
 from .rules import JudgedTable
 
 _NEWER = {"depth_held_out": "depth_error", "num_dynamic_instances": "mask_detected"}
-"""Maps a score to a newer one that is now always measured with it. A clip with only the first is outdated."""
+"""Maps a score to a newer one that is measured with it. A clip that has only the first is outdated."""
 _SCORES = (*_NEWER, *_NEWER.values(), "luminance", "transition_share")
 COLUMNS = tuple(SCORE + score for score in _SCORES)
 
 
 def count_outdated(judged: JudgedTable) -> int:
-    """Counts the clips that lack a score of a newer release, which may save some labels or reveal a transition."""
+    """Counts the clips of older releases whose verdict could change if their missing scores were measured."""
     has = {name: ~np.isnan(rules.column(judged.table, name)) for name in _SCORES}
     is_old = np.any([has[old] & ~has[new] for old, new in _NEWER.items()], axis=0)
     may_be_saved = is_old & (judged.levels() == rules.FAIL)

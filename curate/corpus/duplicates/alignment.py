@@ -18,8 +18,9 @@ class Alignment(NamedTuple):
     """The corresponding frames of two clips that overlap in time."""
 
     own: np.ndarray
+    """Frame indices in the first clip."""
     matched: np.ndarray
-    """`own` and `matched` are the indices of corresponding frames."""
+    """The corresponding frame indices in the second clip."""
     mismatch: float
     """How much the clips' motions differ: 0 if they are the same, and 1 if they are unrelated or nothing moves."""
 
@@ -39,9 +40,9 @@ def match_frames(count: int, other_count: int, step: float) -> Int64[np.ndarray,
 def align_motion(
     cells: Float[np.ndarray, "T D"], other: Float[np.ndarray, "S D"], step: float, max_mismatch: float
 ) -> Alignment | None:
-    """Finds the time shift at which two clips show the same motion, or returns None if there is none.
+    """Finds the time shift at which two clips show the same motion, and returns their corresponding frames.
 
-    If several shifts fit, the one with the most similar frames wins.
+    If several shifts fit, the one with the most similar frames wins. If none fits, the result is None.
 
     Args:
         cells: The first clip's frames, as flattened gray thumbnails.

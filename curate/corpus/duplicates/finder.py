@@ -1,7 +1,7 @@
 """Decides which clips are duplicates.
 
-A clip is a duplicate if better clips show more than half of it. A clip is *barred* if it shows any footage that the
-user has dropped or held out.
+A clip is a duplicate if better clips show more than half of it. A clip is *barred* if it shows any footage that is
+forbidden for it, such as test footage in a training clip. `curate.corpus.withheld` has those rules.
 """
 
 import itertools
@@ -68,17 +68,17 @@ class DuplicateFinder:
         """For each clip, the bits for which its `original` bars it."""
 
     def remaining(self, is_chosen: np.ndarray) -> Indices:
-        """Returns the chosen clips that still need to be compared, the best first.
+        """Returns the indices of the clips in the mask `is_chosen` that are not known duplicates, the best first.
 
-        Known duplicates are left out, unless they are dropped or held out and may get other clips rejected.
+        Duplicates that the user dropped or held out stay, if a match with them could still get other clips rejected.
         """
         may_bar = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
         return self._ranked[(is_chosen & ((self.original < 0) | may_bar))[self._ranked]]
 
     def search_sketches(self) -> None:
-        """Searches for duplicates by the clips' tiny thumbnails (sketches), in rounds until no more are found.
+        """Finds duplicate clips by their tiny thumbnails (sketches), and verifies them on their frames.
 
-        A round pairs each clip with only a few others, so several copies of one video may remain until the next round.
+        A round pairs each clip with only a few others, so the search repeats while it finds more, up to `_MAX_ROUNDS`.
         """
         clips = self.remaining(self._stored.has_sketch)
         for _ in range(_MAX_ROUNDS):
@@ -91,10 +91,10 @@ class DuplicateFinder:
             clips = remaining[np.isin(remaining, self.overlaps)]
 
     def examine_withheld(self, clips: Indices, group: np.ndarray, *, may_be_cropped: bool = False) -> None:
-        """Checks whether clips show footage that the user has dropped or held out from training.
+        """Compares clips with look-alikes that the user dropped or held out, to keep that footage out of training.
 
-        `group` is equal for clips that look alike. Each clip is compared with its group's best dropped, test or
-        validation clip, if it must not share footage with that.
+        `clips` has the best clip first, and `group` is equal for clips that look alike. Each clip is compared with the
+        best dropped, test and validation clip of its group, as far as it is forbidden to share footage with them.
         """
         for bit in 1 << np.arange(8):
             is_withheld = self._withheld[clips] & bit > 0
@@ -123,7 +123,7 @@ class DuplicateFinder:
         self._rank[self._ranked] = np.arange(len(self._ranked))
 
     def _demote_upscaled(self) -> None:
-        """Ranks each upscaled copy as if its resolution were just below its original's, so it cannot win by size."""
+        """Re-ranks duplicates so that an upscaled copy is not preferred to its original for its higher resolution."""
         pixels = self._stored.source_pixels[self.overlaps]
         is_enlarged = (pixels > pixels[:, ::-1]) & _lacks_detail(self._comparisons["details"])
         if is_enlarged.any():
@@ -140,7 +140,7 @@ class DuplicateFinder:
     def _mark_duplicates(self) -> None:
         """Marks a clip as a duplicate if better clips, which are not duplicates themselves, show over half of it.
 
-        The clip that shows the most of it becomes its `original`.
+        The clip that shows the most of it becomes its `original`. Matches with dropped or held-out clips come first.
         """
         self.original[:] = -1
         self._mark_withheld_footage()

@@ -24,17 +24,16 @@ _MAX_DISTANCE = 0.3
 """The largest distance between the descriptors of frames that may show the same moment. Unrelated frames are about
 1.4 apart."""
 _STILL_DISTANCE = 0.05
-"""A clip is compared with the nearest one within this distance even if their sketches show no common motion."""
+"""Within this distance, a clip is compared with its nearest neighbor even if they show no common motion."""
 _MAX_MISMATCH = 0.4
 _CHUNK = 256
 _HIT = np.dtype([("probe", np.int64), ("clip", np.int32), ("distance", np.float32)])
 
 
 def pair_with_group_leaders(group: np.ndarray, count: int) -> Pairs:
-    """Chooses the pairs to compare within groups of similar clips, which avoids comparing all pairs.
+    """Pairs each clip with the first `count` clips of its group of look-alikes, to avoid comparing all pairs.
 
-    `group` has each clip's group number. A clip is paired with those of its group's first `count` clips that come
-    before it. Each row of the result has the index of the later clip, then that of the earlier one.
+    `group` has each clip's group number. Each row of the result is (index of the later clip, index of the earlier one).
     """
     order = np.argsort(group, kind="stable")
     first = np.searchsorted(group[order], group[order])
@@ -54,7 +53,7 @@ def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, sou
     hits = _find_similar_frames(sketch_of, source)
     pairs = np.c_[hits["probe"] // _PROBES, hits["clip"]]
     nearest = _find_lowest_per_key(pairs[:, 0], hits["distance"], 1)
-    alike = pairs[nearest[hits["distance"][nearest] <= _STILL_DISTANCE]]
+    nearly_identical = pairs[nearest[hits["distance"][nearest] <= _STILL_DISTANCE]]
 
     def mismatch(pair: list[int]) -> float:
         slow, fast = sorted(pair, key=lambda clip: fps[clip])
@@ -65,7 +64,7 @@ def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, sou
     pairs = np.unique(np.sort(pairs), axis=0)
     mismatches = np.array([mismatch(pair.tolist()) for pair in pairs])
     best = _find_lowest_per_key(pairs.ravel(), mismatches.repeat(2), _PAIRS_PER_CLIP) // 2
-    return np.concatenate([alike, pairs[best[np.isfinite(mismatches[best])]]])
+    return np.concatenate([nearly_identical, pairs[best[np.isfinite(mismatches[best])]]])
 
 
 def _find_similar_frames(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.ndarray:

@@ -28,8 +28,7 @@ _STEADIED_FRAMES = 8
 _CAMERA_WINDOW_PX = 25
 """Flow that is averaged over a window of this side follows the camera, but no small object."""
 _OTHER_MOMENTS = 0.1
-"""Clips were sampled at other moments if their moving pixels differ by more than this share of the change from frame to
-frame."""
+"""Clips were sampled at other moments if their moving pixels differ by over this share of the change per frame."""
 _MIN_DETAIL_CORRELATION = 0.7
 """The lowest correlation between the moving details of two clips that show the same recording. Real duplicates with
 a logo or subtitles exceed 0.8. Different takes reach it only if a machine repeats its motion."""
@@ -160,17 +159,14 @@ def _align_and_compare(frames: Frames, other: OtherFrames, step: float, inside: 
         np.stack([cv2.GaussianBlur(frame, (0, 0), _BLUR_SIGMA) for frame in clip]) for clip in (frames, other)
     )
 
-    moving = align_motion(_make_thumbnails(frames, inside), _make_thumbnails(other, inside), step, _MAX_MISMATCH)
-    if moving and _frames_match(frames[moving.own], other[moving.matched], inside, _UNSTEADY_SHARE):
-        return [_span(moving.own, len(frames)), _span(moving.matched, len(other))]
+    alignment = align_motion(_make_thumbnails(frames, inside), _make_thumbnails(other, inside), step, _MAX_MISMATCH)
+    if alignment and _frames_match(frames[alignment.own], other[alignment.matched], inside, _UNSTEADY_SHARE):
+        return [_span(alignment.own, len(frames)), _span(alignment.matched, len(other))]
 
     # If aligning the motion fails, as in a still scene, align the pixel values.
     indices, matched = _align_in_time(frames, other, step, inside)
-    if (
-        _holds_motion(frames, indices)
-        and _holds_motion(other, matched)
-        and _frames_match(frames[indices], other[matched], inside)
-    ):
+    covers_motion = _holds_motion(frames, indices) and _holds_motion(other, matched)
+    if covers_motion and _frames_match(frames[indices], other[matched], inside):
         return [_span(indices, len(frames)), _span(matched, len(other))]
     return None
 
@@ -188,8 +184,8 @@ def _span(indices: np.ndarray, count: int) -> tuple[float, float]:
 def _frames_match(frames: Frames, other: Frames, inside: Mask, unsteady_share: float = 0.0) -> bool:
     """Returns whether two aligned clips show the same frames, apart from compression, color and timing differences.
 
-    No still region may differ. If the clips were sampled at slightly different moments, up to `unsteady_share` of the
-    moving pixels may. Only the pixels `inside` are compared.
+    A pixel differs if neither noise nor the motion around it explains its difference. No pixel `inside` may differ,
+    except for `unsteady_share` of the moving ones if the clips were sampled at slightly different moments.
     """
     frames = _match_colors(frames, other, inside)
     difference = _local_difference(frames - other)
@@ -218,8 +214,8 @@ def _frames_match(frames: Frames, other: Frames, inside: Mask, unsteady_share: f
 def _differ_in_objects(frames: Frames, other: Frames, inside: Mask) -> bool:
     """Returns whether objects move differently in two aligned clips, after compensating for the camera's motion.
 
-    A quarter of the sampled frames must differ in some region. Without this test, a moving camera would hide that an
-    object takes another path in each take, because it changes every pixel.
+    A quarter of the sampled frames, and at least two, must differ in some region. Without this test, a moving camera
+    would hide that an object takes another path in each take, because it changes every pixel.
     """
     inner = range(1, len(frames) - 1)
     judged = cv2.erode(inside.astype(np.uint8), np.ones((7, 7), np.uint8), borderValue=(0,)) > 0
@@ -257,10 +253,9 @@ def _estimate_compression_noise(differences: Float32[np.ndarray, "..."]) -> floa
 
 
 def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:
-    """Finds the time shift with the least squared difference between two clips.
+    """Finds the time shift with the least squared difference between two clips, with a penalty for short overlaps.
 
-    Returns the indices of the corresponding frames in each clip. `step` is the frame rate of `other` divided by that of
-    `frames`.
+    Returns the indices of the corresponding frames in each clip. `step` is the ratio of the frame rates, other / first.
     """
     pixels, other_pixels = (clip[:, inside].reshape(len(clip), -1).astype(np.float64) for clip in (frames, other))
     pixels = pixels - pixels.mean()
@@ -278,7 +273,7 @@ def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask
 
 
 def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
-    """Returns whether the frames in `overlap` contain at least a third of the clip's motion.
+    """Returns whether the frames in `overlap` include at least a third of the frames in which something moves.
 
     A match without motion proves little, because different takes often begin or end with the same still scene.
     """

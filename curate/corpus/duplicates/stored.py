@@ -30,9 +30,10 @@ _FACTS = np.dtype([("row", np.int32), ("frames", np.int32), ("pixels", np.int32)
 """What is known of each clip: its row among the clips that have frames, its number of frames, the pixel count of its
 source, and the offset of its sketch. -1 means unknown."""
 COMPARISON = np.dtype([("is_shared", bool), ("spans", np.float64, (2, 2)), ("details", np.float64, (2, 3))])
-"""The result for a pair of clips: whether they share footage, the span of each clip that the other shows unedited,
-and the image detail in that span. A span is a start and an end, as fractions of the clip. Both are 0 if there is
-none."""
+"""The result for a pair of clips: whether they share footage, the shared span of each, and its sharpness there.
+
+A span is a start and an end, as fractions of the clip. Both are 0 unless the other clip shows it unedited.
+"""
 
 
 class StoredClips:
@@ -42,7 +43,7 @@ class StoredClips:
     """
 
     def __init__(self, dataset_folder: str, *, may_write: bool) -> None:
-        """Opens a temporary file for thumbnails, and the caches of earlier searches, which `may_write` lets grow."""
+        """Prepares to compare a dataset's clips. Cached results are reused, and `may_write` also stores new ones."""
         self._folder = shards.folder_of(dataset_folder)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
         self._known_sketches = DuplicateSearchCache(dataset_folder, "sketches-1", may_write=may_write)
@@ -125,6 +126,7 @@ class StoredClips:
             log.info(f"Checking {len(pairs_by_key):,} pairs of similar clips for duplicates.")
 
         def compare_pair(index: int) -> Answer | None:
+            """Returns whether and where two clips share footage, or None if one of them cannot be read."""
             footage, other = map(self._footage, ordered[index])
             if footage is None or other is None:
                 return None
@@ -155,7 +157,7 @@ class StoredClips:
         return self._rows.slice(self._facts["row"][clip], 1).to_pylist()[0]
 
     def _key(self, clip: int) -> str:
-        """Identifies a clip's stored frames. It stays the same when labels, captions or shards change."""
+        """Returns a clip's cache key: its ID and the size of its stored frames. New labels do not change it."""
         row = self._row(clip)
         return f"{row['clip_id']}:{sum(part['size'] for part in row['parts'] if part['name'] != 'json')}"
 
