@@ -45,6 +45,7 @@ class ClipDataset(Dataset[Item]):
         labels: Collection[str] | None = None,
         weights: bool = False,
     ) -> None:
+        """Loads the list of the curated dataset's usable clips. Their frames and labels are read on access."""
         self._items = ItemReader(os.fspath(out), split, frames, size, labels, weights)
         batches = list(self._items.rows())
         self._rows = pa.Table.from_batches(batches)

@@ -179,7 +179,7 @@ def _cut_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterato
 
 
 def _describe_uncut_footage(spans: Sequence["Span"], recipe: "AnnotateRecipe") -> Iterator[str]:
-    """Says how much usable footage of a video is in none of its clips, and which options would use it."""
+    """Yields messages on how many seconds of a video were left out of its clips, and which option caused that."""
     from ...annotate.ingest import sampling
 
     # A clip takes every n-th frame, so less than one such step after its last frame is no loss.

@@ -98,7 +98,7 @@ class ItemReader:
     def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the metadata of the usable clips, as one batch for each Parquet row group of `selection.parquet`.
 
-        `groups` chooses the row groups and their order. The default is all of them.
+        `groups` chooses the row groups and their order, by default all. Raises InputError if the file has changed.
         """
         if files.identity(selection_uri(self._dataset_folder)) != self._identity:
             raise InputError(
@@ -111,7 +111,7 @@ class ItemReader:
     def read(self, row: ClipRow) -> Item:
         """Loads the clip that `row` describes as a training sample: a dictionary of tensors and metadata.
 
-        Only the bytes of the requested labels are read from the shard.
+        It reads only the requested labels from the shard, and those that are needed to mask or weight them.
         """
         parts = [member for name in self._labels for member in _MEMBERS[name]]
         row = with_columns(row, {"pixels": self._pixels})
@@ -137,9 +137,9 @@ class ItemReader:
         return item | {name: torch.tensor(array) for name, array in arrays.items()}
 
     def _find_shortest_length(self) -> int:
-        """Returns the default number of frames per sample: the length of the shortest clip that `curate` kept whole.
+        """Returns the default number of frames per sample: the length of the shortest clip that `curate` kept in full.
 
-        If all clips are only partly usable, it is the length of the shortest usable frame range.
+        If all clips were trimmed to the frames that passed the checks, it is the shortest trimmed length.
         """
         lengths_by_is_whole = {True: set[int](), False: set[int]()}
         for kept in self._kept_rows():
@@ -208,20 +208,20 @@ class ItemReader:
 
     def _resize_labels(self, clip: AnnotatedClip) -> Iterator[tuple[str, np.ndarray]]:
         """Yields (name, array) for the clip's frames and each requested label, resized and cropped to `size`."""
-        view = Resize.covering(clip.shape[1:], self.size)
+        resize = Resize.covering(clip.shape[1:], self.size)
 
         def resize_frames(resize_frame: Callable[[np.ndarray], np.ndarray], label: np.ndarray) -> np.ndarray:
-            return label if view.source == view.size else np.stack([resize_frame(frame) for frame in label])
+            return label if resize.source == resize.size else np.stack([resize_frame(frame) for frame in label])
 
         if "rgb" in self._labels:
-            yield "rgb", resize_frames(view.rgb, clip.rgb)
+            yield "rgb", resize_frames(resize.rgb, clip.rgb)
         if clip.cameras and "cameras" in self._labels:
             yield "world_from_cam", clip.cameras.world_from_cam.astype(np.float32)
-            yield "intrinsics", view.intrinsics(clip.cameras.intrinsics).astype(np.float32)
+            yield "intrinsics", resize.intrinsics(clip.cameras.intrinsics).astype(np.float32)
         if clip.depth and "depth" in self._labels:
-            yield "depth", resize_frames(view.depth, clip.depth.z)
+            yield "depth", resize_frames(resize.depth, clip.depth.z)
         if clip.flow and "flow" in self._labels:
-            yield "flow", resize_frames(view.flow, clip.flow.forward)
+            yield "flow", resize_frames(resize.flow, clip.flow.forward)
         if self._labels.isdisjoint({"dynamic", "scene_flow"}):
             return
 
@@ -229,11 +229,11 @@ class ItemReader:
         nowhere = np.zeros(clip.shape, bool)
         motion = clip.motion or Motion.of_masks(nowhere, "", unknown=~nowhere)
         if "dynamic" in self._labels:
-            yield "dynamic", resize_frames(view.nearest, motion.dynamic)
-            yield "unknown", resize_frames(view.nearest, nowhere if motion.unknown is None else motion.unknown)
+            yield "dynamic", resize_frames(resize.nearest, motion.dynamic)
+            yield "unknown", resize_frames(resize.nearest, nowhere if motion.unknown is None else motion.unknown)
         if "scene_flow" in self._labels:
-            yield "scene_flow", resize_frames(view.nearest, motion.scene_flow)
-            yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid)
+            yield "scene_flow", resize_frames(resize.nearest, motion.scene_flow)
+            yield "scene_flow_valid", resize_frames(resize.nearest, motion.scene_flow_valid)
 
     def _resize_loss_weights(self, weights: LabelWeights) -> Iterator[tuple[str, np.ndarray]]:
         """Yields (name, array) for the loss weights of each requested label, at the sample's length and size."""

@@ -15,8 +15,7 @@ class AccelerateLoaderInfo:
     """Describes a data loader from `Accelerator.prepare`, which reads all items and splits them among the ranks."""
 
     items_per_step: int
-    """How many consecutive items it takes from one worker. It repeats or drops items if it gets fewer before the
-    end."""
+    """How many consecutive items the loader takes from one worker. If it gets fewer, it repeats or drops items."""
     needs_tensors: bool
     """Whether the items of a pipeline are sent to other ranks as they are, which fails for text."""
 

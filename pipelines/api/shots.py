@@ -65,6 +65,7 @@ class Shot:
     """Why the shot was not joined with the one before it, where tracking was lost, and why clips were only chained."""
 
     def __init__(self, joined: shots.Shot) -> None:
+        """Wraps consecutive clips that were aligned in one coordinate frame. Use `read_shots` to get a shot."""
         self._joined = joined
         self.name = joined.name
         self.source = joined.rows[0]["source"]

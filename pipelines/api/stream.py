@@ -137,7 +137,7 @@ class _RoundRobinSlice:
     block: int = 1
 
     def positions(self, first: int, count: int) -> Int64[np.ndarray, " N"]:
-        """Returns the indices of this worker's items among `count` items, relative to the first one, `first`."""
+        """Returns this worker's items among the `count` that begin at index `first`, as offsets from `first`."""
         return np.flatnonzero(np.arange(first, first + count) // self.block % self.num_readers == self.number)
 
     def count(self, num_items: int) -> int:
@@ -177,8 +177,8 @@ class _DistributedRowSource:
         return vars(self), detect_rank()
 
     def __setstate__(self, state: tuple[dict[str, Any], RankInfo]) -> None:
-        attributes, role = state
-        vars(self).update(attributes, _senders={os.getpid(): role})
+        attributes, rank_info = state
+        vars(self).update(attributes, _senders={os.getpid(): rank_info})
 
     def role(self) -> RankInfo:
         """Returns the rank of the calling process. A spawned worker has that of the process which started it."""
@@ -202,8 +202,8 @@ class _DistributedRowSource:
     def __call__(self, epoch_rows: int | None) -> Iterator[dict[str, Any]]:
         """Yields the metadata rows of the clips that this data loader worker gets in one pass over the dataset.
 
-        If `with_epoch` has set a length, `epoch_rows`, the worker continues where it stopped. Otherwise it begins a new
-        pass.
+        `epoch_rows` is the epoch length from `with_epoch`. With it, the worker continues where it stopped, and without
+        it, the worker begins a new pass. A preceding `set_epoch` overrides both.
         """
         has_epochs = epoch_rows is not None
         rank_info = self.role()
@@ -240,47 +240,48 @@ class _DistributedRowSource:
             num_read += 1
             yield row | {"__key__": row["clip_id"]}  # webdataset copies it into the item
 
-    def _assign_slice(self, role: RankInfo, worker: int, num_workers: int, has_epochs: bool) -> _RoundRobinSlice:
-        """Chooses which clips a loader worker reads.
+    def _assign_slice(self, rank_info: RankInfo, worker: int, num_workers: int, has_epochs: bool) -> _RoundRobinSlice:
+        """Gives a data loader worker its round-robin share of the clips, among all workers of all ranks.
 
-        Under Accelerate, which splits the data itself, ranks are ignored.
+        Under Accelerate, which splits the data among the ranks itself, only the workers of one rank take turns.
         """
-        rank, num_ranks = (0, 1) if role.prepared else (role.rank, role.num_ranks)
-        block = role.prepared.items_per_step if role.prepared else 1
+        rank, num_ranks = (0, 1) if rank_info.prepared else (rank_info.rank, rank_info.num_ranks)
+        block = rank_info.prepared.items_per_step if rank_info.prepared else 1
         number = worker * num_ranks + rank
         if has_epochs:  # a reader without a clip repeats that of another, or the other ranks would wait for its steps
             number %= math.ceil(self._num_items / block)
         return _RoundRobinSlice(number=number, num_readers=num_workers * num_ranks, block=block)
 
-    def _count_repeated(self, role: RankInfo) -> int:
+    def _count_repeated(self, rank_info: RankInfo) -> int:
         """Returns how many clips must be repeated per pass over the dataset, so that all ranks take equally many steps.
 
-        Ranks without a process group do not wait for each other, so they repeat nothing.
+        Ranks without a process group do not wait for each other, so they repeat nothing. Raises InputError if such a
+        rank would get no clip.
         """
-        if role.is_in_group:
-            return -self._num_items % role.num_ranks
-        if role.num_ranks > self._num_items:
+        if rank_info.is_in_group:
+            return -self._num_items % rank_info.num_ranks
+        if rank_info.num_ranks > self._num_items:
             raise InputError(
-                f"there are more readers than clips, {role.num_ranks} ranks for {self._num_items} clips, "
+                f"there are more readers than clips, {rank_info.num_ranks} ranks for {self._num_items} clips, "
                 "so some ranks would get no data; "
                 "use `.with_epoch(n)`, which repeats clips, or fewer ranks"
             )
         return 0
 
-    def _seed_of(self, role: RankInfo) -> int:
+    def _seed_of(self, rank_info: RankInfo) -> int:
         if self._seed is not None:
             return self._seed
         # accelerate needs the same order on all ranks, and the seeds of torch often differ between them
-        return 0 if role.prepared else self._torch_seed
+        return 0 if rank_info.prepared else self._torch_seed
 
     def _iterate_pass(
-        self, role: RankInfo, reader: _RoundRobinSlice, pass_number: int, length: int
+        self, rank_info: RankInfo, reader: _RoundRobinSlice, pass_number: int, length: int
     ) -> Iterator[dict[str, Any]]:
         """Yields the metadata rows of one loader worker's clips, for one pass over the dataset.
 
-        Each `pass_number` has its own shuffled order. A worker with fewer than `length` clips repeats one clip.
+        With shuffling, each `pass_number` has its own order. A worker with fewer than `length` clips gets an extra one.
         """
-        rng = random.Random(f"{self._seed_of(role)} {reader.number} {pass_number}")
+        rng = random.Random(f"{self._seed_of(rank_info)} {reader.number} {pass_number}")
         groups = np.flatnonzero(self._items.counts).tolist()
         if self._shuffle:
             rng.shuffle(groups)
@@ -292,7 +293,7 @@ class _DistributedRowSource:
         yield from filters.shuffle(SHUFFLED_ROWS, SHUFFLED_ROWS, rng=rng)(worker_rows) if self._shuffle else worker_rows
 
         if length > reader.count(self._num_items):
-            yield self._read_row((pass_number + role.rank) % self._num_items)  # another clip in each pass
+            yield self._read_row((pass_number + rank_info.rank) % self._num_items)  # another clip in each pass
 
     def _read_row(self, item: int) -> dict[str, Any]:
         group = int(np.searchsorted(self._first_items, item, "right")) - 1

@@ -37,7 +37,7 @@ class ClipFilter:
         """Iterates over the index rows of the clips that pass the filters. `left_out` counts the others by reason.
 
         With `kept`, each row also says which frames and pixels `curate` excluded, and InputError is raised if the
-        dataset was not curated.
+        dataset has not been curated since its labels last changed.
         """
         if not self.kept:
             return filter_index_rows(dataset_folder, None, left_out, commercial=self.commercial)
@@ -109,7 +109,7 @@ def _add_exclusions(
 def filter_index_rows(
     dataset_folder: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool
 ) -> Iterator[IndexRow]:
-    """Yields the index row of each labeled clip that passes the curation and licence filters, without duplicates.
+    """Yields the index row of each labeled clip that passes the curation and licence filters, once per clip ID.
 
     `kept` holds the ID hashes of the clips that `curate` kept, or is None to accept all. `left_out` counts the rejected
     clips by reason.

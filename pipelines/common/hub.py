@@ -36,7 +36,8 @@ def parse_repository(dest: str, kind: Kind) -> str | None:
 def create(name: str, kind: Kind, *, private: bool) -> None:
     """Creates a repository on the Hugging Face Hub unless it exists. Call it first, to fail before any long work.
 
-    Raises InputError if it should be private but exists and is public, or if it has a README.md of the user's.
+    Raises InputError if the Hub cannot be used, if a repository that should be private is public, or if it has a
+    README.md that the user wrote or edited.
     """
     from huggingface_hub import HfApi, constants, get_token
 
@@ -83,9 +84,9 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
             api.upload_file(path_or_fileobj=content, path_in_repo=path, repo_id=name, repo_type=kind)
 
         remote_files = api.list_repo_files(name, repo_type=kind)
-        if stale_shards := [
-            path for path in remote_files if path.startswith("shards/clips-") and not Path(folder, path).exists()
-        ]:
+        remote_shards = [path for path in remote_files if path.startswith("shards/clips-")]
+        stale_shards = [path for path in remote_shards if not Path(folder, path).exists()]
+        if stale_shards:
             api.delete_files(name, stale_shards, repo_type=kind)
 
 
@@ -110,14 +111,14 @@ def was_downloaded(model: str) -> bool:
     """Returns whether a model of this name is in the Hugging Face cache. If not, the name may be that of a folder."""
     from huggingface_hub import try_to_load_from_cache
 
-    return _NAME.fullmatch(model) is not None and isinstance(
-        try_to_load_from_cache(model, "transformer/config.json"), str
-    )
+    if _NAME.fullmatch(model) is None:
+        return False
+    return isinstance(try_to_load_from_cache(model, "transformer/config.json"), str)
 
 
 @contextmanager
 def _explain_errors(name: str, advice: str = "") -> Iterator[None]:
-    """Turns the many kinds of errors of the hub's client into an InputError of one sentence."""
+    """Turns network and permission errors of the Hugging Face client into an InputError of one sentence."""
     from huggingface_hub import constants
     from huggingface_hub.errors import RepositoryNotFoundError
 

@@ -23,7 +23,7 @@ def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) ->
 
 
 def check_page(to: str) -> None:
-    """Raises InputError if `show` would refuse this folder, so that a command can ask before its work."""
+    """Raises InputError if a viewer page cannot be written to this folder, so that a command can fail early."""
     output.check(to, kinds.PAGE)
     if files.exists(files.join(to, MAIN_PAGE)):
         with output.write(to, kinds.PAGE) as target:

@@ -185,7 +185,7 @@ def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[An
 
 
 def _format_changed_options(base: CurateRecipe, recipe: CurateRecipe, only_from: CurateRecipe | None = None) -> str:
-    """Lists the options in which `recipe` differs from `base`, as `--set` takes them. Thresholds come last.
+    """Formats the first few options in which `recipe` differs from `base`, as `name=value`. Thresholds come last.
 
     With `only_from`, it lists only the values that this other recipe has too.
     """
@@ -201,6 +201,5 @@ def _format_changed_options(base: CurateRecipe, recipe: CurateRecipe, only_from:
         path if isinstance(value, dict) else f"{path}={json.dumps(value, ensure_ascii=False)}"
         for path, value in values.items()
     ]
-    return ", ".join(assignments) + (
-        f" and {len(paths) - MAX_NAMED_OPTIONS} more" if len(paths) > MAX_NAMED_OPTIONS else ""
-    )
+    num_omitted = len(paths) - MAX_NAMED_OPTIONS
+    return ", ".join(assignments) + (f" and {num_omitted} more" if num_omitted > 0 else "")

@@ -25,10 +25,11 @@ def curate(
     verbose: bool = False,
     notes: Sequence[str] = (),
 ) -> Summary | None:
-    """Selects clips, writes the report, and prints the summary followed by `notes`.
+    """Runs `worldreel curate`: selects the clips to train on, writes the report, and prints and returns the summary.
 
-    With `explain`, it only prints the verdicts of the clip with this ID. It raises InputError, after writing the
-    report, if no frame is kept.
+    `marks` are manual reviews by clip ID, and `notes` are printed after the summary. A `dry_run` writes nothing. With
+    `explain`, it only prints why the clip with this ID is kept or not, and returns None. If no frame is kept, it raises
+    InputError after writing the report.
     """
     with messages.warnings_last():
         for note in notes:

@@ -1,4 +1,4 @@
-"""`worldreel tools score`: adds the scores and motion words that clips lack, because they are older than a check.
+"""`worldreel tools score`: adds the quality scores and motion tags that were introduced after a clip was labeled.
 
 Workers measure single clips. The main process commits the index of a shard once all its clips are measured, so an
 interrupted command loses only the shards in progress.
@@ -48,7 +48,7 @@ class ScoreArguments(TypedDict):
 
 
 def add_scores(out: str, *, workers: int | None = None, address: str | None = None) -> int:
-    """Adds the missing scores and motion words to a dataset's index, and returns the number of annotated clips.
+    """Adds missing quality scores and motion tags to a dataset's index, and returns the number of annotated clips.
 
     Existing scores stay, because they were measured before the labels were compressed.
 
@@ -94,7 +94,10 @@ class Scorer:
     """The worker of `worldreel tools score`, which reads one clip per task and measures its missing quality scores."""
 
     def __init__(self, *, folder: str, versions: dict[str, str]) -> None:
-        """Raises InputError unless this machine has the checks of the main process, in the same `versions`."""
+        """Prepares a worker to score clips. Raises InputError if its checks differ from the main process's.
+
+        `folder` holds the shards, and `versions` has a hash of each check's code, by the check's name.
+        """
         import torch
 
         torch.set_num_threads(1)  # otherwise, sums would depend on the number of cores
@@ -150,7 +153,7 @@ class _Indexes:
         return sum(of_shard[shard_statistics.FACT].get("annotated", 0) for of_shard in facts)
 
     def read(self) -> Iterator[tuple[str, list[IndexRow], set[str]]]:
-        """Yields the name of each shard, the rows of its annotated clips, and its recorded attempts."""
+        """Yields each shard's name, the rows of its annotated clips, and the hashes of earlier fruitless attempts."""
         tables = map_ahead(shards.read_index, map(self._tar_uri, self._names), self._folder)
         for name, table in zip(self._names, tables, strict=True):
             rows = [row for row in table.to_pylist() if row["status"] == "annotated"]
@@ -193,7 +196,7 @@ class _Indexes:
 
 
 class _Scoring:
-    """Gives the incomplete clips to the workers, and collects their scores shard by shard."""
+    """Has workers measure the quality scores that clips lack, and stores the results shard by shard."""
 
     def __init__(self, indexes: _Indexes, checks: InstalledChecks, cpu_workers: CpuWorkers) -> None:
         self._indexes = indexes
@@ -204,9 +207,9 @@ class _Scoring:
         self._skipped_clips_by_plug_in = Counter[str]()
 
     def run(self) -> Counter[str]:
-        """Scores all incomplete clips on the workers, and commits the indexes of finished shards in batches.
+        """Measures the clips' missing quality scores on the workers, and commits finished shards in batches.
 
-        Returns how many clips were `scored`, were `complete` already, or `failed`.
+        Returns how many clips were `scored`, gained no new score (`complete`), or `failed`.
         """
         finished_updates = []
         next_commit_time = 0.0
@@ -270,7 +273,7 @@ class _Scoring:
         if values:
             update.values[row["clip_id"]] = values
 
-        # What is still missing cannot be measured on this clip, so it is tried again only if a check changes.
+        # What is still missing cannot be measured on this clip, so it is not tried again with the same inputs.
         missing = self._checks.find_missing(with_columns(row, values))
         if missing.checks:
             update.attempts.add(self._hash_attempt(row, missing))

@@ -24,7 +24,7 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
     """Prints the ID, verdict, source and reasons of each clip, for `worldreel clips`.
 
     A pipe gets exactly one line per clip, which scripts rely on. Raises InputError if only `kept` clips are wanted and
-    the folder has not been curated.
+    the dataset has not been curated since its labels last changed.
     """
     for clip in list_clips(dataset_folder, kept=kept, reason=reason):
         if as_json:
@@ -61,8 +61,7 @@ def show_similar(
 ) -> None:
     """Prints the `top` clips whose embeddings are most similar to a text, or to the clip with the ID `like`.
 
-    Each line has the ID, cosine similarity, source and caption. `kept` and `reason` filter the clips as in
-    `list_clips`.
+    Each line has the ID, cosine similarity, source and caption. See `list_clips` for the filters `kept` and `reason`.
     """
     from ...curate.corpus.search import nearest
     from ...curate.corpus.sorted_rows import hash_texts
@@ -120,10 +119,10 @@ def _how_to_embed(dataset_folder: str) -> str:
 
 
 def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
-    """Yields each clip's ID, source, verdict and reasons, from the selection or, if none is current, the indexes.
+    """Yields each clip's ID, source, verdict and reasons, from the last `curate` run or else from the annotation.
 
-    With `kept`, it yields only clips that have kept frames, and with `reason` only those whose reasons contain this
-    text. One batch at a time is in memory.
+    With `kept`, it yields only clips that have kept frames, which needs an up-to-date `curate` run. With `reason`, it
+    yields only those whose reasons contain this text. One batch at a time is in memory.
     """
     clips = _read_selection(dataset_folder) if kept or is_current(dataset_folder) else _read_indexes(dataset_folder)
     for clip in clips:

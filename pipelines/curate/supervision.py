@@ -19,7 +19,7 @@ _AS_JSON = TypeAdapter(dict[str, ClipCounts])
 def describe(target: Output, *, reads_shards: bool) -> list[str]:
     """Returns the lines of a table that shows how much of the selected data each training loss would use.
 
-    It is empty if no clip can be trained on. With `reads_shards`, clips are read to count their moving pixels.
+    It is empty if no clip can be trained on. With `reads_shards`, some clips are read to count their moving pixels.
     """
     selection = Selection(target.folder)
     try:
@@ -31,7 +31,7 @@ def describe(target: Output, *, reads_shards: bool) -> list[str]:
 
 
 def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:
-    """Counts the clips' moving pixels, and caches the counts with the report so that later runs reread no clip."""
+    """Counts the supervised moving pixels in a sample of the clips, and caches the counts beside the report."""
     cached_counts = {}
     if target.is_up_to_date(_COUNTS, ""):
         cached_counts = _AS_JSON.validate_json(files.read_bytes(target.uri(_COUNTS)))

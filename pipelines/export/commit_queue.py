@@ -33,7 +33,7 @@ class CommitQueue:
         self._have_moves_succeeded = True
 
     def add(self, key: str, result: RecordEntry, staged_files: Mapping[str, StagedFile]) -> None:
-        """Queues a result, together with those of its files that are new."""
+        """Queues an exported clip or shot for the next commit. `staged_files` are those of its files that are new."""
         if staged_files:
             self._files_by_key[key] = staged_files
         if self._target.results.get(key) != result:
@@ -62,7 +62,7 @@ class CommitQueue:
         return tasks
 
     def finish_move(self, outcome: Outcome) -> None:
-        """Takes the outcome of a task of `commit_batch`. If one has failed, this process moves the remaining files."""
+        """Counts a finished move task. After the batch's last one, it moves any files that failed tasks have left."""
         self._have_moves_succeeded &= isinstance(outcome, Done)
         self._num_moving -= 1
         if not self._num_moving:

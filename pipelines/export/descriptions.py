@@ -27,7 +27,10 @@ def encode(description: Description) -> bytes:
 
 
 def read(uri: str) -> Description:
-    """Reads the JSON metadata of an exported clip or shot. A missing file gives an empty list of sequences."""
+    """Reads the JSON metadata of an exported clip or shot. A missing file counts as an empty export.
+
+    Raises InputError if the file is not valid JSON.
+    """
     try:
         content = files.read_bytes(uri)
     except NotFound:
@@ -112,8 +115,7 @@ def predict_summary(rows: list[IndexRow]) -> Description:
 def restore_rows(description: Description, rows: list[IndexRow]) -> list[IndexRow]:
     """Returns the index rows with their source, split, licence and caption reset to the values at export time.
 
-    `description` is the export's JSON metadata. The caller uses the result to find out whether anything else has
-    changed.
+    `description` is the export's JSON metadata. Hashing the result shows whether anything else has changed since.
     """
     exported_values = {}
     for sequence in description["sequences"]:

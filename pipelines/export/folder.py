@@ -25,7 +25,7 @@ SPLITS = "splits.json"
 _LISTS = "lists"
 """The key of the result with the files that list many clips."""
 _OUTDATED = "outdated"
-"""A hash that no request has."""
+"""A placeholder that equals no real hash, so that the files count as outdated."""
 
 
 class ExportFolder:
@@ -36,7 +36,10 @@ class ExportFolder:
     """
 
     def __init__(self, target: Output, settings: dict[str, Any], format_: Format, *, redo: bool = False) -> None:
-        """Checks that an existing export has these settings, unless `redo` is set, and saves them in a new folder."""
+        """Opens an export folder, and saves the export's settings in it if it is new.
+
+        Raises InputError if the folder was exported with other settings, unless `redo` is set.
+        """
         self.target = target
         self.settings = settings
         self.format = format_
@@ -78,7 +81,7 @@ class ExportFolder:
         return not self.knows_files(key) or any(files.exists(self.target.uri(name)) for name in names)
 
     def find_files(self, key: str, sequence_name: str) -> list[str]:
-        """Returns the URIs of the existing files of one exported sequence. `key` identifies its clip or shot."""
+        """Returns the URIs of the existing files of one exported video, which belongs to the clip or shot `key`."""
         if self.knows_files(key):
             names = [name for name in self.target.results[key].files if name != key]
         else:
@@ -87,7 +90,7 @@ class ExportFolder:
         return list(filter(files.exists, uris))
 
     def delete_sequence(self, key: str, sequence_name: str, provenance: Provenance) -> None:
-        """Deletes the files of one exported sequence, and marks the rest of its shot (`key`) as outdated."""
+        """Deletes one exported video with its labels, and marks the other videos of its shot (`key`) as outdated."""
         description = self.read_description(key)
         description["sequences"] = [
             sequence for sequence in description["sequences"] if sequence["name"] != sequence_name
@@ -139,7 +142,7 @@ class ExportFolder:
         self.target.commit({key: amended}, {} if is_unchanged else {key: content})
 
     def commit_lists(self, captions: Mapping[str, str], dropped: set[str], *, is_complete: bool) -> None:
-        """Writes `splits.json` and the format's lists of all sequences, and deletes dropped clips in the same commit.
+        """Writes the JSON files that list the exported videos and splits, and deletes dropped clips in that commit.
 
         Args:
             captions: The caption of each sequence to list, by its name.

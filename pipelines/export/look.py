@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 
 
 MAX_POINTS = 400_000
-"""The approximate number of points in a PLY export, which a viewer on a laptop can still rotate smoothly."""
+"""A PLY export is subsampled to less than twice this many points, so that a laptop can rotate it smoothly."""
 MAX_SHOTS = 24
 """The most shots of an edited video that one command shows."""
 MAX_SHOT_FRAMES = 200
@@ -122,8 +122,8 @@ def look(
 def find_clip(dataset_folder: str, clip_id: str | None) -> tuple[IndexRow, AnnotatedClip]:
     """Reads a clip of a dataset by its ID, and returns its index row and the clip.
 
-    The default is the kept clip with the fewest warnings or, before `curate`, the first clip. While `annotate` is
-    running, finished clips are found even if their shard is not complete yet.
+    The default is the kept clip with the fewest warnings or, if none is kept, the first labeled clip. While `annotate`
+    is running, finished clips are found even if their shard is not complete yet.
     """
     try:
         row = find_row(dataset_folder, clip_id or _choose_default_clip(dataset_folder))
@@ -136,20 +136,20 @@ def find_clip(dataset_folder: str, clip_id: str | None) -> tuple[IndexRow, Annot
 
 
 def find_shot(dataset_folder: str, clip_id: str | None, *, join: bool) -> shots.Shot:
-    """Reads a clip as a `Shot`. With `join`, the shot also includes the adjacent clips of the same video."""
+    """Reads a clip as a `Shot`. `join` adds the adjacent clips of its video that can be aligned with it in 3-D."""
     row, clip = find_clip(dataset_folder, clip_id)
     if join:
-        for piece in _join_video(dataset_folder, row, with_other_shots=False):
-            if shots.has_clip(piece.rows, clip.id):
-                return piece
+        for shot in _join_video(dataset_folder, row, with_other_shots=False):
+            if shots.has_clip(shot.rows, clip.id):
+                return shot
     return shots.Shot.of_clip(row, lambda row, parts: clip)
 
 
 def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -> list[shots.Shot]:
-    """Joins the clip in `row` with its adjacent clips into shots, and warns about clips that cannot be joined.
+    """Aligns the clip in `row` and its adjacent clips in one coordinate frame, and returns them as a list of shots.
 
-    `with_other_shots` also joins the other shots of the video, up to `MAX_SHOTS`. The list is empty for a clip that
-    `annotate` has not packed into a shard yet.
+    Where two clips cannot be aligned, it warns and begins a new shot. `with_other_shots` adds the video's other shots,
+    up to `MAX_SHOTS`. The list is empty for a clip that `annotate` has not packed into a shard yet.
     """
     video_rows = (other for other in ALL_CLIPS.rows(dataset_folder, Counter()) if other["source"] == row["source"])
     groups = list(shots.consecutive(video_rows))
@@ -168,19 +168,19 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
         )
 
     read = functools.partial(shards.read_clip, shards.folder_of(dataset_folder))
-    pieces = []
+    joined_shots = []
     with messages.ProgressBar() as bar:
         for num_done, group in enumerate(shown_groups):
             if len(group) > 1:
                 bar.update(f"Joining {len(group)} clips from frame {group[0]['first_frame']} on", num_done, None)
-            pieces += shots.join_clips(group, read)
+            joined_shots += shots.join_clips(group, read)
 
-    for piece in pieces:
-        for warning in piece.warnings:
+    for shot in joined_shots:
+        for warning in shot.warnings:
             log.warning(terminal.plain(warning))
-        if piece.world.method_note:
-            messages.note(f"{piece.name}: {piece.world.method_note}")
-    return pieces
+        if shot.world.method_note:
+            messages.note(f"{shot.name}: {shot.world.method_note}")
+    return joined_shots
 
 
 def _as_clip(shot: shots.Shot) -> AnnotatedClip:
@@ -217,7 +217,7 @@ def _render_shot_page(
 
 
 def _default_id_for_shot(dataset_folder: str) -> str | None:
-    """Returns a clip of a video that has several clips. None means that the usual default clip is as good as any."""
+    """Returns the ID of a clip whose video has several clips, or None if the usual default clip should be shown."""
     long_videos = find_long_videos(dataset_folder)
     if not long_videos or find_row(dataset_folder, _choose_default_clip(dataset_folder))["source"] in long_videos:
         return None

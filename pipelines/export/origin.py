@@ -31,7 +31,7 @@ class SourceDataset:
         self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
 
     def with_split(self, row: IndexRow) -> IndexRow:
-        """Returns the index row with the split that `curate` gave the clip or its video, or else its stored one."""
+        """Returns the index row with the split that `curate` gave the clip or its video, or else its stored split."""
         split = self._splits.get(row["clip_id"]) or self._splits.get(row["source"]) or row.get("split")
         if split not in ("train", "validation", "test"):  # the split becomes a part of file names
             split = None
@@ -63,10 +63,10 @@ class SourceDataset:
 
     @functools.cached_property
     def identity(self) -> list[str]:
-        """Computes two hashes by which a later export recognizes this dataset. It is enough that one of them matches.
+        """Two hashes by which a later export recognizes this dataset. It is enough that one of them matches.
 
-        The first covers the path, so it stays if the dataset is deleted and labeled again. The second survives a move:
-        it covers the first line of the dataset's event log or, without a log, the tars. Nothing is stored, so the
+        The first hashes the path, so it survives deleting the dataset and labeling it again. The second survives a
+        move: it hashes the first line of the dataset's event log or, without a log, the tars. Nothing is stored, so the
         folder may be read-only.
         """
         first_event = journal.read_first_line(self.folder)

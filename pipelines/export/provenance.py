@@ -45,7 +45,10 @@ class Provenance:
     def from_rows(
         cls, origin: SourceDataset, rows: list[IndexRow], label_hashes: dict[str, str] | None = None
     ) -> "Provenance":
-        """Builds the provenance for an export of these clips. By default, label hashes are read from the shards."""
+        """Describes what an export of these clips is made from: their dataset, licences, splits and label hashes.
+
+        By default, the label hashes are read from the shards.
+        """
         if label_hashes is None:
             label_hashes = origin.hash_labels_by_id(rows)
         return cls(

@@ -37,7 +37,7 @@ class ExportReport:
     outdated: dict[str, str] = field(default_factory=dict)
     """Why the existing files of each clip were not replaced, by its ID."""
     unwanted_files: list[str] = field(default_factory=list)
-    """The files that still show a removed or filtered clip, because they also hold other clips."""
+    """The files that still show a removed or filtered clip, because they hold other clips too or were not recorded."""
     unselected: dict[str, str] = field(default_factory=dict)
     """Why each clip of this dataset stays in the folder although the command does not select it, by its ID."""
     unsuitable: dict[str, str] = field(default_factory=dict)
@@ -54,7 +54,7 @@ class ExportReport:
             self.captions.pop(name, None)
 
     def add(self, description: Description, *, is_new: bool) -> None:
-        """Adds the clip counts, captions and warnings from the JSON metadata of an exported clip or shot.
+        """Counts an exported clip or shot, and collects the captions and warnings from its JSON metadata.
 
         `is_new` is False if the files were already up to date.
         """
@@ -100,14 +100,14 @@ class ExportReport:
         self._raise_if_incomplete(to)
 
     def show_deletions(self) -> None:
-        """Prints how many clips have left the export, and names every file that should have left it too."""
+        """Prints how many clips were deleted from the export, and warns about files that still show unwanted clips."""
         if self.deleted:
             messages.result(f"Deleted the files of {number(self.deleted, 'clip')} that this export no longer includes.")
         if self.unwanted_files:
             messages.warning("These files still show clips that were removed or filtered out:", *self.unwanted_files)
 
     def _raise_if_incomplete(self, to: str) -> None:
-        """Raises InputError if clips failed or are outdated, if removed clips remain, or if nothing was exported."""
+        """Raises InputError if clips failed or are outdated, if removed clips remain, or if no clip was exportable."""
         if self.failures:
             ((reason, _),) = Counter(self.failures.values()).most_common(1)
             raise InputError(

@@ -18,7 +18,7 @@ class NoClipPasses(InputError):
 
 @dataclass(frozen=True, kw_only=True)
 class ExportRequest:
-    """The options of one `worldreel export` command that choose which clips to export.
+    """The options of one `worldreel export` command, such as its clip filters, that are not fixed for the folder.
 
     Unlike the format and the frame size, they may differ between commands that write to the same folder.
     """

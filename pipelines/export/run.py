@@ -35,7 +35,7 @@ from .worker import Exporter, load_format, parse_size
 def export(
     dataset_folder: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False, redo: bool = False
 ) -> Path:
-    """Writes all labels of one clip, or of its shot, into the local folder `to`.
+    """Exports one clip or its shot to a local folder, for COLMAP and nerfstudio, with depth, flow and mask files.
 
     The arguments are those of `export_all`. See `look.find_clip` for the default clip.
 
@@ -73,10 +73,10 @@ def export(
 
 @contextmanager
 def _withdraw_removed(target: Output, origin: SourceDataset) -> Iterator[None]:
-    """Deletes a single-clip or single-shot export whose clips have all been removed from the dataset.
+    """Deletes an exported clip or shot on entry, if the user has removed all its clips from the dataset.
 
-    If only some of its clips were removed, the `with` block is expected to overwrite the export. If the block raises
-    InputError instead, a warning names the removed clips that are still visible.
+    If only some were removed, the `with` block is expected to overwrite the export. If the block raises InputError
+    instead, a warning names the removed clips that the files still show.
     """
     shown_removed_ids = set()
     for key, result in list(target.results.items()):
@@ -166,7 +166,7 @@ def export_all(
     try:
         groups = request.choose_groups(dataset_folder, report.filtered, shot=shot)
     except InputError as error:
-        # Removals and licences reach an existing export even if there is nothing to write.
+        # Even with nothing to export, an existing export must lose its removed clips and get the current licences.
         if output.kind_of(to) is kinds.EXPORT:
             with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
                 folder = ExportFolder(target, settings, format_)

@@ -27,7 +27,7 @@ class MissingLabels(InputError):
 
 @dataclass(frozen=True, eq=False)
 class Frame:
-    """One frame with its labels, which are resized when they are asked for."""
+    """One frame of an exported video. Its labels are resized to the export's resolution on access."""
 
     number: int
     """The frame's index in the sequence."""
@@ -95,13 +95,13 @@ class ExportSequence:
     def __init__(
         self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool, undistort: bool = True
     ) -> None:
-        """Prepares the export of a shot.
+        """Reads the metadata of a clip or shot, and works out how its frames are resized for the export.
 
         Args:
             shot: The clips to export.
             size: The size of the exported frames.
             sources: Reads the frames from the source video, unless the size is `stored`.
-            even: Whether to crop a row or a column if that makes the size even, as H.264 video needs it.
+            even: Whether to crop the size `source` or `stored` to even numbers, which H.264 video needs.
             undistort: Whether to remove the lens distortion that was estimated when the clips were joined.
         """
         self.shot = shot
@@ -133,9 +133,8 @@ class ExportSequence:
         except InputError as error:
             self._fall_back_to_stored_frames(error)
         if isinstance(size, str):
-            self.view = Resize(
-                stored_size, full_size, (full_size[0] // 2 * 2, full_size[1] // 2 * 2) if even else full_size
-            )
+            cropped_size = (full_size[0] // 2 * 2, full_size[1] // 2 * 2) if even else full_size
+            self.view = Resize(stored_size, full_size, cropped_size)
         else:
             self.view = Resize.covering(stored_size, size)
 
@@ -168,7 +167,10 @@ class ExportSequence:
             start += len(clip.rgb)
 
     def _read_rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
-        """Reads a clip's frames from its source video. Returns the stored frames if that is not wanted, or fails."""
+        """Reads a clip's frames from its source video, or returns the shard's frames for `--size stored`.
+
+        If the video cannot be read, it adds a warning, and uses the shards' frames from then on.
+        """
         if self._sources is None:
             return clip.rgb
         try:

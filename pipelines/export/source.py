@@ -40,7 +40,7 @@ class SourceReader:
     ) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads a clip's frames from its source video. `undistortion` is the one that was applied to the clip.
 
-        Raises InputError if the video is gone or differs from the stored frames.
+        Raises InputError if the video cannot be read, or if the clip's first frame differs from the stored one.
         """
         self._sign(clip.source)
         rgb = source_map.load_frames(clip, size, probe=self._probe)

@@ -19,8 +19,8 @@ _PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "flow.backward",
 def track_sequence(sequence: ExportSequence) -> tuple[Queries, Tracks]:
     """Samples query points in an exported clip or shot, and tracks them in 3-D.
 
-    A static point is tracked through the whole shot, and a moving point from the start of its own clip until it is
-    lost. The clips share one budget of queries, so that the result grows only linearly with the shot's length.
+    Static points are followed into all other clips of the shot, and moving points only into later ones. The clips share
+    one budget of queries, so that the result grows only linearly with the shot's length.
 
     Returns:
         The queries as rows of (frame, x, y) in the exported video, and their tracks.

@@ -55,9 +55,9 @@ class _ExportPlan:
 
 
 class ExportUpdate:
-    """One update of an export. Call `write` with the requested clips, and then `finish`.
+    """Brings an export folder up to date with its dataset. Call `write` with the requested clips, and then `finish`.
 
-    A *result* is the files of one clip or, with `--shot`, of the chosen clips of a shot. Its key names its first clip.
+    The files of one clip or, with `--shot`, of one shot are tracked together, under a key that names the first clip.
     """
 
     def __init__(
@@ -96,10 +96,11 @@ class ExportUpdate:
         queue.commit_batch()  # only results without new files can be left
 
     def finish(self, *, knows_clips: bool = True) -> None:
-        """Cleans up the clips that remain from earlier exports, and writes the lists of all sequences.
+        """Cleans up the clips that remain from earlier exports, and writes the JSON lists of the exported videos.
 
-        Clips that were removed, filtered out or exported again as a part of another shot are deleted. `knows_clips` is
-        False if the command could not find out which clips pass its filters, so that none counts as filtered out.
+        It deletes clips that were removed from the dataset, were exported again within another shot, or no longer pass
+        the filters that they were exported with. `knows_clips` is False if the filters could not be applied, so that no
+        clip counts as filtered out.
         """
         report = self._report
         if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
@@ -175,7 +176,8 @@ class ExportUpdate:
     def _check_reusability(self, key: str, plan: _ExportPlan) -> tuple[Provenance, bool]:
         """Checks whether the frames and labels exported under `key` are complete and still match the dataset.
 
-        Returns the provenance that a new export would have, and whether the existing files can be reused.
+        Returns the provenance (dataset, label hashes and options) that a new export would have, and whether the files
+        can be reused. It also fills in the hashes that an earlier release did not record for unchanged files.
         """
         group = plan.group
         description = plan.description
@@ -204,7 +206,8 @@ class ExportUpdate:
     def _make_task(self, plan: _ExportPlan) -> Task | None:
         """Creates the worker task that exports a clip or shot, or that only updates its metadata.
 
-        Returns None if the files are up to date, if they must not be replaced, or if the clip cannot be read.
+        If the files are up to date or must not be replaced, or if the clip cannot be read, it notes that in the report
+        and returns None.
         """
         rows = plan.group.rows
         if plan.error is not None:
@@ -233,8 +236,8 @@ class ExportUpdate:
     def _handle_worker_result(self, plan: _ExportPlan, answer: dict[str, Any], staging: str) -> None:
         """Queues the files that a worker has exported for their commit.
 
-        They are discarded instead if the worker's machine does not see the source video, or if they would lose data
-        that the existing files have. `answer` is the return value of `Exporter`.
+        They are discarded instead if the source video exists here but not on the worker's machine, or if they would
+        lose data that the existing files have. `answer` is the return value of `Exporter`.
         """
         description = answer["description"]
         plan.provenance = replace(
@@ -303,7 +306,8 @@ class ExportUpdate:
     def _refuse_if_blocked(self, rows: list[IndexRow], new: Provenance) -> bool:
         """Returns True, and reports the clips as outdated, if overwriting their exported files would lose data.
 
-        `new` describes the export that would replace them. With `--redo`, nothing is refused.
+        `new` describes the export that would replace them. If the source video is unreadable, their JSON metadata is
+        still updated. With `--redo`, nothing is refused.
         """
         if self._request.redo:
             return False
@@ -332,15 +336,15 @@ class ExportUpdate:
         if self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids):
             return True
         replaces_filters = request.redo and request.is_for_whole_dataset
-        return self._origin.has_identity(existing.dataset) and (
-            replaces_filters or existing.request == request.hash_filters()
-        )
+        is_same_dataset = self._origin.has_identity(existing.dataset)
+        return is_same_dataset and (replaces_filters or existing.request == request.hash_filters())
 
     def _update_leftover(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
-        """Updates a previously exported clip or shot that this command has neither rewritten nor dropped.
+        """Updates a clip or shot of an earlier export that this command has neither rewritten nor dropped.
 
-        Its licences are refreshed. A sequence that consists only of `unwanted_ids` is deleted if its files are known.
-        Other sequences with such clips are taken off the lists, and their files are reported to the user.
+        Its licences are refreshed if it came from this dataset. `unwanted_ids` are removed or filtered clips. An
+        exported video with only such clips is deleted if its files are known. Other videos with such clips are taken
+        out of the JSON lists, and their files are reported to the user.
         """
         existing = self._existing[key]
         licences = {clip_id: self._origin.licences.get(clip_id, old) for clip_id, old in existing.licences.items()}

@@ -19,10 +19,10 @@ from .request import ExportRequest
 
 
 def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:
-    """Registers files of an old export as worldreel's own, so that they may be overwritten.
+    """Registers the files `names` of an old export as worldreel's own, so that they may be overwritten.
 
-    Early releases wrote the same `names`, but did not list them in the folder's record. Such an export is recognized by
-    an entry `key` or `marker` without a fingerprint.
+    Early releases did not keep track of the files that they wrote. It does nothing unless the export is that old, which
+    shows in a missing fingerprint under `key` or `marker` in the folder's record.
     """
     if any(name in target.results and not target.results[name].fingerprint for name in (key, marker)):
         entry = target.results.get(key, RecordEntry())
@@ -86,7 +86,7 @@ def _recover_filter_hashes(
     """Works out which exports of an earlier release came from this dataset, and which clip filters they used.
 
     Those releases stored only one hash of the dataset's path and the filters, which they called `choice`.
-    `foreign_choices` have exported videos that this dataset lacks, so they count only if their hash matches.
+    `foreign_choices` are the hashes of exports with videos that this dataset lacks.
 
     Returns:
         For each `choice` of this dataset, the hash of its filters, or "" if the filters are unknown.
@@ -97,7 +97,7 @@ def _recover_filter_hashes(
 
     filter_hashes: dict[str | None, str] = {}
     for choice, clip_ids in clips_by_choice.items():
-        # After a move, the hash tells nothing. The journal does, and the command is taken to be a repetition.
+        # The hash cannot match if the dataset has moved. If its journal names this folder, assume the same filters.
         if clip_ids & origin.clip_ids or clip_ids & origin.removed_ids:
             if choice is None:
                 filter_hashes[choice] = ""

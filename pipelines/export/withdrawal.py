@@ -29,7 +29,11 @@ def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> 
 
 
 def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
-    """Warns about removed or relicensed clips in a copy of a dataset, or empties the copy if no clip may stay."""
+    """Warns if a copy of a dataset, such as a publication, holds clips that were since removed or relicensed.
+
+    If all its clips were removed, it deletes them instead. Relicensed clips count as removed if the copy was made from
+    this dataset and the licence or curation filters leave no clip (`no_clip_passes`).
+    """
     # Another dataset may state other licences for the same clips, which is no reason to delete them.
     deletes_relicensed = no_clip_passes and _is_copy_of(origin, copy_folder)
 

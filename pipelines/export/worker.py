@@ -76,8 +76,8 @@ class Exporter:
         """Runs one export task: it exports clips, updates only their metadata, or moves committed files into place.
 
         Returns:
-            The clips' JSON metadata as `description`, and their `staged_files` by name. An export also returns the
-            `label_hashes`, and `is_source_missing` if this machine lacks a source video that should be on a disk.
+            The clips' JSON metadata as `description` and their `staged_files` by name, or an empty dict for a move.
+            An export adds the `label_hashes`, and `is_source_missing`: whether this machine lacks a local source video.
         """
         if commit_queue.is_move(task):
             commit_queue.move_files(task)
@@ -106,8 +106,7 @@ class Exporter:
     def _export(self, arguments: ExportArguments, stager: _Stager) -> dict[str, Any]:
         """Writes the frames and labels of a clip or shot to the staging folder, and returns their JSON metadata.
 
-        The metadata has `left_out` if clips lack required labels, and `source_stamp` if the source video could not be
-        read.
+        The metadata has `left_out` if clips lack required labels, and `source_stamp` if the source video is unreadable.
         """
         description: dict[str, Any] = {"sequences": []}
         for shot in shots.join_clips(arguments["solved_rows"], self._read, arguments["rows"]):

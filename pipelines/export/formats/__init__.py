@@ -1,4 +1,4 @@
-"""The formats of `worldreel export`, one file each.
+"""The formats of `worldreel export`, one file each, and the code that they share.
 
-A file has a `FORMAT`, which writes one `Sequence` into a local folder.
+The file of a `--format` has a `FORMAT`, which writes one `ExportSequence` into a local folder.
 """

@@ -84,8 +84,8 @@ def _inverse_depth_range(sequence: ExportSequence) -> tuple[float, float]:
 def _fill_inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
     """Returns a frame's inverse depth with all holes filled, because a control video cannot mark missing values.
 
-    The sky and large holes are infinitely far, because depth networks leave the sky empty. Small holes take the nearest
-    valid value.
+    The sky and large holes are infinitely far, because depth networks leave the sky empty. Small holes take the value
+    of the nearest pixel outside them. The result has the size of the export.
     """
     depth = frame.clip.depth
     motion = frame.clip.motion

@@ -10,8 +10,7 @@ from . import colmap, ply, points, writers
 
 OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
 DEPTH_PNG_SCALE = 1000.0
-"""Values of 16-bit PNG depth per unit of the cameras, as nerfstudio expects. Depth that does not fit is written as
-unknown."""
+"""The factor from depth to 16-bit PNG values that nerfstudio expects. Depth that does not fit is written as 0."""
 
 
 def write(sequence: ExportSequence, root: Path) -> None:
@@ -24,7 +23,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
 
 
 def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path) -> None:
-    """Writes the images, masks, 16-bit depth maps and `transforms.json` of a nerfstudio dataset."""
+    """Writes a nerfstudio dataset's images and masks and, if those labels exist, its depth and `transforms.json`."""
     entries = []
     has_depth = sequence.has("depth")
     has_cameras = sequence.has("cameras")

@@ -36,8 +36,8 @@ def write(sequence: ExportSequence, root: Path, *, with_motion: bool) -> None:
             "prompt": sequence.caption,
             "fps": sequence.fps,
             "metric": sequence.shot.metric,
+            "scale_source": sequence.shot.scale_source,
         }
-        sequence_values["scale_source"] = sequence.shot.scale_source
         if with_motion:
             _, tracks = track_sequence(sequence)
             sequence_values |= {
@@ -101,21 +101,21 @@ def _collect_frame_arrays(frame: Frame) -> dict[str, Any]:
 
 def _collect_flow_arrays(sequence: ExportSequence, frame: Frame, next_frame: Frame) -> dict[str, Any]:
     """Returns the optical flow and scene flow from a frame to the next, also across the boundary of two clips."""
-    view = frame.view
+    resize = frame.view
     flow = frame.flow
     if next_frame.clip is not frame.clip:
         seam = sequence.shot.measure_seam(frame.clip, next_frame.clip)
-        flow = view.flow(seam.flow)
+        flow = resize.flow(seam.flow)
         scene_flow = seam.scene_flow
         valid = seam.scene_flow_valid
     elif (motion := frame.clip.motion) is not None:
         scene_flow = motion.scene_flow[frame.t]
         valid = motion.scene_flow_valid[frame.t]
     else:
-        scene_flow = np.zeros((*view.source, 3), np.float32)
-        valid = np.zeros(view.source, bool)
+        scene_flow = np.zeros((*resize.source, 3), np.float32)
+        valid = np.zeros(resize.source, bool)
 
-    arrays = {"scene_flow": view.nearest(scene_flow), "scene_flow_valid": view.nearest(valid)}
+    arrays = {"scene_flow": resize.nearest(scene_flow), "scene_flow_valid": resize.nearest(valid)}
     return arrays | {"flow": flow} if sequence.has("flow") else arrays
 
 

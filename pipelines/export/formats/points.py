@@ -57,9 +57,8 @@ def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> SparsePointClou
         p_cam = camera.transform(camera.invert(pose), p_world[alive])
         projected = distort_pixels(camera.project(p_cam, intrinsics, near=1e-9), intrinsics, k1)
         uv = uv + _sample(clip.flow.forward[t - 1], uv) if t and clip.flow else projected
-        seen = (
-            (np.linalg.norm(uv - projected, axis=1) < MAX_ERROR_PX) & sample_nearest(usable, uv) & _is_inside(uv, view)
-        )
+        is_consistent = np.linalg.norm(uv - projected, axis=1) < MAX_ERROR_PX
+        seen = is_consistent & sample_nearest(usable, uv) & _is_inside(uv, view)
         alive = alive[seen]
         uv = uv[seen]
         projected = projected[seen]

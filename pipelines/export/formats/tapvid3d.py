@@ -80,7 +80,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
 def _describe_partial_tracks(
     sequence: ExportSequence, is_partial: Bool[np.ndarray, " N"], is_moving: Bool[np.ndarray, " N"]
 ) -> str:
-    """Builds the warning that counts the tracks left out of a TAPVid-3D export because they are lost while in view."""
+    """Builds the warning that counts the tracks left out of TAPVid-3D's `tracks_XYZ` because they are lost in view."""
     text = f"{is_partial.sum()} of {len(is_partial)} tracks were left out of `tracks_XYZ`"
     if is_moving.any():
         is_left_out = is_partial[is_moving]

@@ -12,7 +12,7 @@ from . import writers
 _FIRST_PHRASES = ("background", "sky", "dynamic")
 """The names of the mask values 0, 1 and 2. The instances follow; `dynamic` marks other dynamic or unknown pixels."""
 SKY_DEPTH = 1000.0
-"""The depth that is written for the sky, beyond the scene, because GEN3C drops pixels without depth."""
+"""The least depth that is written for the sky, because GEN3C drops pixels without depth."""
 GEN3C_FRAMES = 121
 
 

@@ -59,7 +59,7 @@ def publish(
     workers: int | None = None,
     address: str | None = None,
 ) -> PublicationSummary:
-    """Writes or updates the shards, the card and the previews of a publication.
+    """Publishes a dataset as WebDataset shards with a dataset card and previews, or updates an earlier publication.
 
     New shards replace the old ones in one commit, together with the card. An interrupted call resumes when it is
     repeated. A clip that fails does not stop the others, so pass the result to `raise_if_incomplete`.
@@ -122,9 +122,9 @@ def raise_if_incomplete(published: PublicationSummary) -> None:
 
 @contextlib.contextmanager
 def _discard_on_refusal(origin: SourceDataset, folder: str) -> Iterator[None]:
-    """Cleans up after an earlier, interrupted `publish` if the `with` block raises InputError.
+    """If the `with` block raises InputError, deletes removed clips from the leftovers of an interrupted `publish`.
 
-    It deletes the unfinished files that hold clips which have since been removed from the dataset.
+    Otherwise, clips that the user has removed from the dataset would survive in those unfinished files.
     """
     try:
         yield
@@ -141,7 +141,10 @@ def _start_grouping(origin: SourceDataset, which: ClipFilter, published: Publica
 
 
 def _check_update(target: Output, origin: SourceDataset, *, is_for_hub: bool, redo: bool) -> None:
-    """Raises InputError if publishing would overwrite a user's file or, without `redo`, lose published data."""
+    """Raises InputError if publishing would overwrite a user's file or, without `redo`, lose published data.
+
+    For the Hub, `target` is the dataset's own upload folder, so it is not checked for clips of another dataset.
+    """
     upgrade.check_card(target, hub.CARD)
     target.check_names([hub.CARD, READER, PREVIEWS])
     if redo:

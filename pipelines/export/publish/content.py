@@ -88,27 +88,29 @@ def assemble(folder: str, row: IndexRow, conversion: Conversion | None) -> Shard
 
 
 def without_paths(facts: Mapping[str, Any]) -> dict[str, Any]:
-    """Removes this machine's folders, which often hold the user's name, from an index row or a clip's JSON member.
+    """Removes local folder names, which often hold the user's name, from a clip's metadata before it is published.
 
-    A hash takes the place of the source's folder, so that videos of the same name stay apart.
+    A hash replaces the source video's folder, so that videos of the same name stay apart. The caption and the other
+    fields in `_VERBATIM` are not changed.
     """
     source = public_source = facts["source"]
     if _FOLDERS.search(source) and not files.is_remote(source):
         folder, _, name = source.rstrip("/").rpartition("/")
         public_source = f"{config.digest(folder, 4)}/{name}"
 
-    def shorten(value: Any) -> Any:
+    def strip_folders(value: Any) -> Any:
+        """Recursively strips the folders from absolute paths in strings, dictionaries, lists and tuples."""
         if isinstance(value, float):  # first, because nearly all values are scores or coordinates
             return value
         if isinstance(value, str):
             return public_source if value == source else _FOLDERS.sub("", value)
         if isinstance(value, dict):
-            return {name: shorten(item) for name, item in value.items()}
+            return {name: strip_folders(item) for name, item in value.items()}
         if isinstance(value, (list, tuple)):
-            return type(value)(map(shorten, value))
+            return type(value)(map(strip_folders, value))
         return value
 
-    return dict(facts) | {name: shorten(value) for name, value in facts.items() if name not in _VERBATIM}
+    return dict(facts) | {name: strip_folders(value) for name, value in facts.items() if name not in _VERBATIM}
 
 
 def _has_exclusions(row: IndexRow) -> bool:
@@ -138,9 +140,9 @@ def _complete_members(folder: str, row: IndexRow, conversion: Conversion) -> dic
 
 
 def _score_again(kept: AnnotatedClip, stored: AnnotatedClip) -> AnnotatedClip:
-    """Recomputes a clip's quality scores after the excluded frames and labels were removed from it.
+    """Recomputes a clip's quality scores after `curate`'s excluded frames and pixels were removed from it.
 
-    Scores that only `annotate` can measure are carried over from the `stored` clip.
+    Whole-clip scores that cannot be measured again are carried over from the `stored` clip.
     """
     from ....curate import measure  # imported late: copying a clip needs no torch
     from ....curate.frame_ranges import SEPARATOR

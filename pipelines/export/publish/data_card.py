@@ -158,7 +158,7 @@ says where that unit comes from.
     def _licence_fields(self) -> dict[str, str]:
         """Returns the licence entries of the dataset card's YAML metadata.
 
-        A licence is named only if all videos share it, the Hub knows it, and no labeling model restricts it.
+        A licence is named only if all videos share it, the Hub knows it, and the labeling models allow commercial use.
         """
         name, *others = {re.sub(r"\s+", "-", licence.strip().lower()) for licence in self.licences}
         has_one_licence = not others and not any(" of an annotator " in reason for reason in self.restrictions)

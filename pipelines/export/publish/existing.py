@@ -42,7 +42,10 @@ def check_same_clips(target: Output, origin: SourceDataset) -> None:
 
 
 def check_same_labels(target: Output, origin: SourceDataset) -> None:
-    """Raises InputError if another dataset was published here, with labels that this dataset does not have."""
+    """Raises InputError if publishing would replace the labels that another dataset has published in this folder.
+
+    That is allowed if this dataset has the same labels for all those clips, apart from clips that it has removed.
+    """
     publisher = target.results.get("card", RecordEntry()).facts.get("dataset")  # earlier releases did not record it
     if publisher is None or origin.has_identity(publisher):
         return

@@ -37,8 +37,7 @@ log = logging.getLogger(__name__)
 
 
 _IMAGE = "first.png"
-"""An image that is published with the model, for the example in its card. It is synthetic, so it may be
-redistributed."""
+"""The image for the example in the model card. It is synthetic, so it may be published with the model."""
 _CHECKED = (*integrity.LOADED, "model_index.json", "pipeline.py")
 _PROMPT = "a red ball rolls to the left, the camera pans right"
 
@@ -54,7 +53,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
         dry_run: Whether to only return the card, and write nothing to `dest`.
 
     Raises:
-        InputError: If one of the model's files is missing or damaged.
+        InputError: If the model is missing or damaged, or if `dest` cannot be used.
     """
     repository = hub.parse_repository(dest, "model")
     if not repository:

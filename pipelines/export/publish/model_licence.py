@@ -14,8 +14,7 @@ class Licence:
     """The licence that a fine-tuned model inherits from its base model, as its model card states it."""
 
     name: str | None
-    """The licence's identifier on the hub, such as apache-2.0 or other; None for weights that were trained from
-    scratch."""
+    """The licence's identifier on the Hub, such as apache-2.0 or other; None for a model trained from scratch."""
     texts: Mapping[str, bytes]
     """The files that must accompany the weights."""
     restriction: str = ""

@@ -18,7 +18,7 @@ from .staged_rows import PlannedClip, encode_rows
 
 CLIPS_PER_SHARD = 256
 _VERSION = 2
-"""A part of each shard's fingerprint. `datasets` needs the same facts in all shards, so raise it if one is added."""
+"""A part of each shard's fingerprint. Raise it if `facts.json` gains a field, which `datasets` needs in all shards."""
 _PLAIN_BYTES_PER_PIXEL = 45
 """The approximate size of all labels of one pixel of one frame, as plain arrays."""
 

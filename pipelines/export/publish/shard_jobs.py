@@ -39,7 +39,7 @@ def write_shards(
     workers: int | None,
     address: str | None,
 ) -> list[str]:
-    """Writes the shards that are not up to date. Readers ignore them until the caller makes them current.
+    """Writes the new and changed shards of a published dataset on workers. The caller must then make them current.
 
     Args:
         target: The locked folder of the publication.
@@ -160,7 +160,7 @@ class _ShardJob:
 
 
 class _JobRunner:
-    """Moves each shard to its next step when all tasks of the previous step have finished."""
+    """Schedules the worker tasks that check, re-encode and pack the shards of a published dataset."""
 
     def __init__(self, target: Output, jobs: list[_ShardJob], cpu_workers: CpuWorkers) -> None:
         self._target = target
@@ -170,10 +170,10 @@ class _JobRunner:
         self._free_packing_slots = _count_packing_slots(target, [job.shard for job in jobs])
 
     def run(self) -> None:
-        """Writes and commits all shards of a published dataset on the workers.
+        """Writes the pending shards of a published dataset on the workers, and records each one when it is packed.
 
         A shard's clips are first checked or re-encoded where needed, and then packed into a tar. Each step begins when
-        all tasks of the previous one have finished.
+        all the shard's tasks of the previous step have finished.
         """
         self._target.reserve([file for job in self._jobs.values() for file in current.files_of(job.name)])
 
@@ -244,7 +244,7 @@ class _JobRunner:
             job.to_check = job.remaining_clips
 
     def _commit(self, job: _ShardJob) -> None:
-        """Records a packed shard and its failed clips. A new shard stays hidden from readers until the final commit."""
+        """Records that a shard was written, and which clips failed. It becomes current when publishing finishes."""
         previous = self._target.results.get(job.key)
         is_current = previous is not None and previous.is_current
         facts = {"failed": sorted(job.failures)} if job.failures else {}
@@ -275,10 +275,10 @@ def _is_tiny(planned: list[PlannedShard]) -> bool:
 
 
 def _count_packing_slots(target: Output, planned: list[PlannedShard]) -> int:
-    """Returns how many shards may be packed at once.
+    """Returns how many shards may be written at once without filling the temporary disk.
 
-    A shard for a bucket is first written to a temporary file, and may take 10 GB. All workers that pack could be on one
-    machine, so together they may fill half of the temporary disk of this one.
+    A shard for a bucket is first written to a temporary file, and may take 10 GB. All workers could be on one machine,
+    so together they get half of this machine's free space. For a local folder, there is no limit.
     """
     if not files.is_remote(target.folder):
         return len(planned)

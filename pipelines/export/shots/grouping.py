@@ -49,7 +49,7 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
 
 
 def consecutive(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
-    """Groups the index rows of clips that follow each other in their video without a gap."""
+    """Groups the index rows of clips that follow each other without a gap. A video's rows must be adjacent."""
     for video_rows in _group_by_video(rows):
         group: list[IndexRow] = []
         for row in sorted(video_rows, key=lambda row: row["first_frame"]):

@@ -15,7 +15,7 @@ MIN_IOU = 0.3
 MIN_IOU_ACROSS_CLASSES = 0.6
 """The same for masks with different class names. A detector may call one vehicle a car, and later a truck."""
 SEAM_FRAMES = 3
-"""An object that was missed in the frame at a seam is looked for in this many frames of its clip."""
+"""The number of frames at each end of a clip in which an object's mask is looked for, to match it to the next clip."""
 
 IdMap = Int32[np.ndarray, "H W"]
 
@@ -53,27 +53,26 @@ def link_instances(motions: Iterable[Motion | None], flow_after: Callable[[int],
         # Match the masks greedily, beginning with the highest IoU.
         if last_ids is not None:
             first_ids = _find_first_masks(motion.instances)
-            for iou, shot_id, clip_id in sorted(
-                _measure_overlaps(last_ids, first_ids, flow_after(index - 1)), reverse=True
-            ):
-                names = {shot_classes[shot_id - 1], clip_classes[clip_id - 1]} - {""}
+            overlaps = _measure_overlaps(last_ids, first_ids, flow_after(index - 1))
+            for iou, shot_id, local_id in sorted(overlaps, reverse=True):
+                names = {shot_classes[shot_id - 1], clip_classes[local_id - 1]} - {""}
                 min_iou = MIN_IOU_ACROSS_CLASSES if len(names) > 1 else MIN_IOU
-                if iou >= min_iou and not id_table[clip_id] and shot_id not in id_table:
-                    id_table[clip_id] = shot_id
-                    shot_classes[shot_id - 1] = shot_classes[shot_id - 1] or clip_classes[clip_id - 1]
+                if iou >= min_iou and not id_table[local_id] and shot_id not in id_table:
+                    id_table[local_id] = shot_id
+                    shot_classes[shot_id - 1] = shot_classes[shot_id - 1] or clip_classes[local_id - 1]
 
         # Objects without a match get new IDs.
-        for clip_id, name in enumerate(clip_classes, 1):
-            if not id_table[clip_id]:
+        for local_id, name in enumerate(clip_classes, 1):
+            if not id_table[local_id]:
                 shot_classes.append(name)
-                id_table[clip_id] = len(shot_classes)
+                id_table[local_id] = len(shot_classes)
         id_tables.append(id_table)
         last_ids = id_table[_find_first_masks(motion.instances[::-1])]
     return ShotInstances(id_tables=id_tables, classes=tuple(shot_classes))
 
 
 def _find_first_masks(ids: Int32[np.ndarray, "T H W"]) -> IdMap:
-    """Returns the IDs of the first frame, together with the masks of objects that appear just after it."""
+    """Returns the first frame's instance map, and adds the objects that it misses but the next few frames have."""
     first_ids = ids[0]
     for frame_ids in ids[1:SEAM_FRAMES]:
         is_missed = (first_ids == 0) & ~np.isin(frame_ids, np.unique(first_ids))

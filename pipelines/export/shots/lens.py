@@ -1,6 +1,6 @@
-"""Handles the radial distortion that the solve of a shot finds in the stored frames.
+"""Handles the radial lens distortion that is estimated when the clips of a shot are joined.
 
-Formats with a distortion coefficient keep the frames as they are. Everything else gets undistorted frames and labels.
+Formats that can store the distortion, or have no cameras, keep the frames. All others get them undistorted.
 """
 
 from collections.abc import Callable
@@ -67,7 +67,7 @@ class Undistortion:
         return uv + corners.mean(corners.read(self._offsets))
 
     def apply(self, clip: AnnotatedClip) -> AnnotatedClip:
-        """Removes the lens distortion from a clip's frames and labels, and gives it the new pinhole intrinsics."""
+        """Removes the lens distortion from a clip's frames, depth, flow and masks, and gives it pinhole intrinsics."""
         cameras = clip.cameras and replace(clip.cameras, intrinsics=np.tile(self.intrinsics, (len(clip.rgb), 1)))
         return clip.with_(
             rgb=self.resample_rgb(clip.rgb),

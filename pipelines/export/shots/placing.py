@@ -28,7 +28,8 @@ def cut_placement(placement: Placement, frames: slice) -> Placement:
 def place_clip(clip: AnnotatedClip, placement: Placement, lens: Undistortion | None, *, metric: bool) -> AnnotatedClip:
     """Moves a clip's cameras, depth and scene flow into the common coordinate frame of its shot.
 
-    Stored pointmaps and tracks are dropped, because they can be derived.
+    A shot is a series of consecutive clips whose cameras were solved together. Stored pointmaps and tracks are dropped,
+    because they can be derived.
 
     Args:
         clip: The stored clip. If its scene flow was read, its depth and cameras must have been read too.

@@ -80,7 +80,9 @@ def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow)
 def blend_placement(
     placement: Placement, clip: AnnotatedClip, at_start: SeamCorrection | None, at_end: SeamCorrection | None
 ) -> Placement:
-    """Adds per-pixel depth corrections to a clip, so that its depth continues smoothly into the adjacent clips.
+    """Adjusts a clip's per-pixel depth factors, so that its depth continues smoothly into the adjacent clips.
+
+    The corrections are propagated by optical flow, so a clip without flow keeps its factors.
 
     Args:
         placement: The clip's poses and depth factors from the joint solve of its shot. A changed copy is returned.
@@ -123,9 +125,8 @@ def _fade_into_clip(
 
             # Background that an object uncovers must not inherit the object's correction.
             is_carried = np.abs(_log(source_z) - _log(_read_depth(clip, t))) < _SAME_SURFACE
-            is_carried &= (
-                sample_image(is_object[source].astype(np.float32), source_uv, cv2.INTER_LINEAR) == is_object[t]
-            )
+            was_object = sample_image(is_object[source].astype(np.float32), source_uv, cv2.INTER_LINEAR)
+            is_carried &= was_object == is_object[t]
             correction = _fill_gaps(sample_image(correction, source_uv, cv2.INTER_LINEAR), is_carried, is_object[t])
         factors[t] *= np.exp(correction * (1 - distance / length))
 

@@ -30,8 +30,7 @@ class SeamMotion:
 def measure_seam(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> SeamMotion:
     """Computes the scene flow from the last frame of one clip to the first frame of the next.
 
-    It lifts the optical `flow` between these frames to 3-D. Both clips must be undistorted, and in one coordinate
-    frame.
+    It lifts the optical `flow` between these frames to 3-D. The clips must be undistorted and share a world frame.
     """
     size = earlier.shape[1:]
     seam = SeamMotion(

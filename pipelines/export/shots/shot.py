@@ -29,7 +29,10 @@ Read = Callable[[IndexRow, Collection[str] | None], AnnotatedClip]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class World:
-    """Consecutive clips in one coordinate frame, before any filter. The first camera is the origin."""
+    """Consecutive clips that were aligned in one coordinate frame, including the clips that `--kept` leaves out.
+
+    The first camera is the origin.
+    """
 
     rows: Sequence[IndexRow]
     piece: Piece
@@ -42,7 +45,7 @@ class World:
 
     @property
     def method_note(self) -> str:
-        """Tells the user why the clips were not solved together; empty if they were."""
+        """Tells the user why the clips' own camera paths were only chained, and not solved jointly; otherwise empty."""
         if self.piece.method != "chain":
             return ""
         return f"the clips keep their own cameras, and are only chained, because {self.piece.method_reason}"
@@ -67,7 +70,10 @@ class World:
         return Flow(forward=flows[:1], backward=flows[1:], source="seam")
 
     def blend_placement(self, index: int) -> Placement:
-        """Returns a clip's solved cameras and depth factors, adjusted so that depth does not jump between clips."""
+        """Returns the cameras and depth scale factors of clip `index` in the coordinate frame of its shot.
+
+        The factors are blended so that depth does not jump between clips, unless the alignment only rescaled the depth.
+        """
         placement = self.piece.placements[index]
 
         # If the solve has only scaled the depth, as it does with measured or imported labels, its shape must stay.
@@ -107,7 +113,7 @@ class Shot:
     first_index: int = 0
     """The position of the first clip among the world's clips."""
     split_reasons: Sequence[str] = ()
-    """Messages that say why the shot is not in the world of the shot before it."""
+    """Messages that say why the shot could not be aligned with the one before it."""
 
     @classmethod
     def of_clip(cls, row: IndexRow, read: Read) -> "Shot":
