@@ -100,7 +100,7 @@ class Labels:
     scores: Mapping[str, float] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, clip: AnnotatedClip) -> "Labels":
+    def from_clip(cls, clip: AnnotatedClip) -> "Labels":
         """Extracts the labels and scores of an annotated clip, in the form in which labeling stages exchange them.
 
         The clip's `motion` is split into masks and scene flow. This reverses `compose`, except that the cameras stay in
@@ -187,7 +187,7 @@ class Inputs(AnnotatedClip):
     raw_scene_flow: RawSceneFlow | None = None
 
     @classmethod
-    def of_labels(cls, clip: Clip, labels: Labels) -> "Inputs":
+    def from_labels(cls, clip: Clip, labels: Labels) -> "Inputs":
         return cls(**vars(compose(clip, labels)), attached=labels.attached, raw_scene_flow=labels.raw_scene_flow)
 
 
@@ -232,7 +232,7 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
     Incomplete labels become inputs for the stages that complete them: depth without cameras becomes `raw_depth`, and
     scene flow with gaps becomes `raw_scene_flow`.
     """
-    labels = Labels.of(clip)
+    labels = Labels.from_clip(clip)
     if IMPORTED in clip.scores:
         labels = _mark_as_unchecked(labels)
     if clip.depth is not None and clip.cameras is None:

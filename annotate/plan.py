@@ -23,7 +23,7 @@ def of_recipe(recipe: Config) -> "Plan":
     Raises InputError if a required label has no source, a label or score has two, or the stages form a cycle.
     """
     recipe_stages = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
-    return Plan.of([*recipe_stages, *FIXED_STAGES])
+    return Plan.from_stages([*recipe_stages, *FIXED_STAGES])
 
 
 @dataclass(frozen=True)
@@ -34,7 +34,7 @@ class Plan:
     """The stages, in the order in which they run."""
 
     @classmethod
-    def of(cls, stages: Iterable[Stage]) -> "Plan":
+    def from_stages(cls, stages: Iterable[Stage]) -> "Plan":
         """Drops the fallback stages that are not needed, and sorts the other stages so that each follows its inputs."""
         unordered = cls(tuple(_drop_unneeded_fallbacks(list(stages))))
         return cls(_sort_topologically(unordered._dependencies()))

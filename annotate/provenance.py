@@ -103,7 +103,7 @@ def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOu
         stage: provenance[stage.name] for stage, key in keys.items() if provenance.get(stage.name, {}).get("key") == key
     }
     names = {name for entry in unchanged.values() for name in entry["labels"]}
-    stored = Labels.of(read({field_name for name in names & LABELS.keys() for field_name in LABELS[name].slots}))
+    stored = Labels.from_clip(read({field_name for name in names & LABELS.keys() for field_name in LABELS[name].slots}))
 
     results = {}
     for stage, entry in unchanged.items():

@@ -168,7 +168,7 @@ class _ClipLabeling:
     def run(self, stage: Stage) -> None:
         """Runs one stage on the clip, and stores its labels for the later stages."""
         inputs = self._collect_inputs(stage)
-        outputs = self._runner.call(stage, Inputs.of_labels(self._clip, inputs), self._flow)
+        outputs = self._runner.call(stage, Inputs.from_labels(self._clip, inputs), self._flow)
 
         # A stage never replaces a label that the dataset or an earlier stage has provided.
         new_names = set(self._plan.outputs(stage)) - self.present(before=stage)

@@ -30,7 +30,7 @@ def extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: Annotated
         )
 
     scores = {name: score for name, score in output.scores.items() if name not in clip.scores}
-    labels = replace(Labels.of(output), caption=output.caption, scores=scores)
+    labels = replace(Labels.from_clip(output), caption=output.caption, scores=scores)
     if labels.scene_flow is not None and labels.scene_flow.valid.any():
         labels = replace(labels, raw_scene_flow=RawSceneFlow(**vars(labels.scene_flow)))
     return labels.only(fields_of(names))

@@ -100,7 +100,7 @@ def _select(
         for judged in _read_and_judge(dataset_folder, recipe, marks):
             clip_hashes = hash_texts(judged.table["clip_id"])
             source_hashes = splitter.hash_sources(judged.table)
-            given_splits = splitter.given(judged.table, clip_hashes)
+            given_splits = splitter.read_given_splits(judged.table, clip_hashes)
             splitter.add(judged.table, clip_hashes, source_hashes, given_splits)
 
             summary.count(judged)
@@ -224,7 +224,7 @@ def _build_preliminary_rows(
         source_hash=source_hashes,
         complexity=_complexity(judged.table),
         annotated=judged.annotated(),
-        **{facets.column(facet): facets.groups(judged.table, facet) for facet in facets.FACETS},
+        **{facets.column(facet): facets.categorize_clips(judged.table, facet) for facet in facets.FACETS},
     )
 
 
@@ -310,7 +310,7 @@ def _finalize_selection(
             yield table
 
     summary.evaluation = evaluation.sets()
-    summary.composition = composition.largest()
+    summary.composition = composition.build_charts()
 
 
 def _finalize_verdicts(

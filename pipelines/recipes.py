@@ -35,7 +35,7 @@ from ..shared.config.store import Store
 from ..shared.errors import InputError, NotFound
 from ..shared.files import paths
 from ..shared.old_names import OldOptions
-from ..shared.plugins import Kinds, defined_in, with_installed
+from ..shared.plugins import Kinds, find_subclasses, with_installed
 from ..train.config import TrainRecipe
 from ..train.config.model import NEW_BASES
 from ..train.config.recipes import PAPER, WAN_2_1, WAN_2_2
@@ -68,9 +68,11 @@ log = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Config)
 
-FlowChoice = Annotated[Annotator, Kinds("flow", *defined_in("worldreel.annotate.flow", Annotator), ExternalFlow)]
-CamerasChoice = Annotated[Annotator, Kinds("cameras", *defined_in("worldreel.annotate.cameras", Annotator), External)]
-DepthChoice = Annotated[Annotator, Kinds("depth", *defined_in("worldreel.annotate.depth", Annotator), External)]
+FlowChoice = Annotated[Annotator, Kinds("flow", *find_subclasses("worldreel.annotate.flow", Annotator), ExternalFlow)]
+CamerasChoice = Annotated[
+    Annotator, Kinds("cameras", *find_subclasses("worldreel.annotate.cameras", Annotator), External)
+]
+DepthChoice = Annotated[Annotator, Kinds("depth", *find_subclasses("worldreel.annotate.depth", Annotator), External)]
 CaptionChoice = Annotated[Annotator, Kinds("caption", Off, TransformersCaptioner, ServerCaptioner)]
 EmbeddingChoice = Annotated[Annotator, Kinds("embedding", Off, Embedding)]
 
@@ -174,7 +176,7 @@ def cpu_fallback_overrides(name: str, out: str = "", *, on_cluster: bool = False
     return [*_ON_CPU]
 
 
-def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[AnnotateRecipe]:
+def load_for_cluster_and_this_machine(name_or_file: str, overrides: Sequence[str]) -> list[AnnotateRecipe]:
     """Loads a recipe twice: as a GPU cluster runs it, and as this machine does.
 
     The two may need different weights, because `open` uses another captioner on a CPU.
@@ -183,7 +185,7 @@ def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[An
     return [annotate_recipe(name_or_file, [*options, *overrides]) for options in ((), cpu_overrides)]
 
 
-def choose_and_fetch(
+def choose_auto_recipe(
     dataset_folder: str, *, fetch: bool = True, given_labels: frozenset[str] = frozenset()
 ) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     """Chooses the labeling methods for `--recipe auto`, and downloads their weights.
@@ -294,7 +296,7 @@ def annotate_recipe(
 
     base = _resolve_recipe(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
-        base = precedence.with_chosen(base, _METHODS)
+        base = precedence.with_explicit_paths(base, _METHODS)
     recipe = load(AnnotateRecipe, base, [*kind_override, *overrides], advise=isinstance(name_or_file, str))
     if not isinstance(base, AnnotateRecipe | dict):
         recipe = precedence.fill(recipe, upgrade.RECIPE_FILE_DEFAULTS)

@@ -20,7 +20,7 @@ A key `path=value` matches only that value. In keys and replacements, `*` stands
 """
 
 
-def below(group: str, old_options: OldOptions) -> OldOptions:
+def nest_old_options(group: str, old_options: OldOptions) -> OldOptions:
     """Prefixes the paths of deprecated options and their replacements, for a recipe that nests them in `group`."""
     return {f"{group}.{old}": " ".join(f"{group}.{part}" for part in new.split()) for old, new in old_options.items()}
 

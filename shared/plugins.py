@@ -62,7 +62,7 @@ class Kinds:
     def members(self, source: Any) -> tuple[Any, ...]:
         """Returns the classes of the union: the built-in ones, followed by the plug-ins."""
         declared = self.ours or get_args(source)
-        built_in = (_rename(model) if self._is_shadowed(model) else model for model in declared)
+        built_in = (_derive_with_builtin_prefix(model) if self._is_shadowed(model) else model for model in declared)
         return (*built_in, *load_installed(self.group).values())
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
@@ -90,7 +90,7 @@ def _kind_of(model: type[Config]) -> str | None:
 
 
 @cache
-def _rename(model: type[Config]) -> type[Config]:
+def _derive_with_builtin_prefix(model: type[Config]) -> type[Config]:
     """Subclasses a built-in config class under the kind `builtin_KIND`, because a plug-in has taken its own `kind`."""
     kind = f"builtin_{_kind_of(model)}"
     renamed: Any = _derive(model, {"kind": (Literal[kind], kind)})
@@ -99,7 +99,7 @@ def _rename(model: type[Config]) -> type[Config]:
 
 
 def _make_renamed(model: type[Config], options: Mapping[str, Any]) -> Config:
-    return _rename(model)(**{name: value for name, value in options.items() if name != "kind"})
+    return _derive_with_builtin_prefix(model)(**{name: value for name, value in options.items() if name != "kind"})
 
 
 def _derive(model: M, fields: dict[str, Any]) -> M:
@@ -112,7 +112,7 @@ def kinds(choice: Any) -> tuple[Any, ...]:
     return group.members(union)
 
 
-def defined_in(package: str, base: type[Config]) -> list[type[Config]]:
+def find_subclasses(package: str, base: type[Config]) -> list[type[Config]]:
     """Finds the direct subclasses of `base` that a package's modules define, without searching its subpackages.
 
     Only files whose text has a class with `base` as its sole base are imported, because many others load torch, which

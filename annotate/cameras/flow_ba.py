@@ -71,7 +71,9 @@ class _LoadedFlowBA:
         scale = size[1] / clip.shape[2]
         given_px = None if known_intrinsics is None else scale * float(known_intrinsics[0])
         network_px = scale * raw.focal_px if raw is not None and raw.focal_px else None
-        estimated = estimate(views, Focal.known(given_px, network_px, views.long_side), has_attached=has_attached)
+        estimated = estimate(
+            views, Focal.choose_prior(given_px, network_px, views.long_side), has_attached=has_attached
+        )
 
         if known_intrinsics is None:
             centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in estimated.focal.px * estimated.zoom])

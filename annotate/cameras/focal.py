@@ -25,7 +25,7 @@ class Focal:
     """The relative standard deviation, or None for a given focal length, which is never optimized."""
 
     @classmethod
-    def known(cls, given_px: float | None, network_px: float | None, long_side: int) -> "Focal":
+    def choose_prior(cls, given_px: float | None, network_px: float | None, long_side: int) -> "Focal":
         """Chooses the prior on the focal length: a given value, else a depth network's prediction, else the default."""
         if given_px:
             return cls(given_px, "given", REL_SIGMA["given"])

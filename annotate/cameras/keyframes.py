@@ -57,7 +57,7 @@ def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side
     pairs = PairFlows.of(rgb, flow).at_most(long_side)
     if not pairs.keyframes:
         pairs.keyframes = keys = choose(pairs)
-        pairs.compare(pair for a, b in pairwise(keys) for pair in ((a, b), (b, a)))
+        pairs.add_direct_pairs(pair for a, b in pairwise(keys) for pair in ((a, b), (b, a)))
         pairs.keyframe_edges = _choose_edges(pairs, keys)
     return pairs
 

@@ -60,14 +60,14 @@ class _Observations:
     """The confidence, lowered where the flow model is less certain than usual."""
     flow_px: Float[Tensor, "J N"]
 
-    def linear(self) -> Float[Tensor, " N"]:
+    def solve_linear(self) -> Float[Tensor, " N"]:
         """Solves for the inverse depths by linear least squares, which needs no initial value."""
         ray = camera.rays(self.target.mT, self.intrinsics).mT[:, :2]
         factor = self.translation[:, :2] - ray * self.translation[:, 2:]
         rest = ray * self.rotated[:, 2:] - self.rotated[:, :2]
         return (self.weight * dot(factor, rest)).sum(0) / (self.weight * dot(factor, factor)).sum(0).clamp(min=1e-12)
 
-    def linearized(self, d: Float[Tensor, " N"]) -> tuple[Float[Tensor, "J 2 N"], Float[Tensor, "J 2 N"]]:
+    def linearize(self, d: Float[Tensor, " N"]) -> tuple[Float[Tensor, "J 2 N"], Float[Tensor, "J 2 N"]]:
         """Returns the reprojection residuals at the inverse depths `d`, and the Jacobian of the projection."""
         p_cam = torch.addcmul(self.rotated, self.translation, d).mT
         jacobian = camera.projected_motion(p_cam, self.translation.mT, self.intrinsics, NEAR_Z)
@@ -142,7 +142,7 @@ def median_depth(
     medians = []
     for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):
         observations = _collect_observations(pairs, world_from_cam, intrinsics, t, points)
-        d = observations.linear()[observations.confidence.sum(0) > 0.5]
+        d = observations.solve_linear()[observations.confidence.sum(0) > 0.5]
         positive = d[d > 0]
         if positive.numel():
             medians.append(float(positive.median()))
@@ -184,9 +184,9 @@ def _collect_observations(
 
 def _solve_inverse_depth(observations: _Observations) -> Float[Tensor, " N"]:
     """Triangulates each point's inverse depth: a linear solution, then Gauss-Newton with a narrowing robust kernel."""
-    d = observations.linear().clamp(-2, MAX_INVERSE_DEPTH)
+    d = observations.solve_linear().clamp(-2, MAX_INVERSE_DEPTH)
     for width in (4, 2):
-        residual, jacobian = observations.linearized(d)
+        residual, jacobian = observations.linearize(d)
         squared = dot(residual, residual)
         weight = observations.weight * cauchy_weight(squared, width * _estimate_noise(observations, squared))
         hessian = (weight * dot(jacobian, jacobian)).sum(0)
@@ -202,7 +202,7 @@ def _evaluate_depth(
 
     A point with confident flow to fewer than `min_views` other frames gets zero precision, and is no outlier.
     """
-    residual, jacobian = observations.linearized(d)
+    residual, jacobian = observations.linearize(d)
     squared = dot(residual, residual)
     noise = _estimate_noise(observations, squared)
     is_seen = (observations.confidence > CONFIDENT).sum(0) >= min_views

@@ -40,7 +40,7 @@ class PairFlows:
 
     The wrapped model runs only on adjacent frames. Flow between other frames is chained and then refined, because small
     steps cannot jump to the next tile of a repeated texture. The steps of a chain are the "direct" pairs: adjacent
-    frames, adjacent latent frames (every fourth), and the pairs given to `PairFlows.compare`.
+    frames, adjacent latent frames (every fourth), and the pairs given to `PairFlows.add_direct_pairs`.
     """
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, larger: "PairFlows | None" = None) -> None:
@@ -60,7 +60,9 @@ class PairFlows:
         """
         self._direct = {t: {t - 1, t + 1} for t in range(len(rgb))}
         """For each frame, the frames that a chain of flow fields may reach from it in one step."""
-        self.compare((t, t + step) for t in range(0, len(rgb), KEY_STRIDE) for step in (-KEY_STRIDE, KEY_STRIDE))
+        self.add_direct_pairs(
+            (t, t + step) for t in range(0, len(rgb), KEY_STRIDE) for step in (-KEY_STRIDE, KEY_STRIDE)
+        )
 
         model = flow.model if isinstance(flow, RetryingFlow) else flow
         self._search = model if isinstance(model, DisFlow) else DisFlow(Dis())
@@ -81,7 +83,7 @@ class PairFlows:
             self._fields.update([*zip(pairs, flow.forward), *zip(((j, i) for i, j in pairs), flow.backward)])
             self._uncertainty.update(zip(pairs, () if flow.uncertainty is None else flow.uncertainty))
 
-    def compare(self, pairs: Iterable[Pair]) -> None:
+    def add_direct_pairs(self, pairs: Iterable[Pair]) -> None:
         """Lets points be tracked between these frames in one step, by refined flow that is computed on demand."""
         for first, last in pairs:
             self._direct[first].add(last)

@@ -72,7 +72,7 @@ def size_within(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
     return round(scale * size[0]), round(scale * size[1])
 
 
-def divided(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
+def shrink_by_integer(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
     """Shrinks a height and width to about `num_pixels` pixels by an integer factor, for up to 10x faster resizing."""
     factor = max(1, round((size[0] * size[1] / num_pixels) ** 0.5))
     return -(-size[0] // factor), -(-size[1] // factor)
@@ -99,7 +99,7 @@ def reduced(flow: Flow, size: tuple[int, int] | None = None) -> Flow:
 
     The default size has about `NUM_PIXELS` pixels. Downsampled flow has no uncertainty.
     """
-    size = size or divided(flow.forward.shape[1:3], NUM_PIXELS)
+    size = size or shrink_by_integer(flow.forward.shape[1:3], NUM_PIXELS)
     if size == flow.forward.shape[1:3]:
         return flow
     cache = _reduced.setdefault(flow, {})

@@ -216,7 +216,7 @@ def _build_source_map(video: Video, size: Size, layout: Layout, camera: KnownCam
     target_size = clip_size(*unscaled.shown_size, cut)
     mapping = SourceMap.centered(size, target_size, unscaled.crop, unscaled.pixel_aspect)
     try:
-        return mapping if camera is None or layout.reason else camera.applied(mapping, target_size)
+        return mapping if camera is None or layout.reason else camera.apply_to(mapping, target_size)
     except InputError as error:
         raise InputError(f"{video.uri}: {error}") from None
 

@@ -109,7 +109,7 @@ class SceneFrames:
         later = []
         if not self._layouts:
             rest = range(self._buffer[-1].number + 1, self._wanted.stop)
-            glimpses = videos.glimpses(self._video, rest, min(len(rest) // _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES))
+            glimpses = videos.sample_thumbnails(self._video, rest, min(len(rest) // _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES))
             later = [luma for luma in glimpses if luma.shape == first.luma.shape]
 
         count = min(max(_LAYOUT_FRAMES - len(later), 2), len(self._buffer))

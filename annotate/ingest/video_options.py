@@ -87,12 +87,12 @@ class KnownCamera:
     distortion: tuple[float, ...] = ()
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> "KnownCamera":
+    def from_json(cls, values: Mapping[str, Any]) -> "KnownCamera":
         """Builds the camera from values as JSON holds them."""
         fields: dict[str, Any] = {**values, "distortion": tuple(values.get("distortion", ()))}
         return cls(**fields)
 
-    def applied(self, mapping: SourceMap, size: Size) -> SourceMap:
+    def apply_to(self, mapping: SourceMap, size: Size) -> SourceMap:
         """Adds this camera's intrinsics and undistortion to the mapping from a video's pixels to a clip of `size`.
 
         Raises InputError if the calibration does not fit the video.

@@ -27,7 +27,7 @@ def place_clips(adjustment: Adjustment, tracks: Sequence[ClipTracks], stored_siz
     placements = []
     clip_keyframes = slice(0, 0)
     for clip_tracks, chained in zip(tracks, adjustment.chained):
-        heartbeat.move_on()
+        heartbeat.report_progress()
         clip_keyframes = slice(clip_keyframes.stop, clip_keyframes.stop + len(clip_tracks.keyframes))
         poses = _solve_poses(adjustment, clip_keyframes, clip_tracks, chained)
         factors = np.exp(np.tensordot(_interpolation_weights(clip_tracks), log_factors[clip_keyframes], 1))

@@ -38,7 +38,7 @@ class FeatureMatcher:
 
     def match(self, first: int, second: int) -> tuple[Int[Tensor, " M"], Int[Tensor, " M"]]:
         """Matches two keyframes' features by mutual nearest neighbors and the ratio test. Returns their indices."""
-        heartbeat.move_on()
+        heartbeat.report_progress()
         distances = torch.cdist(self._detect(first).descriptors.float(), self._detect(second).descriptors.float())
         if min(distances.shape) < 2:
             return torch.arange(0), torch.arange(0)

@@ -63,7 +63,7 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
     tracker = GridTracker()
     earlier = None
     for index in range(num_clips):
-        heartbeat.move_on()
+        heartbeat.report_progress()
         clip = read_clip(index, PARTS)
         seam, flow = (Seam(), None) if earlier is None else _measure_seam(earlier, clip)
         if group and flow is None:

@@ -129,7 +129,7 @@ def _linearize(graph: KeyframeGraph, estimate: ShotEstimate) -> list[_BatchEquat
     batches = []
     for degree in degrees.unique().tolist():
         for keyframes in (degrees == degree).nonzero()[:, 0].split(BATCH_KEYFRAMES):
-            heartbeat.move_on()
+            heartbeat.report_progress()
             edge_indices = edges_by_source[starts[keyframes, None] + torch.arange(degree)].flatten()
             edges = replace(
                 problem,

@@ -71,7 +71,7 @@ class MotionCues:
         comparison = _PhotometricComparison(self._smooth, colors, neighbors)
 
         # Estimate the inverse depth in three ways: from flow, by a plane sweep, and from the surroundings.
-        by_flow = neighbors[:-1].triangulated()
+        by_flow = neighbors[:-1].triangulate()
         q70, q97 = (by_flow[:, ::3, ::3].flatten(1).quantile(share, 1) for share in (0.7, 0.97))
         near = torch.minimum(2.5 * q70, 1.2 * q97).clamp(min=1e-9)[:, None, None]
         parallax = length(neighbors[1:2].project(near) - neighbors[1:2].project(0 * near)).mean((1, 2))

@@ -57,7 +57,7 @@ class NeighborFrames:
         far_xy, far_z = self.far.split(2, -3)
         return focal * shift_xy - offset * shift_z, offset * far_z - focal * far_xy
 
-    def triangulated(self) -> Maps:
+    def triangulate(self) -> Maps:
         """Returns the inverse depth that explains the flow best. It is 0 without parallax."""
         a, b = self.linear()
         weight = (is_in_bounds(self.ends) + 0.05)[:, :, :, None]

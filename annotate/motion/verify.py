@@ -82,7 +82,7 @@ def find_static_instances(
 def _rules_out_static(tracks: FlowTracker, neighbors: NeighborFrames, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
     """Marks the pixels whose optical flow is reliable, and fits no static point at any depth."""
     cycle_px = tracks.cycle_error([t], neighbors)[0].amax(0).numpy()
-    miss_px = length(neighbors.ends - neighbors.project(neighbors.triangulated().clamp(min=0)))[0].amax((0, 1)).numpy()
+    miss_px = length(neighbors.ends - neighbors.project(neighbors.triangulate().clamp(min=0)))[0].amax((0, 1)).numpy()
     is_textured = cv2.blur(contrast, (WINDOW, WINDOW)) > MIN_CONTRAST
     return is_textured & (cycle_px < FLOW_ERROR_PX) & (miss_px > FLOW_ERROR_PX)
 
@@ -94,7 +94,7 @@ def _excess_photometric_error(
 
     Returns one map for each frame distance in `GAPS`, in gray levels beyond the noise. Positive values indicate motion.
     """
-    by_flow = neighbors.triangulated()[0].numpy().clip(1e-6)
+    by_flow = neighbors.triangulate()[0].numpy().clip(1e-6)
     inverse_depths = [by_flow]
     if np.ptp(views.world_from_cam[:, :3, 3], axis=0).any():
         inverse_depths += [np.full_like(by_flow, share * np.median(by_flow)) for share in PLANES]

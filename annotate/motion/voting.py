@@ -110,7 +110,7 @@ class InstanceMotionVote:
         Pixels are tracked over `WINDOW` frames. The result is the larger of the residuals at infinity and at
         `scene_depth`, so it is small only if both the camera and the point stay in place.
         """
-        size = warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS)
+        size = warping.shrink_by_integer(self._flow.forward.shape[1:3], NUM_PIXELS)
         poses = self._poses
         flow = warping.reduced(self._flow, size)
         intrinsics = self._intrinsics_at(size).astype(np.float32)

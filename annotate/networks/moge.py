@@ -135,7 +135,7 @@ def apply_camera(
     An image whose camera could not be recovered (NaN) keeps its depth, and is unprojected with a focal length of 1.
     """
     z = points[..., 2] + shifts.to(points).nan_to_num()[:, None, None]
-    projected = pinhole(z, focals.nan_to_num(1.0), size[1] / size[0])
+    projected = unproject_depth(z, focals.nan_to_num(1.0), size[1] / size[0])
     stacked = torch.cat((projected.permute(0, 3, 1, 2), raw_valid[:, None]), dim=1)
     stacked = F.interpolate(stacked, size=size, mode="bilinear")
     return MoGePrediction(
@@ -162,7 +162,7 @@ def uv_grid(height: int, width: int, aspect: float, like: Tensor) -> Float[Tenso
     return torch.stack(torch.meshgrid(u, v, indexing="xy"), dim=-1)
 
 
-def pinhole(z: Float[Tensor, "B H W"], focal: Float[Tensor, " B"], aspect: float) -> Float[Tensor, "B H W 3"]:
+def unproject_depth(z: Float[Tensor, "B H W"], focal: Float[Tensor, " B"], aspect: float) -> Float[Tensor, "B H W 3"]:
     """Unprojects depth maps with a pinhole camera whose principal point is the image center."""
     rays = uv_grid(z.shape[1], z.shape[2], aspect, z) / focal.to(z)[:, None, None, None]
     return torch.cat((rays * z[..., None], z[..., None]), dim=-1)

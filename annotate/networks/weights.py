@@ -306,7 +306,7 @@ def _reporting_progress() -> Iterator[None]:
 
     def report() -> None:
         while not is_done.wait(_PROGRESS_EVERY_S):
-            heartbeat.move_on()
+            heartbeat.report_progress()
 
     threading.Thread(target=report, daemon=True).start()
     try:

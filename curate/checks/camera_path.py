@@ -106,7 +106,7 @@ class CameraPath(Check):
         if len(sampled_centers) >= 4:
             scores["pose_anomaly"] = float(count_anomalies(sampled_centers))
         if path_length(centers) > MAX_STILL_STEP * view.near_depth * len(centers) and len(centers) >= 3:
-            scores["pose_jerk"] = jerk(centers)
+            scores["pose_jerk"] = measure_shake(centers)
         return scores
 
 
@@ -142,7 +142,7 @@ def count_anomalies(centers: Centers) -> int:
     return int((missed[1:] & missed[:-1]).sum())
 
 
-def jerk(centers: Centers) -> float:
+def measure_shake(centers: Centers) -> float:
     """Measures camera shake as the 95th percentile of the acceleration over the median speed, both per frame."""
     velocity = np.diff(centers, axis=0)
     speed = float(np.median(np.linalg.norm(velocity, axis=1)))

@@ -20,7 +20,7 @@ def beyond_cap(groups: Groups, max_clips: int) -> Bool[np.ndarray, " N"]:
     return beyond
 
 
-def factors(
+def compute_balancing_factors(
     weights: Float64[np.ndarray, " N"], facets: Sequence[Groups], max_factor: float
 ) -> Float64[np.ndarray, " N"]:
     """Returns a factor for each clip's sampling weight, so that all groups of clips are sampled about equally often.

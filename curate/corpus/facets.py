@@ -25,7 +25,7 @@ MOST_COUNTED, MOST_SHOWN = 1000, 12
 """How many groups of a facet are counted, and how many shown. Clips come in hash order, so large groups come early."""
 
 
-def groups(table: pa.Table, facet: Facet) -> pa.Array:
+def categorize_clips(table: pa.Table, facet: Facet) -> pa.Array:
     """Returns each clip's category for balancing the dataset by the property `facet`, or `unknown`.
 
     The category is the source video, the amount of object motion, the largest camera motion, or the class of the
@@ -80,7 +80,7 @@ class Composition:
             for row in by_name.aggregate([("keep", "count"), ("keep", "sum"), ("weight", "sum")]).to_pylist():
                 counts[row["name"]].update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
 
-    def largest(self) -> dict[str, list[dict[str, Any]]]:
+    def build_charts(self) -> dict[str, list[dict[str, Any]]]:
         """Builds the data for the report's bar charts, which show what kinds of clips the dataset contains.
 
         There is one chart per property, such as camera motion. It has a bar for each of the `MOST_SHOWN` most common

@@ -89,7 +89,7 @@ class Corpus:
             embedding_positions[rows[is_vector_needed]] = self._embeddings.add(vectors[is_vector_needed])
 
         groups = {
-            facets.column(facet): hash_texts(facets.groups(table, facet))[needed_rows]
+            facets.column(facet): hash_texts(facets.categorize_clips(table, facet))[needed_rows]
             for facet in (*config.by, *config.max_clips)
         }
         if self._recipe.duplicates is not None:
@@ -115,7 +115,7 @@ class Corpus:
             "source": source[needed_rows],
             "is_chosen": judged.is_chosen[needed_rows],
             "withheld": why_withheld[needed_rows],
-            "barred_by": withheld.barred_by(judged, given_splits)[needed_rows],
+            "barred_by": withheld.find_forbidden_footage(judged, given_splits)[needed_rows],
             "phash": phash.fill_null(0).to_numpy().astype(np.uint64),
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
             "embedding": embedding_positions[needed_rows].astype(np.int32),
@@ -161,7 +161,7 @@ class Corpus:
         if recipe.balance.by and kept.any():
             rows = _rank_rows(kept, columns["clip"])
             groups = [columns[facets.column(facet)][rows] for facet in recipe.balance.by]
-            factors = balance.factors(weight[rows], groups, recipe.balance.max_factor)
+            factors = balance.compute_balancing_factors(weight[rows], groups, recipe.balance.max_factor)
             self._balanced = columns["clip"][rows], factors.astype(np.float32)
             weight[rows] *= factors
 
@@ -221,7 +221,7 @@ class Corpus:
             self._stored, order_by, source, columns["fps"], columns["withheld"], columns["barred_by"]
         )
 
-        rows = finder.remaining(columns["has_phash"])
+        rows = finder.list_remaining(columns["has_phash"])
         group = group_alike(columns["phash"][rows], config.max_distance_bits)
         finder.examine_withheld(rows, group)
         is_allowed = finder.barred[rows] == 0
@@ -230,9 +230,9 @@ class Corpus:
         finder.search_sketches()
 
         if config.min_similarity is not None:
-            rows = finder.remaining(columns["embedding"] >= 0)
+            rows = finder.list_remaining(columns["embedding"] >= 0)
             positions = columns["embedding"][rows].astype(np.int64)
-            alike = self._embeddings.originals(positions, source[rows], config.min_similarity)
+            alike = self._embeddings.find_originals(positions, source[rows], config.min_similarity)
             parent = np.where(alike >= 0, alike, np.arange(len(rows)))
             group = follow_to_roots(parent)
             finder.examine_withheld(rows, group, may_be_cropped=True)

@@ -42,7 +42,7 @@ class Embeddings:
             self._count += len(vectors)
         return np.arange(self._count - len(vectors), self._count)
 
-    def originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
+    def find_originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
         """Finds, for each clip, a better-ranked clip with nearly the same embedding, by a nearest-neighbor search.
 
         Args:

@@ -72,7 +72,7 @@ class Splitter:
     def hash_sources(self, table: pa.Table) -> Hashes:
         return hash_texts(table["source"], salt=f"{self._config.seed}:")
 
-    def given(self, table: pa.Table, clip: Hashes) -> Hashes:
+    def read_given_splits(self, table: pa.Table, clip: Hashes) -> Hashes:
         """Returns the split that came with each clip's video, for example through a folder named `val`.
 
         The values are `TEST`, `VALIDATION`, `TRAIN`, `_TRAIN_UNLESS_SAMPLED` or `NOT_GIVEN`, in the order of their

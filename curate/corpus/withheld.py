@@ -27,7 +27,7 @@ def reasons(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"
     return (mask * judged.annotated()).astype(np.uint8)
 
 
-def barred_by(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"]:
+def find_forbidden_footage(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"]:
     """Returns, for each clip, a bit mask of the footage that it must not contain: dropped, test or validation.
 
     For example, a clip that the user put in `train` must not show test footage. A video that came without a split joins

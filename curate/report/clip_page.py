@@ -125,7 +125,7 @@ def page(
     )
 
 
-def labels(clip: AnnotatedClip) -> str:
+def encode_for_viewer(clip: AnnotatedClip) -> str:
     """Encodes a clip's label videos and 3-D scene for the HTML viewer, as JavaScript that is safe in a script tag."""
     video, names = mosaic(clip, LARGEST_PANEL)
     scene = build_scene(clip)

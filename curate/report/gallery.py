@@ -64,7 +64,7 @@ class Card:
     """Why there is no preview of a clip that was chosen to have one."""
 
 
-def cards(target: Output, recipe: CurateRecipe) -> list[Card]:
+def build_cards(target: Output, recipe: CurateRecipe) -> list[Card]:
     """Samples clips for the report's gallery, and returns their cards with the highest quality first.
 
     Some of them get a preview in report/clips, which is written or reused. All other previews are deleted.
@@ -169,7 +169,7 @@ def _write_pages(
         video = clip_page.mosaic(clip, THUMBNAIL_PX)[0]
         path = _FOLDER + _file_name(row)
         contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
-        contents[f"{path}.js"] = target.stage(clip_page.labels(clip).encode())
+        contents[f"{path}.js"] = target.stage(clip_page.encode_for_viewer(clip).encode())
 
     def has_preview(row: SelectionRow) -> bool:
         return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row)}.{suffix}", "") for suffix in ("mp4", "js"))

@@ -93,10 +93,10 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
     dynamic_ids = [instance.id for instance in instances]
     buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * MAX_DEPTH_IN_MEDIANS * median_depth)
     views = [View.from_clip(clip, t, median_depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
-    sky = static_scene.sky(views, MAX_DEPTH_IN_MEDIANS * median_depth)
+    sky = static_scene.build_sky_mesh(views, MAX_DEPTH_IN_MEDIANS * median_depth)
 
     layers = [
-        _static_layer("world", "surfaces", static_scene.surfaces(views), num_frames, buffers),
+        _static_layer("world", "surfaces", static_scene.build_static_mesh(views), num_frames, buffers),
         _static_layer("sky", "sky", replace(sky, p_world=sky.p_world + buffers.center), num_frames, buffers),
         *_build_dynamic_layers(clip, median_depth, dynamic_ids, buffers),
         *(_build_trajectory_layer(instance, num_frames, buffers) for instance in instances[:MAX_INSTANCES]),

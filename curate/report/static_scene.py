@@ -36,7 +36,7 @@ def choose_frames(num_frames: int) -> list[int]:
     return [middle, *sorted(spread, key=lambda t: -abs(t - middle))][:num_views]
 
 
-def surfaces(views: list[View]) -> Mesh:
+def build_static_mesh(views: list[View]) -> Mesh:
     """Fuses the frames into one mesh of the static scene. Each surface comes from the first frame that sees it."""
     away_from_motion = [
         replace(view, z=np.where(_dilate(view.moves, MARGIN_PX), np.float32(0), view.z)) for view in views
@@ -45,7 +45,7 @@ def surfaces(views: list[View]) -> Mesh:
     return _fuse_views([*away_from_motion, static], _stride(views[0]))
 
 
-def sky(views: list[View], radius: float) -> Mesh:
+def build_sky_mesh(views: list[View], radius: float) -> Mesh:
     """Builds a mesh of the sky on a sphere around the origin. It is infinitely far away, so only rotations matter."""
     on_sphere = []
     for view in views:

@@ -83,7 +83,7 @@ class Summary:
     def count(self, judged: JudgedTable) -> None:
         """Counts a batch's clips by their annotation status, and by the thresholds and filters that they violate."""
         annotated = judged.annotated()
-        failures = judged.failures()
+        failures = judged.count_failures()
         self.found += len(judged.table)
         _add_counts(self.status, judged.table["status"])
         partly_used = judged.table.filter(pc.greater(pc.utf8_length(judged.table["unused"]), 0))  # pyright: ignore
@@ -115,7 +115,7 @@ class Summary:
         dropped = table.select(["keep", "num_frames", "kept_frames", "reasons"]).filter(is_dropped)
         self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
         for reason, number in _count_first_reasons(dropped).items():
-            self.main_reasons[_main_gate(reason)] += number
+            self.main_reasons[_extract_check_name(reason)] += number
             self.main_complaints[complaint(reason)] += number
 
         flagged = kept.select(["reasons"]).filter(kept["level"].to_numpy() > 0)
@@ -159,7 +159,7 @@ class Summary:
                 return f"{self.kept_hours / size:,.3g}", unit
         return f"{3600 * self.kept_hours:.3g}", "seconds"
 
-    def numbers(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Returns the statistics as a dictionary for JSON, without the sample of scores."""
         return {name: dict(v) if isinstance(v, Counter) else v for name, v in vars(self).items() if name != "sample"}
 
@@ -170,7 +170,7 @@ def _count_first_reasons(table: pa.Table) -> Counter[str]:
     return Counter(pc.replace_substring_regex(reasons, _VALUE, r"\1\2").to_pylist())  # pyright: ignore
 
 
-def _main_gate(reason: str) -> str:
+def _extract_check_name(reason: str) -> str:
     """Extracts the name of the check or filter from a rejection reason.
 
     A user's custom scores are unrelated to each other, so they keep their full names, such as `image.nsfw`.

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from ...shared.config import meanings
+from ...shared.config import read_field_docstrings
 from ...shared.labels.exclusions import ACROSS, BEHIND_SCENE, LABELS, UNSURE_DEPTH, frames_with
 from ...shared.process import terminal
 from ...shared.shards import exclusion_columns
@@ -126,7 +126,7 @@ def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[Exp
                 thresholds=", ".join(
                     f"{effect} {side} {threshold:g}" for effect, side, threshold in thresholds.active()
                 ),
-                about=meanings(type(check)).get(score, ""),
+                about=read_field_docstrings(type(check)).get(score, ""),
             )
             for score, thresholds in thresholds_of(check).items()
         ]

@@ -194,7 +194,7 @@ class JudgedTable:
             is_rejected[finding.rows] |= (finding.gate, finding.outcome) == (gate, "fail")
         return is_rejected
 
-    def failures(self) -> Int64[np.ndarray, " N"]:
+    def count_failures(self) -> Int64[np.ndarray, " N"]:
         """Counts the thresholds and filters that reject each clip."""
         rejected = [finding.rows for finding in self.findings if finding.outcome == "fail"]
         return np.bincount(np.concatenate([np.zeros(0, np.int64), *rejected]), minlength=len(self.table))

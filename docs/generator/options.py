@@ -109,7 +109,7 @@ def describe(group: type[Config], name: str) -> str:
     """Returns an option's docstring, or else the summary of the config class that it holds, if there is just one."""
     subgroups = subgroups_of(group.model_fields[name])
     fallback = summary(subgroups[0]) if len(subgroups) == 1 else ""
-    return help_text.meanings(group).get(name, fallback).replace("None", "null")
+    return help_text.read_field_docstrings(group).get(name, fallback).replace("None", "null")
 
 
 def subgroups_of(field: FieldInfo) -> list[type[Config]]:

@@ -126,7 +126,7 @@ def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
 
 def _read_matching_progress(dataset_folder: str, recipe: AnnotateRecipe) -> Progress:
     """Reads the dataset's progress if it was labeled with this recipe. Otherwise, returns an empty progress."""
-    if [redo.find_conflicts(run.recipe, recipe) for run in manifest.runs(dataset_folder).values()] == [{}]:
+    if [redo.find_conflicts(run.recipe, recipe) for run in manifest.read_setups(dataset_folder).values()] == [{}]:
         with contextlib.suppress(ValueError):
             return Progress.read(dataset_folder)
     return Progress()

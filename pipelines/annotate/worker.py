@@ -92,7 +92,7 @@ class VideoClips:
         def add_wanted_clips(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
 
-        camera = KnownCamera.of(entry.camera) if entry.camera else None
+        camera = KnownCamera.from_json(entry.camera) if entry.camera else None
         labeled_frames = None
         if entry.label_file:
             matched = self._importer.match(entry, source_video)

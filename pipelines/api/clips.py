@@ -123,7 +123,7 @@ def _choose_auto_recipe() -> "AnnotateRecipe | dict":
     from .. import recipes
 
     with files.scratch_folder() as empty_folder:
-        recipe, warning = recipes.choose_and_fetch(empty_folder)
+        recipe, warning = recipes.choose_auto_recipe(empty_folder)
     if warning:
         log.warning(warning)
     return recipe

@@ -104,7 +104,7 @@ class _ClipPipeline(FluidWrapper):
         yield from stage.f(chain(first, items), *stage.args, **stage.kw | {"rng": rng})
 
     def iterator1(self) -> Iterator[Any]:
-        prepared = self.pipeline[0].role().prepared
+        prepared = self.pipeline[0].find_rank_info().prepared
         items = super().iterator1()
         return map(_refuse_text, items) if prepared and prepared.needs_tensors else items
 
@@ -180,7 +180,7 @@ class _DistributedRowSource:
         attributes, rank_info = state
         vars(self).update(attributes, _senders={os.getpid(): rank_info})
 
-    def role(self) -> RankInfo:
+    def find_rank_info(self) -> RankInfo:
         """Returns the rank of the calling process. A spawned worker has that of the process which started it."""
         is_spawned_worker = get_worker_info() is not None and os.getpid() in self._senders
         return self._senders[os.getpid()] if is_spawned_worker else detect_rank()
@@ -206,7 +206,7 @@ class _DistributedRowSource:
         it, the worker begins a new pass. A preceding `set_epoch` overrides both.
         """
         has_epochs = epoch_rows is not None
-        rank_info = self.role()
+        rank_info = self.find_rank_info()
         _, _, worker, num_workers = pytorch_worker_info()
         reader = self._assign_slice(rank_info, worker, num_workers, has_epochs)
         num_repeated = 0 if has_epochs or rank_info.prepared else self._count_repeated(rank_info)

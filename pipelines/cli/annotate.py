@@ -84,7 +84,7 @@ def annotate(
         network_warning = ""
         if recipe == "auto":
             source_labels = given_labels.predict_for_auto(source, out, set_, video_folder)
-            base, network_warning = recipes.choose_and_fetch(out, fetch=not dry_run, given_labels=source_labels)
+            base, network_warning = recipes.choose_auto_recipe(out, fetch=not dry_run, given_labels=source_labels)
         with messages.warnings_last():
             cpu_options = recipes.cpu_fallback_overrides(recipe, out, on_cluster=address is not None)
             config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)

@@ -47,7 +47,7 @@ def run() -> int:
             from ...shared.process import system  # psutil would slow down `--help`
 
             system.check_supported()
-        with signals.asked_to_end(_interrupt):
+        with signals.on_termination(_interrupt):
             status = app(prog_name="worldreel", standalone_mode=False)
     except SystemExit as exit_request:
         return exit_request.code if isinstance(exit_request.code, int) else 1

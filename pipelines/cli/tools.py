@@ -145,7 +145,7 @@ def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> Non
         weights.show(base_weights.list_rows(recipes.train_recipe(recipe, set_)))
         return
 
-    rows = weights.list_rows(*recipes.for_cluster_and_here(recipe, set_))
+    rows = weights.list_rows(*recipes.load_for_cluster_and_this_machine(recipe, set_))
     if recipe in recipes.TRAIN:
         from ..train import base_weights
 
@@ -181,7 +181,7 @@ def weights_fetch(
         weights.show(base_weights.fetch(recipes.train_recipe(recipe, set_)))
         return
 
-    weights.show(weights.fetch(*recipes.for_cluster_and_here(recipe, set_)))
+    weights.show(weights.fetch(*recipes.load_for_cluster_and_this_machine(recipe, set_)))
     if training:
         from ..train import base_weights
 

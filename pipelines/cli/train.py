@@ -82,7 +82,7 @@ def train(
         config = finetuning.fit_to_ranks(config, num_ranks)
 
     launch_options = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
-    command_line = Command.typed(dataset_folders, run_folder, recipe, set_, back_to, launch_options)
+    command_line = Command.from_arguments(dataset_folders, run_folder, recipe, set_, back_to, launch_options)
     if os.environ.get("RANK", "0") == "0":
         messages.result(training.describe_recipe(recipe, run_folder))
     if dry_run:

@@ -69,7 +69,7 @@ ALL_CLIPS = ClipFilter()
 
 def _exclusions_of(selected: SelectionRow) -> ColumnValues:
     """Returns the columns of a selection row that tell `read_kept` which pixels to exclude."""
-    return exclusion_columns.for_index_row(selected, all_instances=kept_exclusions(selected).of_all_objects)
+    return exclusion_columns.for_index_row(selected, all_instances=kept_exclusions(selected).excludes_all_object_motion)
 
 
 def _add_exclusions(

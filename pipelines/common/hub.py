@@ -57,12 +57,14 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
 
         if HfApi().file_exists(name, CARD, repo_type=kind):
             card = Path(HfApi().hf_hub_download(name, CARD, repo_type=kind)).read_bytes()
-            if card != seal(card.decode(errors="replace").partition(_SEAL)[0]) and not upgrade.is_old_card(card):
+            if card != append_checksum(card.decode(errors="replace").partition(_SEAL)[0]) and not upgrade.is_old_card(
+                card
+            ):
                 problem = f"its {CARD} is not as worldreel wrote it, and would be replaced"
                 raise InputError(f"{name}: {problem}; rename that file on the hub, or choose another name")
 
 
-def seal(card: str) -> bytes:
+def append_checksum(card: str) -> bytes:
     """Appends a checksum to a README as a comment, so that a later upload can tell whether somebody has edited it."""
     return f"{card}{_SEAL}{digest(card)} -->\n".encode()
 

@@ -42,7 +42,7 @@ def render_page(
 
     `clips` are given by title. `row` is the clip's index row, and `selected` its curation result, if it has one.
     """
-    scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
+    scripts = [f"<script>{clip_page.encode_for_viewer(clip)}</script>" for clip in clips.values()]
     first = next(iter(clips.values()))
     geometry = first.depth or first.cameras
     scale_source = geometry and geometry.scale_source

@@ -75,14 +75,14 @@ def _write_report(target: Output, out: str, summary: Summary, recipe: CurateReci
     from ...curate.report import gallery, histograms, page
 
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
-    cards = gallery.cards(target, recipe)
+    cards = gallery.build_cards(target, recipe)
     if damaged := [card.damage for card in cards if card.damage]:
         clips = terminal.number(len(damaged), "clip")
         messages.warning(
             f"The report lacks previews of {clips} that could not be read. The first error was: {damaged[0]}"
         )
 
-    numbers = json.dumps(summary.numbers(), indent=1) + "\n"
+    numbers = json.dumps(summary.to_dict(), indent=1) + "\n"
     html = page.page(out, summary, recipe, scores, cards, losses=losses)
     for name, text in (("summary.json", numbers), ("index.html", html)):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

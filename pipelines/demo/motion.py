@@ -32,7 +32,7 @@ def evaluate_included_decoder(demo_folder: Path, clip_id: str) -> MotionErrors |
     models = world_model.load(SHIPPED / "model")
     size = load(TrainRecipe, SHIPPED / "recipe.yaml").sizes[0]
     windows = motion.cut_windows(clip, size)
-    predicted = [models.dpt(stages.clean(models, window)) for window in windows]
+    predicted = [models.dpt(stages.encode_clean_latent(models, window)) for window in windows]
 
     rows = []
     for index in sorted({len(windows) * (2 * part + 1) // (2 * NUM_SHOWN) for part in range(NUM_SHOWN)}):

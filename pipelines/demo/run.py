@@ -72,7 +72,7 @@ def _annotate(demo_folder: Path, log: Path) -> Page:
     messages.result("Step 1 of 4, annotate: estimating the depth, cameras and motion of short real videos")
     footage.write_video_list(video_list)
 
-    auto_recipe, warning = recipes.choose_and_fetch(dataset_folder)
+    auto_recipe, warning = recipes.choose_auto_recipe(dataset_folder)
     recipe = recipes.annotate_recipe(auto_recipe, ["cut.keep_rest=false"])  # one clip of each shot keeps the demo short
     overview.announce(recipe, "auto", dataset_folder)
     if warning:
@@ -131,7 +131,7 @@ def _curate(demo_folder: Path, log: Path, when_selected: Callable[[], None]) -> 
         when_selected()
         report(dataset_folder, summary, recipe)
         with selection.write(dataset_folder) as target:
-            cards = sorted(gallery.cards(target, recipe), key=_showing_order)
+            cards = sorted(gallery.build_cards(target, recipe), key=_showing_order)
         look.look(dataset_folder, cards[0].clip_id, str(demo_folder / "look"))
 
     rows = []

@@ -108,7 +108,7 @@ class FirstClips(NamedTuple):
 class OpenBatch:
     """Tracks a batch of videos while they are cut, labeled and packed into shards, and creates the tasks for that.
 
-    Only `read_leftovers`, `find_first_clips` and `record_failures` use storage. They do not change this object, so
+    Only `read_saved_state`, `find_first_clips` and `record_failures` use storage. They do not change this object, so
     other threads may call and repeat them.
     """
 
@@ -158,7 +158,7 @@ class OpenBatch:
         self._failures: dict[str, list[Failure]] = {}
         """The failures from before `annotate` resumed, by key."""
 
-    def read_leftovers(self, find_rows: FindRows) -> SavedBatchState:
+    def read_saved_state(self, find_rows: FindRows) -> SavedBatchState:
         """Reads the progress that earlier commands saved for this batch of videos, so that `annotate` can resume.
 
         It also deletes half-written files, and the incomplete clip lists of videos that will be cut again.

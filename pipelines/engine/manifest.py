@@ -221,7 +221,7 @@ def saved_recipe(dataset_folder: str) -> dict[str, Any]:
     return saved if isinstance(saved, dict) else {}  # a user's file of this name is refused before the first write
 
 
-def runs(dataset_folder: str) -> dict[str, LabelingSetup]:
+def read_setups(dataset_folder: str) -> dict[str, LabelingSetup]:
     """Reads how a dataset was labeled (source, recipe and stage versions) from the header of its video manifest.
 
     The result is keyed by the prefix of the manifest's file names. It usually has one item, but earlier releases kept

@@ -44,8 +44,8 @@ def _read_video(folder: str, video: VideoToPack) -> Iterator[Item]:
     entry = Entry(**video["entry"])
     sha256 = read_source_hash(folder, entry)
     for row in video["rows"]:
-        heartbeat.move_on()
-        yield _update_metadata(_read_labeled_clip(folder, row | {"source_sha256": sha256}), entry.stated)
+        heartbeat.report_progress()
+        yield _update_metadata(_read_labeled_clip(folder, row | {"source_sha256": sha256}), entry.user_metadata)
 
 
 def _read_labeled_clip(folder: str, row: DraftRow) -> Item:

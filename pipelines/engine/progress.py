@@ -108,7 +108,7 @@ class Progress:
             self.timed_clips += 1
             self.timed_bytes += done.value["bytes"]
 
-    def keep_timing(self, dataset_folder: str) -> None:
+    def restore_timing(self, dataset_folder: str) -> None:
         """Restores the stage timings that an earlier `annotate` command saved in the dataset folder."""
         with suppress(ValueError):
             if (saved := self.read(dataset_folder)).timed_clips:

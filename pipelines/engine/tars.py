@@ -35,7 +35,7 @@ class Tars:
         self.target = target
         self.out = target.folder
         self.folder = target.uri("shards")
-        self.current_run = next(iter(manifest.runs(self.out).values()), None)
+        self.current_run = next(iter(manifest.read_setups(self.out).values()), None)
         self.run = LabelingSetup(**target.results[RUN].facts) if RUN in target.results else self.current_run
         self.is_redo = bool(self.run and self.current_run and self.run.name != self.current_run.name)
 

@@ -77,7 +77,7 @@ def move_files(task: Task) -> None:
     """Moves exported files from their staging folder to their final paths. It runs in a worker."""
     moves = cast(MoveArguments, task.arguments)["moves"]
     for staged_uri, destination in moves.items():
-        heartbeat.move_on()
+        heartbeat.report_progress()
         output.move_into_place(staged_uri, destination)
 
     staging = os.path.dirname(next(iter(moves)))

@@ -61,7 +61,7 @@ def has_source_frames(description: Description) -> bool:
     return not any("its source cannot be read again" in note for note in notes)
 
 
-def has_scale_sources(description: Description, rows: list[IndexRow]) -> bool:
+def has_current_scale_sources(description: Description, rows: list[IndexRow]) -> bool:
     """Returns whether an export's metadata and the dataset's index rows agree on where the metric scale comes from.
 
     Metadata of earlier releases does not state this, and counts as agreeing.
@@ -72,7 +72,7 @@ def has_scale_sources(description: Description, rows: list[IndexRow]) -> bool:
     )
 
 
-def correct(description: Description, rows: list[IndexRow], *, with_captions: bool = True) -> Description:
+def refresh_metadata(description: Description, rows: list[IndexRow], *, with_captions: bool = True) -> Description:
     """Returns a copy of an export's metadata with the current sources, splits, licences and captions.
 
     The values come from the dataset's index `rows`. A sequence of several clips gets the source, split and caption of
@@ -109,7 +109,7 @@ def predict_summary(rows: list[IndexRow]) -> Description:
     sequences = [
         {"name": row["clip_id"], "caption": "", "notes": [], "clips": [{"clip_id": row["clip_id"]}]} for row in rows
     ]
-    return correct({"sequences": sequences}, rows)
+    return refresh_metadata({"sequences": sequences}, rows)
 
 
 def restore_rows(description: Description, rows: list[IndexRow]) -> list[IndexRow]:

@@ -152,7 +152,7 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
     up to `MAX_SHOTS`. The list is empty for a clip that `annotate` has not packed into a shard yet.
     """
     video_rows = (other for other in ALL_CLIPS.rows(dataset_folder, Counter()) if other["source"] == row["source"])
-    groups = list(shots.consecutive(video_rows))
+    groups = list(shots.group_consecutive_clips(video_rows))
     position = next((index for index, group in enumerate(groups) if shots.has_clip(group, row["clip_id"])), None)
     if position is None:
         return []

@@ -47,7 +47,10 @@ def export(
 
     origin = SourceDataset(dataset_folder)
     options_hash = config.digest([size, shot])
-    with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target, _withdraw_removed(target, origin):
+    with (
+        output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target,
+        _delete_export_of_removed_clips(target, origin),
+    ):
         joined = look.find_shot(dataset_folder, clip_id, join=shot)
         sequence = ExportSequence(joined, parse_size(size), SourceReader(dataset_folder), even=False, undistort=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
@@ -72,7 +75,7 @@ def export(
 
 
 @contextmanager
-def _withdraw_removed(target: Output, origin: SourceDataset) -> Iterator[None]:
+def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> Iterator[None]:
     """Deletes an exported clip or shot on entry, if the user has removed all its clips from the dataset.
 
     If only some were removed, the `with` block is expected to overwrite the export. If the block raises InputError

@@ -162,7 +162,7 @@ class ExportSequence:
         start = 0
         for clip in self.clips(parts):
             for t, image in enumerate(self._read_rgb(clip)):
-                heartbeat.move_on()
+                heartbeat.report_progress()
                 yield Frame(start + t, self.view.rgb(image), clip, t, self.view)
             start += len(clip.rgb)
 

@@ -201,7 +201,7 @@ class ExportUpdate:
         source = group.rows[0]["source"]
         if "source_stamp" in description and description["source_stamp"] != self._sources.stamp(source):
             return new, False  # the video may be back
-        return new, descriptions.has_scale_sources(description, group.solved_rows)
+        return new, descriptions.has_current_scale_sources(description, group.solved_rows)
 
     def _make_task(self, plan: _ExportPlan) -> Task | None:
         """Creates the worker task that exports a clip or shot, or that only updates its metadata.
@@ -217,7 +217,7 @@ class ExportUpdate:
             return None
 
         if plan.is_reusable:
-            corrected = descriptions.correct(plan.description, rows)
+            corrected = descriptions.refresh_metadata(plan.description, rows)
             if corrected == plan.description:
                 self._queue_result(plan, corrected, {})
                 return None
@@ -322,7 +322,9 @@ class ExportUpdate:
             if not new.has_source_frames and key not in self._current_keys:
                 # Splits need no video. Neither does a caption that only the description and the lists hold.
                 description = self._folder.read_description(key)
-                corrected = descriptions.correct(description, rows, with_captions=not self._folder.format.recaption)
+                corrected = descriptions.refresh_metadata(
+                    description, rows, with_captions=not self._folder.format.recaption
+                )
                 self._folder.amend(key, corrected, existing)
             return True
         return False

@@ -55,7 +55,7 @@ class _Stager:
         with files.scratch_folder() as scratch:
             yield Path(scratch)
             for path in filter(Path.is_file, sorted(Path(scratch).rglob("*"))):
-                heartbeat.move_on()
+                heartbeat.report_progress()
                 name = path.relative_to(scratch).as_posix()
                 destination = files.join(self._export_folder, name)
                 self.staged_files[name] = output.stage_file(path, next(self._uris), destination=destination)

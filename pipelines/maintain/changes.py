@@ -447,7 +447,7 @@ class _SourceComparison:
         for video in lost_videos:
             old_entry = video.entry
             candidates = new_files if can_try_all_pairs and not old_entry.stamp else by_size[_size_and_range(old_entry)]
-            if not candidates or not old_entry.followed or self._stored.sha256(video):
+            if not candidates or not old_entry.is_change_tracked or self._stored.sha256(video):
                 continue
             clip = self._stored.find_clip(video)
             if clip is None:
@@ -511,14 +511,14 @@ class _SourceComparison:
         stored = DatasetContents(self._stored.target)  # as it is after the edit
         same_size_videos = [video for video in stored.videos() if _size_and_range(video.entry) in sizes]
         labeled = {
-            (stored.sha256(video) or self._hashes.read(video.entry), _read_options(video.entry))
+            (stored.sha256(video) or self._hashes.read(video.entry), _reading_options(video.entry))
             for video in same_size_videos
         }
 
         sizes = {_size_and_range(video.entry) for video in same_size_videos}
         candidates = [entry for entry in entries if _size_and_range(entry) in sizes]
         hashed = zip(candidates, self._hashes.read_all(candidates))
-        return [entry for entry, sha256 in hashed if sha256 and (sha256, _read_options(entry)) in labeled]
+        return [entry for entry, sha256 in hashed if sha256 and (sha256, _reading_options(entry)) in labeled]
 
     def _may_be_removed(self, entry: Entry) -> bool:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
@@ -567,7 +567,7 @@ class _SourceComparison:
         new_entry = self._restore_unread_values(old_entry, new_entry)
         if new_entry.uri != old_entry.uri:
             self._changes.moved[moves.strip_common_suffix(old_entry.uri, new_entry.uri)] += 1
-        if new_entry.stated != old_entry.stated:
+        if new_entry.user_metadata != old_entry.user_metadata:
             self._changes.corrected.append(new_entry.uri)
         if (new_entry.camera, new_entry.fps) != (old_entry.camera, old_entry.fps):
             self._changes.other_cameras.append(new_entry.uri)
@@ -655,7 +655,9 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
 
 def _fingerprint(entry: Entry) -> int:
     """Hashes a video's size, change time and metadata, to find the videos that need a closer look."""
-    return hash((_version(entry), entry.signed, entry.signed_label_file, repr(entry.stated), _read_options(entry)))
+    return hash(
+        (_version(entry), entry.signed, entry.signed_label_file, repr(entry.user_metadata), _reading_options(entry))
+    )
 
 
 def _version(entry: Entry) -> str:
@@ -666,7 +668,7 @@ def _version(entry: Entry) -> str:
     return f"{entry.stamp} {labels!a}"
 
 
-def _read_options(entry: Entry) -> tuple[str, str, float | None, str]:
+def _reading_options(entry: Entry) -> tuple[str, str, float | None, str]:
     separate_label_file = "" if entry.label_file == entry.uri else entry.label_file
     return entry.tag, repr(entry.camera), entry.fps, separate_label_file
 

@@ -63,8 +63,8 @@ class DatasetEdit:
         self.entries[video.batch, old_entry.key] = new_entry
 
         columns: dict[str, Any] = {}
-        if new_entry.stated != old_entry.stated:  # a score that the source no longer has becomes null
-            columns = dict.fromkeys(old_entry.stated) | new_entry.stated
+        if new_entry.user_metadata != old_entry.user_metadata:  # a score that the source no longer has becomes null
+            columns = dict.fromkeys(old_entry.user_metadata) | new_entry.user_metadata
         if new_entry.uri != old_entry.uri or (old_entry.known_as and not old_entry.stamp):
             source_columns = {"source": files.printable(new_entry.uri), "source_sha256": stored.sha256(video)}
             self._moved |= {row["artifact"]: source_columns for row in stored.rows(video) if "artifact" in row}

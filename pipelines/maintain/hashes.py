@@ -34,7 +34,7 @@ class VideoHashCache:
         stamp, sha256 = self._cache.get(entry.uri, (None, None))
         if stamp == entry.stamp:
             return sha256
-        if entry.followed:
+        if entry.is_change_tracked:
             with contextlib.suppress(InputError):
                 sha256 = entry.hash_content()
                 self._cache[entry.uri] = [entry.stamp, sha256]

@@ -33,7 +33,9 @@ def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
     if not unreadable_by_batch:
         return {}
 
-    videos = [video for video in stored.videos() if video.batch in unreadable_by_batch and video.entry.followed]
+    videos = [
+        video for video in stored.videos() if video.batch in unreadable_by_batch and video.entry.is_change_tracked
+    ]
     uris = [video.entry.signed or video.entry.uri for video in videos]
     all_label_stamps = stamping.LabelStamper().read([video.entry for video in videos])
     for video, stamp, label_stamps in zip(videos, stamps.Reader().read(uris), all_label_stamps):

@@ -208,7 +208,7 @@ class DatasetContents(Tars):
 
         progress.shards_committed = len(finished)
         if progress.shards_committed:
-            progress.keep_timing(self.out)
+            progress.restore_timing(self.out)
         return progress
 
     def _add_missing_statistics(self) -> None:

@@ -43,7 +43,7 @@ def _register_legacy_shards(target: Output) -> None:
     """
     dataset_folder = target.folder
     folder = target.uri("shards")
-    runs = manifest.runs(target.folder)
+    runs = manifest.read_setups(target.folder)
     if not runs:
         return
 

@@ -23,7 +23,7 @@ from ...annotate.datasets.readers.tartanair_v2 import TartanAirV2
 from ...annotate.datasets.readers.virtual_kitti2 import VirtualKitti2
 from ...annotate.datasets.synthetic.rooms import Rooms
 from ...annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb
-from ...shared.config import Config, meanings
+from ...shared.config import Config, read_field_docstrings
 from ...shared.errors import InputError
 from ...shared.plugins import Kinds, kinds
 from ...shared.process import messages
@@ -127,7 +127,7 @@ def _print_options(dataset: NamedSource) -> None:
     assert isinstance(dataset, Config)
     values = dataset.model_dump(mode="json")
     messages.result("  options    (the recipe's cut.fps, cut.height, cut.width and cut.max_clips_per_shot also apply)")
-    descriptions = meanings(type(dataset))
+    descriptions = read_field_docstrings(type(dataset))
     for name in type(dataset).model_fields:
         if name != "kind":
             value = yaml.safe_dump(values[name], default_flow_style=True, width=10_000).split("\n...")[0].strip()

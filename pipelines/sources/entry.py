@@ -64,7 +64,7 @@ class Entry:
     """The counterpart of `signed` for the label file."""
 
     @property
-    def followed(self) -> bool:
+    def is_change_tracked(self) -> bool:
         """Whether `annotate` detects changes of the content. A scene needs its own file or folder for that."""
         return self.dataset in ("video", "capture") or bool(self.stamp)
 
@@ -105,7 +105,7 @@ class Entry:
         if self.dataset == "video":
             return hash_content(self.uri)
 
-        uris = list(files.list_files(self.uri)) if self.followed else []
+        uris = list(files.list_files(self.uri)) if self.is_change_tracked else []
         sample = " ".join(map(hash_content, uris[:: len(uris) // _HASHED_FILES + 1]))
         return hashlib.sha256(f"{stamps.size(self.stamp)} {sample}".encode()).hexdigest() if uris else None
 
@@ -141,7 +141,7 @@ class Entry:
         return f"{self.file_name}/{stamps.size(self.stamp)}#{self.tag}"
 
     @property
-    def stated(self) -> dict[str, Any]:
+    def user_metadata(self) -> dict[str, Any]:
         """Returns the user's metadata for all clips of the video: caption, licence, dataset, scores and split.
 
         For a scene of a dataset it is only the split, because the dataset's reader provides the rest for each clip.

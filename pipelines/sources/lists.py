@@ -279,7 +279,7 @@ def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
             stamp_by_uri |= zip(uris, readers.map(functools.partial(stamps.read, ask=stamp_tree), uris))
 
         # A scene without a file or folder of its own keeps an empty stamp.
-        scenes = (entry.uri for entry in group if not entry.followed)
+        scenes = (entry.uri for entry in group if not entry.is_change_tracked)
         stamp_by_uri |= {uri: "" for uri in scenes if stamps.size(stamp_by_uri[uri]) is None}
         yield from (
             replace(entry, stamp=stamp_by_uri[entry.uri]) if entry.uri in stamp_by_uri else entry for entry in group

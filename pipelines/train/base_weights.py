@@ -60,7 +60,7 @@ def check(recipe: TrainRecipe) -> list[dict[str, Any]]:
 def _find_download(base: str) -> Path | None:
     """Returns the folder of a base model on this machine, or None if weights are missing there."""
     if files.is_remote(base):
-        base = str(local_copy.place(paths.of(base)))
+        base = str(local_copy.local_path_of(paths.of(base)))
     try:
         folder = snapshot.fetch(base, local_files_only=True)
     except OSError:

@@ -37,14 +37,14 @@ def summarize(recipe: Any, path: str) -> str:
         choice = recipe.model_json_schema()["properties"][groups[0]]
         meaning = f"The method: {' or '.join(choice['discriminator']['mapping'])}."
     else:
-        meaning = " ".join(meanings(type(owner))[name].split()).replace("None", "null")
+        meaning = " ".join(read_field_docstrings(type(owner))[name].split()).replace("None", "null")
 
     setting = f"  {path}={to_inline_yaml(getattr(owner, name))}"
     return textwrap.fill(f"{setting:<34}  {meaning}", 120, subsequent_indent=" " * 36)
 
 
 @cache
-def meanings(model: type[Config]) -> dict[str, str]:
+def read_field_docstrings(model: type[Config]) -> dict[str, str]:
     """Returns the docstring of each field of a config class, by parsing the source of the class and its bases.
 
     Pydantic could collect them too, but that would slow down every import.
@@ -76,7 +76,7 @@ def _help_lines(
         kinds: The allowed values of the group's `kind` option, in words.
     """
     definitions = schema.get("$defs", {})
-    descriptions = meanings(type(group))
+    descriptions = read_field_docstrings(type(group))
     for name, field in type(group).model_fields.items():
         value = getattr(group, name)
         option = schema["properties"][name]
@@ -121,7 +121,8 @@ def _is_group(value: Any) -> bool:
     if not isinstance(value, Config) or value.fits_one_line:
         return False
     return any(
-        name in meanings(type(value)) or isinstance(getattr(value, name), Config) for name in type(value).model_fields
+        name in read_field_docstrings(type(value)) or isinstance(getattr(value, name), Config)
+        for name in type(value).model_fields
     )
 
 

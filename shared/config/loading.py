@@ -38,7 +38,7 @@ def load(
         InputError: If an option is invalid. The message names it, its value, and what was expected.
     """
     name, text, tree = _read_tree(base)
-    set_paths = precedence.chosen(base if isinstance(base, Config) else tree)
+    set_paths = precedence.list_explicit_paths(base if isinstance(base, Config) else tree)
 
     # Options that an override implies come first, so that explicit overrides win.
     if overrides:
@@ -61,7 +61,7 @@ def load(
                     _apply_override(tree, earlier)
 
     try:
-        return precedence.with_chosen(_validate(model, name, tree, set_paths, advise), set_paths)
+        return precedence.with_explicit_paths(_validate(model, name, tree, set_paths, advise), set_paths)
     except ValidationError as error:
         hint = next(filter(None, map(yaml_text.describe_odd_space, (text, *overrides))), "")
         raise InputError(f"{name}: {explain(model, tree, error)}{hint}") from None
@@ -92,7 +92,7 @@ def _with_path_set(set_paths: set[str], path: str, value: Any) -> set[str]:
     parts = path.split(".")
     ancestors = {".".join(parts[:end]) for end in range(1, len(parts) + 1)}
     unaffected = {other for other in set_paths if not other.startswith(f"{path}.")}
-    return unaffected | ancestors | precedence.chosen(value, f"{path}.")
+    return unaffected | ancestors | precedence.list_explicit_paths(value, f"{path}.")
 
 
 def _find_implied_overrides(recipe: Config, override: str) -> Iterator[str]:

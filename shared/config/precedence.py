@@ -20,7 +20,7 @@ MAX_NAMED = 6
 """The most options that `describe_kept` lists in its message."""
 
 
-def chosen(options: Any, prefix: str = "") -> set[str]:
+def list_explicit_paths(options: Any, prefix: str = "") -> set[str]:
     """Returns the dotted paths of all options and groups that were set explicitly, rather than left at their default.
 
     In plain dictionaries and lists, every entry counts as set.
@@ -29,18 +29,18 @@ def chosen(options: Any, prefix: str = "") -> set[str]:
     for name, value in _entries(options):
         if not isinstance(options, Config) or name in options.model_fields_set:
             paths.add(f"{prefix}{name}")
-            paths |= chosen(value, f"{prefix}{name}.")
+            paths |= list_explicit_paths(value, f"{prefix}{name}.")
     return paths
 
 
-def with_chosen(recipe: R, paths: Collection[str]) -> R:
+def with_explicit_paths(recipe: R, paths: Collection[str]) -> R:
     """Returns a copy of a recipe in which exactly the options at `paths` count as explicitly set."""
     return _mark_as_set(recipe, paths, "")
 
 
 def as_defaults(recipe: R) -> R:
     """Returns a copy of a recipe in which no option counts as explicitly set. Built-in recipes use this."""
-    return with_chosen(recipe, ())
+    return with_explicit_paths(recipe, ())
 
 
 def fill(recipe: R, values: Config | Mapping[str, Any]) -> R:
@@ -54,7 +54,7 @@ def fill(recipe: R, values: Config | Mapping[str, Any]) -> R:
         filled = type(recipe).model_validate(tree)
     except ValidationError as error:
         raise InputError(f"recipe: {explain(type(recipe), tree, error)}") from None
-    return with_chosen(filled, chosen(recipe))
+    return with_explicit_paths(filled, list_explicit_paths(recipe))
 
 
 def describe_kept(folder: str, recipe: Config, filled: Config) -> str:

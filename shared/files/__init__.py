@@ -26,8 +26,8 @@ from .temporary import STALE_SECONDS, scratch_folder, sweep, sweep_scratch
 from .uris import absolute, has_path, is_remote, join, member, printable, split_member
 from .writing import (
     check_writable,
+    make_weights_readable,
     move,
-    open_to_readers,
     remove,
     remove_empty,
     remove_folder,
@@ -63,10 +63,10 @@ __all__ = [
     "list_folder",
     "list_stamped",
     "list_stamps",
+    "make_weights_readable",
     "member",
     "move",
     "open_input",
-    "open_to_readers",
     "printable",
     "read_bytes",
     "read_range",

@@ -318,7 +318,7 @@ def waiting_for_access() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def hurried_by(stop: threading.Event) -> Iterator[None]:
+def short_retries_after(stop: threading.Event) -> Iterator[None]:
     """Cuts storage retries short once `stop` is set, in this process and in the children that the block starts.
 
     A cluster kills a job soon after asking it to end, so retries then last only `BRIEF_SECONDS`. The children learn of
@@ -345,7 +345,7 @@ def hurried_by(stop: threading.Event) -> Iterator[None]:
 
 
 def _is_hurried() -> bool:
-    """Tells whether the job has been asked to stop, so that retries must be short. See `hurried_by`."""
+    """Tells whether the job has been asked to stop, so that retries must be short. See `short_retries_after`."""
     try:
         return os.path.getsize(os.environ.get(_HURRY_FILE, "")) > 0
     except OSError:

@@ -27,7 +27,7 @@ def cache_folder() -> Path:
     return cache
 
 
-def place(path: AnyPath) -> Path:
+def local_path_of(path: AnyPath) -> Path:
     """Returns the path in the local cache for a file or folder of a bucket. A local path is returned as it is."""
     if isinstance(path, Path):
         return path
@@ -44,7 +44,7 @@ def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
     Only changed files are downloaded, and matching local files that the bucket lacks are deleted. In a pattern, `*`
     matches slashes too. A local folder is returned as it is.
     """
-    copy = place(folder)
+    copy = local_path_of(folder)
     if isinstance(folder, BucketPath):
         names = set(_list_matching(folder, patterns))
         for name in set(_list_matching(copy, patterns)) - names:
@@ -57,14 +57,14 @@ def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
 def send(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> None:
     """Uploads the local copy of a bucket's folder. Only matching files that are new or changed are sent."""
     if isinstance(folder, BucketPath):
-        for name in _list_matching(place(folder), patterns):
+        for name in _list_matching(local_path_of(folder), patterns):
             _transfer_if_changed(_upload, str(folder / name))
 
 
 @contextlib.contextmanager
-def alone(folder: AnyPath) -> Iterator[None]:
+def lock_copy(folder: AnyPath) -> Iterator[None]:
     """Locks the local copy of a bucket's folder, so that only one process at a time derives files in it."""
-    with _open_transfer_state(place(folder)) if isinstance(folder, BucketPath) else contextlib.nullcontext():
+    with _open_transfer_state(local_path_of(folder)) if isinstance(folder, BucketPath) else contextlib.nullcontext():
         yield
 
 
@@ -98,7 +98,7 @@ def _transfer_if_changed(transfer: Callable[[str, Path], str], uri: str) -> None
 
     A file lock makes the ranks of one machine take turns.
     """
-    copy = place(BucketPath(uri))
+    copy = local_path_of(BucketPath(uri))
     with files.explain_errors(copy, "write"), _open_transfer_state(copy) as stamps:
         with contextlib.suppress(NotFound, FileNotFoundError):
             if stamps.read() == f"{_stamp(copy)} {files.identity(uri)}":

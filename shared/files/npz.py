@@ -106,7 +106,7 @@ class NpzFile:
         read_parts = self._read_ranges if uses_ranges else self._read_in_order
         with zips.refusing_damage(self.uri):
             for data in read_parts(name, offsets, frame_bytes):
-                heartbeat.move_on()
+                heartbeat.report_progress()
                 yield np.frombuffer(data, header.dtype).reshape(header.shape[1:])
 
     def verify(self, name: str) -> None:
@@ -183,4 +183,4 @@ def _skip(member: io.BufferedIOBase, num_bytes: int) -> None:
         if not block:
             raise EOFError
         num_bytes -= len(block)
-        heartbeat.move_on()
+        heartbeat.report_progress()

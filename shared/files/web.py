@@ -89,7 +89,7 @@ class File:
         weakref.finalize(self, self._copy.close)
         while chunk := response.read(_CHUNK_BYTES):
             self._copy.write(chunk)
-            heartbeat.move_on()
+            heartbeat.report_progress()
         if response.length:
             raise http.client.IncompleteRead(b"", response.length)
         self._copy.flush()

@@ -48,7 +48,7 @@ def upload(path: Uri, to: Uri) -> None:
         retry(to, "write", lambda: _send(to, buffer))
 
 
-def open_to_readers(folder: Path) -> None:
+def make_weights_readable(folder: Path) -> None:
     """Gives weight files their folder's permissions, because safetensors makes them readable only by their owner."""
     for path in folder.rglob("*.safetensors"):
         path.chmod(path.parent.stat().st_mode & 0o666)
@@ -201,7 +201,7 @@ def _send(uri: Uri, content: Any) -> None:
             stream.write(content[:_SEND_BYTES])
             for start in range(_SEND_BYTES, len(content), _SEND_BYTES):
                 stream.flush()
-                heartbeat.move_on()
+                heartbeat.report_progress()
                 stream.write(content[start : start + _SEND_BYTES])
 
     if len(content) <= _SEND_BYTES:

@@ -70,7 +70,7 @@ class _ImageZip(FrameMaps):
                         f"{self._uri}: {name} announces {size[1]} x {size[0]} pixels, "
                         f"expected {self.size[1]} x {self.size[0]} like the first image"
                     )
-                heartbeat.move_on()
+                heartbeat.report_progress()
                 yield name, data
 
 

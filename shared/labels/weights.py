@@ -61,14 +61,14 @@ class WindowExclusions:
         return self.pixels.changed(min_confidence=min_confidence) if self.unsure_depth else self.pixels
 
     @property
-    def of_all_objects(self) -> bool:
+    def excludes_all_object_motion(self) -> bool:
         """Whether the scene flow of all moving objects is excluded, although the motion masks are usable."""
         return "scene_flow" in self.labels and "dynamic" not in self.labels
 
     def excluded_motion(self, motion: Motion, frames: slice) -> Mask:
         """Marks the pixels of these frames whose motion along the viewing ray is excluded."""
         ids = 0 if motion.instances is None or not self.instances else motion.instances[frames]
-        return motion.dynamic[frames] & (self.of_all_objects or np.isin(ids, self.instances))
+        return motion.dynamic[frames] & (self.excludes_all_object_motion or np.isin(ids, self.instances))
 
 
 NO_EXCLUSIONS = WindowExclusions()
@@ -80,7 +80,7 @@ def mark_invalid(clip: AnnotatedClip, exclusions: WindowExclusions) -> Annotated
     Other labels that are excluded as a whole, such as all depth, stay in the clip.
     """
     motion = clip.motion
-    if motion is not None and (exclusions.of_all_objects or exclusions.instances):
+    if motion is not None and (exclusions.excludes_all_object_motion or exclusions.instances):
         usable = ~exclusions.excluded_motion(motion, slice(None))
         key_valid = motion.key_scene_flow_valid
         key_valid = None if key_valid is None else key_valid & usable[::KEY_STRIDE][:-1]

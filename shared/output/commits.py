@@ -167,7 +167,7 @@ class Output:
             return False
 
         self.check_names(name for name, content in contents.items() if not self._was_checked(name, content))
-        written = self._write_in_place(results, contents)
+        written = self._upload_to_final_names(results, contents)
         staged = {name: self.stage(content) for name, content in contents.items() if name not in written}
         moves = {name: uri.removeprefix(f"{self._record.place}/") for name, uri in staged.items()}
         new_checksums = self._compute_checksums(contents, written | staged)
@@ -209,7 +209,7 @@ class Output:
         """Returns whether the worker that staged a file has seen that it replaces no file of the user's."""
         return isinstance(content, StagedFile) and content.replaced_checksum in (None, self._record.checksum(name))
 
-    def _write_in_place(
+    def _upload_to_final_names(
         self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]
     ) -> dict[str, str]:
         """Uploads new files straight to their final names in a bucket, where moving a staged file would copy it.

@@ -31,7 +31,7 @@ def release() -> None:
 
 
 @contextlib.contextmanager
-def lasting() -> Iterator[None]:
+def freeze_after_loading() -> Iterator[None]:
     """Pauses garbage collection while the block loads long-lived objects, such as models.
 
     Afterwards it freezes all live objects. Later collections skip frozen objects, which makes them faster.

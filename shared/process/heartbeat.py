@@ -11,6 +11,6 @@ WAITS = 0
 MOVES = 1
 
 
-def move_on() -> None:
+def report_progress() -> None:
     """Reports progress. Call it for every frame, packet or clip of a task of unbounded length."""
     signs[MOVES] = (signs[MOVES] + 1) % 256

@@ -26,7 +26,7 @@ def handled(number: signal.Signals, action: Callable[[], Any]) -> Iterator[None]
 
 
 @contextmanager
-def asked_to_end(action: Callable[[], Any]) -> Iterator[None]:
+def on_termination(action: Callable[[], Any]) -> Iterator[None]:
     """Calls `action` if SIGTERM or SIGHUP arrives during the block. Under nohup, SIGHUP stays ignored.
 
     After SIGHUP, the terminal is gone, so all further output is discarded unless it goes to a regular file.

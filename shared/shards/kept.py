@@ -169,7 +169,7 @@ def read_kept(root: str, row: ClipRow, parts: Collection[str] | None = None) -> 
     range becomes the world frame. If the clip's `row` names no range, all frames are read.
     """
     exclusions = kept_exclusions(row)
-    excluded_instances = exclusions.instances or exclusions.of_all_objects
+    excluded_instances = exclusions.instances or exclusions.excludes_all_object_motion
     extra_parts = exclusions.hard_filter.parts | instance_parts(excluded_instances, parts or ())
     if longest_kept_range(row):
         extra_parts |= {"cameras"}

@@ -30,7 +30,7 @@ PUBLISHED_NAMES = {"json": "worldreel.txt"}
 PUBLISHED_FACTS = "facts.json"
 """The suffix of a published clip's second JSON file, whose fields are the same for all clips."""
 
-_SLOTS = {
+_LABEL_CLASSES = {
     "cameras": Cameras,
     "flow": Flow,
     "depth": Depth,
@@ -104,7 +104,7 @@ def encode(
         InputError: If a value cannot be encoded.
     """
     lossless = store.codec == "plain"
-    labels = {label_name: label for label_name in _SLOTS if (label := getattr(clip, label_name)) is not None}
+    labels = {label_name: label for label_name in _LABEL_CLASSES if (label := getattr(clip, label_name)) is not None}
     if store.pointmaps == "dense" and "points" not in labels and "cameras" in labels and "depth" in labels:
         labels["points"] = _unproject_depth(labels["depth"], labels["cameras"])
     arrays = {
@@ -374,7 +374,7 @@ def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
     arrays = {"rgb": clip.rgb}
     if clip.overlay is not None:
         arrays["overlay"] = clip.overlay
-    for label_name in _SLOTS:
+    for label_name in _LABEL_CLASSES:
         if getattr(clip, label_name) is not None:
             arrays |= _arrays_of_label(label_name, getattr(clip, label_name))
     return arrays
@@ -435,7 +435,9 @@ def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
 def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:
     """Returns the fields of a label that go into the clip's JSON file, such as `source` and `metric`."""
     values = {
-        f.name: getattr(label, f.name) for f in fields(_SLOTS[label_name]) if f"{label_name}.{f.name}" not in _ADDED
+        f.name: getattr(label, f.name)
+        for f in fields(_LABEL_CLASSES[label_name])
+        if f"{label_name}.{f.name}" not in _ADDED
     }
     values.pop("_meters_from", None)
     return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
@@ -446,7 +448,7 @@ def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[
 
     Required arrays that were not read are filled with zeros.
     """
-    label_class = _SLOTS[label_name]
+    label_class = _LABEL_CLASSES[label_name]
     values = metadata["slots"][label_name]
     for field in fields(label_class):
         if field.default is MISSING and field.name not in values and field.name not in arrays:

@@ -9,7 +9,7 @@ and also checks whether single windows of the file can be read exactly. Function
 from .metadata import Decoder, Video, even_times
 from .probing import FOLDER_FPS, SUFFIXES, hash_content, is_frame_folder, probe
 from .reading import Fit, frames, read
-from .scanning import SCAN_PIXELS, Thumbnail, glimpses, scan, scan_range
+from .scanning import SCAN_PIXELS, Thumbnail, sample_thumbnails, scan, scan_range
 
 __all__ = [
     "FOLDER_FPS",
@@ -21,11 +21,11 @@ __all__ = [
     "Video",
     "even_times",
     "frames",
-    "glimpses",
     "hash_content",
     "is_frame_folder",
     "probe",
     "read",
+    "sample_thumbnails",
     "scan",
     "scan_range",
 ]

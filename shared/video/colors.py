@@ -50,7 +50,7 @@ def tags(context: av.VideoCodecContext) -> dict[str, int]:
     return {name: getattr(context, name) for name in _TAGS}
 
 
-def complete(frame: av.VideoFrame, container_tags: dict[str, int]) -> bool:
+def fill_missing_tags(frame: av.VideoFrame, container_tags: dict[str, int]) -> bool:
     """Copies the container's color tags to a frame that lacks them. Returns whether it copied any."""
     missing = {
         name: container_tags[name]
@@ -62,7 +62,7 @@ def complete(frame: av.VideoFrame, container_tags: dict[str, int]) -> bool:
     return bool(missing)
 
 
-def refusal(frame: av.VideoFrame, codec_tag: str) -> str:
+def describe_unsupported_format(frame: av.VideoFrame, codec_tag: str) -> str:
     """Names the unsupported color format of a video, from its first frame; "" if the format is supported."""
     is_dolby_vision = codec_tag in _DOLBY_VISION_TAGS or frame.side_data.get("DOVI_RPU_BUFFER") is not None
     if is_dolby_vision and frame.color_trc == _UNKNOWN:
@@ -86,7 +86,7 @@ def is_plain(frame: av.VideoFrame) -> bool:
     )
 
 
-def upright(frame: av.VideoFrame, rotation: int, is_mirrored: bool = False) -> UInt8[np.ndarray, "H W 3"]:
+def to_upright_rgb(frame: av.VideoFrame, rotation: int, is_mirrored: bool = False) -> UInt8[np.ndarray, "H W 3"]:
     """Converts a decoded frame to deinterlaced SDR RGB, and makes it upright.
 
     With `is_mirrored`, it is first flipped horizontally. `rotation` is counter-clockwise, in degrees.
@@ -100,7 +100,7 @@ def _orient(image: np.ndarray, rotation: int, is_mirrored: bool) -> np.ndarray:
     return np.ascontiguousarray(np.rot90(image[:, ::-1] if is_mirrored else image, rotation // 90))
 
 
-class Shrink:
+class ThumbnailMaker:
     """Makes upright thumbnails of frames without converting them to RGB at full size."""
 
     def __init__(self, pixels: int, rotation: int, is_mirrored: bool = False) -> None:

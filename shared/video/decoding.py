@@ -101,8 +101,8 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
         if first_frame is None:
             raise InputError(f"{uri}: no frame of its {stream.codec_context.name} stream can be decoded")
 
-        has_all_tags = not colors.complete(first_frame, color_tags)
-        if unreadable := colors.refusal(first_frame, stream.codec_context.codec_tag):
+        has_all_tags = not colors.fill_missing_tags(first_frame, color_tags)
+        if unreadable := colors.describe_unsupported_format(first_frame, stream.codec_context.codec_tag):
             raise InputError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
         rotation, is_mirrored = _read_orientation(uri, first_frame)
         is_plain = has_all_tags and not is_mirrored and colors.is_plain(first_frame)
@@ -199,7 +199,7 @@ def _decode_skipping_damage(
         for frame in decoded:
             if has_started or not is_resumed or None in (frame.pts, key_pts) or frame.pts >= key_pts:
                 has_started = True
-                colors.complete(frame, color_tags)
+                colors.fill_missing_tags(frame, color_tags)
                 yield frame
 
 
@@ -237,7 +237,7 @@ def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.V
                 if packet is not None and packet.pts is not None and earliest <= packet.pts <= times[-1]:
                     earliest = packet.pts + 1
                     for frame in (packet.decode() or stream.decode(None))[:1]:
-                        colors.complete(frame, color_tags)
+                        colors.fill_missing_tags(frame, color_tags)
                         yield frame
 
 
@@ -289,7 +289,7 @@ class _PacketScanner:
         key_pts: int | None = None
         with contextlib.suppress(av.FFmpegError, _LATE_STREAM):
             for packet in self._container.demux(streams):
-                heartbeat.move_on()
+                heartbeat.report_progress()
                 self._note_time(packet)
                 if packet.stream_index != self._stream.index:
                     continue

@@ -83,7 +83,7 @@ def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
     names = _names(folder, identity)
     if number >= len(names):
         raise InputError(f"{folder}: ends before frame {number}")
-    heartbeat.move_on()
+    heartbeat.report_progress()
     return read_image(files.join(folder, names[number]))
 
 

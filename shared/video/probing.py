@@ -66,7 +66,7 @@ def hash_content(uri: str) -> str:
         with files.explain_errors(file_uri, "read"), files.open_input(file_uri) as file:
             while block := file.read(files.READ_AHEAD_BYTES):
                 digest.update(block)
-                heartbeat.move_on()
+                heartbeat.report_progress()
     return digest.hexdigest()
 
 

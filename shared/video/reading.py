@@ -25,7 +25,7 @@ def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
 
     numbered_frames = zip(_undamaged_numbers(video), _decode_all(video)) if video.lost else number_frames(video)
     for number, frame in numbered_frames:
-        yield number, colors.upright(frame, video.rotation, video.is_mirrored)
+        yield number, colors.to_upright_rgb(frame, video.rotation, video.is_mirrored)
 
 
 def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
@@ -60,7 +60,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
 
     def take(number: int, frame: "av.VideoFrame") -> None:
         if number in needed:
-            rgb = colors.upright(frame, video.rotation, video.is_mirrored)
+            rgb = colors.to_upright_rgb(frame, video.rotation, video.is_mirrored)
             if rgb.shape[:2] != (video.height, video.width):
                 size = f"{rgb.shape[1]} x {rgb.shape[0]}"
                 raise InputError(f"{video.uri}: frame {number} is {size}, expected {video.width} x {video.height}")

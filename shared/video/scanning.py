@@ -46,7 +46,7 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
     """
     from . import colors
 
-    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    shrink = colors.ThumbnailMaker(SCAN_PIXELS, video.rotation, video.is_mirrored)
     timestamps: list[int | None] = []
     lost: list[int] = []
     damaged: set[int] = set()
@@ -91,7 +91,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     """
     from . import colors, decoding
 
-    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    shrink = colors.ThumbnailMaker(SCAN_PIXELS, video.rotation, video.is_mirrored)
     seconds = video.seconds
     last = wanted.start - 1
     size = None
@@ -126,7 +126,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     return replace(video, unused=unused, decoder=video.decoder if has_plain_colors else "pyav")
 
 
-def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
+def sample_thumbnails(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
     """Yields gray thumbnails of up to `count` frames that are spread over a frame range.
 
     For speed, only keyframes of a video file are decoded. A file that is not seekable gives no thumbnails.
@@ -140,7 +140,7 @@ def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarr
         frames = decoding.decode_keyframes(video.uri, int(video.pts[within.start]), video.pts[numbers].tolist())
     else:
         return
-    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    shrink = colors.ThumbnailMaker(SCAN_PIXELS, video.rotation, video.is_mirrored)
     yield from (shrink(frame)[0] for frame in frames)
 
 

@@ -79,7 +79,7 @@ def stage(name: str, provides: str, **declared: Any) -> Stage:
 
 def test_stages_run_after_their_inputs_and_otherwise_keep_their_order() -> None:
     stages = [stage("c", "z", requires=("x",), uses=("y",)), stage("b", "y"), stage("a", "x")]
-    assert [one.name for one in Plan.of(stages).stages] == ["b", "a", "c"]
+    assert [one.name for one in Plan.from_stages(stages).stages] == ["b", "a", "c"]
 
 
 SHADING = stage("shading", "shading", requires=("normals",))
@@ -105,7 +105,7 @@ SHADING = stage("shading", "shading", requires=("normals",))
 )
 def test_planning_rejects_missing_inputs_duplicate_outputs_and_cycles(stages: list[Stage], message: str) -> None:
     with pytest.raises(InputError, match=re.escape(message)):
-        Plan.of(stages)
+        Plan.from_stages(stages)
 
 
 def test_loading_a_recipe_fails_if_a_stage_requires_a_label_that_none_provides(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,6 +143,6 @@ def test_annotator_subclass_may_use_the_deprecated_smoke_test_attributes() -> No
 
 def test_a_stage_receives_its_required_labels_and_the_optional_ones_that_exist() -> None:
     reader = stage("reader", "result", requires=("x",), uses=("y", "absent"), scores=())
-    plan = Plan.of([stage("a", "x"), stage("b", "y"), stage("c", "unrelated"), reader])
+    plan = Plan.from_stages([stage("a", "x"), stage("b", "y"), stage("c", "unrelated"), reader])
 
     assert plan.inputs(reader) == ("x", "y")

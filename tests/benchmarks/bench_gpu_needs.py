@@ -113,7 +113,7 @@ def _fix_answers(patch: pytest.MonkeyPatch) -> None:
             yield list(range(start, start + 4)), zeros(4, 2, HEIGHT, WIDTH), zeros(4, 4, HEIGHT, WIDTH)
 
     z = 2 + torch.rand(1, HEIGHT, WIDTH)
-    points = (moge.pinhole(z, torch.ones(1), WIDTH / HEIGHT) - torch.tensor([0, 0, 0.5])).to("cuda")
+    points = (moge.unproject_depth(z, torch.ones(1), WIDTH / HEIGHT) - torch.tensor([0, 0, 0.5])).to("cuda")
 
     def depth(self, images, *_, **__):
         count = len(images)

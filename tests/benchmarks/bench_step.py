@@ -202,7 +202,7 @@ def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, aske
     if way == "diffusers":
         net.enable_gradient_checkpointing()
     else:
-        parallel.place(net, config, world)
+        parallel.prepare_for_training(net, config, world)
     optimizer = torch.optim.AdamW(net.parameters(), lr=2e-5, fused=world.device.type == "cuda")
 
     latent_size = size.height // base.cell, size.width // base.cell

@@ -384,7 +384,7 @@ def test_curation_result_does_not_depend_on_clip_order_sharding_or_batch_size(
     tables = [read_selection(str(tmp_path / name), columns) for name in ("one", "many")]
     assert tables[0].equals(tables[1])
     assert 0 < first.kept < 3000
-    assert first.numbers() == second.numbers()
+    assert first.to_dict() == second.to_dict()
     assert first.sample.to_pylist() == second.sample.to_pylist()
 
 
@@ -445,7 +445,7 @@ def test_curate_writes_the_selection_schema_and_a_reloadable_recipe(tmp_path: Pa
     assert read_selection(out).schema.equals(SELECTION)
     again = curate_recipe(tmp_path / "selection.yaml", [])
     assert again.checks == Checks(sampson=None)
-    json.dumps(select.curate(out, again).numbers())
+    json.dumps(select.curate(out, again).to_dict())
 
 
 def test_index_columns_that_selections_need_exist() -> None:

@@ -25,7 +25,7 @@ def network(monkeypatch, tmp_path):
 
 
 def test_auto_recipe_uses_no_networks_when_offline_without_weights(network, tmp_path):
-    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+    recipe, warning = recipes.choose_auto_recipe(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
     assert warning.startswith("Cannot use MoGe-2 S or ")
     assert "depth only if their camera travels" in warning
@@ -51,7 +51,7 @@ def hub(network, monkeypatch, tmp_path):
 
 def test_auto_recipe_retries_after_temporary_hub_errors(hub, tmp_path):
     hub.faults = [429, 503]
-    recipe, _ = recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)
+    recipe, _ = recipes.choose_auto_recipe(str(tmp_path / "out"), fetch=False)
     assert recipe.depth == ANNOTATE["light"].depth
 
 
@@ -59,13 +59,13 @@ def test_auto_recipe_retries_after_temporary_hub_errors(hub, tmp_path):
 def test_auto_recipe_raises_if_the_hub_stays_busy(hub, status, tmp_path):
     hub.faults = [status] * 3
     with pytest.raises(StorageError, match=f"MoGe-2 S: .* HTTP status {status} in 3 attempts"):
-        recipes.choose_and_fetch(str(tmp_path / "out"))
+        recipes.choose_auto_recipe(str(tmp_path / "out"))
 
 
 @pytest.mark.parametrize("status", [403, 404])
 def test_auto_recipe_skips_networks_whose_download_is_denied(hub, status, tmp_path):
     hub.faults = [status]
-    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+    recipe, warning = recipes.choose_auto_recipe(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
     assert f"refused the download (HTTP status {status})" in warning
 
@@ -73,7 +73,7 @@ def test_auto_recipe_skips_networks_whose_download_is_denied(hub, status, tmp_pa
 def test_auto_recipe_raises_if_the_pinned_revision_is_missing(hub, network, tmp_path):
     hub.lacks_revisions = True
     with pytest.raises(InputError, match=f"at {network.revision}: the Hugging Face Hub has no such revision"):
-        recipes.choose_and_fetch(str(tmp_path / "out"))
+        recipes.choose_auto_recipe(str(tmp_path / "out"))
 
 
 @pytest.mark.slow
@@ -82,7 +82,7 @@ def test_auto_recipe_raises_on_an_untrusted_tls_certificate(network, monkeypatch
     threading.Thread(target=server.handle_request, daemon=True).start()
     use_hub(server.port, monkeypatch, "https")
     with server, pytest.raises(InputError, match=r"certificate is not trusted \(self.signed"):
-        recipes.choose_and_fetch(str(tmp_path / "out"))
+        recipes.choose_auto_recipe(str(tmp_path / "out"))
 
 
 def test_auto_recipe_raises_if_a_download_is_interrupted(hub, monkeypatch, tmp_path):
@@ -91,7 +91,7 @@ def test_auto_recipe_raises_if_a_download_is_interrupted(hub, monkeypatch, tmp_p
 
     monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
     with pytest.raises(InputError, match="the network is down"):
-        recipes.choose_and_fetch(str(tmp_path / "out"))
+        recipes.choose_auto_recipe(str(tmp_path / "out"))
 
 
 def test_auto_recipe_raises_if_the_hub_times_out(network, monkeypatch, tmp_path):
@@ -99,14 +99,14 @@ def test_auto_recipe_raises_if_the_hub_times_out(network, monkeypatch, tmp_path)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         use_hub(silent.getsockname()[1], monkeypatch)
         with pytest.raises(StorageError, match="did not answer in time"):
-            recipes.choose_and_fetch(str(tmp_path / "out"))
+            recipes.choose_auto_recipe(str(tmp_path / "out"))
 
 
 def test_auto_recipe_uses_no_networks_if_the_connection_is_refused(network, monkeypatch, tmp_path):
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
         use_hub(not_listening.getsockname()[1], monkeypatch)
-        recipe, _ = recipes.choose_and_fetch(str(tmp_path / "out"))
+        recipe, _ = recipes.choose_auto_recipe(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
 
 
@@ -127,7 +127,7 @@ def test_auto_recipe_downloads_weights_only_the_first_time(network, monkeypatch,
     monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
 
     for expected_message in ("MoGe-2 S (141 MB, licence MIT)", ""):
-        recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+        recipe, warning = recipes.choose_auto_recipe(str(tmp_path / "out"))
         assert recipe == ANNOTATE["light"]
         assert not warning
         stderr = capsys.readouterr().err
@@ -140,7 +140,7 @@ def test_auto_recipe_uses_the_segmenter_even_without_depth_weights(network, tmp_
     weights_path.parent.mkdir(parents=True)
     weights_path.write_bytes(b"weights")
 
-    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+    recipe, warning = recipes.choose_auto_recipe(str(tmp_path / "out"))
 
     assert recipe == ANNOTATE["embedded"].changed(motion=ANNOTATE["light"].motion.changed(detector=None))
     assert "Objects are found only by their motion" in warning
@@ -151,7 +151,7 @@ def test_auto_recipe_falls_back_to_zoe_depth_if_only_its_weights_are_available(n
     for name in ("config.json", "model.safetensors"):
         (ZOE_DEPTH.place / name).write_bytes(b"some")
 
-    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+    recipe, warning = recipes.choose_auto_recipe(str(tmp_path / "out"))
 
     assert (recipe.depth.model, recipe.depth.terms()) == (ZOE_DEPTH.source, "MIT")
     assert "ZoeDepth estimates the depth instead" in warning
@@ -160,7 +160,7 @@ def test_auto_recipe_falls_back_to_zoe_depth_if_only_its_weights_are_available(n
 def test_auto_recipe_reuses_the_saved_recipe_of_an_existing_dataset(network, tmp_path):
     saved_recipe = ANNOTATE["open"].changed(cut=ANNOTATE["open"].cut.changed(fps=12))
     (tmp_path / "recipe.yaml").write_text(config.dump(saved_recipe))
-    recipe, _ = recipes.choose_and_fetch(str(tmp_path))
+    recipe, _ = recipes.choose_auto_recipe(str(tmp_path))
     assert recipes.annotate_recipe(recipe, []) == saved_recipe
 
 

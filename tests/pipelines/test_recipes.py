@@ -52,7 +52,7 @@ def test_every_config_option_has_help_text():
     undocumented = []
     for model in config_classes:
         fields = {name: field for name, field in model.model_fields.items() if name != "kind"}
-        if help_texts := config.meanings(model):
+        if help_texts := config.read_field_docstrings(model):
             plain = (name for name, field in fields.items() if name not in help_texts and "Config" not in _bases(field))
             undocumented += [f"{model.__name__}.{name}" for name in plain]
     assert undocumented == []

@@ -101,7 +101,7 @@ def test_auto_recipe_skips_networks_that_fail_their_self_test_and_caches_the_fai
     light = recipes.ANNOTATE["light"]
     tiny_networks.install(light, tmp_path / "weights", monkeypatch)
 
-    recipe, warning = recipes.choose_and_fetch(str(tmp_path / "out"))
+    recipe, warning = recipes.choose_auto_recipe(str(tmp_path / "out"))
     assert recipe == recipes.ANNOTATE["embedded"]
     assert warning.count("because it gives wrong answers about a synthetic scene on the CPU") == 2
     assert "the weights are not on this machine" in warning
@@ -110,12 +110,12 @@ def test_auto_recipe_skips_networks_that_fail_their_self_test_and_caches_the_fai
     )
 
     monkeypatch.setattr(scene, "render", None)  # the verdicts are remembered
-    assert recipes.choose_and_fetch(str(tmp_path / "out")) == (recipe, warning)
-    assert recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False) == (recipe, warning)
+    assert recipes.choose_auto_recipe(str(tmp_path / "out")) == (recipe, warning)
+    assert recipes.choose_auto_recipe(str(tmp_path / "out"), fetch=False) == (recipe, warning)
 
     # A cached failure expires with the version of worldreel.
     monkeypatch.setattr(verdicts, "version", lambda: "a later one")
-    assert "MoGe-2 S" not in recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)[1]
+    assert "MoGe-2 S" not in recipes.choose_auto_recipe(str(tmp_path / "out"), fetch=False)[1]
 
 
 def test_self_test_result_is_cached_until_the_weights_or_the_device_change(

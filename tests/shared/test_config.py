@@ -253,7 +253,7 @@ def test_changed_copy_of_a_config_is_validated() -> None:
 
 
 def test_docstrings_become_help() -> None:
-    assert config.meanings(Fast)["window"] == "Frames."
+    assert config.read_field_docstrings(Fast)["window"] == "Frames."
 
 
 def test_a_tilde_in_any_option_is_the_home_folder(tmp_path, monkeypatch):

@@ -120,7 +120,7 @@ def correct_index(out: Path, name: str, changes: dict[str, dict[str, Any]]) -> N
 def cards(out: Path | str, recipe: CurateRecipe) -> list[gallery.Card]:
     """Returns the cards of a curated dataset's gallery."""
     with selection.write(out) as target:
-        return gallery.cards(target, recipe)
+        return gallery.build_cards(target, recipe)
 
 
 def as_earlier_release(out: Path) -> None:

@@ -87,17 +87,17 @@ class _UlyssesAttention:
         query = query if attn.norm_q is None else attn.norm_q(query)
         key = key if attn.norm_k is None else attn.norm_k(key)
 
-        query, key, value = (self._all_tokens(part, num_text) for part in (query, key, value))
+        query, key, value = (self._shard_by_heads(part, num_text) for part in (query, key, value))
         if image_rotary_emb is not None:
             for part in (query, key):
                 rotated: Any = apply_rotary_emb(part[:, :, self.num_text :], image_rotary_emb)
                 part[:, :, self.num_text :] = rotated
 
-        output = self._all_heads(F.scaled_dot_product_attention(query, key, value)).transpose(1, 2).flatten(2)
+        output = self._shard_by_tokens(F.scaled_dot_product_attention(query, key, value)).transpose(1, 2).flatten(2)
         output = attn.to_out[1](attn.to_out[0](output))
         return output[:, num_text:], output[:, :num_text]
 
-    def _all_tokens(self, local_tokens: Float[Tensor, "B H s d"], num_text: int) -> Float[Tensor, "B h S d"]:
+    def _shard_by_heads(self, local_tokens: Float[Tensor, "B H s d"], num_text: int) -> Float[Tensor, "B h S d"]:
         """Reshards from a split by tokens to a split by heads. The result has the text tokens first, and no padding."""
         by_rank = local_tokens.unflatten(1, (self.ranks, -1)).movedim(1, 0)
         by_rank = _AllToAll.apply(by_rank, self.group).movedim(0, 2)  # pyright: ignore
@@ -105,7 +105,7 @@ class _UlyssesAttention:
         video = by_rank[..., num_text:, :].flatten(2, 3)
         return torch.cat((text[:, :, : self.num_text], video[:, :, : self.num_video]), dim=2)
 
-    def _all_heads(self, tokens: Float[Tensor, "B h S d"]) -> Float[Tensor, "B H s d"]:
+    def _shard_by_tokens(self, tokens: Float[Tensor, "B h S d"]) -> Float[Tensor, "B H s d"]:
         """Reshards from a split by heads back to a split by tokens, padded to a multiple of the ranks."""
         parts = tokens.split((self.num_text, self.num_video), dim=2)
         by_rank = torch.cat([_pad(part, self.ranks, axis=2).unflatten(2, (self.ranks, -1)) for part in parts], dim=3)

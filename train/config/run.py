@@ -8,7 +8,7 @@ from pydantic import Field, model_validator
 
 from ...shared.config import Config
 from ...shared.errors import InputError
-from ...shared.old_names import OldOptions, below
+from ...shared.old_names import OldOptions, nest_old_options
 from .. import OLD_RECIPE_OPTIONS
 from .change import DATA, FIXED, FREE, LATER
 from .change import Change as Change
@@ -275,7 +275,7 @@ class TrainRecipe(Config):
     """Allow a run to resume on other data than it was trained on so far, for example after you have run `curate`
     again or changed `mixture`."""
 
-    old_options: ClassVar[OldOptions] = {**below("model", ModelConfig.old_options), **OLD_RECIPE_OPTIONS}
+    old_options: ClassVar[OldOptions] = {**nest_old_options("model", ModelConfig.old_options), **OLD_RECIPE_OPTIONS}
 
     @model_validator(mode="after")
     def _check_combinations(self) -> "TrainRecipe":

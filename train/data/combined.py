@@ -25,7 +25,7 @@ class CombinedSelection(Selection):
     def __init__(self, selections: Mapping[str, Selection], mixture: Collection[str]) -> None:
         # Sort by name, so that the samples depend neither on the folders' order nor on their parent folders.
         folders = sorted(selections, key=lambda folder: (Path(folder).name, folder))
-        self._parts = [selections[folder] for folder in folders]
+        self._selections = [selections[folder] for folder in folders]
         self._roots = [files.absolute(folder) for folder in folders]
 
         self._mixture_names = [
@@ -37,11 +37,11 @@ class CombinedSelection(Selection):
             if self._mixture_names.count(self._mixture_names[index]) > 1 and output.kind_of(folder) is kinds.ROOMS:
                 self._mixture_names[index] = None
 
-        self._first_rows = [0, *itertools.accumulate(selection.num_rows for selection in self._parts)]
-        self.uri = ", ".join(selection.uri for selection in self._parts)
-        self.metadata = self._parts[0].metadata
+        self._first_rows = [0, *itertools.accumulate(selection.num_rows for selection in self._selections)]
+        self.uri = ", ".join(selection.uri for selection in self._selections)
+        self.metadata = self._selections[0].metadata
 
-        for folder, selection, name in zip(folders, self._parts, self._mixture_names):
+        for folder, selection, name in zip(folders, self._selections, self._mixture_names):
             if PixelFilter.of(selection.metadata) != PixelFilter.of(self.metadata):
                 raise InputError(
                     f"{folder}: was curated with other `pixels` options than {folders[0]}, but a run can have only one "
@@ -59,17 +59,17 @@ class CombinedSelection(Selection):
                 )
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
-        for selection, name in zip(self._parts, self._mixture_names):
+        for selection, name in zip(self._selections, self._mixture_names):
             for batch in selection.batches(columns):
                 if name and "dataset" in columns:
                     batch = batch.drop_columns("dataset").append_column("dataset", pa.repeat(name, len(batch)))
                 yield batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
-        return any(selection.has(column, partial_clips) for selection in self._parts)
+        return any(selection.has(column, partial_clips) for selection in self._selections)
 
     def row(self, number: int) -> SelectionRow:
         """Returns a clip's row, with the absolute URI of its shard."""
         index = bisect.bisect(self._first_rows, number) - 1
-        row = self._parts[index].row(number - self._first_rows[index])
+        row = self._selections[index].row(number - self._first_rows[index])
         return with_columns(row, {"shard": files.join(self._roots[index], row["shard"])})

@@ -122,7 +122,7 @@ def count_outcomes(name: str, counts: ClipCounts, row: SelectionRow, windows: li
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]
     if not row["keep"]:
         unsampled_reason = f"their clips were rejected by the check {check}"
-    elif TARGETS[name].loss == "scene_flow" and exclusions.of_all_objects:
+    elif TARGETS[name].loss == "scene_flow" and exclusions.excludes_all_object_motion:
         unsampled_reason = "curate excluded the motion of their objects"
     else:
         unsampled_reason = "their frames are not sampled, or lack a label"

@@ -110,8 +110,8 @@ def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
         is_changed = any(other.startswith(f"{path}.") or path.startswith(other) for other in changed_paths)
         return is_changed or path.partition(".")[0] not in names
 
-    chosen = set(filter(stays_set, precedence.chosen(recipe.model)))
-    return recipe.changed(model=precedence.with_chosen(recipe.model, chosen))
+    chosen = set(filter(stays_set, precedence.list_explicit_paths(recipe.model)))
+    return recipe.changed(model=precedence.with_explicit_paths(recipe.model, chosen))
 
 
 def loads_decoder(model: ModelConfig, base: tuple[Path, ModelConfig]) -> bool:

@@ -228,7 +228,7 @@ class Models:
         (folder / "decoder" / "config.json").write_text(json.dumps(self.dpt.config.model_dump(), indent=2))
         if self.renderer is not None:
             _save_weights(self.renderer, dtype, folder / "renderer")
-        files.open_to_readers(folder)
+        files.make_weights_readable(folder)
 
     def _save_scheduler(self, folder: Path) -> None:
         """Saves the noise scheduler, with the number of steps and the guidance scale that the pipeline defaults to."""

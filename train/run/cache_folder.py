@@ -58,7 +58,7 @@ def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: Worl
     if not is_relative or not files.is_remote(run_folder):
         return None
 
-    folder = local_copy.place(run_folder) / latent_cache
+    folder = local_copy.local_path_of(run_folder) / latent_cache
     has_entries = any(folder.glob("*/*.clip"))
     return folder if any(world.gather(has_entries)) else None
 
@@ -96,7 +96,7 @@ def reserved_bytes(folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, mo
     cache_disk = existing_parent(folder)
     margin = min(_MAX_MARGIN_BYTES, _MARGIN_SHARE * shutil.disk_usage(cache_disk).total)
 
-    checkpoint_folder = local_copy.place(run_folder) / "checkpoints"
+    checkpoint_folder = local_copy.local_path_of(run_folder) / "checkpoints"
     if existing_parent(checkpoint_folder).stat().st_dev != cache_disk.stat().st_dev:
         return margin
 

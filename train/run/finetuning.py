@@ -70,7 +70,7 @@ def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
     A size that the user has set is not changed.
     """
     num_shares = max(1, num_ranks // recipe.parallel.sequence_parallel)
-    is_micro_batch_set = "parallel.micro_batch" in precedence.chosen(recipe)
+    is_micro_batch_set = "parallel.micro_batch" in precedence.list_explicit_paths(recipe)
     multiple = num_shares * (recipe.largest_micro_batch if is_micro_batch_set else 1)
     recipe = precedence.fill(recipe, {"batch": math.ceil(recipe.batch / multiple) * multiple})
 

@@ -51,7 +51,7 @@ class Command(BaseModel):
     """The words of `--ranks` and `--address`. Suggested commands include them, but comparisons ignore them."""
 
     @classmethod
-    def typed(
+    def from_arguments(
         cls,
         outs: Sequence[str],
         run: str,

@@ -71,7 +71,12 @@ def start_run(
     recipe = saved_options.fill(recipe, run)
     dataset_folders = (root,) if isinstance(root, str) else tuple(root)
     # Clusters send SIGTERM some time before they take a machine back.
-    with parallel.join() as world, signals.asked_to_end(stop.set), buckets.hurried_by(stop), ExitStack() as stack:
+    with (
+        parallel.join() as world,
+        signals.on_termination(stop.set),
+        buckets.short_retries_after(stop),
+        ExitStack() as stack,
+    ):
         checks.check_machine(recipe, world.size)
         checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
@@ -222,7 +227,7 @@ def _record_base_and_data(
     That is the origin of the weights, the frame rate, the sample sizes, and the base's range of camera motion.
     """
     model = history.recipe.model
-    history.pins = world.gather(world.on_first(lambda: pins.secure(model, run_folder, history.pins)))[0]
+    history.pins = world.gather(world.on_first(lambda: pins.pin_versions(model, run_folder, history.pins)))[0]
     history.ancestry = world.on_first(lambda: lineage.ancestry_of(history))
 
     history.fps = model.fps or data.stream.fps

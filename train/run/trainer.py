@@ -50,7 +50,7 @@ class Trainer:
         """Sets up the latent cache and the networks for a phase, and returns a new optimizer for it."""
         vae = self.networks.models.vae
         if "vae" in self.networks.trained:
-            parallel.receive(vae, self.state.world)  # each rank has gathered running statistics of its own
+            parallel.broadcast_weights(vae, self.state.world)  # each rank has gathered running statistics of its own
             self.loader.close_cache()  # its latents may be those of earlier weights
         if not isinstance(phase.stage, Autoencoder):
             self.loader.open_cache(vae)

@@ -27,12 +27,12 @@ class Networks:
         self.ema: dict[str, Tensor] = {}
         """The exponential moving average of each trained parameter. It is empty if the run has no EMA."""
         for network in self.trained.values():
-            parallel.place(network, config, world)
+            parallel.prepare_for_training(network, config, world)
         for network in (*models.frozen(trained), *models.extra_networks):
             parallel.freeze(network, config, world.device)
-            parallel.receive(network, world)
+            parallel.broadcast_weights(network, world)
         if isinstance(models.text, text_encoders.T5):
-            parallel.receive(models.text.encoder, world)  # in the precision of model.text.dtype
+            parallel.broadcast_weights(models.text.encoder, world)  # in the precision of model.text.dtype
 
     def parameters(self) -> dict[str, nn.Parameter]:
         """Returns the parameters of the trained networks by name."""
@@ -66,7 +66,7 @@ class Networks:
         try:
             yield
         finally:
-            parallel.recover(self.trained.values())
+            parallel.reshard(self.trained.values())
             self._swap_with_ema()
 
     @torch.no_grad()

@@ -276,7 +276,7 @@ def attention(config: Parallel, device: torch.device) -> Iterator[None]:
         torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(was_allowed)
 
 
-def place(module: nn.Module, config: Parallel, world: World) -> None:
+def prepare_for_training(module: nn.Module, config: Parallel, world: World) -> None:
     """Prepares a network for training, in place, and moves it to its device.
 
     It applies sequence parallelism, activation checkpointing, float8, compilation and FSDP as configured. Parameter
@@ -368,10 +368,10 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
 
     for name, submodule in module.named_modules():
         if name.rpartition(".")[2] in FLOAT32_PARTS:
-            receive(submodule, world)
+            broadcast_weights(submodule, world)
             shard(submodule)
     for block in [*blocks(module), module]:
-        receive(block, world)
+        broadcast_weights(block, world)
         shard(block, mp_policy=policy)
     if hasattr(module, "encode"):
         _register_vae_methods(module)
@@ -417,11 +417,11 @@ def copy_unsharded(network: Any, device: torch.device) -> Any:
     """
     with torch.random.fork_rng(devices=[]):
         copy = type(network).from_config(network.config)
-    copy.load_state_dict({name: whole(tensor) for name, tensor in network.state_dict().items()})
+    copy.load_state_dict({name: gather_full_tensor(tensor) for name, tensor in network.state_dict().items()})
     return copy.to(device).requires_grad_(False).eval()
 
 
-def recover(modules: Iterable[nn.Module]) -> None:
+def reshard(modules: Iterable[nn.Module]) -> None:
     """Reshards networks after an exception, which can leave their weights gathered in the middle of a forward pass."""
     for module in modules:
         for submodule in module.modules():
@@ -431,7 +431,7 @@ def recover(modules: Iterable[nn.Module]) -> None:
             module.reset_iter_state()  # pyright: ignore[reportCallIssue]
 
 
-def receive(module: nn.Module, world: World) -> None:
+def broadcast_weights(module: nn.Module, world: World) -> None:
     """Broadcasts a module's weights from rank 0, and moves them to each rank's device.
 
     The other ranks may have built the module on `meta`, and so need no weight file. Tensors that are already sharded
@@ -580,7 +580,7 @@ def clip(parameters: Iterable[nn.Parameter], max_norm: float) -> Tensor:
     return norm
 
 
-def whole(tensor: Tensor) -> Tensor:
+def gather_full_tensor(tensor: Tensor) -> Tensor:
     """Gathers a sharded tensor from all ranks, and returns any other tensor unchanged. Every rank must call it."""
     return tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
 

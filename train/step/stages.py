@@ -77,14 +77,14 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
             total = _sum(losses)
         case Decoder():
             only_branch = stage.trains == "motion_branch"
-            predicted = models.dpt(clean(models, batch), only_branch=only_branch)
+            predicted = models.dpt(encode_clean_latent(models, batch), only_branch=only_branch)
             losses = terms.decoding(stage.decoding, predicted, subsample.halve(batch, noise) if only_branch else batch)
             losses = _rescale_to_labeled(losses, stage, models, batch)
             total = terms.weighted_sum(stage.decoding, losses)
         case Joint():
             losses, total = _joint_losses(stage, models, batch, noise)
         case SelfSupervised():
-            losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
+            losses = terms.self_supervising(stage.supervision, models.dpt(encode_clean_latent(models, batch)), batch)
             losses = _rescale_to_labeled(losses, stage, models, batch)
             total = terms.weighted_sum(stage.supervision, losses)
         case Rendering():
@@ -207,7 +207,7 @@ def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> F
     return torch.cat((rgb, encoded.geometry.sample(noise, "geometry_posterior")), dim=2)
 
 
-def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
+def encode_clean_latent(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """Returns the noise-free latent that the geometry decoder reads, as the mean of the VAE's posterior.
 
     Of the RGB and geometry videos, the one that the decoder does not read is encoded only if the cache will keep it.

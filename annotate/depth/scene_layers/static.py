@@ -106,7 +106,7 @@ def propagate_depth(
     are filled from other maps, and finally from the nearest known pixel.
     """
     size = views.size
-    small = warping.divided(views.size, NUM_PIXELS)
+    small = warping.shrink_by_integer(views.size, NUM_PIXELS)
     views = views.resize(small)
     reduced = np.stack([resize_depth(depth_map, small) for depth_map in log_z])
 

@@ -67,7 +67,7 @@ class DuplicateFinder:
         self.barred = np.zeros(len(source), np.uint8)
         """For each clip, the bits for which its `original` bars it."""
 
-    def remaining(self, is_chosen: np.ndarray) -> Indices:
+    def list_remaining(self, is_chosen: np.ndarray) -> Indices:
         """Returns the indices of the clips in the mask `is_chosen` that are not known duplicates, the best first.
 
         Duplicates that the user dropped or held out stay, if a match with them could still get other clips rejected.
@@ -80,12 +80,12 @@ class DuplicateFinder:
 
         A round pairs each clip with only a few others, so the search repeats while it finds more, up to `_MAX_ROUNDS`.
         """
-        clips = self.remaining(self._stored.has_sketch)
+        clips = self.list_remaining(self._stored.has_sketch)
         for _ in range(_MAX_ROUNDS):
             if len(np.unique(self._source[clips])) < 2:
                 return
             self.examine(self._propose(clips))
-            remaining = self.remaining(self._stored.has_sketch)
+            remaining = self.list_remaining(self._stored.has_sketch)
             if np.isin(clips, remaining).all():
                 return
             clips = remaining[np.isin(remaining, self.overlaps)]

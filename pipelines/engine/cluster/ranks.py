@@ -158,7 +158,7 @@ def _join(process_context: Any) -> None:
             process.terminate()
 
     try:
-        with signals.asked_to_end(stop), signals.handled(signal.SIGINT, stop):
+        with signals.on_termination(stop), signals.handled(signal.SIGINT, stop):
             while not process_context.join(grace_period=_GRACE_S):
                 pass
     finally:
@@ -267,7 +267,7 @@ def _wait_for_ranks(ray: Any, calls: list[Any], actors: list[Any]) -> Any:
     stopping = False
     running = calls
     outcomes = []
-    with signals.asked_to_end(signaled.set), signals.handled(signal.SIGINT, signaled.set):
+    with signals.on_termination(signaled.set), signals.handled(signal.SIGINT, signaled.set):
         while running:
             done, running = ray.wait(running, timeout=0.5)
             for outcome in ray.get(done):

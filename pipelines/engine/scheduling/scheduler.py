@@ -215,7 +215,7 @@ class Scheduler:
 
         def check_lock_and_read() -> SavedBatchState:
             self._tars.target.lock.check()
-            return opened.read_leftovers(self._find_rows)
+            return opened.read_saved_state(self._find_rows)
 
         def queue_tasks(saved_state: SavedBatchState) -> None:
             self._opening_videos -= len(batch.entries)

@@ -36,7 +36,7 @@ def main(pipe: connection.Connection) -> None:
                 heap.release()
             message = pipe.recv()
             if isinstance(message, Worker):
-                with heap.lasting():
+                with heap.freeze_after_loading():
                     worker, outcome = load(message)
             else:
                 try:

@@ -77,7 +77,7 @@ def write(target: Output, audited: Sequence[AuditPart], extent: str) -> tuple[Su
 
     facts = [(f"{verdicts[name]:,}", name) for name in _OUTCOMES]
     facts.append((extent, "examined"))
-    html = page(target.folder, summary, CurateRecipe(), [], gallery.cards(target, CurateRecipe()), facts)
+    html = page(target.folder, summary, CurateRecipe(), [], gallery.build_cards(target, CurateRecipe()), facts)
     target.put(PAGE, fingerprint, {PAGE: html.encode()})
     return summary, verdicts
 

@@ -91,7 +91,7 @@ def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_Audite
     """
     num_stored = 0
     for number, (name, columns, read) in enumerate(part.readers()):
-        heartbeat.move_on()
+        heartbeat.report_progress()
         try:
             clip = read()
         except ValueError as error:

@@ -90,7 +90,7 @@ def measure_held_out(models: Models, batch: Batch, index: int, *, decoder: bool)
             measures |= metrics.prefixed(NOISY, measure_prediction(predicted, labels))
         by_time.append(measures)
 
-    clean = measure_prediction(_predict(models, stages.clean(models, batch)), labels) if decoder else {}
+    clean = measure_prediction(_predict(models, stages.encode_clean_latent(models, batch)), labels) if decoder else {}
     return metrics.prefixed(CLEAN, clean) | metrics.average(by_time)
 
 
@@ -181,7 +181,7 @@ def draw_maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
     """
     on_device = batch.to(models.device)
     denoised = models.decoder_input(_denoise(models, on_device, position=3).x0)  # from time 181 of 1000
-    predictions = [_predict(models, latent) for latent in (stages.clean(models, on_device), denoised)]
+    predictions = [_predict(models, latent) for latent in (stages.encode_clean_latent(models, on_device), denoised)]
     rows = [
         (batch.key_depth, batch.dynamic.float(), batch.scene_flow),
         *((predicted.depth, predicted.dynamic_logit.sigmoid(), predicted.scene_flow) for predicted in predictions),

@@ -12,7 +12,7 @@ from ....shared.config import Config, load
 from ....shared.errors import InputError
 from ....shared.files import paths
 from ....shared.labels.pixel_filter import PixelFilter
-from ....shared.old_names import OldOptions, below
+from ....shared.old_names import OldOptions, nest_old_options
 from ....train.config import Decoder, Logging, Phase, TrainRecipe
 from ....train.experiments.recipes import TINY
 from ..thresholds.strictness import tighten
@@ -63,8 +63,8 @@ class SweepRecipe(Config):
     """The training recipe of every model. By default, only a tiny decoder is trained."""
 
     old_options: ClassVar[OldOptions] = {
-        **below("train", TrainRecipe.old_options),
-        **below("curate", CurateRecipe.old_options),
+        **nest_old_options("train", TrainRecipe.old_options),
+        **nest_old_options("curate", CurateRecipe.old_options),
     }
 
     @model_validator(mode="after")

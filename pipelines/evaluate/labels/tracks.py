@@ -73,7 +73,7 @@ def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, 
         scale = _find_scale(clip, truth, true)
         errors |= metrics.prefixed("tracks.", _track_and_score(clip, true, scale))
         if truth.tracks:  # `compare` measures the scene flow of a single point
-            errors["tracks.scene_flow_error"] = _measure_steps(clip, true, scale)
+            errors["tracks.scene_flow_error"] = _measure_scene_flow_at_tracks(clip, true, scale)
     return {name: value for name, value in errors.items() if math.isfinite(value)}
 
 
@@ -152,7 +152,7 @@ def _track_and_score(clip: AnnotatedClip, true: GroundTruthTracks, scale: float)
     }
 
 
-def _measure_steps(clip: AnnotatedClip, true: GroundTruthTracks, scale: float) -> float:
+def _measure_scene_flow_at_tracks(clip: AnnotatedClip, true: GroundTruthTracks, scale: float) -> float:
     """Returns the scene flow error at the tracked points, relative to their true motion. Invalid flow counts as 0."""
     assert clip.motion is not None
     true_steps = np.diff(true.p_world, axis=0)

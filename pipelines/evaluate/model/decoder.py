@@ -66,7 +66,7 @@ def load_decoder(model: Path, recipe: TrainRecipe) -> Iterator[Predict]:
     """Loads a trained model, and yields a function that decodes geometry from a batch's noise-free latent."""
     models = world_model.load(model)
     with parallel.inference(models.modules, recipe.parallel):
-        yield lambda batch: models.dpt(stages.clean(models, batch.to(models.device))).cpu()
+        yield lambda batch: models.dpt(stages.encode_clean_latent(models, batch.to(models.device))).cpu()
 
 
 def predict_constant(batch: Batch) -> Predicted:

@@ -120,13 +120,13 @@ def load_interpolator(source: str | nn.Module) -> Interpolator:
 
 def frame_features(path: str) -> Callable[[Frames], Features]:
     """Loads the feature extractor of FID: a TorchScript Inception that takes uint8 N 3 H W of any size."""
-    network = _feature_network(path)
+    network = _load_feature_network(path)
     return lambda rgb: torch.cat([network(batch.byte()) for batch in _pixels(rgb).split(FRAMES_AT_ONCE)])
 
 
 def video_features(path: str) -> Callable[[Frames], Float[Tensor, "1 D"]]:
     """Loads the feature extractor of FVD: a TorchScript I3D that takes 1 3 T 224 224 in -1..1."""
-    network = _feature_network(path)
+    network = _load_feature_network(path)
     resize = nn.Upsample((SIDE, SIDE), mode="bilinear", align_corners=False)
     return lambda rgb: network(resize(_pixels(rgb) / 127.5 - 1).transpose(0, 1)[None])
 
@@ -165,7 +165,7 @@ def _load_torchscript(path: str) -> Any:
         raise InputError(f"{path}: not a TorchScript file ({str(error).splitlines()[0]})") from None
 
 
-def _feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
+def _load_feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
     """Loads the TorchScript network of FID or FVD, set to return features and to leave its input unscaled."""
     network = _load_torchscript(path)
     wanted = {"return_features": True, "rescale": False, "resize": False}

@@ -101,7 +101,7 @@ class _Evaluation:
 
     def __init__(self, judge: Judge, cache: "_MetricsCache", real: str | None, images: str | None) -> None:
         self._judge = judge
-        self._saved = cache
+        self._cache = cache
         self._real = real
         self._images = images
         self._real_features: dict[str, _Features] = {}
@@ -130,7 +130,9 @@ class _Evaluation:
             self._judge.add_features(repeated_features, repeated.rgb)
 
         references = {
-            baselines.REPEATED: _summarize(repeated_results, self._distances(repeated_features, real_set_name, real))
+            baselines.REPEATED: _summarize(
+                repeated_results, self._compute_frechet_distances(repeated_features, real_set_name, real)
+            )
         }
         if real:
             references[baselines.TRUE] = self._measure_true(list(true_clips.values()) or real[: len(readers)])
@@ -138,7 +140,7 @@ class _Evaluation:
             messages.note(
                 f"{folder}: measured {' and '.join(features)} against {len(real)} real clips, {real_set_name}."
             )
-        return _summarize(model_results, self._distances(features, real_set_name, real)), references
+        return _summarize(model_results, self._compute_frechet_distances(features, real_set_name, real)), references
 
     def _measure(
         self,
@@ -148,8 +150,8 @@ class _Evaluation:
         true: AnnotatedClip | None = None,
     ) -> dict[str, Any]:
         """Returns a clip's metrics from the cache, or else computes them. Adds the PSNR if the real clip is given."""
-        key = self._saved.key(clip, image)
-        result = self._saved.clips.get(key) or self._saved.add(key, measure(clip, image))
+        key = self._cache.key(clip, image)
+        result = self._cache.clips.get(key) or self._cache.add(key, measure(clip, image))
         if true is None:
             return result
         return result | {"measures": result["measures"] | baselines.measure_psnr(clip, true)}
@@ -158,7 +160,7 @@ class _Evaluation:
         clips = _with_progress("the true clips", readers)
         return _summarize({clip.id: self._measure(self._judge.measure, clip, clip.rgb[0]) for clip in clips}, {})
 
-    def _distances(
+    def _compute_frechet_distances(
         self, features: _Features, real_set_name: str, real: Sequence[inputs.ClipReader]
     ) -> dict[str, float]:
         """Computes FID and FVD against the real clips, whose features are cached under `real_set_name`."""

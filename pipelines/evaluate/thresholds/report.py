@@ -195,7 +195,7 @@ def _rate_thresholds(
     gives the value within which 95 % of the right clips lie, and the score's rank correlation with each true error.
     """
     right = reference.right
-    is_only_failure = judged.failures() == 1
+    is_only_failure = judged.count_failures() == 1
     for check, score, side, threshold in rejecting_thresholds(recipe.checks):
         values = rules.column(judged.table, score).astype(np.float64)
         if not np.isfinite(values).any():

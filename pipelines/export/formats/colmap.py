@@ -75,7 +75,7 @@ def _write_clips(
     height, width = sequence.view.size
     for clip in sequence.clips():
         assert clip.cameras is not None
-        tracked = points.track(clip, sequence.view, sequence.k1)
+        tracked = points.build_sparse_cloud(clip, sequence.view, sequence.k1)
         frame_starts = tracked.frame.searchsorted(np.arange(len(clip.rgb) + 1))
 
         for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):

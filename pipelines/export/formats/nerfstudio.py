@@ -17,7 +17,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
     folder = root / sequence.name
     write_frames(sequence, sequence.frames(), folder)
     with open(folder / colmap.POINT_CLOUD, "wb") as file:
-        clouds = (points.track(clip, sequence.view, sequence.k1) for clip in sequence.clips())
+        clouds = (points.build_sparse_cloud(clip, sequence.view, sequence.k1) for clip in sequence.clips())
         ply.write(file, ((cloud.p_world, cloud.color) for cloud in clouds))
     colmap.note_fixed_camera(sequence)
 

@@ -62,7 +62,7 @@ def recaption(name: str, caption: str, export_folder: str, root: Path) -> None:
         _create_archive(root / f"{name}.npz") as archive,
     ):
         for member_name in existing.namelist():
-            heartbeat.move_on()
+            heartbeat.report_progress()
             with existing.open(member_name) as old, archive.open(member_name, "w", force_zip64=True) as new:
                 if member_name == "prompt.npy":
                     np.save(new, caption)

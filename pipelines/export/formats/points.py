@@ -33,7 +33,7 @@ class SparsePointCloud:
     error_px: Float64[np.ndarray, " M"]
 
 
-def track(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> SparsePointCloud:
+def build_sparse_cloud(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> SparsePointCloud:
     """Builds a sparse point cloud of a clip's static scene, with the 2-D observations of each point.
 
     Points are unprojected from depth on a grid, and followed by optical flow while their reprojection error is small.

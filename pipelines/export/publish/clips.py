@@ -181,7 +181,7 @@ def _commit(
     if previews is None:
         published.previewed.clear()
 
-    card = hub.seal(published.card) if is_for_hub else published.card.encode()
+    card = hub.append_checksum(published.card) if is_for_hub else published.card.encode()
     contents = {hub.CARD: card, READER: Path(read_member.__file__).read_bytes()}
     if previews is not None:
         contents[PREVIEWS] = previews

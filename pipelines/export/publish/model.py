@@ -79,7 +79,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
             **({pipeline.name: pipeline.read_bytes()} if (model / pipeline.name).exists() else {}),
             _IMAGE: (SHIPPED / "room.png").read_bytes(),
             "recipe.yaml": save(history.recipe),
-            hub.CARD: hub.seal(card) if repository else card.encode(),
+            hub.CARD: hub.append_checksum(card) if repository else card.encode(),
         }
 
         if dry_run:

@@ -77,7 +77,7 @@ class Publisher:
         re-encoded labels if they are in `conversion_uris`.
         """
         for row in rows:
-            heartbeat.move_on()
+            heartbeat.report_progress()
             clip_id = row["clip_id"]
             if clip_id in published_tars:
                 yield self._read_published_copy(row, published_tars[clip_id])

@@ -42,13 +42,13 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
             chosen_by_id[next_chosen["clip_id"]] = next_chosen
             next_chosen = next(chosen_rows, None)
 
-        for shot_rows in consecutive(video_rows):
+        for shot_rows in group_consecutive_clips(video_rows):
             rows = [chosen_by_id[row["clip_id"]] for row in shot_rows if row["clip_id"] in chosen_by_id]
             if rows:
                 yield ClipGroup(rows=rows, solved_rows=shot_rows)
 
 
-def consecutive(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
+def group_consecutive_clips(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
     """Groups the index rows of clips that follow each other without a gap. A video's rows must be adjacent."""
     for video_rows in _group_by_video(rows):
         group: list[IndexRow] = []

@@ -61,7 +61,7 @@ class Undistortion:
         """The intrinsics of the undistorted frames."""
         self._stored_uv = self._to_stored(centers)
 
-    def straighten_points(self, uv: Float[np.ndarray, "N 2"]) -> Float[np.ndarray, "N 2"]:
+    def undistort_points(self, uv: Float[np.ndarray, "N 2"]) -> Float[np.ndarray, "N 2"]:
         """Undistorts pixel coordinates by interpolating a lookup table, which is faster than `undistort_pixels`."""
         corners = BilinearCorners.around(uv.astype(np.float32), *self._size)
         return uv + corners.mean(corners.read(self._offsets))

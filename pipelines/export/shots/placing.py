@@ -91,7 +91,7 @@ def _place_scene_flow(
     end_factors = np.where(is_end_visible, sample_nearest(placement.depth_factor(end, size), end_uv), start_factors)
 
     def place_points(t: int, uv: np.ndarray, z: np.ndarray) -> np.ndarray:
-        pinhole_uv = uv if lens is None else lens.straighten_points(uv)
+        pinhole_uv = uv if lens is None else lens.undistort_points(uv)
         return camera.transform(placement.world_from_cam[t], camera.unproject(pinhole_uv, z, placement.intrinsics[t]))
 
     corrected = place_points(end, end_uv, end_z * end_factors) - place_points(start, start_uv, start_z * start_factors)

@@ -65,7 +65,7 @@ class World:
 
     def flow_after(self, index: int) -> Flow:
         """Returns the optical flow between the last frame of clip `index` and the first frame of the next clip."""
-        heartbeat.move_on()
+        heartbeat.report_progress()
         flows = codecs.decode_flow(self.piece.seam_flows[index])
         return Flow(forward=flows[:1], backward=flows[1:], source="seam")
 
@@ -150,7 +150,7 @@ class Shot:
         """
         undistortion = self.world.undistortion if undistort else None
         for index, row in enumerate(self.rows, self.first_index):
-            heartbeat.move_on()
+            heartbeat.report_progress()
             clip = self._read_placed(index, row, parts) if self.world.piece.placements else self.world.read(row, parts)
             yield undistortion.apply(clip) if undistortion else clip
 

@@ -431,7 +431,7 @@ class FakeMoGe(nn.Module):
 
     def maps(self, image: Tensor, level: int) -> tuple[Tensor, Tensor]:
         z = 2 + image.mean(1)
-        points = moge.pinhole(z, torch.tensor([0.9]), image.shape[3] / image.shape[2])
+        points = moge.unproject_depth(z, torch.tensor([0.9]), image.shape[3] / image.shape[2])
         points[..., 2] -= 0.5
         return points, torch.ones_like(z)
 

@@ -70,7 +70,7 @@ def test_moge_solver_recovers_a_known_focal_length_and_depth_shift():
     focal = 0.8
     shift = 0.6
     height, width = (90, 130)
-    points = moge.pinhole(hill(height, width), torch.tensor([focal]), width / height)
+    points = moge.unproject_depth(hill(height, width), torch.tensor([focal]), width / height)
     points[..., 2] -= shift
     valid = torch.ones(1, height, width, dtype=torch.bool)
 

@@ -228,7 +228,7 @@ def test_transformers_download_fetches_one_weight_format_and_sends_heartbeats(tm
 
     monkeypatch.setattr("huggingface_hub.snapshot_download", download)
     monkeypatch.setattr(weights, "_PROGRESS_EVERY_S", 0.001)
-    monkeypatch.setattr(weights.heartbeat, "move_on", heartbeat_sent.set)
+    monkeypatch.setattr(weights.heartbeat, "report_progress", heartbeat_sent.set)
 
     assert weights.get_pretrained("me/model", None) == str(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == set(offered[:3])

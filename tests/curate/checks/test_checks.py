@@ -550,11 +550,11 @@ def test_static_cameras_have_no_jerk() -> None:
 
 
 def test_jerk_is_zero_at_constant_speed_and_two_for_a_zigzag() -> None:
-    even = camera_path.jerk(np.linspace((0, 0, 0), (1, 0, 0), 20))
+    even = camera_path.measure_shake(np.linspace((0, 0, 0), (1, 0, 0), 20))
     assert even == pytest.approx(0, abs=1e-9)
     back_and_forth = np.zeros((21, 3))
     back_and_forth[1::2, 0] = 1
-    assert camera_path.jerk(back_and_forth) == pytest.approx(2)
+    assert camera_path.measure_shake(back_and_forth) == pytest.approx(2)
 
 
 @pytest.mark.parametrize(("name", "is_confirmed"), [("dog", True), ("", False)])

@@ -109,7 +109,7 @@ def test_approximate_embedding_search_finds_duplicates_without_false_matches(mon
     vectors[-200:] = unit(vectors[:200] + 0.03 * rng.normal(size=(200, 64)))
 
     embeddings = similar.Embeddings()
-    original = embeddings.originals(embeddings.add(vectors), np.arange(3000, dtype=np.uint64), 0.93)
+    original = embeddings.find_originals(embeddings.add(vectors), np.arange(3000, dtype=np.uint64), 0.93)
     embeddings.close()
 
     assert (original[:-200] == -1).all()

@@ -343,7 +343,7 @@ def test_annotate_rejects_a_changed_recipe_unless_redo_is_given(
     recipe = AnnotateRecipe.model_validate(quick.recipe().model_dump() | {"motion": {"max_speed_ratio": 3.0}})
     run_annotate(one_video, out, recipe, redo=True, inline=True, start_pool=None)
     assert {clip.id for clip in shards.read_clips(out)} == set(before)
-    assert len(manifest.runs(str(out))) == 1
+    assert len(manifest.read_setups(str(out))) == 1
     assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
 
 

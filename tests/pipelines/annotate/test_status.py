@@ -138,7 +138,7 @@ def test_status_advises_more_gpus_for_busy_networks_and_more_workers_for_idle_on
     )
     before.write(str(tmp_path))
 
-    resumed.keep_timing(str(tmp_path))
+    resumed.restore_timing(str(tmp_path))
 
     per_clip = "one worker takes 9.0 s per clip; the networks take 4.0 s of that, and are busy"
     assert "; ".join(status.describe_speed(resumed)) == f"{per_clip} {sentence}"

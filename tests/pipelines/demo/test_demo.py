@@ -116,7 +116,7 @@ def test_demo_prints_the_path_of_its_page_before_annotation_returns(
         return summary
 
     recipe = recipes.annotate_recipe("embedded", [option.removeprefix("--set=") for option in (*SMALL, KNOWN_FOCAL)])
-    monkeypatch.setattr(recipes, "choose_and_fetch", lambda out: (recipe, ""))
+    monkeypatch.setattr(recipes, "choose_auto_recipe", lambda out: (recipe, ""))
     monkeypatch.setattr(
         footage, "write_video_list", lambda path: path.write_text(f"video\n{annotated}/videos/good.mp4\n")
     )

@@ -102,7 +102,7 @@ def being_cut(tmp_path: Path) -> tuple[OpenBatch, Progress]:
     batch = OpenBatch(VideoBatch(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
     pool = InlinePool(quick.quick_worker(RECIPE))
     pool.start(0)
-    for pending in batch.open(batch.read_leftovers(lambda *_: [])):
+    for pending in batch.open(batch.read_saved_state(lambda *_: [])):
         pool.submit(0, pending.task)
     for path in Path(batch.folder).glob("*.cut.json*"):
         if path.suffix != ".000000":

@@ -73,7 +73,11 @@ def test_only_neighbors_in_one_source_are_consecutive() -> None:
     rows = [
         {"source": source, "first_frame": first, "last_frame": last, "num_frames": 9} for source, first, last in spans
     ]
-    assert [[row["first_frame"] for row in run] for run in shots.consecutive(rows)] == [[0, 9], [20, 47, 72], [97]]
+    assert [[row["first_frame"] for row in run] for run in shots.group_consecutive_clips(rows)] == [
+        [0, 9],
+        [20, 47, 72],
+        [97],
+    ]
 
 
 def test_joining_a_long_shot_reads_each_clip_once_and_keeps_at_most_three_in_memory(clips: list[AnnotatedClip]) -> None:

@@ -41,7 +41,7 @@ def test_frame_rate_in_an_npz_overrides_the_users_default(path, arrays, fps):
 @pytest.mark.parametrize("save", [np.savez, np.savez_compressed])
 def test_sampled_thumbnails_of_a_short_npz_repeat_frames(path, save):
     save(path, video=RGB)
-    assert len(list(video.glimpses(video.probe(path), range(7), 12))) == 12
+    assert len(list(video.sample_thumbnails(video.probe(path), range(7), 12))) == 12
 
 
 def test_other_frames_change_the_identity(path):

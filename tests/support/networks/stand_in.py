@@ -53,7 +53,7 @@ class StandIn(nn.Module):
         rgb = (image * 255).round().byte().permute(0, 2, 3, 1).contiguous().numpy()
         indices = [self.frames[frame.tobytes()] for frame in rgb]
         z = torch.from_numpy(self.z[indices] * np.exp(self.log_error[indices])).float()
-        points = moge.pinhole(z, torch.from_numpy(self.focal[indices]).float(), z.shape[2] / z.shape[1])
+        points = moge.unproject_depth(z, torch.from_numpy(self.focal[indices]).float(), z.shape[2] / z.shape[1])
         return (
             points,
             None,

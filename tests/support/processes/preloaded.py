@@ -8,7 +8,7 @@ from worldreel.shared.process import heap
 os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"
 
 heap.keep()
-with heap.lasting():
+with heap.freeze_after_loading():
     import pytest  # noqa: F401
     import torch
 

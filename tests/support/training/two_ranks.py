@@ -69,7 +69,7 @@ def launch(root: Path, damaged: Path, folder: Path) -> None:
 def main(root: str, damaged: str, folder: str) -> None:
     """Runs every scenario as one of the two ranks, and leaves the results in `folder` for the tests to check."""
     heap.keep()
-    with heap.lasting():
+    with heap.freeze_after_loading():
         from tests.support.training import runs
         from worldreel.train import loop
         from worldreel.train.data import reader

@@ -96,7 +96,7 @@ def misbehave(video: Path) -> None:
         case "step":  # reports progress for two seconds
             for _ in range(8):
                 time.sleep(0.25)
-                heartbeat.move_on()
+                heartbeat.report_progress()
         case "scheduler":  # takes its scheduler along, twice
             scheduler = os.getppid()
             # Each scheduler counts once, though two clips of this video may be in progress.

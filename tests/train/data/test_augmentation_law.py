@@ -114,7 +114,9 @@ def test_augmented_samples_do_not_depend_on_caching_workers_ranks_or_resuming(ro
         assert_same_labels(batch, expected)
         assert torch.equal(batch.rgb, expected.rgb)
         assert torch.equal(batch.flow, expected.flow)
-        assert torch.equal(stages.clean(models, batch), latents.scale_latents(models.vae, encoded).geometry.mean)
+        assert torch.equal(
+            stages.encode_clean_latent(models, batch), latents.scale_latents(models.vae, encoded).geometry.mean
+        )
 
 
 @pytest.mark.slow

@@ -176,7 +176,7 @@ def test_camera_translation_is_not_supervised_without_depth_to_give_it_a_scale(t
     farther[..., :3, 3] *= 100
     moved = replace(batch, world_from_cam=farther)
 
-    predicted = _models().dpt(stages.clean(_models(), batch))
+    predicted = _models().dpt(stages.encode_clean_latent(_models(), batch))
 
     assert supervised.cameras(predicted, batch) == supervised.cameras(predicted, moved) > 0
     assert torch.equal(_gradient(Rendering(), batch), _gradient(Rendering(), moved))

@@ -97,7 +97,7 @@ def test_accumulated_loss_is_the_mean_over_only_the_samples_that_have_its_labels
         batch = loaded.batch
         noise = Noise(seed=0, positions=loaded.positions)
         total += stages.loss(Decoder(), models, batch, noise, torch.tensor(5.0))["mask"].item()
-        sample_losses = supervised.mask(models.dpt(stages.clean(models, batch)), batch).tolist()
+        sample_losses = supervised.mask(models.dpt(stages.encode_clean_latent(models, batch)), batch).tolist()
         labeled_losses += [loss for loss, name in zip(sample_losses, batch.ids) if name in ("good", "dancer")]
 
     assert len(labeled_losses) == 3

@@ -157,10 +157,10 @@ def _outputs_and_gradients(config: Parallel) -> list[torch.Tensor]:
     torch.manual_seed(0)
     decoder = TemporalDPT("tiny")
     with parallel.join() as world:
-        parallel.place(decoder, config, world)
+        parallel.prepare_for_training(decoder, config, world)
         outputs = list(decoder(_latent(3, 3, 16, 4, 6).to(world.device)).tensors().values())
         sum(output.square().mean() for output in outputs).backward()
-        return outputs + [parallel.whole(parameter.grad) for parameter in decoder.parameters()]
+        return outputs + [parallel.gather_full_tensor(parameter.grad) for parameter in decoder.parameters()]
 
 
 @pytest.mark.slow

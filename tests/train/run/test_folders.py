@@ -125,10 +125,10 @@ def test_a_folder_that_is_named_with_a_tilde_is_not_the_home_folder(tmp_path, mo
 
 
 def test_commands_are_equal_if_their_paths_resolve_to_the_same_files():
-    first = Command.typed(["out"], "run", "run/recipe.yaml", ["model.base=a"], 2)
-    assert Command.typed(["out"], "run", "./run/recipe.yaml", [f"model.base={Path.cwd()}/a"], 2).repeats(first)
-    assert not Command.typed(["out"], "run", "run/recipe.yaml", ["model.base=b"], 2).repeats(first)
-    assert not Command.typed(["other/out"], "run", "run/recipe.yaml", ["model.base=a"], 2).repeats(first)
+    first = Command.from_arguments(["out"], "run", "run/recipe.yaml", ["model.base=a"], 2)
+    assert Command.from_arguments(["out"], "run", "./run/recipe.yaml", [f"model.base={Path.cwd()}/a"], 2).repeats(first)
+    assert not Command.from_arguments(["out"], "run", "run/recipe.yaml", ["model.base=b"], 2).repeats(first)
+    assert not Command.from_arguments(["other/out"], "run", "run/recipe.yaml", ["model.base=a"], 2).repeats(first)
 
 
 def test_resumed_run_keeps_the_saved_spelling_of_its_base_model_path():

@@ -89,7 +89,7 @@ class ScriptedTrainer:
         start = train_request.start(self.world)
         record = start.record
         recipe = start.record.recipe
-        record.pins = pins.secure(recipe.model, self.run, record.pins)
+        record.pins = pins.pin_versions(recipe.model, self.run, record.pins)
         base = int(Path(pins.locate(recipe, self.run, record.pins).model.base, "transformer", "weights").read_text())
         self.weights = self._parse(checkpoints.read_state(start.checkpoint)["weights"]) if start.checkpoint else ()
 
@@ -258,7 +258,7 @@ def run_random_commands(seed: int, trainer, num_commands: int, monkeypatch) -> C
         print(seed, command, event, event_step)
         expected = model.run(command, event, event_step)
         launch = [f"--ranks={event_step + 1}"]  # a requeued job may get other machines
-        typed = request.Command.typed(["out"], str(run), "tiny", command.options, command.back_to, launch)
+        typed = request.Command.from_arguments(["out"], str(run), "tiny", command.options, command.back_to, launch)
 
         with monkeypatch.context() as patch:
             if event == "kill at the start":
@@ -434,7 +434,7 @@ class InterruptedRun:
     def train(self, num_steps=12, rate=1e-3, stop_at=0, back_to=None) -> None:
         recipe = self.trainer.recipe(histories.Options((("generator", num_steps, rate),)))
         recipe = recipe.changed(checkpoints=SAVING | {"keep": 100})
-        typed = request.Command.typed(["out"], str(self.run), "tiny", [], back_to)
+        typed = request.Command.from_arguments(["out"], str(self.run), "tiny", [], back_to)
         self.trainer.train(recipe, typed, "stop", stop_at - 1)
 
     def start(self, monkeypatch) -> int:

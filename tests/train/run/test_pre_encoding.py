@@ -243,7 +243,7 @@ def test_two_runs_can_share_a_latent_cache_in_a_bucket(small, tmp_path, bucket, 
 @pytest.mark.usefixtures("earlier_release")
 def test_run_in_a_bucket_reuses_the_local_latent_cache_of_an_earlier_release(small, tmp_path, bucket, encodings):
     run = paths.of(f"{bucket}/run")
-    train(recipe(latent_cache=str(local_copy.place(run) / "latents")), small, tmp_path)
+    train(recipe(latent_cache=str(local_copy.local_path_of(run) / "latents")), small, tmp_path)
 
     train(recipe(), small, run)
 
@@ -253,7 +253,7 @@ def test_run_in_a_bucket_reuses_the_local_latent_cache_of_an_earlier_release(sma
 
 def test_a_new_run_in_a_bucket_ignores_the_local_cache_of_a_deleted_run(small, bucket):
     run = paths.of(f"{bucket}/run")
-    files.write_whole(local_copy.place(run) / "latents" / "other-vae" / "window.clip", b"")
+    files.write_whole(local_copy.local_path_of(run) / "latents" / "other-vae" / "window.clip", b"")
 
     train(recipe(1), small, run)
 

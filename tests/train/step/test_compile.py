@@ -25,12 +25,16 @@ def loss_and_gradients(net, base, config):
     text = torch.randn(1, 16, base.text_width(net), generator=generator)
 
     with parallel.join() as world:
-        parallel.place(net, config, world)
+        parallel.prepare_for_training(net, config, world)
         with parallel.precision(config, world.device):
             loss = (dit.predict(net, latent, image, text, torch.tensor([500])) - latent).square().mean()
         loss.backward()
     return loss.item(), torch.cat(
-        [parallel.whole(parameter.grad).flatten() for parameter in net.parameters() if parameter.grad is not None]
+        [
+            parallel.gather_full_tensor(parameter.grad).flatten()
+            for parameter in net.parameters()
+            if parameter.grad is not None
+        ]
     )
 
 

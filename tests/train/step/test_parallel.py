@@ -289,7 +289,7 @@ def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path):
 def test_model_reports_the_gpu_as_its_device_while_weights_are_offloaded_to_the_cpu():
     built = world_model.build(ModelConfig())
     with parallel.join() as world:
-        parallel.place(built.dit, SHARDED.changed(offload=True), world)
+        parallel.prepare_for_training(built.dit, SHARDED.changed(offload=True), world)
         weight = next(built.dit.parameters())
         weight.device_mesh._device_type = "cuda"  # as on a machine with a GPU
         try:
@@ -365,7 +365,7 @@ def gradient(batch, checkpointing):
     built = world_model.build(ModelConfig())
     with parallel.join() as world:
         for module in (built.dit, built.dpt):
-            parallel.place(module, Parallel(activation_checkpointing=checkpointing), world)
+            parallel.prepare_for_training(module, Parallel(activation_checkpointing=checkpointing), world)
         stages.loss(Joint(), built, batch, Noise(seed=0, positions=(0,)))["total"].backward()
     return {n: p.grad for part in (built.dit, built.dpt) for n, p in part.named_parameters() if p.grad is not None}
 
@@ -417,7 +417,7 @@ def test_training_rejects_bfloat16_master_weights():
         parallel.join() as world,
         pytest.raises(InputError, match=r"weight is torch.bfloat16, but trained weights must be float32"),
     ):
-        parallel.place(nn.Linear(2, 2).bfloat16(), Parallel(), world)
+        parallel.prepare_for_training(nn.Linear(2, 2).bfloat16(), Parallel(), world)
 
 
 def test_batch_size_must_divide_among_the_ranks():

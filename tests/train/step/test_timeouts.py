@@ -46,7 +46,7 @@ def timeouts_after(monkeypatch, owner, name):
     return timeouts
 
 
-@pytest.mark.parametrize(("owner", "name"), [(pins, "secure"), (export, "build"), (export, "_write")])
+@pytest.mark.parametrize(("owner", "name"), [(pins, "pin_versions"), (export, "build"), (export, "_write")])
 def test_collective_timeout_is_hours_while_a_model_is_copied_loaded_or_exported(
     small, tmp_path, monkeypatch, owner, name
 ):

@@ -56,7 +56,7 @@ class Checkpointing(Callback):
 
             is_uploaded = state.checkpoints.finish_or_keep()
             if can_save and state.step > self._saved_step:
-                parallel.recover(self.networks.trained.values())
+                parallel.reshard(self.networks.trained.values())
                 self._save(wait=False)
                 is_uploaded = state.checkpoints.finish_or_keep()
 

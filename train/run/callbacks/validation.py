@@ -69,7 +69,7 @@ class Validation(Callback):
     def _add_errors(self, sums: WeightedMeans, stage: Stage, batch: Batch) -> None:
         """Runs the decoder on the noise-free latent, and adds its errors and those of trivial baselines to `sums`."""
         with self.networks.autocast():
-            predicted = self.networks.models.dpt(stages.clean(self.networks.models, batch))
+            predicted = self.networks.models.dpt(stages.encode_clean_latent(self.networks.models, batch))
         for name, errors in baseline.measure(predicted, batch, stage.terms).items():
             weight = batch.weight * batch.has(stage.labels_of(name.partition(".")[2], self.data.model))
             sums.add({name: (errors * weight).sum()}, {name: weight.sum()})

@@ -93,7 +93,7 @@ class Checkpoints:
         if world.is_first:
             _prepare_folder(folder, history.list_steps(target, STATE, with_abandoned=True))
         if isinstance(folder, BucketPath):
-            shutil.rmtree(local_copy.place(folder / "unsent"), ignore_errors=True)
+            shutil.rmtree(local_copy.local_path_of(folder / "unsent"), ignore_errors=True)
         world.wait()
 
         self.unsent = _unsent_folder(folder)
@@ -115,7 +115,7 @@ class Checkpoints:
         self._newest_step = step
         if self.world.is_first:
             if goes_back and self._target is not None:
-                history.abandon_after(self._target, STATE, step, _list_sealed(self.folder))
+                history.abandon_after(self._target, STATE, step, _list_complete(self.folder))
 
             abandoned = history.find_abandoned(self.folder.parent, STATE, _list_folders(self.folder))
             for path in reversed(_list_folders(self.folder)):
@@ -264,7 +264,7 @@ class Checkpoints:
         if self.world.is_first:
             _write_state(local, state)
         self._is_kept = True
-        _send(local / name, checkpoint)
+        _upload_with_checksum(local / name, checkpoint)
 
     @staticmethod
     def restore(
@@ -389,7 +389,7 @@ def checksum(path: AnyPath) -> str:
 
 def list_committed(folder: AnyPath) -> list[AnyPath]:
     """Lists the checkpoints that were written completely and not abandoned, oldest first."""
-    complete = _list_sealed(folder)
+    complete = _list_complete(folder)
     abandoned = history.find_abandoned(folder.parent, STATE, complete)
     return [path for path in complete if path not in abandoned]
 
@@ -413,7 +413,7 @@ def _list_folders(folder: AnyPath) -> list[AnyPath]:
     return sorted(folder.glob("[0-9]" * 8), key=str)
 
 
-def _list_sealed(folder: AnyPath) -> list[AnyPath]:
+def _list_complete(folder: AnyPath) -> list[AnyPath]:
     return [path for path in _list_folders(folder) if _checksum_file(path / STATE).exists()]
 
 
@@ -439,7 +439,7 @@ def upload_leftovers(folder: AnyPath, world: World) -> None:
     with world.together():
         for file in to_upload:
             if file.name != STATE:
-                _send(unsent / file, folder / file.parent.name)
+                _upload_with_checksum(unsent / file, folder / file.parent.name)
 
     # state.json comes last, because it marks a checkpoint as complete.
     steps = [file.parent.name for file in to_upload if file.name == STATE]
@@ -452,7 +452,7 @@ def upload_leftovers(folder: AnyPath, world: World) -> None:
                 )
                 continue
             local_copy.send(folder.parent, ("metrics.jsonl", "events.jsonl"))
-            _send(unsent / step / STATE, folder / step)
+            _upload_with_checksum(unsent / step / STATE, folder / step)
 
 
 def upgrade_all(folder: AnyPath) -> None:
@@ -582,7 +582,7 @@ def _to_json(state: dict[str, Any]) -> bytes:
     return json.dumps(state, indent=1).encode()
 
 
-def _send(local: Path, to: AnyPath) -> None:
+def _upload_with_checksum(local: Path, to: AnyPath) -> None:
     """Moves a file and its checksum into a checkpoint in a bucket."""
     files.upload(local, to / local.name)
     files.write_whole(_checksum_file(to / local.name), _checksum_file(local).read_bytes())
@@ -594,7 +594,7 @@ def _unsent_folder(folder: AnyPath) -> Path | None:
     """Returns the local folder in which checkpoints wait for their upload to a bucket, if the run has one."""
     if isinstance(folder, Path) or not (folder / _START).exists():
         return None
-    return local_copy.place(folder / "unsent" / (folder / _START).read_text())
+    return local_copy.local_path_of(folder / "unsent" / (folder / _START).read_text())
 
 
 def _seal(path: AnyPath) -> None:
@@ -656,7 +656,7 @@ def _prepare_folder(folder: AnyPath, registered_steps: set[int]) -> None:
             files.remove_folder(path)
     else:
         files.write_whole(folder / _START, uuid.uuid4().hex.encode())
-        for path in set(_list_folders(folder)) - set(_list_sealed(folder)):
+        for path in set(_list_folders(folder)) - set(_list_complete(folder)):
             if int(path.name) not in registered_steps:
                 _remove(path)
 

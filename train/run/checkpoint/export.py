@@ -53,7 +53,7 @@ def folder(run_folder: AnyPath, step: int | None = None) -> Path:
         if (finished / TRAINING).exists():
             return snapshot.fetch(str(finished), ["*"])
 
-    with local_copy.alone(run_folder):
+    with local_copy.lock_copy(run_folder):
         return _export_checkpoint(run_folder, step)
 
 
@@ -65,7 +65,7 @@ def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     """
     checkpoints.upgrade_all(run_folder / "checkpoints")
     checkpoint = checkpoints.find(run_folder / "checkpoints", step)
-    path = local_copy.place(run_folder) / f"model-{int(checkpoint.name)}"
+    path = local_copy.local_path_of(run_folder) / f"model-{int(checkpoint.name)}"
     checksum = checkpoints.checksum(checkpoint)
     training = record.of_checkpoint(checkpoint)
 
@@ -82,7 +82,7 @@ def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     recipe = training.recipe
     saved_pins = pins.read(run_folder) | training.pins
     if saved_pins:
-        training.pins = pins.secure(recipe.model, run_folder, saved_pins)
+        training.pins = pins.pin_versions(recipe.model, run_folder, saved_pins)
     models = build(run_folder, training)
 
     # Passing the parameters as the EMA tensors loads the averaged values into them.
@@ -170,7 +170,7 @@ def save(
         for key, average in ema.items():
             network_name, _, parameter_name = key.partition(".")
             if network_name == name:
-                weights[parameter_name] = parallel.whole(average).cpu()
+                weights[parameter_name] = parallel.gather_full_tensor(average).cpu()
         if exported is not None:
             getattr(exported, name).load_state_dict(weights)
 
@@ -179,7 +179,7 @@ def save(
             if isinstance(path, Path):
                 _write(exported, path, training, target=target)
             else:
-                _upload(exported, local_copy.place(run_folder) / "model.partial", training, target)
+                _upload(exported, local_copy.local_path_of(run_folder) / "model.partial", training, target)
     return path
 
 

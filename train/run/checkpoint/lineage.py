@@ -55,7 +55,7 @@ def record_training_data(history: TrainingHistory, run_folder: AnyPath, dataset_
     trained_on.write(run_folder, clip_table)
 
     # Counting reads every shard index, so skip it if the data has not changed.
-    counted_from = config.digest([history.selection, _stamp_folders(clip_table)])
+    counted_from = config.digest([history.selection, _fingerprint_shard_folders(clip_table)])
     if counted_from == history.licences_of:
         return
 
@@ -92,7 +92,7 @@ def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancest
     return _update_ancestry(ancestry, clip_table), [*largest_groups.values(), *unknown]
 
 
-def _stamp_folders(clip_table: pa.Table) -> dict[str, str]:
+def _fingerprint_shard_folders(clip_table: pa.Table) -> dict[str, str]:
     """Returns a value for each shard folder that changes with its files. It takes one listing, and reads no index."""
     return {folder: stamps.read(folder) for folder in sorted(clip_table["shards"].unique().to_pylist())}
 

@@ -60,7 +60,7 @@ def _locate_model(model: ModelConfig, run_folder: AnyPath, pins: Pins) -> ModelC
     return model.model_copy(update=locations)
 
 
-def secure(model: ModelConfig, run_folder: AnyPath, saved_pins: Pins) -> Pins:
+def pin_versions(model: ModelConfig, run_folder: AnyPath, saved_pins: Pins) -> Pins:
     """Pins the versions of the pretrained weights and text embeddings, so that a resumed run uses the same ones.
 
     Weights that are not on the hub are copied into the run folder. Versions that are already in `saved_pins` stay, and
@@ -106,7 +106,7 @@ def _pin_weights(model: ModelConfig, option: str, name: str, run_folder: AnyPath
         return saved_pin
 
     source = local_copy.fetch(paths.of(name), patterns)
-    pin = _copy_model(source, patterns, local_copy.place(run_folder / FOLDER), saved_pin)
+    pin = _copy_model(source, patterns, local_copy.local_path_of(run_folder / FOLDER), saved_pin)
     local_copy.send(run_folder / FOLDER / pin)
     return pin
 
@@ -156,7 +156,7 @@ def _copy_model(source: Path, patterns: tuple[str, ...], folder: Path, expected:
     Raises InputError if the hash is not the `expected` one, or if the source changes while it is copied.
     """
     copy = folder / "partial"
-    source_stamp = _stamp(source, patterns)
+    source_stamp = _hash_file_stats(source, patterns)
     if expected and _fingerprint(source, patterns) != expected:
         raise InputError(
             f"{folder / expected}: the run's copy of {source} is missing or damaged, "
@@ -168,11 +168,11 @@ def _copy_model(source: Path, patterns: tuple[str, ...], folder: Path, expected:
     for name, path in _list_files(source, patterns).items():
         with files.explain_errors(path, "read"), path.open("rb") as file:
             files.write_whole(copy / name, partial(shutil.copyfileobj, file))
-    if _stamp(source, patterns) != source_stamp:
+    if _hash_file_stats(source, patterns) != source_stamp:
         raise InputError(f"{source} changed while it was copied into {folder}. Run the same command again.")
 
     fingerprint = expected or _fingerprint(copy, patterns)
-    (copy / ".stamp").write_text(_stamp(copy, patterns))
+    (copy / ".stamp").write_text(_hash_file_stats(copy, patterns))
     shutil.rmtree(folder / fingerprint, ignore_errors=True)
     return copy.rename(folder / fingerprint).name
 
@@ -182,7 +182,7 @@ def _is_intact(copy: Path, patterns: tuple[str, ...]) -> bool:
 
     They are hashed again only if their sizes or modification times have changed.
     """
-    stamp = _stamp(copy, patterns)
+    stamp = _hash_file_stats(copy, patterns)
     with suppress(FileNotFoundError):
         if (copy / ".stamp").read_text() == stamp:
             return True
@@ -198,7 +198,7 @@ def _list_files(model: Path, patterns: tuple[str, ...]) -> dict[str, Path]:
     return {str(path.relative_to(model)): path for path in matches}
 
 
-def _stamp(model: Path, patterns: tuple[str, ...]) -> str:
+def _hash_file_stats(model: Path, patterns: tuple[str, ...]) -> str:
     """Hashes the sizes and modification times of a model's files, which is a cheap way to notice changes."""
     stats = {name: path.stat() for name, path in _list_files(model, patterns).items()}
     return config.digest({name: (stat.st_size, stat.st_mtime_ns) for name, stat in stats.items()})

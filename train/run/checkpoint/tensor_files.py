@@ -28,7 +28,7 @@ def write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> N
             save_file(tensors, path, metadata=metadata)
         except SafetensorError as error:
             raise files.StorageError(f"{path}: cannot write it: {error}") from None
-        files.open_to_readers(path.parent)
+        files.make_weights_readable(path.parent)
 
 
 @contextmanager
