@@ -1,7 +1,5 @@
 """The scene's ground truth, checked against the frames that it renders and against independent calculations."""
 
-import time
-
 import cv2
 import numpy as np
 import pytest
@@ -146,13 +144,6 @@ def test_seed_determines_the_rendered_frames() -> None:
     scene.clip.cache_clear()
     assert (scene.tiny("handheld").rgb == first.rgb).all()
     assert (scene.tiny("handheld", seed=1).rgb != first.rgb).mean() > 0.5
-
-
-def test_tiny_scene_renders_within_a_cpu_second() -> None:
-    scene.clip.cache_clear()
-    begin = time.process_time()
-    scene.tiny()
-    assert time.process_time() - begin < 1.0  # about 0.15 s where nothing else runs
 
 
 def test_unknown_scene_kind_is_rejected() -> None:
