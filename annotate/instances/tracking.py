@@ -104,7 +104,7 @@ class Tracker:
             proposals = [proposal for proposal in propose(t) if _is_large(proposal.logits > 0)]
             for proposal, track in _match_by_iou(proposals, expected):
                 if track is None and proposal.is_sure:
-                    track = self._reidentify(tracks, expected, proposal, t)
+                    track = self._reidentify(tracks, proposal, t)
                     if track not in tracks:
                         tracks.append(track)
                 if track is not None:
@@ -197,7 +197,7 @@ class Tracker:
                 track.logits[t] = logits
                 occupied = occupied | mask
 
-    def _reidentify(self, tracks: Sequence[Track], expected: dict[Track, Mask], proposal: Proposal, t: int) -> Track:
+    def _reidentify(self, tracks: Sequence[Track], proposal: Proposal, t: int) -> Track:
         """Matches a new mask to a lost track by class, color and position. Returns a new track if none matches."""
         mask = proposal.logits > 0
         colors = _histogram(self._rgb[t], mask)

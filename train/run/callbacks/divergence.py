@@ -36,9 +36,8 @@ class LossLevel(Callback):
                 history.health = history.health.for_other_loss(previous.kind, phase.stage.kind)
             history.health.norms = []  # another batch size gives other norms
 
-        if (
-            history.health.level is None and len(phase.steps) >= 2 * health.WINDOW
-        ):  # a short phase is not worth the time
+        # Measuring the initial loss is not worth the time for a short phase.
+        if history.health.level is None and len(phase.steps) >= 2 * health.WINDOW:
             history.health.set_level(list(self.measure_losses(phase, health.WINDOW)))
 
 
