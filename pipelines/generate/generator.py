@@ -1,6 +1,5 @@
 """Loads a trained model and generates clips, whose IDs and provenance identify the model and the options."""
 
-import hashlib
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -12,6 +11,7 @@ import numpy as np
 import torch
 from jaxtyping import UInt8
 
+from ...shared import files
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest, load
 from ...shared.errors import InputError
@@ -102,8 +102,9 @@ class ClipGenerator:
         # Rows of a list often share a file. The cache reads it, and prints its warnings, only once.
         self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
 
+        file_hashes = {path.relative_to(folder).as_posix(): files.hash_content(path) for path in model_files}
         self.settings: dict[str, Any] = {
-            "model": digest({path.relative_to(folder).as_posix(): _hash_file(path) for path in model_files}, 12),
+            "model": digest(file_hashes, 12),
             "step": training_metadata.get("step"),
             **vars(self._sampler),
             "then": self._then,
@@ -277,11 +278,6 @@ def _with_used_sizes(recipe: TrainRecipe, trained: Mapping[str, Any]) -> TrainRe
     """Restricts the recipe to the clip sizes that occurred in training, if the model's metadata lists them."""
     used = tuple(size for size in recipe.sizes if size.model_dump() in trained.get("used_sizes", ()))
     return recipe.changed(sizes=used) if used else recipe
-
-
-def _hash_file(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _quote(text: str) -> str:

@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import functools
+import hashlib
 import io
 import os
 import weakref
@@ -77,6 +78,12 @@ def open_input(uri: Uri) -> io.BufferedReader:
 def read_bytes(uri: Uri) -> bytes:
     with explain_errors(uri, "read"), open_input(uri) as file:
         return file.read()
+
+
+def hash_content(uri: Uri) -> str:
+    """Returns a file's SHA-256 as hexadecimal digits. It reads in blocks, so the file can have any size."""
+    with open_input(uri) as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def read_range(uri: Uri, offset: int, length: int) -> bytes:

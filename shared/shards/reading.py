@@ -1,6 +1,5 @@
 """Reads the indexes and the clips of shards."""
 
-import hashlib
 import os
 from collections.abc import Collection, Iterator
 from typing import Any
@@ -145,7 +144,7 @@ def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | Non
 def verify(folder: files.Uri, name: str) -> None:
     """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
     tar_uri, index_uri = uris_of(folder, name)
-    if _hash(tar_uri) != read_index_metadata(index_uri)[SHA256_KEY].decode():
+    if files.hash_content(tar_uri) != read_index_metadata(index_uri)[SHA256_KEY].decode():
         raise InputError(f"{tar_uri}: its sha256 is not the one in its index. The file is damaged; copy it again.")
 
 
@@ -155,12 +154,7 @@ def tar_sha256(folder: files.Uri, name: str) -> str:
     try:
         return read_index_metadata(index_uri)[SHA256_KEY].decode()
     except files.NotFound:
-        return _hash(tar_uri)
-
-
-def _hash(uri: str) -> str:
-    with files.open_input(uri) as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+        return files.hash_content(tar_uri)
 
 
 def _group_neighbors(locations: list[MemberLocation], gap: int) -> list[list[MemberLocation]]:

@@ -1,6 +1,5 @@
 """Writes the README beside saved LoRA adapters: which weights they fit, and the code that loads them."""
 
-import hashlib
 import os
 from pathlib import Path
 
@@ -97,8 +96,6 @@ def _list_checksums(base: str) -> str:
     if config_file is None:
         return ""
 
-    lines = []
-    for path in sorted(config_file.parent.glob("*.safetensors")):
-        with path.open("rb") as file:
-            lines.append(f"    {hashlib.file_digest(file, 'sha256').hexdigest()}  transformer/{path.name}")
+    weight_files = sorted(config_file.parent.glob("*.safetensors"))
+    lines = [f"    {files.hash_content(path)}  transformer/{path.name}" for path in weight_files]
     return "\n".join([" Its files have these SHA-256 sums:\n", *lines]) if lines else ""

@@ -5,7 +5,6 @@ interpolators are TorchScript files. A backbone or interpolator may also be a mo
 TorchScript file contains code that will run: use only files that you trust. The networks use a GPU if there is one.
 """
 
-import hashlib
 import inspect
 import json
 import warnings
@@ -133,10 +132,7 @@ def video_features(path: str) -> Callable[[Frames], Float[Tensor, "1 D"]]:
 
 def weight_hash(path: str) -> str:
     """Hashes a weight file, or all files of a folder, to record which weights a metric was computed with."""
-    hashes = []
-    for uri in files.list_files(path):
-        with files.open_input(uri) as file:
-            hashes.append((Path(uri).name, hashlib.file_digest(file, "sha256").hexdigest()))
+    hashes = [(Path(uri).name, files.hash_content(uri)) for uri in files.list_files(path)]
     return digest(hashes, 8)
 
 

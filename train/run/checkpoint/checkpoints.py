@@ -604,8 +604,7 @@ def _seal(path: AnyPath) -> None:
 
 
 def _checksum_line(path: AnyPath) -> bytes:
-    with files.open_input(path) as file:
-        return f"{hashlib.file_digest(file, 'sha256').hexdigest()}  {path.name}\n".encode()
+    return f"{files.hash_content(path)}  {path.name}\n".encode()
 
 
 def _checksum_file(path: AnyPath) -> AnyPath:

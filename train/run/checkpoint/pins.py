@@ -4,7 +4,6 @@ A base or a VAE in a folder or a bucket is copied into run/pinned. One on the hu
 embeddings may grow, so only their encoder is compared.
 """
 
-import hashlib
 import json
 import logging
 import shutil
@@ -205,8 +204,5 @@ def _hash_file_stats(model: Path, patterns: tuple[str, ...]) -> str:
 
 
 def _fingerprint(model: Path, patterns: tuple[str, ...]) -> str:
-    digests = {}
-    for name, path in _list_files(model, patterns).items():
-        with path.open("rb") as file:
-            digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
+    digests = {name: files.hash_content(path) for name, path in _list_files(model, patterns).items()}
     return config.digest(digests)
