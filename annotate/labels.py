@@ -253,26 +253,26 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
 
 
 def _mark_as_unchecked(imported: Labels) -> Labels:
-    """Prepares labels imported from another tool, so that the later stages check them like worldreel's own estimates.
+    """Marks cameras and depth imported from another tool as unverified, so that later stages assess their quality.
 
-    The camera flags are cleared, so that the cameras are tested for degenerate motion. The depth becomes `raw_depth`,
-    so that the alignment stage computes its confidence.
+    The cameras will then be tested for degenerate motion, and the depth will get a confidence map.
     """
+    # Cameras without flags are tested for degenerate motion.
     labels = replace(imported, camera_flags=None)
     depth = imported.depth
     if depth is None:
         return labels
 
+    # The alignment stage computes the confidence of `raw_depth`.
     may_be_corrected = depth.from_network
     raw_depth = RawDepth(**vars(depth), in_unit_of_cameras=not may_be_corrected)
     return replace(labels, depth=None, raw_depth=replace(raw_depth, from_network=True))
 
 
 def list_present(labels: Labels) -> set[str]:
-    """Returns the names of the labels that need not be computed.
+    """Returns the names of the labels that a clip already has, so that they are not computed again.
 
-    These are the labels that exist, and the intermediate ones that they make unnecessary. For example, a clip with
-    final `depth` needs no `raw_depth`.
+    An intermediate result counts as present if it is no longer needed, such as `raw_depth` once there is `depth`.
     """
     names = LABELS.keys() & labels.by_name()
     if labels.key_flow is None:

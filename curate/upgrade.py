@@ -95,11 +95,12 @@ class FormerHeldOut(Check):
 
 
 def convert_recipe(options: Any) -> Any:
-    """Upgrades the thresholds of a recipe saved by release 0aa322a, so that they keep their effects today.
+    """Migrates the quality thresholds of an old curation recipe, so that they keep the effect they had.
 
-    Other recipes are returned unchanged. Only that release wrote `pixels.soft_weights` together with exactly four
-    thresholds for the affected scores.
+    This concerns only recipes saved by release 0aa322a, in which `flag_above` had a different meaning for some scores.
+    Other recipes are returned unchanged.
     """
+    # Only that release wrote `pixels.soft_weights` together with exactly four thresholds for the affected scores.
     if _get_nested(options, "pixels", "soft_weights") is None:
         return options
 
@@ -134,12 +135,14 @@ def _convert_source(entry: Any, gate: str, names: tuple[str, ...]) -> Any:
 
 
 def rename_checks(options: Any) -> Any:
-    """Translates the old names of checks and scores in a recipe, such as `picture`, into their current names.
+    """Replaces outdated names of quality checks and scores in a curation recipe, so that old recipes still load.
 
-    Values under both names are merged. `old_options` would instead replace all thresholds of a check by a single one.
+    If a recipe uses both the old and the new name, their settings are merged.
     """
     if not isinstance(options, dict):
         return options
+
+    # `old_options` cannot do this, because it would replace all thresholds of a check by a single one.
     with_scores = {key: _rename(options[key], FORMER_SCORES) for key in {"things", "instances"} & set(options)}
     return _rename(options | with_scores, FORMER_CHECKS)
 
@@ -150,9 +153,9 @@ def former_scores(scores: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def recover_reviews(dataset_folder: str) -> dict[str, str]:
-    """Recovers manual reviews, by clip ID, from the rejection reasons in the dataset's selection.
+    """Recovers the verdicts of human reviewers, by clip ID, from a dataset that an earlier release curated.
 
-    Earlier releases stored reviews nowhere else. A review of `keep` left no reason, so it cannot be recovered.
+    Those releases saved a verdict only as a rejection reason in selection.parquet, so `keep` verdicts are lost.
     """
     if not has_selection(dataset_folder):
         return {}

@@ -14,7 +14,10 @@ providers: list[Callable[[], None]] = []
 
 
 class Slot(Generic[T]):
-    """An extension point: it holds one component that an experiment provides, and loads it on first use."""
+    """A placeholder for an optional component, through which the trainer uses experimental code without importing it.
+
+    The experimental code registers the component with `fill`. It is loaded on the first call of `get`.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -24,7 +27,7 @@ class Slot(Generic[T]):
         self.value = value
 
     def get(self) -> T:
-        """Returns the component, after running the providers if needed. Raises LookupError if none provides it."""
+        """Returns the registered component, loading the extensions if needed. Raises LookupError if there is none."""
         if self.value is None:
             for provide in providers:
                 provide()

@@ -75,9 +75,9 @@ Steps = Float32[np.ndarray, "S rows columns 2"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ImageMotion:
-    """How much the image moves at each point of a pixel grid during a clip, relative to the frame's fast-moving part.
+    """Maps of how far each image point moves during a clip, to find regions fixed to the camera, such as a car's hood.
 
-    It is used to find regions that are fixed to the camera, such as a car's hood.
+    The values are relative to the motion of the fast-moving part of the image.
     """
 
     travel: Grid
@@ -195,10 +195,10 @@ def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
 
 
 def _measure_inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
-    """Measures how well a rigid scene and a plane explain the flow inside the mask `rest`.
+    """Measures whether the image region `rest` moves like a rigid 3-D scene, and whether it moves like a plane.
 
-    Returns the inlier shares of a fundamental matrix and of a homography, as medians over the keyframe pairs with the
-    most matches.
+    Returns the share of its flow vectors that fit a fundamental matrix, and the share that fit a homography. Both are
+    medians over the keyframe pairs with the most matches.
     """
     problem = problem.to("cpu")
     moves = (problem.target - problem.points).norm(dim=-1) > MIN_FLOW_PX

@@ -38,18 +38,19 @@ class Focal:
         return self.rel_sigma is None
 
     def free_in(self, settings: SolverSettings) -> SolverSettings:
-        """Returns solver settings that also optimize the focal length, unless it is given.
+        """Returns bundle adjustment settings in which the focal length is optimized too, unless it is known.
 
-        This value becomes a weak prior, which only keeps the estimate from collapsing.
+        The current focal length serves as a weak prior, which only keeps the estimate from collapsing.
         """
         if self.rel_sigma is None:
             return settings
         return replace(settings, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
     def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
-        """Runs bundle adjustment, and calibrates the focal length if the flow constrains it better than this prior.
+        """Runs bundle adjustment, and estimates the focal length along with the cameras if that is reliable.
 
-        Otherwise the focal length is fixed at the prior. Returns the state, its fit, and the final focal length.
+        If the optical flow constrains the focal length less than the prior (`self`) does, it stays fixed at the prior.
+        Returns the solver's state, its fit, and the final focal length.
         """
         if self.rel_sigma is not None:
             prior = math.log(self.px), self.rel_sigma / SIGMA_INFLATION

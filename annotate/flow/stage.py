@@ -17,10 +17,10 @@ def compute_flow(clip: AnnotatedClip, flow: FlowModel) -> Labels:
 
 
 def refined_flow(clip: AnnotatedClip, flow: FlowModel, long_side: int) -> Flow:
-    """Returns the flow between adjacent frames that motion segmentation should use.
+    """Refines a clip's predicted optical flow, so that motion segmentation does not mistake its errors for motion.
 
-    A network's flow is downscaled to `long_side` and refined, like the flow that the cameras were fitted to. Otherwise
-    its imprecision would look like object motion. Flow from DIS or from a dataset is returned unchanged.
+    The flow is downscaled to `long_side` and refined by dense inverse search (DIS), as it is for camera estimation.
+    Flow that came from DIS or from a dataset is returned unchanged.
     """
     assert clip.flow is not None
     if clip.flow.source != flow.source or flow.source == DisFlow.source:

@@ -335,10 +335,10 @@ class _SegmentCutter:
             self._split_screens.end_shot(end)
 
     def pop_finished_clips(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
-        """Returns the next clips that no later frame can change, so that they can be labeled while decoding continues.
+        """Returns the next clips whose boundaries are final, so that labeling can start while the video is decoded.
 
-        Each call covers at most one shot. A long shot is cut before it ends, but its last clips depend on where it ends
-        and are held back. `seconds` holds the timestamps of all source frames.
+        Each call covers at most one shot. The last clips of an unfinished shot are held back, because they depend on
+        where it ends. `seconds` holds the timestamps of all source frames.
         """
         if self._cuts:
             is_decided = self._split_screens.is_decided(self._cuts[0])

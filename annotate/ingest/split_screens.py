@@ -23,7 +23,10 @@ class _SeamRun:
 
 
 class SplitScreenDetector:
-    """Detects the shots that show a split screen. It takes frames, counted from 0, before their shot's end is known."""
+    """Detects which shots of a video show a split screen, while the video is being decoded.
+
+    Pass each frame to `add`, numbered from 0, and call `end_shot` once a cut is found. `is_split` gives the result.
+    """
 
     def __init__(self, *, confirm: bool = True) -> None:
         self._confirm = confirm
@@ -62,10 +65,10 @@ class SplitScreenDetector:
         return any(run.is_split for run in runs)
 
     def _follow_seams(self, end: int) -> tuple[dict[layout.Seam, _SeamRun], layout.Frames]:
-        """Looks for the dividing lines of a split screen in the current shot, up to frame `end`.
+        """Finds lines that may divide the current shot into panes, and decides for each if it is a split screen.
 
-        Consecutive shots with the same line share one verdict, which is updated here. Returns the verdict for each
-        line, and the frames that were examined.
+        A line that persists across cuts is judged once for all those shots, so this can also mark earlier shots as
+        split. Returns the decision for each line, and the examined frames, which lie before frame `end`.
         """
         frames = [self._lumas[index] for index in _pick_evenly(self._stored_frames_before(end), _FRAMES)]
         seams = layout.find_seams(frames, confirm=self._confirm)

@@ -51,9 +51,10 @@ def find_tracks(graph: KeyframeGraph, matcher: FeatureMatcher) -> list[Problem]:
 
 
 def mean_errors(tracks: Sequence[Problem], *estimates: ShotEstimate) -> list[float] | None:
-    """Returns each estimate's mean reprojection error on feature tracks in pixels, or None with too few matches.
+    """Scores alternative camera trajectories of a shot by their mean reprojection error on feature tracks.
 
-    Matches that none of the estimates explains are ignored as outliers.
+    Returns one error in pixels for each of the `estimates`, or None if there are too few matches. A match that fits
+    none of the trajectories is ignored as an outlier.
     """
     anchor_errors = []
     for problem in tracks:

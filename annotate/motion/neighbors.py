@@ -80,9 +80,10 @@ class FlowTracker:
         self.pixels = (camera.pixel_centers(*grid, like=self._steps) - camera.CENTER).movedim(-1, 0).contiguous()
 
     def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> NeighborFrames:
-        """Computes flow correspondences and relative cameras from each frame to those `gaps` frames before and after.
+        """Tracks the pixels of `frames` into nearby frames, and computes the relative camera poses of those frames.
 
-        The clip's first and last frame have neighbors in only one direction, which is then used twice.
+        With `gaps=(1, 3)`, the neighbors of frame 10 are 9, 7, 11 and 13. The clip's first and last frame have
+        neighbors on only one side, so these are used twice.
         """
         first = np.array(frames)[:, None]
         signs = self._signs(frames)

@@ -157,9 +157,10 @@ def needed(recipe: Config) -> Iterator[tuple[str, HasStages, Network]]:
 
 
 def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network, ...]:
-    """Describes the download that a `transformers` model needs, as a tuple of one entry.
+    """Lists the weights to download from the Hugging Face Hub for a `transformers` model, without fetching them.
 
-    The tuple is empty if `model` is a local folder or no valid hub ID. An unknown size is given as 0 bytes.
+    Returns one entry with the model's revision, licence and size (0 if unknown). Returns no entry if `model` is a local
+    folder or an invalid hub ID.
     """
     if Path(model).is_dir() or not re.fullmatch(r"(\w[\w.-]*/)?\w[\w.-]*", model):
         return ()

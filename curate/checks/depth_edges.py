@@ -61,9 +61,10 @@ def _mark_near_depth_edges(view: "View") -> "Tensor":
 
 
 def _mark_near_flow_edges(view: "View") -> "Tensor":
-    """Marks the grid points near a discontinuity of the optical flow, where a misplaced depth edge would show.
+    """Returns a mask of the sampled pixels near motion boundaries, where a misplaced depth edge can be detected.
 
-    The flow over four frames must vary by more than `MIN_FLOW_RANGE_PX` within `REACH_PX` of the point.
+    A pixel qualifies if the optical flow within `REACH_PX` of it varies by more than `MIN_FLOW_RANGE_PX`. The flow is
+    measured over four frames.
     """
     import cv2
 

@@ -41,9 +41,10 @@ NOT_GIVEN = _NONE
 
 
 class Splitter:
-    """Assigns videos to the train, validation and test splits, and keeps related videos together.
+    """Assigns videos to the train, validation and test splits, keeping duplicates and grouped videos together.
 
-    Call `add` for every table and `decide` once. Then `assign` and `keys` look up videos by their `hash_sources`.
+    Pass every batch of clips to `add`, then call `decide` once, and read the splits with `assign`. Videos are
+    identified by a hash of their path, which `hash_sources` computes.
     """
 
     def __init__(self, dataset_folder: str, config: Splits) -> None:
@@ -73,14 +74,15 @@ class Splitter:
         return hash_texts(table["source"], salt=f"{self._config.seed}:")
 
     def read_given_splits(self, table: pa.Table, clip: Hashes) -> Hashes:
-        """Returns the split that came with each clip's video, for example through a folder named `val`.
+        """Reads each clip's predefined split, such as validation for a video in a folder named `val`.
 
-        The values are `TEST`, `VALIDATION`, `TRAIN`, `_TRAIN_UNLESS_SAMPLED` or `NOT_GIVEN`, in the order of their
-        precedence. `clip` has the hashes of the clip IDs.
+        Returns an integer code for each clip, which is `NOT_GIVEN` if it has no such split. Lower codes take
+        precedence: test, then validation, then train. `clip` has the hashes of the clip IDs.
         """
         if not self._config.given:
             return np.full(len(table), NOT_GIVEN)
 
+        # With `given=auto`, training videos get a code that still allows moving them to validation or test.
         splits = _to_indices(table["split"])
         if self._config.given == "auto" and (splits == TRAIN).any():
             splits = np.where((splits == TRAIN) & ~_is_published(table), _TRAIN_UNLESS_SAMPLED, splits)
@@ -165,7 +167,10 @@ class Splitter:
         return np.searchsorted(ends, keys * self._factor / 2.0**64, "right").astype(np.uint64)
 
     def _report_predefined_splits(self, source: Hashes, given_splits: Hashes, splits: Hashes) -> None:
-        """Tells the user how many videos keep the split that they came with, and how many are held out instead."""
+        """Tells the user how many videos got their train, validation or test split from folder names or metadata.
+
+        It also says how many videos that were marked `train` were moved to validation or test.
+        """
         is_sampled = (given_splits == _TRAIN_UNLESS_SAMPLED) & (splits != TRAIN)
         if num_predefined := len(np.unique(source[(given_splits != NOT_GIVEN) & ~is_sampled])):
             is_default = self._config.changed(given=Splits().given) == Splits()

@@ -28,10 +28,11 @@ def reasons(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"
 
 
 def find_forbidden_footage(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"]:
-    """Returns, for each clip, a bit mask of the footage that it must not contain: dropped, test or validation.
+    """Determines which clips each clip must not duplicate, so that held-out or rejected footage does not leak.
 
-    For example, a clip that the user put in `train` must not show test footage. A video that came without a split joins
-    the split of its duplicate instead.
+    Returns a bit mask per clip, with bits for test clips, validation clips, and clips that the user dropped. For
+    example, a clip that the user put in `train` must not show test footage. A video without a predefined split may,
+    because it then joins the split of its duplicate.
     """
     mask = DROPPED * (judged.marks != "keep")
     mask += IN_TEST * (given_splits > TEST) * (given_splits != NOT_GIVEN)

@@ -57,9 +57,10 @@ def read_stored(dataset_folder: str) -> dict[str, str] | None:
 
 
 def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) -> None:
-    """Warns if new manual reviews from the file `uri` refer to clips that the dataset does not have.
+    """Checks that the manual reviews imported from the file `uri` refer to clips of this dataset.
 
-    Raises InputError if no review at all matches a complete dataset, because the file then belongs to another one.
+    Unknown clip IDs cause a warning. If all IDs are unknown although the dataset is complete, the file must belong to
+    another dataset, and InputError is raised.
     """
     stored = read_stored(dataset_folder) or {}
     if not uri or marks.keys() <= stored.keys():

@@ -173,10 +173,10 @@ def _average_earlier_cost(progress: Progress, dataset_folder: str) -> _ClipCost:
 
 
 def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _ClipCost:
-    """Labels one trial clip to measure time and disk space, and scales both to a clip of `mean_frames` frames.
+    """Estimates the time and disk space to label a clip of `mean_frames` frames, by labeling one sample clip.
 
-    A dry run loads no published network and calls no server, so the trial always uses the methods of the built-in
-    recipe `embedded`. If the user's recipe has other methods, the cost is marked as incomplete.
+    The sample is labeled with the built-in methods only, because a dry run loads no published network and calls no
+    server. If the recipe uses other methods, the estimate is marked as incomplete.
     """
     embedded = AnnotateRecipe(source=recipe.source, cut=recipe.cut, screen=recipe.screen, store=recipe.store)
     is_complete = _list_methods(recipe) == _list_methods(embedded)

@@ -66,9 +66,10 @@ class LabelingSetup:
 
 
 class Manifest:
-    """Assigns the videos of a source to batches, and stores that assignment so that `annotate` can resume.
+    """The saved list of a dataset's input videos, divided into batches, from which `annotate` can resume.
 
-    The source is listed on demand. Memory holds one file of the manifest at a time, and 8 bytes for each video.
+    Input videos are discovered lazily, as more batches are needed. The list spans several files, of which only one is
+    in memory at a time, plus an 8-byte hash for each video.
     """
 
     def __init__(
@@ -160,9 +161,9 @@ class Manifest:
         return True
 
     def _take_new_videos(self, count: int) -> dict[int, Entry]:
-        """Takes up to `count` videos from the source listing that the dataset does not have yet.
+        """Continues the scan for input videos, and returns up to `count` that are not in the dataset yet.
 
-        The result maps a hash of each video's URI and time range to the video. Of repeated videos, the first counts.
+        They are keyed by a hash of their URI and time range. If a video is listed twice, its first entry is used.
         """
         new_videos: dict[int, Entry] = {}
         self._entries = self._entries or self._listing()
@@ -174,7 +175,10 @@ class Manifest:
         return new_videos
 
     def _register_videos(self, videos: list[tuple[int, Entry]]) -> None:
-        """Remembers these (batch number, video) pairs as known, and updates the totals for the progress report."""
+        """Adds (batch number, video) pairs to the in-memory set that keeps a video from being listed twice.
+
+        It also updates the counts of batches and of bytes left to label, for the progress report.
+        """
         batch_numbers = {batch for batch, _ in videos}
         self.num_batches += len(batch_numbers)
         self._next_batch = max(batch_numbers, default=self._next_batch - 1) + 1
@@ -222,10 +226,10 @@ def saved_recipe(dataset_folder: str) -> dict[str, Any]:
 
 
 def read_setups(dataset_folder: str) -> dict[str, LabelingSetup]:
-    """Reads how a dataset was labeled (source, recipe and stage versions) from the header of its video manifest.
+    """Reads the settings with which a dataset was labeled: the video source, the recipe and the stage versions.
 
-    The result is keyed by the prefix of the manifest's file names. It usually has one item, but earlier releases kept
-    two manifests during a `--redo`.
+    Returns one item for each manifest (list of input videos), keyed by its file name prefix. A dataset normally has one
+    manifest, but earlier releases kept two while relabeling with `--redo`.
     """
     by_name: dict[str, LabelingSetup] = {}
     for uri in list_files(dataset_folder):

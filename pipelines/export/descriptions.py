@@ -113,9 +113,10 @@ def predict_summary(rows: list[IndexRow]) -> Description:
 
 
 def restore_rows(description: Description, rows: list[IndexRow]) -> list[IndexRow]:
-    """Returns the index rows with their source, split, licence and caption reset to the values at export time.
+    """Returns the clips' index rows with the source, split, licence and caption that they had when exported.
 
-    `description` is the export's JSON metadata. Hashing the result shows whether anything else has changed since.
+    When an export is updated, this helps to recognize clips of which only these four fields have changed. The old
+    values come from `description`, the export's JSON metadata.
     """
     exported_values = {}
     for sequence in description["sequences"]:

@@ -146,10 +146,10 @@ def find_shot(dataset_folder: str, clip_id: str | None, *, join: bool) -> shots.
 
 
 def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -> list[shots.Shot]:
-    """Aligns the clip in `row` and its adjacent clips in one coordinate frame, and returns them as a list of shots.
+    """Stitches a clip and the adjacent clips of its video into continuous 3-D sequences (shots) for viewing.
 
     Where two clips cannot be aligned, it warns and begins a new shot. `with_other_shots` adds the video's other shots,
-    up to `MAX_SHOTS`. The list is empty for a clip that `annotate` has not packed into a shard yet.
+    up to `MAX_SHOTS`. Returns an empty list if the clip in `row` is not in a shard yet.
     """
     video_rows = (other for other in ALL_CLIPS.rows(dataset_folder, Counter()) if other["source"] == row["source"])
     groups = list(shots.group_consecutive_clips(video_rows))

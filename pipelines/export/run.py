@@ -76,10 +76,10 @@ def export(
 
 @contextmanager
 def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> Iterator[None]:
-    """Deletes an exported clip or shot on entry, if the user has removed all its clips from the dataset.
+    """Deletes an earlier export if the user has since removed all its clips from the dataset.
 
-    If only some were removed, the `with` block is expected to overwrite the export. If the block raises InputError
-    instead, a warning names the removed clips that the files still show.
+    Use it as a context manager around writing the new export, which overwrites files that contain only some removed
+    clips. If that raises InputError, a warning names the removed clips that are still in the files.
     """
     shown_removed_ids = set()
     for key, result in list(target.results.items()):
@@ -99,9 +99,10 @@ def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> It
 
 
 def _check_replacement(target: Output, origin: SourceDataset, options_hash: str, new: Provenance) -> None:
-    """Raises InputError if a single-clip export would overwrite files of another clip or of other options.
+    """Raises InputError if exporting a clip would overwrite an earlier export that should be kept.
 
-    It also raises if the new files would lose data that the existing ones have. `--redo` skips this check.
+    That is an export of a different clip, one made with different options, or one with data that the new export would
+    lack. `--redo` skips this check.
     """
     for existing_id, result in target.results.items():
         existing = upgrade.read_single_provenance(existing_id, result, origin)

@@ -103,7 +103,10 @@ class DatasetEdit:
                 self._dropped[row["tar"]].add(row["clip_id"])
 
     def mark(self, rows: Iterable[ColumnValues], *, is_replaced: bool) -> None:
-        """Flags clips in shards as waiting for a replacement, or clears that flag. Flagged clips stay readable."""
+        """Marks clips as due to be replaced by relabeled versions, or unmarks them if `is_replaced` is False.
+
+        Marked clips stay readable. Clips that are not in a shard yet are ignored.
+        """
         by_tar: dict[str | None, set[str]] = defaultdict(set)
         for row in rows:
             by_tar[row.get("tar")].add(row["clip_id"])
@@ -147,9 +150,9 @@ class DatasetEdit:
         return self.results.get(key, self._target.results.get(key))
 
     def prepare(self) -> None:
-        """Writes the new shard files for the dropped clips and index updates collected so far, without committing.
+        """Writes new versions of the edited shards, without their dropped clips and with updated indexes.
 
-        Calling it early frees the memory that those changes take.
+        They take effect only when `apply` is called. Calling this earlier frees the memory of the pending changes.
         """
         changes = []
         for key in sorted(self._dropped.keys() | self._columns.keys()):
@@ -165,10 +168,10 @@ class DatasetEdit:
         self._contents |= rewriter.staged_indexes
 
     def apply(self) -> None:
-        """Rewrites the affected shards and manifest files, and commits all collected changes atomically.
+        """Applies all collected changes to the dataset's shards and its list of videos, in one atomic commit.
 
-        Raises InputError, and commits nothing, if a shard in the batch of an edited video has lost its tar or its
-        index, and is not scheduled to be rebuilt.
+        Raises InputError and commits nothing if a shard that may hold clips of an edited video lacks its tar or index
+        file. Shards that will be rebuilt anyway are exempt.
         """
         self._check_complete()
         self._update_intermediate_files()
@@ -191,9 +194,10 @@ class DatasetEdit:
         self._unwanted[video.batch] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
     def _update_intermediate_files(self) -> None:
-        """Deletes the intermediate files and failure records of videos and clips that are dropped or cut again.
+        """Brings the temporary files of unfinished labeling work in line with this edit of the dataset.
 
-        It also writes the new path of a moved video into those of its clips that are not yet packed into a shard.
+        If a video or clip is dropped or will be cut again, its temporary files and failure logs are deleted. If a video
+        has moved, its new path is written into the clips that are not in a shard yet.
         """
         failures = self._target.uri("failures")
         batches_with_failures = set[str]()

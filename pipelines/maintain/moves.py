@@ -43,10 +43,10 @@ class FolderMove:
 def detect_folder_move(
     new_uris: list[str], missing_videos: Iterable[StoredVideo], stored: DatasetContents
 ) -> FolderMove | None:
-    """Detects whether missing videos were moved to another folder, by matching their names with those of new files.
+    """Detects whether the user has moved source videos to another folder, by finding their names among new files.
 
-    Returns the most common pair of old and new folder, with a flag for whether the stored clips of a few videos confirm
-    the move. Returns None if no names match, or if the first of those videos still exists in the old folder.
+    Returns the most likely old and new folder, or None if there is no sign of a move. The result's `is_proven` says
+    whether a few of the dataset's clips were verified to come from the new files.
     """
     by_name = _index_by_name(new_uris)
     depth = next(iter(by_name)).count("/")
@@ -61,6 +61,8 @@ def detect_folder_move(
     moved = [
         (missing, uri) for missing, uri in same_name if strip_common_suffix(missing.entry.uri, uri) == (before, now)
     ]
+
+    # A video that is still in the old folder has not been moved.
     if files.exists(moved[0][0].entry.uri):
         return None
 

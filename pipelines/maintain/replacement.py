@@ -63,10 +63,10 @@ def begin_retry(target: Output, retry: str) -> None:
 
 
 def begin_run(target: Output, run: LabelingSetup) -> None:
-    """Records the recipe and source (`run`) with which the dataset is being labeled from now on.
+    """Saves the recipe and the video source of a new labeling run in the dataset folder.
 
-    If they differ from those of the existing clips, all of those count as outdated. Uncommitted shards of an
-    interrupted run with other settings are dropped, and their batches of videos are scheduled again.
+    If these settings have changed, all existing clips count as outdated. If a run with other settings was interrupted,
+    its pending shards are discarded, and their videos are queued for labeling again.
     """
     stored = DatasetContents(target)
     results: dict[str, RecordEntry | None] = {tars.RUN: tars.run_result(run)}
@@ -82,7 +82,10 @@ def begin_run(target: Output, run: LabelingSetup) -> None:
 
 
 def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
-    """Raises InputError if a labeled video is no longer readable, because `--redo` would then lose its clips."""
+    """Checks that the source videos are still readable before `--redo` labels a dataset again.
+
+    Raises InputError otherwise, because the existing clips of an unreadable video would be lost.
+    """
     stored = DatasetContents(target)
     for batch, unreadable in incomplete.find_unreadable(stored).items():
         if unreadable:
@@ -97,10 +100,10 @@ def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
 
 
 def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
-    """Atomically swaps the relabeled clips in for the old ones, once all labeling has finished.
+    """Atomically replaces a dataset's old clips with their relabeled versions, once all labeling has finished.
 
-    `changed` has the new manifest entry of each video whose file has changed, by its key. Returns an error message for
-    each such video that could not be labeled, and therefore keeps its old clips.
+    `changed` describes the source videos whose files were modified, by their key. If such a video could not be labeled,
+    it keeps its old clips. Returns an error message for each of these failures.
     """
     stored = DatasetContents(target)
     errors = []
@@ -144,10 +147,10 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
 
 
 def _replace_rows(edit: DatasetEdit, old_rows: list[StoredRow], new_rows: list[StoredRow]) -> None:
-    """Decides for each old clip of a relabeled video whether it is dropped in favor of the new clips.
+    """Drops the old clips of a relabeled video from the dataset, so that the new clips take their place.
 
-    An old clip is kept if its labels are still valid, or if its relabeling failed. In the latter case, its index row
-    gets the reason for the failure.
+    An old clip is kept if its labels are still valid, or if relabeling it failed. The reason for a failure is written
+    to its index row.
     """
     new_by_id = {row["clip_id"]: row for row in new_rows}
     failed_rows = [row for row in new_rows if row["status"] == "failed"]

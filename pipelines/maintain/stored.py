@@ -32,9 +32,10 @@ _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard", "work_key")
 
 
 class StoredRow(IndexRow):
-    """The main index columns of a clip, together with where the clip is stored and whether it is being replaced.
+    """A clip's row of the dataset index, extended by where the clip is stored and whether it is being relabeled.
 
-    Of the keys below, `artifact` applies to a clip that waits to be packed, and the others to a clip in a shard.
+    A newly labeled clip is in a temporary file, and has the key `artifact`. Once it is in a shard, it has the other
+    keys instead.
     """
 
     artifact: str
@@ -60,7 +61,10 @@ class StoredVideo:
 
 
 class DatasetContents(Tars):
-    """A snapshot of a locked dataset, for looking up its source videos and the clips of each."""
+    """Looks up which source videos a dataset has, and which clips were cut from each.
+
+    The dataset folder must be locked. Lookups are cached, so create a new instance after changing the dataset.
+    """
 
     def __init__(self, target: Output) -> None:
         """Finds the dataset's shards, its changed videos, and the folders with clips that are not yet packed."""
@@ -212,7 +216,10 @@ class DatasetContents(Tars):
         return progress
 
     def _add_missing_statistics(self) -> None:
-        """Computes and saves the statistics of each shard that has none, unless the shard is about to be rebuilt."""
+        """Computes and saves the clip counts and durations for progress reports, for shards that lack them.
+
+        Shards that are about to be rebuilt are skipped.
+        """
         keys = [key for batch_keys in self.by_batch.values() for key in batch_keys]
         results = {key: self.target.results[key] for key in keys if not self.is_replaced_whole(key)}
         lacking = {key: result for key, result in results.items() if shard_statistics.FACT not in result.facts}
@@ -232,9 +239,10 @@ class DatasetContents(Tars):
         return progress
 
     def _read_shard_rows(self, batch: int) -> list[StoredRow]:
-        """Reads the index rows of all intact shards of a batch of videos. Rows of uncommitted replacements come last.
+        """Reads the index row of each clip in the shards of one batch of videos, skipping shards that lack a file.
 
-        Each row also gets the key of its shard, and flags that say whether the clip is being replaced.
+        Each row also gets its shard's key and its relabeling state. During relabeling, a clip may appear twice: the
+        rows that readers see come first, and their pending replacements last.
         """
         keys = [key for key in self.by_batch.get(batch, ()) if self.target.is_whole(self.target.results[key])]
         uris = [self.target.uri(self.target.results[key].files[1]) for key in keys]

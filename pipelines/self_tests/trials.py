@@ -1,4 +1,4 @@
-"""Caches that a recipe's networks have passed a trial run together."""
+"""Remembers that a recipe's networks have passed a trial run together."""
 
 import contextlib
 import os
@@ -19,10 +19,10 @@ _OTHER_PROGRAMS = ("external", "vipe", "server")
 
 
 class Trial:
-    """Caches on disk that a recipe's networks have passed a trial run together, so that later workers can skip it.
+    """A marker file that lets workers skip the smoke test of the labeling networks once it has passed.
 
-    The result holds for the same options, weights, software and hardware. Nothing is cached for recipes without weight
-    files, or for those with plug-ins or external programs, which can break between two starts.
+    The marker is valid for the same options, weights, software and hardware. None is written if the recipe has no
+    weight files, or if it uses plug-ins or external programs, which can break between runs.
     """
 
     def __init__(self, recipe: Config, plan: Plan) -> None:

@@ -119,9 +119,10 @@ def _exclude_scene_flow(motion: Motion, mask: Bool[np.ndarray, "T H W"]) -> Moti
 
 
 def _find_affected_steps(mask: Bool[np.ndarray, "T H W"], motion: Motion, stride: int) -> Bool[np.ndarray, "P H W"]:
-    """Marks the scene flow over `stride` frames that starts or ends at the unreliable depth in `mask`.
+    """Returns a mask of the scene flow vectors that start or end at a pixel with unreliable depth.
 
-    An object's scene flow counts as ending there if most of the object lies in `mask` in the later frame.
+    `mask` marks those pixels, and each vector spans `stride` frames. End points are judged per object: if most of an
+    object is unreliable in the later frame, all its vectors are marked.
     """
     affected = mask[:-stride:stride].copy()
     for step, end in enumerate(range(stride, len(mask), stride)):
@@ -227,9 +228,10 @@ class _StaticScene:
         return camera.transform(self._world_from_cam[frame], p_cam)
 
     def _remove_resting_objects(self, frame: int) -> None:
-        """Removes the background points that lie on an object which moves in this frame, but rested in another.
+        """Removes points from the background point cloud that lie on an object which moves in `frame`.
 
-        Objects with an instance ID were left out already, so this handles only moving pixels without one.
+        Such points come from frames in which the object stood still, like a car before it drives off. Only objects
+        without an instance ID need this, because the others were left out from the start.
         """
         moves_without_id = self._motion.dynamic[frame] & (_instance_ids(self._motion, frame) == 0)
         if not moves_without_id.any():

@@ -51,7 +51,7 @@ class PackedFacts(Mapping[str, Any]):
 
 @dataclass(frozen=True, kw_only=True)
 class RecordEntry:
-    """One result of a command: a group of output files that are replaced together, such as a tar and its index."""
+    """Describes a group of output files that are tracked and replaced as a unit, such as a tar and its index."""
 
     fingerprint: str = ""
     """A hash of everything that decides the result's bytes; empty for a result of an earlier release."""
@@ -141,9 +141,9 @@ class FolderRecord:
         self.apply(commit)
 
     def save(self) -> None:
-        """Compacts the commit log: writes the whole state as a snapshot, and deletes the single commits.
+        """Compacts an output folder's log of file changes, by replacing its entries with one snapshot of the state.
 
-        All staged files must have been moved into place before.
+        The file moves that the log lists must be finished before this is called.
         """
         if len(self.uses) > _MAX_UNDIVIDED_FILES:
             files.write_whole(files.join(self.place, SNAPSHOT), self._write_snapshot_in_parts)
@@ -156,7 +156,10 @@ class FolderRecord:
         files.for_each(files.remove, [self._commit_uri(version) for version in self._list_commits()])
 
     def apply(self, commit: Commit) -> None:
-        """Applies a commit to the in-memory list of the folder's files, their reference counts and their checksums."""
+        """Updates the in-memory list of an output folder's files and checksums with one entry of its commit log.
+
+        Nothing on disk is changed.
+        """
         for key, result in commit.results.items():
             self.uses.subtract(self.results.pop(key, RecordEntry()).files)
             if result is not None:
@@ -205,7 +208,7 @@ class FolderRecord:
         )
 
     def _write_snapshot_in_parts(self, file: BinaryIO) -> None:
-        """Streams a large snapshot of the commit log as JSON Lines, so that its whole text is never in memory."""
+        """Writes the list of an output folder's files and checksums as JSON Lines, in chunks to limit memory use."""
         keys = sorted(self.results)
         starts = range(0, len(keys), _RESULTS_PER_PART)
         header = {"version": self.version, "parts": len(starts) + 1}
@@ -241,10 +244,10 @@ def _to_dict(value: Any) -> dict[str, Any]:
 
 
 def _read_log_file(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
-    """Reads one file of a folder's commit log, and returns its version and the commits in it.
+    """Reads one file of the log that tracks changes to an output folder. Returns its sequence number and commits.
 
-    Only a large snapshot has more than one. A file that was replaced during the read is read again, and a damaged one
-    raises InputError.
+    A file holds one commit, unless it is a large snapshot that was written in chunks. The read is retried if the file
+    was replaced meanwhile. Raises InputError if the file is damaged.
     """
     first_line = b""
     try:

@@ -20,9 +20,10 @@ class StagedFile(NamedTuple):
 
 
 def stage_file(path: Path, uri: str, *, destination: str) -> StagedFile:
-    """Copies a local file to the staging location `uri`, from where a later commit moves it to `destination`.
+    """Copies a worker's output file to the temporary location `uri`, to be moved to `destination` later.
 
-    It also computes the checksums of the new file and of the one that it would replace, so that the commit need not.
+    Returns that location with the checksums of the new file and of any existing file at `destination`. The process that
+    moves the files then need not read them.
     """
     with open(path, "rb") as file:
         files.write_whole(uri, functools.partial(shutil.copyfileobj, file))

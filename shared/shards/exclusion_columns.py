@@ -107,9 +107,10 @@ def map_unusable_labels(batch: pa.RecordBatch, function: Callable[[frozenset[str
 
 
 def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
-    """Picks the non-empty columns of a selection row that exclude instances or pixels, to add them to an index row.
+    """Extracts the columns that say which objects and pixels to mask out, from a clip's row of selection.parquet.
 
-    With `all_instances`, the scene flow of every instance is marked as excluded. Exports store a hash of the result.
+    The caller adds them to the clip's index row, and exports store a hash of them. Empty columns are omitted.
+    `all_instances` excludes the scene flow of every object.
     """
     columns = {name: row.get(name) for name in OF_REGIONS.names}
     if all_instances:
@@ -118,10 +119,10 @@ def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
 
 
 def fingerprints(batch: pa.RecordBatch) -> pa.Array:
-    """Summarizes what curation excluded from each clip as one string, so that a changed selection can be detected.
+    """Returns a string per clip that encodes what curation excluded from it, to detect changed training data.
 
-    The string covers labels, frame ranges, instances and `behind_scene`, but not `doubted_depth`. Training checkpoints
-    store a hash of these strings, so their format must never change.
+    Training checkpoints store a hash of these strings, so their format must never change. They cover excluded labels,
+    frame ranges, instances and pixels behind the background, but not the exclusion of low-confidence depth.
     """
     import pyarrow.compute as pc
 

@@ -16,10 +16,11 @@ from .clips import SUMMARY, Selection
 
 
 class CombinedSelection(Selection):
-    """Presents the tables of curated clips of several dataset folders as one table, to train on all of them.
+    """Concatenates the curated clips of several dataset folders into one table, to train on all of them.
 
-    `mixture` has the names that the recipe gives a sampling share. A folder among them counts as one dataset of that
-    name. Raises InputError if the folders filter pixels differently, or if a mixture gives one of them no share.
+    `mixture` lists the names that have a sampling weight in the recipe. If it names a folder, all clips of that folder
+    are sampled as one dataset. Raises InputError if a folder would never be sampled, or if the folders were curated
+    with different `pixels` options.
     """
 
     def __init__(self, selections: Mapping[str, Selection], mixture: Collection[str]) -> None:

@@ -66,12 +66,14 @@ class LatentCache:
     identity: str
 
     def name(self, record: Mapping[str, bytes], window: Window) -> str:
-        """Computes a sample's cache key from its clip, frame range, size, excluded labels and augmentations.
+        """Computes the key under which a training sample's VAE latents are cached.
 
-        The clip is identified by its content, because its row number may change with each curation. `record` holds the
-        files that stand for that content, usually the clip's metadata with its checksums.
+        It hashes the clip's content, and the sample's frame range, size, excluded labels and augmentations. `record`
+        holds the files that identify the content, usually the clip's metadata with its checksums.
         """
         digest = hashlib.blake2b(f"{self.identity}/{window.start}/{window.size}".encode(), digest_size=16)
+
+        # The clip's row number cannot identify it, because that may change with each curation.
         for suffix, data in sorted(record.items()):
             digest.update(f"/{suffix}/{len(data)}/".encode())
             digest.update(data)

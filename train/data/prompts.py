@@ -57,9 +57,10 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
 
 
 def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
-    """Yields all prompts that a recipe can give the usable clips of any split, once for each clip.
+    """Yields every text prompt that training could use for the usable clips of all splits.
 
-    These are the captions, their versions with a description of the motion, and their rewordings by augmentations.
+    A clip's prompts are its caption, the caption with a description of the motion, and their rewordings by
+    augmentations. A prompt that several clips share is yielded once for each of them.
     """
     columns = ("caption", "fps", "camera_motion", "object_motion")
     augmentations = recipe.augmentations.active.values()

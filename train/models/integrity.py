@@ -47,17 +47,17 @@ def describe_files(model: Path) -> dict[str, Any]:
 
 
 def check(model: Path, entries: Collection[str] = LOADED) -> None:
-    """Raises InputError if a file of a saved model is missing or damaged. `entries` names the files and subfolders.
+    """Verifies a saved model before it is loaded, and raises InputError if a file is missing or damaged.
 
-    Weights that differ from their checksum count as damaged. People edit the other files, so a change there only causes
-    a warning. So do changed weights if `training.json` is not marked `strict`, because release 27e8fa2 wrote checksums
-    but did not enforce them.
+    `entries` names the files and subfolders to check. A wrong checksum is an error for weights, except in models of
+    earlier releases. For other files it only causes a warning, because people edit them.
     """
     metadata = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
     for pattern in itertools.chain(metadata.get("files", ()), _list_required_files(model)):
         if pattern.partition("/")[0] in entries and not any(path.is_file() for path in model.glob(pattern)):
             raise InputError(f"{model / pattern}: is missing, so the model is incomplete; {_ADVICE}")
 
+    # Release 27e8fa2 wrote checksums but did not enforce them. Its models lack `strict`, and only get a warning.
     for entry in entries:
         for path in sorted([model / entry, *model.glob(f"{entry}/[!.]*")]):
             if path.is_file():

@@ -107,10 +107,13 @@ def annotate(
 def with_scene(
     clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
 ) -> AnnotatedClip:
-    """Adds depth, cameras and optical flow to a generated clip, from the predictions `keys` at its latent frames.
+    """Adds per-frame depth, cameras and optical flow to a generated clip.
 
-    `geometry` is the generated video of normalized depth and flow. Without it, there is no flow, and depth is valid
-    only at latent frames. `min_flow_diagonals` is the smallest scale of that flow, in image diagonals.
+    Args:
+        keys: The geometry decoder's predictions, which cover only one frame per VAE latent.
+        geometry: The generated video of normalized depth and flow. Without it, the clip gets no flow, and depth only in
+            the frames of `keys`.
+        min_flow_diagonals: The smallest divisor with which flow is normalized, as a fraction of the image diagonal.
     """
     frames = len(clip.rgb)
     stride = (frames - 1) // (len(keys.depth) - 1)
@@ -231,9 +234,10 @@ def _interpolate_cameras(
 def _fill_depth(
     z: Float32[Tensor, "T H W"], keys: LatentLabels, cameras: Cameras, video: Float32[Tensor, "T H W"], stride: int
 ) -> None:
-    """Fills in the depth maps `z` between latent frames, in place, by reprojecting the neighboring latent frames.
+    """Interpolates the depth maps `z` from every `stride`-th frame to all frames, in place.
 
-    The result is corrected with `video`, the generated video of normalized depth, as far as that is reliable.
+    Each missing map is rendered from the 3-D points of the known frames before and after it. It is then corrected with
+    `video`, the generated normalized depth of all frames, to the extent that this is reliable.
     """
     video_depth = VideoDepth.fit(video[::stride][~keys.sky], z[::stride][~keys.sky])
     poses = torch.from_numpy(cameras.world_from_cam).float()
@@ -316,10 +320,11 @@ def flow_to_next(
 def _denormalize_flow(
     geometry: Float[Tensor, "T H W 3"], key_flow: Float[Tensor, "Q H W 2"], min_flow_diagonals: float
 ) -> Float[Tensor, "P H W 2"]:
-    """Converts the normalized optical flow of a generated depth-and-flow video to pixels.
+    """Converts generated optical flow from normalized units to pixels, by estimating the unknown scale factor.
 
-    The unknown scale is fitted so that the chained flow matches `key_flow`, the flow between latent frames in pixels.
-    It is at least `min_flow_diagonals` image diagonals, as in the encoding.
+    `key_flow` gives the flow in pixels from each latent frame to the next. The factor is fitted so that the per-frame
+    flow in `geometry` adds up to it. As in the normalization, the factor is at least `min_flow_diagonals` times the
+    image diagonal.
     """
     normalized = geometry[:-1, ..., 1:]
     intervals = normalized.unflatten(0, (len(key_flow), -1))

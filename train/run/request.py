@@ -118,7 +118,7 @@ class StartingPoint:
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """The arguments of a call of `train`, with the logic that compares them with an existing run."""
+    """Holds the arguments of `train`, and decides whether they start, resume, extend or roll back a training run."""
 
     recipe: TrainRecipe
     outs: tuple[str, ...]
@@ -170,9 +170,10 @@ class Request:
         return history.step == self.recipe.num_steps
 
     def start(self, world: World | None = None) -> StartingPoint:
-        """Chooses the checkpoint to resume from, if any, and applies the requested options to its training history.
+        """Determines where training starts: the checkpoint to resume from, if any, and the options changed since.
 
-        Raises InputError if the options conflict with the steps that are done. With a `world`, every rank must call it.
+        Raises InputError if a changed option conflicts with the steps already trained. If `world` is given, every rank
+        must call it.
         """
         goes_back = self._should_rewind()
         path = self._find_checkpoint(goes_back, world)
@@ -289,7 +290,10 @@ class Request:
         return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 
     def _resolve_recipe(self, history: TrainingHistory) -> TrainRecipe:
-        """Returns the requested recipe for a resumed run, with the model options that it inherited from its base."""
+        """Returns the recipe for resuming a run, with unset model options filled in as when the run began.
+
+        A fine-tuning run inherits such options from its base model, for example those of the architecture.
+        """
         recipe = self.recipe
         if recipe.model == history.recipe.model:
             return recipe
@@ -323,10 +327,10 @@ class Request:
         }
 
     def _find_conflicts(self, history: TrainingHistory) -> Iterator[tuple[str, str]]:
-        """Yields each changed option that cannot be applied to the resumed run, together with the reason.
+        """Yields (option, reason) for each changed option that prevents resuming a training run.
 
-        A change is refused if it would alter the meaning of a step that is done, if it would apply to no step, or if it
-        changes the data without `allow_other_selection`.
+        A change is refused if it contradicts the finished steps, such as shortening a phase that is over, or if no step
+        is left for it to affect. Changing the training data requires `allow_other_selection`.
         """
         current_phase = history.recipe.phase_at(history.step - 1)
         for option in self._find_amendments(history):
@@ -388,9 +392,10 @@ class Request:
         )
 
     def _advise_in_place(self, history: TrainingHistory, option: str) -> str:
-        """Tells the user how to apply a refused change of `option` without starting a new run.
+        """Returns advice on how to continue a training run that cannot be resumed because `option` has changed.
 
-        The advice is to allow the new data, or else to append a phase or to rewind to an earlier checkpoint.
+        If the data changed, it suggests a command that accepts the new data. Otherwise it suggests appending a training
+        phase, or rolling back to an earlier checkpoint.
         """
         phase = self._suggest_extra_phase(history, option)
 
@@ -465,9 +470,9 @@ class Request:
         )
 
     def _to_set_arguments(self, history: TrainingHistory, saved: TrainRecipe | None = None) -> list[str]:
-        """Returns the `--set` arguments that turn a saved recipe into the requested one, apart from its phases.
+        """Formats the user's changes to a run's recipe as `--set NAME=VALUE` arguments, for a suggested command.
 
-        The saved recipe is `saved`, or else the one in `history`.
+        The changes are relative to `saved`, by default the recipe in `history`. Changed training phases are left out.
         """
         options = _recipe_to_dict(self._resolve_recipe(history))
         changes = config.differences(_recipe_to_dict(saved or history.recipe), options)

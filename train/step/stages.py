@@ -208,10 +208,8 @@ def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> F
 
 
 def encode_clean_latent(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
-    """Returns the noise-free latent that the geometry decoder reads, as the mean of the VAE's posterior.
-
-    Of the RGB and geometry videos, the one that the decoder does not read is encoded only if the cache will keep it.
-    """
+    """Returns the geometry decoder's input for a batch: the noise-free latents (the mean of the VAE's posterior)."""
+    # The decoder reads either the RGB or the geometry video. Encode both only if the cache will keep them.
     if batch.encoded is None and (models.cache is None or models.cache.is_full):
         return _encode_decoder_input(models, batch)
     encoded = models.latents(batch)
@@ -219,10 +217,10 @@ def encode_clean_latent(models: Models, batch: Batch) -> Float[Tensor, "B F C h 
 
 
 def _encode_decoder_input(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
-    """Encodes the geometry decoder's input videos with the VAE, reusing latents that are kept in memory.
+    """Encodes a batch's videos into the VAE latents that the geometry decoder reads, reusing any cached in memory.
 
-    Each sample is encoded alone, so that the result is bit-identical to the latent cache's. Only runs that an earlier
-    release started encode whole batches.
+    Samples are encoded one at a time, so that the latents are bit-identical to those cached on disk. For compatibility,
+    a run that an earlier release started may still encode whole batches.
     """
     kept_latents = models.clean_latents
     windows = batch.windows

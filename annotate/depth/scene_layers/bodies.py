@@ -47,7 +47,7 @@ Mask = Bool[np.ndarray, "h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class DepthEvidence:
-    """A depth network's prediction and its measured errors, from which the depth of moving objects is solved."""
+    """The inputs for estimating the depth of moving objects: a network's depth maps, and measures of their errors."""
 
     frames: list[int]
     network: Float32[np.ndarray, "K H W"]
@@ -200,12 +200,12 @@ def _crop_object_masks(ids: Int32[np.ndarray, "T H W"]) -> Iterator[_ObjectMask]
 
 
 def _split_distance_and_shape(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[float, Map]:
-    """Splits a network's log depth of one object into a median, and a map of the offsets from that median.
+    """Splits an object's predicted log depth into its distance (the median) and its shape (per-pixel offsets).
 
-    For a blurry network (`blur` up to 1), only the mask's interior is read and smoothed, and the offsets are softly
-    clamped to `relief` / `blur`². For a sharp one (`blur` 0), each pixel keeps its own depth, because the mask may be
-    too large or too small, and the median is that of the whole map.
+    `blur` says how much the depth network blurs edges, from 0 to 1. Above 0, pixels near the mask's boundary are
+    ignored, and the offsets are softly clamped to `relief` / `blur`² and smoothed.
     """
+    # With `blur` 0, the whole map counts as interior, because the mask may be too large or too small.
     boundary_distance = cv2.distanceTransform(np.pad(mask.view(np.uint8), 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
     interior = (boundary_distance >= min(BOUNDARY_PX * blur, boundary_distance.max() / 2)) & np.isfinite(log_z)
     if not interior.any():
@@ -229,9 +229,10 @@ def _split_distance_and_shape(log_z: Map, mask: Mask, relief: float, blur: float
 
 
 def _average_nearby_correction(evidence: DepthEvidence, k: int, log_z: float, box: tuple[slice, slice]) -> float:
-    """Returns the mean log depth correction that the static scene received around an object, in the k-th depth map.
+    """Estimates the offset that corrects an object's predicted log depth, from the background around it.
 
-    The object gets the same correction, so that it stays on the ground. Points near its log depth `log_z` count most.
+    The background of depth map `k` has already been corrected. The object gets the same offset, so that it stays on the
+    ground. Background points count most if they are close to its log depth `log_z`.
     """
     gains = evidence.gains[k] - evidence.scales[k]
     size = evidence.network.shape[1:]

@@ -37,9 +37,10 @@ A span is a start and an end, as fractions of the clip. Both are 0 unless the ot
 
 
 class StoredClips:
-    """Reads and compares the stored frames of possible duplicates. Clips are numbered in the order of `add`.
+    """Verifies suspected duplicate clips by reading their frames from the shards and comparing them.
 
-    Call `finish` after the last `add`, and `close` to free the file of their sketches.
+    Clips are numbered in the order of `add`. Call `finish` after the last `add`, and `close` to delete the temporary
+    file that holds their thumbnails.
     """
 
     def __init__(self, dataset_folder: str, *, may_write: bool) -> None:
@@ -72,9 +73,10 @@ class StoredClips:
         self._added_rows.append(table.select(["clip_id", "shard"]).append_column("parts", parts).take(with_frames))
 
     def finish(self, wanted: np.ndarray) -> None:
-        """Prepares the added clips for the duplicate search, and computes missing thumbnails for the `wanted` ones.
+        """Makes the clips ready for the duplicate search. Call it once, after the last `add`.
 
-        Earlier releases stored no thumbnails (sketches), so their clips are decoded, unless the result is cached.
+        The search compares thumbnails, which earlier releases did not store. Missing ones are computed, or read from a
+        cache, for the clips in the boolean mask `wanted`.
         """
         self._rows = pa.concat_tables(self._added_rows)
         self._facts = np.concatenate(self._added_facts)
@@ -107,10 +109,10 @@ class StoredClips:
         return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
 
     def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> np.ndarray:
-        """Compares the frames of each pair of clips, and returns whether and where they share footage (`COMPARISON`).
+        """Checks which pairs of clips show the same footage, and finds the time span that they share.
 
-        Results are cached. A clip that cannot be read shares nothing. If a clip was stored without frames, its pairs
-        cannot be verified and count as duplicates.
+        Returns a structured array with one entry per pair, and caches the results. A pair with an unreadable clip is no
+        duplicate. If a clip was stored without frames, its pairs cannot be verified and count as duplicates.
         """
         is_comparable = self.has_frames[pairs[:, 0]] & self.has_frames[pairs[:, 1]]
         results = np.zeros(len(pairs), COMPARISON)

@@ -140,9 +140,10 @@ def _complete_members(folder: str, row: IndexRow, conversion: Conversion) -> dic
 
 
 def _score_again(kept: AnnotatedClip, stored: AnnotatedClip) -> AnnotatedClip:
-    """Recomputes a clip's quality scores after `curate`'s excluded frames and pixels were removed from it.
+    """Recomputes the quality scores of a clip whose unreliable frames and pixels were removed for publishing.
 
-    Whole-clip scores that cannot be measured again are carried over from the `stored` clip.
+    `kept` is the reduced clip, and `stored` the original. Whole-clip scores that cannot be measured again keep their
+    original values.
     """
     from ....curate import measure  # imported late: copying a clip needs no torch
     from ....curate.frame_ranges import SEPARATOR

@@ -39,18 +39,20 @@ def write_shards(
     workers: int | None,
     address: str | None,
 ) -> list[str]:
-    """Writes the new and changed shards of a published dataset on workers. The caller must then make them current.
+    """Writes the new and changed shards of a dataset that is being published, in parallel.
+
+    The new shards stay hidden from readers until the caller marks them as current.
 
     Args:
-        target: The locked folder of the publication.
-        origin: The dataset.
-        planned: All shards of the publication.
-        published: The counts of the planned clips. Clips that fail are noted in it.
+        target: The locked output folder.
+        origin: The dataset to publish.
+        planned: All output shards, including those that are up to date.
+        published: The summary of the planned clips. Clips that fail are noted in it.
         workers: The number of worker processes. The default is one per CPU core.
         address: The address of a Ray cluster, or None to work on this machine.
 
     Returns:
-        The keys that the shards of the new publication have in the folder's record.
+        The keys in `target.results` of all shards that make up the new version.
     """
     converted_names = files.sizes(conversions_folder(target.folder))
     jobs = [_ShardJob(shard, converted_names) for shard in planned]
@@ -146,7 +148,10 @@ class _ShardJob:
         return make_task(f"{step} {self.name} {clips[0].id}", arguments, num_clips=num_counted)
 
     def report_failures(self, published: PublicationSummary) -> None:
-        """Adds the shard's failed clips to the summary, and subtracts the unpublished ones from its statistics."""
+        """Adds this shard's failed clips to the summary of a publishing run.
+
+        They are also subtracted from the totals, unless a previously published copy could be used in their place.
+        """
         published.failures |= dict(sorted(self.failures.items()))
         published.carried_over.update(self.published_tars)
 
@@ -227,9 +232,10 @@ class _JobRunner:
         return job.open_task("pack", job.remaining_clips)
 
     def _finish_packing(self, job: _ShardJob, outcome: Done | Failure) -> None:
-        """Commits a shard that a worker has packed or, if packing failed, schedules a check of each of its clips.
+        """Handles the outcome of a worker's attempt to write a shard's tar file.
 
-        Raises InputError if packing has failed for the second time.
+        On success, the shard is recorded as finished. After a failure, its clips are queued to be checked one by one,
+        so that the next attempt can omit the bad ones. A second failure raises InputError.
         """
         self._free_packing_slots += 1
         if isinstance(outcome, Done):
@@ -244,7 +250,10 @@ class _JobRunner:
             job.to_check = job.remaining_clips
 
     def _commit(self, job: _ShardJob) -> None:
-        """Records that a shard was written, and which clips failed. It becomes current when publishing finishes."""
+        """Records a finished shard, and the IDs of its failed clips, in the output folder's commit log.
+
+        A new shard stays hidden from readers until the whole dataset has been published.
+        """
         previous = self._target.results.get(job.key)
         is_current = previous is not None and previous.is_current
         facts = {"failed": sorted(job.failures)} if job.failures else {}
@@ -253,7 +262,10 @@ class _JobRunner:
         job.is_committed = True
 
     def _fail_clip(self, job: _ShardJob, clip: PlannedClip, failure: Failure) -> None:
-        """Records that a clip could not be read or converted, and falls back to its published copy if there is one."""
+        """Records that a clip could not be read or re-encoded for publishing.
+
+        If an earlier run has published the clip, that copy is queued to be checked and used instead.
+        """
         if clip.id in job.published_tars:  # its published copy is of no use either
             del job.published_tars[clip.id]
             return

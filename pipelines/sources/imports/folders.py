@@ -35,10 +35,10 @@ def list_videos(options: LabelFolder, root: str, left_out: LeftOut) -> Iterator[
 
 
 def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[sidecars.WithSidecars]:
-    """Yields the video of each pose file in ViPE's output folder `root`, with its caption and metadata files.
+    """Lists the videos for which the tool ViPE has saved camera poses in `root`, so that these can be imported.
 
-    The first missing videos are yielded too, so that they fail visibly. Further missing videos, and videos without
-    poses, are reported to `left_out`. No file is opened.
+    Yields each video with the paths of its caption and metadata files, without opening any file. Skipped videos, such
+    as those without poses, are reported to `left_out`.
     """
     pose_folder = files.join(root, "pose")
     has_video_folder = files.is_folder(video_folder)
@@ -56,6 +56,8 @@ def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[side
         video_name = next((name + suffix for suffix in suffixes if name + suffix in unused_files), f"{name}.mp4")
         video = files.join(video_folder, video_name.rstrip("/"))
         stamp = unused_files.pop(video_name, stamps.ABSENT)
+
+        # The first missing videos are yielded anyway, so that they fail visibly. Further ones are skipped.
         if stamp == stamps.ABSENT:
             num_absent += 1
             if num_absent > _MAX_FAILED_VIDEOS:

@@ -46,9 +46,10 @@ def init_as_average_pooling(vae: Any) -> Any:
 
 
 def _init_encoder(encoder: Any) -> None:
-    """Sets the VAE encoder's weights so that each of 12 latent channels is one color's mean over 4 x 4 pixels.
+    """Sets a VAE encoder's weights by hand so that it performs average pooling, and needs no training.
 
-    A latent pixel covers 8 x 8 pixels, so it has four such quarters. The architecture itself averages over time.
+    Each 8 x 8 block of pixels becomes 12 latent channels: the mean R, G and B of each of its four quarters. The
+    architecture itself averages over time.
     """
     _zero(encoder.conv_in.conv)
     for color in range(COLORS):
@@ -119,9 +120,10 @@ def _set_to_identity(conv: Any) -> None:
 
 
 def _set_to_signed_pairs(conv: Any, signals: int) -> None:
-    """Sets a convolution to output x and -x for each of its first `signals` input channels.
+    """Sets a convolution's weights so that its input can be recovered after the following norm and SiLU.
 
-    The other output channels become large constants of alternating sign, which fix the divisor of the next norm.
+    Each of the first `signals` channels is output as x and -x, because silu(x) - silu(-x) = x. The other outputs are
+    large constants of alternating sign, so that the norm always divides by nearly the same number.
     """
     _zero(conv)
     for signal in range(signals):

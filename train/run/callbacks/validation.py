@@ -75,9 +75,9 @@ class Validation(Callback):
             sums.add({name: (errors * weight).sum()}, {name: weight.sum()})
 
     def _load_samples(self, stream: Stream, stage: Stage, num_samples: int) -> Iterator[tuple[Batch, Noise]]:
-        """Yields this rank's share of the first `num_samples` samples of a stream, each with fixed noise.
+        """Yields this rank's share of the first `num_samples` samples to evaluate, each with fixed diffusion noise.
 
-        The samples are padded with ones of weight 0, so that all ranks run equally many forward passes.
+        Zero-weight samples are added as padding, so that all ranks run the same number of forward passes.
         """
         world = self.state.world
         data = self.data

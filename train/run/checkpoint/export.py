@@ -100,11 +100,11 @@ def build(run_folder: AnyPath, training: TrainingHistory) -> Models:
 
 
 def abandon_after(run_folder: AnyPath, step: int, target: Output | None) -> None:
-    """Deletes the models in the run folder that were exported after `step`, when a run is rewound.
+    """Deletes the exported models that are newer than `step`, when training is rolled back to that step.
 
-    Files that the user has added or edited are preserved. `target` is the locked run folder, whose metadata marks the
-    final model as discarded, in case a backup restores it.
+    Files that the user has added or edited are preserved. `target` is the locked run folder.
     """
+    # Mark the final model as discarded, so that it is recognized if a backup restores it.
     if target is not None:
         history.abandon_after(target, TRAINING, step, [run_folder / "model"])
 
@@ -120,10 +120,10 @@ def abandon_after(run_folder: AnyPath, step: int, target: Output | None) -> None
 
 
 def set_aside_abandoned(run_folder: AnyPath, target: Output | None) -> None:
-    """Renames the run's `model` folder if it comes from training steps that were later discarded.
+    """Renames a stale `model` folder, so that it is not mistaken for the result of the training run.
 
-    Such a model can reappear from a backup or a mirror, and must not pass for the run's result. `target` is the locked
-    run folder.
+    A model is stale if its training steps were discarded, as in a rollback to an earlier checkpoint. It can then still
+    reappear from a backup or a mirror. `target` is the locked run folder.
     """
     model = run_folder / "model"
     if not record.is_abandoned(model):

@@ -85,9 +85,10 @@ class LabelGain:
 
 
 class _SparsificationHistogram:
-    """A histogram of pixel errors, from which a sparsification curve is computed without storing the pixels.
+    """Accumulates a sparsification curve: the mean error that remains as the worst-ranked pixels are removed.
 
-    Pixels are binned by a rank from 0 (kept first) to 1 (kept last). Pixels of equal rank are kept in equal parts.
+    Errors are summed in bins by rank, from 0 (best) to 1 (worst), so that no pixels need to be stored. The curve is
+    interpolated within a bin.
     """
 
     def __init__(self) -> None:
@@ -106,10 +107,10 @@ class _SparsificationHistogram:
 
 
 def _compute_figures(clips: Float[np.ndarray, "C 3"]) -> dict[str, float]:
-    """Computes a label's mean error over all pixels (`all`) and with the training weights of curation (`curated`).
+    """Computes a label's mean error before and after curation, which gives each pixel a training weight.
 
-    Each row of `clips` holds a clip's mean error, mean weight and mean weighted error. The result also has the mean
-    weight (`share`), and the difference of the two errors (`change`).
+    Each row of `clips` holds a clip's mean error, mean weight and mean weighted error. Returns the unweighted error
+    (`all`), the weighted error (`curated`), their difference (`change`), and the mean weight (`share`).
     """
     error, weight, weighted_error = clips.mean(0).tolist()
     figures = {"all": error, "share": weight}
