@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Runner:
-    """Holds the loaded models of a plan's stages, and runs them to label clips."""
+    """Labels clips by running the stages of the labeling pipeline, such as flow and depth, whose models it holds."""
 
     def __init__(self, plan: Plan, skipped_stages: Collection[str] = ()) -> None:
         """Loads the stages' models, except those of `skipped_stages`, whose labels every clip must then come with.
@@ -187,9 +187,9 @@ class _ClipLabeling:
         self._clock.lap(stage.name)
 
     def _collect_inputs(self, stage: Stage) -> Labels:
-        """Returns the dataset's own labels, together with those that `stage` reads from earlier stages.
+        """Gathers a labeling stage's inputs, from the labels that came with the clip and from earlier stages.
 
-        An earlier stage is run again if its output was restored from disk without a label that is needed here.
+        If an earlier stage's output was restored from disk and lacks a needed label, that stage is run again.
         """
         input_names = fields_of(self._plan.inputs(stage))
         inputs = self._dataset_labels

@@ -45,7 +45,10 @@ class Cycle:
 
 
 class View:
-    """A clip's labels at a sparse grid of pixels, from which checks measure scores. Missing labels are None."""
+    """The input of the quality checks: a clip's labels, such as depth and flow, sampled on a sparse grid of pixels.
+
+    A label that the clip lacks is None.
+    """
 
     def __init__(self, clip: AnnotatedClip) -> None:
         """Lays a regular grid of about `NUM_POINTS` pixels over the clip's frames, at which labels are sampled."""

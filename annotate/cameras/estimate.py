@@ -81,9 +81,9 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Camer
 
 
 def _solve_with_prior(views: Views, focal: Focal) -> Solution:
-    """Solves the keyframe cameras from a network's depth, but prefers a flow-only solution that is clearly better.
+    """Estimates the keyframes' cameras by bundle adjustment, with a network's predicted depth as a prior.
 
-    The flow-only solution is tried only if the clip has enough parallax.
+    With enough parallax, it also solves from optical flow alone, and returns that result if it fits clearly better.
     """
     from_prior = _solve_from_prior(views, focal)
     if degenerate.parallax_spread(views.far, from_prior.state) < degenerate.LOW_PARALLAX_PX:
@@ -148,21 +148,24 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
 
 
 def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady: bool = False) -> CameraEstimate:
-    """Refines a rotation-only keyframe solution on its inliers, and extends it to the cameras of all frames.
+    """Estimates the pose in every frame of a camera that only rotates, starting from a solution for the keyframes.
 
-    `is_steady` marks a nearly still camera, which turns too little to reveal its focal length and is not refined. It is
-    not checked for lost tracking either, because it was recognized by comparing frames directly.
+    Set `is_steady` for a camera that hardly turns. Its keyframes are then used without refinement.
     """
     inliers = epipolar.reweight(views.coarse, solution.static)
     settings = initialization.ROTATING
     state = solution.state
     if state.zoom > 1:
         settings = replace(settings, zoom_frames=views.keys)
+
+    # A steady camera turns too little to reveal its focal length.
     if not is_steady:
         state, _, focal = focal.solve(inliers, state, settings)
 
     estimated = _solve_all_frames(views, state, solution.static, COARSE, settings, focal)
     estimated.world_from_cam[:, :3, 3] = 0
+
+    # A steady camera was recognized by comparing frames directly, so lost tracking does not matter.
     if not is_steady and degenerate.loses_tracking(views.coarse, state):
         return estimated.with_flag("tracking_lost")
     return estimated
@@ -176,9 +179,10 @@ def _solve_all_frames(
     settings: SolverSettings,
     focal: Focal,
 ) -> CameraEstimate:
-    """Extends the keyframes' cameras to all frames, by resecting each other frame against up to four nearby keyframes.
+    """Estimates the cameras of the frames between the keyframes, and returns the cameras of the whole clip.
 
-    `static` weights the keyframes' grid points, of which `long_side_points` lie along the image's long side.
+    Each frame is fitted to up to four nearby keyframes, which stay fixed. `static` weights a grid of points in each
+    keyframe, and `long_side_points` is the grid's size along the image's long side.
     """
     keys = views.keys
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))

@@ -30,9 +30,9 @@ def fit_rotation_only(
 
 
 def solve_roughly(problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit]:
-    """Fits a rotation-only camera to a quarter of the points, which is enough for so few unknowns.
+    """Quickly estimates camera rotations, by a bundle adjustment that puts all points at infinity.
 
-    All points of the returned state lie at infinity.
+    It uses only a quarter of the points, which is enough for so few unknowns.
     """
     thinned = problem.subsample()
     far = torch.zeros_like(state.inverse_depth)

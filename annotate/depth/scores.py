@@ -29,11 +29,11 @@ CONTRADICTION = 0.3
 def score_depth_order(
     raw: RawDepth, triangulation: Triangulation, is_reliable: Bool[np.ndarray, "K h w"]
 ) -> dict[str, float]:
-    """Computes the score `network_agreement`: the mean rank correlation of predicted and triangulated depth.
+    """Measures whether the depth network and triangulation agree on which points are near and which are far.
 
-    The score is absent without parallax, or in a flat scene. The predicted depth was a prior of the cameras, but each
-    point is triangulated from its own flow alone.
+    Returns their mean rank correlation as `network_agreement`, or no score without parallax or in a flat scene.
     """
+    # The network's depth was a prior of the cameras, but each point is triangulated from its own flow alone.
     correlations = []
     stride = math.ceil(len(triangulation.frames) / MAX_FRAMES)
     for k, t in list(enumerate(triangulation.frames))[::stride]:
@@ -50,9 +50,9 @@ def score_multiview_consistency(
 ) -> tuple[dict[str, float], static.Maps]:
     """Measures how well the log depth maps of different frames agree, by warping a few of them into the other frames.
 
-    Returns the score `depth_held_out` (the mean error, absent if the frames overlap too little), and maps of the error
-    in the regions that another frame contradicts, with 0 elsewhere. Such a region, for example a window, is discounted
-    in the score and loses confidence instead.
+    Returns two values. The first holds the mean error as `depth_held_out`, unless the frames overlap too little. The
+    second has an error map for each frame, which is 0 except in regions where frames contradict each other, such as a
+    window pane. Those regions are discounted in the mean, and the maps serve to lower their confidence.
     """
     references = static.choose_reference_frames(len(frames), HELD_OUT_FRAMES)
     errors = []
@@ -83,12 +83,14 @@ def _find_contradiction(difference: Map) -> Map:
 
 
 def _mean_error(errors: Float32[np.ndarray, " N"], is_counted: Bool[np.ndarray, " N"]) -> float:
-    """Averages the depth errors where `is_counted`, but limits how much leaving out the others can improve the result.
+    """Computes a robust mean of depth errors, which ignores the outliers where `is_counted` is false.
 
-    The lower bound is the mean of an exponential distribution with the median of all errors, so depth that is poor
-    everywhere gains nothing. The result never exceeds the mean of all errors.
+    The result has a floor that grows with the median of all errors, so depth that is poor everywhere still scores
+    badly. It never exceeds the plain mean.
     """
     counted_mean = errors.sum(where=is_counted) / max(is_counted.sum(), 1)
+
+    # median / ln 2 is the mean of an exponential distribution with that median.
     return float(min(max(counted_mean, np.median(errors) / np.log(2)), errors.mean()))
 
 

@@ -101,7 +101,10 @@ def _downsample_clip(clip: AnnotatedClip, raw: RawDepth) -> tuple[Flow, PosedFra
 
 
 def _propagate_network_sky(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarray, "T H W"]:
-    """Propagates the sky, which the depth network marked as invalid pixels, to the frames that the network skipped."""
+    """Returns a sky mask for every frame, from a depth network that marks the sky as invalid pixels.
+
+    If the network ran on only some frames, their masks are propagated to the others.
+    """
     depth_frames = list(raw.frames or range(len(clip.rgb)))
     if len(depth_frames) == len(clip.rgb):
         return ~raw.valid
@@ -116,9 +119,10 @@ def _propagate_network_sky(clip: AnnotatedClip, raw: RawDepth) -> Bool[np.ndarra
 
 
 def _segment_sky_like_regions(clip: AnnotatedClip, raw: RawDepth, wanted: Verdict) -> Bool[np.ndarray, "T H W"]:
-    """Segments the sky-like regions at the top of the frames, and classifies them as sky, uncertain or a surface.
+    """Returns masks of the regions at the top of a clip's frames that look like sky.
 
-    Returns their masks in all frames if the class is `wanted`, and otherwise empty masks.
+    One verdict is reached for the whole clip: the regions are "sky", a "surface" such as a ceiling, or "uncertain". The
+    masks are empty unless that verdict equals `wanted`.
     """
     assert clip.cameras is not None
     flow, views, keyframes = _downsample_clip(clip, raw)
@@ -223,9 +227,10 @@ def _classify_sky_candidates(frames: list[_SkyCandidates], raw: RawDepth) -> Ver
 
 
 def _grow_sky_mask(frame: _SkyCandidates, min_blue: float) -> Mask:
-    """Grows a frame's sky mask from the regions at its top, across occluders such as wires and over enclosed clouds.
+    """Segments the sky in one frame by region growing, starting from the sky-like regions at the top edge.
 
-    Pixels whose blue channel is below `min_blue` are never sky.
+    The mask continues past thin occluders such as wires, and includes clouds that it surrounds. Pixels whose blue
+    channel is below `min_blue` are never sky.
     """
     if not frame.at_top.any():
         return frame.at_top

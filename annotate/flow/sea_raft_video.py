@@ -91,10 +91,10 @@ class VideoFlow:
     def _encode(
         self, frames: Tensor, groups: list["_PairBatch"]
     ) -> Iterator[tuple["_PairBatch", dict[int, Tensor], dict[int, Tensor]]]:
-        """Encodes each frame once, and yields every batch of frame pairs with the encodings that it needs.
+        """Computes the flow network's features once per frame, so that all pairs with that frame can reuse them.
 
-        These are two dictionaries by frame: the output of the context network's first convolution (the stem), and the
-        matching features. A frame's entries are freed after the last batch that uses them.
+        Yields (batch of pairs, stems, matching features), the last two keyed by frame. A stem is the output of the
+        context network's first convolution. A frame's entries are freed after the last batch that uses them.
         """
         last_group = {frame: number for number, group in enumerate(groups) for pair in group.forward for frame in pair}
         stems: dict[int, Tensor] = {}

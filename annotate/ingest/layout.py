@@ -141,10 +141,10 @@ def is_split_screen(frames: Frames) -> bool:
 
 
 def find_seams(frames: Frames, *, confirm: bool) -> dict[Seam, bool]:
-    """Finds possible borders of a split screen: straight edges that stay at a half or a third of these frames.
+    """Finds lines that may divide a split screen: fixed, straight edges at a half or a third of the width or height.
 
-    An edge maps to True if unrelated scenes move on its two sides. Any other edge may be a horizon or a door frame.
-    With `confirm`, the edges of an encoder's blocks are left out.
+    Returns for each line whether unrelated scenes move on its two sides. If not, it may be just a horizon or a door
+    frame. With `confirm`, edges that are compression artifacts are ignored.
     """
     nonblank_frames = _drop_blank_frames(frames)
     if not nonblank_frames:

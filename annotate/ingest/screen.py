@@ -66,10 +66,10 @@ class Screen(Config):
     """Interval, in seconds, between the frames on which motion, sharpness, contrast and borders are measured."""
 
     def reason(self, scores: dict[str, float], *, has_moving_subject: bool = False) -> str:
-        """Explains why a clip is skipped by listing its scores that are out of range. Returns "" if the clip passes.
+        """Explains why a clip is not worth labeling, by listing its quality scores that are out of range ("" if none).
 
-        The default ranges look for empty clips by averages over the frame, to which a small subject adds little. So a
-        clip with a moving subject only has to meet the ranges that the user has changed.
+        With `has_moving_subject`, only the ranges that the user has changed are checked. The defaults judge averages
+        over the frame, and could mistake a clip with a small subject for an empty one.
         """
         ranges = {name: allowed for name, allowed in self if isinstance(allowed, Range)}
         if has_moving_subject:
@@ -212,10 +212,10 @@ class QualityMeter:
         return self._blurred is not None and bool(np.ptp(self._blurred) > _MIN_SUBJECT_CONTRAST)
 
     def _find_least_fps(self, thumbnail: Thumbnail, half_luma: UInt8[np.ndarray, "h w"]) -> float:
-        """Finds the lowest frame rate at which optical flow to this frame passes the forward-backward check.
+        """Estimates the frame rate that optical flow needs in order to follow the motion at this frame.
 
-        It starts with the frame 1 / `lowest_fps` seconds earlier, and halves the gap until the check passes or no frame
-        is left. Returns 0 if the first attempt passes.
+        It computes the flow from ever closer earlier frames, until one passes the forward-backward check or none is
+        left. Returns 0 if the lowest rate that is tried, `lowest_fps`, is already enough.
         """
         frames_back = len(self._recent)
         fps = 0.0
@@ -299,9 +299,10 @@ def motion2(steps: np.ndarray) -> float:
 
 
 def measure_largest_jump(steps: np.ndarray) -> float:
-    """Measures how much the most abrupt change between two frames stands out, which can reveal a missed cut.
+    """Scores the most abrupt change between two frames. A high score can reveal an undetected scene cut.
 
-    Each change in `steps` is divided by the mean of the two before and the two after it, or by 1 if that is larger.
+    `steps` holds the changes between consecutive frames. The score is the largest ratio of a change to the mean of its
+    four neighbors, with that mean clamped to at least 1.
     """
     if len(steps) < 2:
         return 1.0

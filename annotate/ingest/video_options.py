@@ -93,9 +93,10 @@ class KnownCamera:
         return cls(**fields)
 
     def apply_to(self, mapping: SourceMap, size: Size) -> SourceMap:
-        """Adds this camera's intrinsics and undistortion to the mapping from a video's pixels to a clip of `size`.
+        """Adds a supplied camera calibration to `mapping`, which says how a video's frames are cropped and resized.
 
-        Raises InputError if the calibration does not fit the video.
+        With a distortion model, the new mapping also undistorts the frames. `size` is the output size. Raises
+        InputError if the calibration does not fit the video.
         """
         left, top, right, bottom = mapping.crop
         fx = self.fx or self._fov_to_focal_length(mapping)

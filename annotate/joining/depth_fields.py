@@ -27,7 +27,10 @@ MIN_SEAM_MATCHES = 100
 
 
 def fit_keyframes(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[np.ndarray, "K rows columns"]:
-    """Fits a smooth map of log scale factors for each keyframe, which corrects its depth to the bundle-adjusted one."""
+    """Computes corrections that make the keyframes' stored depth agree with the result of bundle adjustment.
+
+    Each correction is a smooth, coarse map of offsets to log depth, so the depth keeps its detail.
+    """
     log_scales = -estimate.log_scale.numpy()
     log_ratios = (graph.prior / estimate.state.inverse_depth).log().numpy() - log_scales
     fields = []

@@ -123,7 +123,7 @@ def build_graph(
 ) -> KeyframeGraph:
     """Merges the keyframes and point tracks of consecutive clips into one graph for bundle adjustment.
 
-    The clips' stored depth becomes a prior, after scaling it as in their initial alignment `chained`.
+    Each clip's stored depth serves as a prior. `chained` gives the factors that bring all clips to a common scale.
     """
     keyframes = []
     edges = []
@@ -165,9 +165,10 @@ def build_graph(
 
 
 def _without_lost_flow(problem: Problem, num_keyframes: int) -> tuple[Problem, Bool[np.ndarray, " steps"]]:
-    """Finds where tracking was lost between consecutive keyframes, and zeroes the weights of all edges across a loss.
+    """Disables the point matches of a bundle adjustment that span a moment at which optical flow lost track.
 
-    Returns the new problem, and for each consecutive pair of keyframes whether tracking was lost there.
+    Returns the new problem, in which they have zero weight, and for each pair of consecutive keyframes whether tracking
+    was lost between them.
     """
     first, last = problem.edges.sort(dim=1).values.numpy().T
     tracked_share = (problem.weight > bundle.CONFIDENT).float().mean(1).numpy()

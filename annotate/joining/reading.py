@@ -55,9 +55,10 @@ class ClipSummary:
 
 
 def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummary]]:
-    """Reads a shot's clips in order, and yields summaries of each run of clips that might share one world frame.
+    """Splits a shot's clips into groups of consecutive clips that may be aligned in one coordinate system.
 
-    A new run starts wherever two adjacent clips certainly cannot be aligned, for example because one has no cameras.
+    A new group starts wherever two neighbors certainly cannot be aligned, for example because one has no cameras. Each
+    clip is yielded as a summary, which holds only what the alignment needs.
     """
     group: list[ClipSummary] = []
     tracker = GridTracker()
@@ -94,8 +95,8 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
 def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, Flow | None]:
     """Estimates the optical flow and the relative pose from one clip's last frame to the next clip's first.
 
-    Returns the measurements, with the reason if the pose failed, and the flow. The flow is None if not even bundle
-    adjustment should try to connect the clips.
+    Returns (seam, flow). The seam holds the pose, or the reason why none was found. Without a pose, bundle adjustment
+    may still connect the clips by the flow. The flow is None if that is ruled out too.
     """
     prefix = f"{later.source}: clips {earlier.id} and {later.id} are not joined at frame {later.frames[0]}: "
     if defect := _find_defect(earlier) or _find_defect(later):

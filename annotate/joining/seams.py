@@ -37,9 +37,10 @@ def seam_flow(last_rgb: UInt8[np.ndarray, "H W 3"], first_rgb: UInt8[np.ndarray,
 
 
 def find_matches(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, *, with_depth: bool) -> SeamMatches:
-    """Samples matches of static pixels between one clip's last frame and the next clip's first, by consistent flow.
+    """Matches a random sample of static pixels in one clip's last frame to the next clip's first frame.
 
-    If `with_depth` is true, only pixels with valid depth are matched. Otherwise all matches get the depth 1.
+    The matches come from optical flow that passes the forward-backward check. With `with_depth`, only pixels with valid
+    depth are matched. Otherwise all matches get the depth 1.
     """
     find_usable = static_with_depth if with_depth else _static
     is_consistent = warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward))[0].numpy()

@@ -49,7 +49,10 @@ class Ground(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        """Correlates image row with nearness in triangulated depth. A negative score suggests inverted depth."""
+        """Scores whether pixels lower in the image are nearer, as they usually are where the ground is visible.
+
+        The score is a correlation, and a negative one suggests inverted depth. Only triangulated depth is scored.
+        """
         import torch
 
         if view.z is None or view.clip.depth is None or not view.clip.depth.source.startswith("multiview"):

@@ -139,9 +139,10 @@ class UnseenMotion(Check):
 def _score_instances_and_clip(
     score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray
 ) -> dict[str, float]:
-    """Turns per-object errors into scores: `score#ID` for each ID below `MAX_INSTANCES`, and `score` for the clip.
+    """Returns a dictionary of quality scores with the error of each object, and an overall error for the clip.
 
-    The clip's score is the 25th percentile of the errors, weighted by each object's number of `pixels`.
+    The overall error has the key `score`. It is the 25th percentile of the objects' errors, weighted by their area in
+    `pixels`. The objects have the keys `score#ID`, for IDs below `MAX_INSTANCES`.
     """
     order = errors.argsort()
     clip_error = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
@@ -152,10 +153,10 @@ def _score_instances_and_clip(
 
 
 def _reprojection_px(view: "View") -> float | None:
-    """Returns the median distance between the projected scene flow and the optical flow of moving objects.
+    """Projects the moving objects' scene flow into the image, and returns its median error against the optical flow.
 
-    It is in px at a longer side of 720, and scaled down for objects faster than `FAST_PX`. Returns None if a label is
-    missing, or if no moving pixel has valid depth and scene flow.
+    The error is in pixels of an image whose longer side is 720. It is scaled down where objects move more than
+    `FAST_PX` per frame. Returns None if a label is missing, or if no moving pixel has valid depth and scene flow.
     """
     from ...shared import camera
     from ..label_grid import median

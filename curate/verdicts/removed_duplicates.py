@@ -10,9 +10,9 @@ from ...shared.shards.selection import DUPLICATE_OF_REMOVED, has_selection, iter
 
 
 def read(dataset_folder: str) -> dict[str, str]:
-    """Reads from the selection which clips duplicate a clip that the user has removed from the dataset.
+    """Finds the clips that `curate` has marked as duplicates of a clip that the user removed from the dataset.
 
-    Returns the removed clip's ID by the ID of each duplicate. Removed clips that were added again do not count.
+    Returns {ID of the duplicate: ID of the removed clip}. Removed clips that were added again do not count.
     """
     if not has_selection(dataset_folder):
         return {}

@@ -13,7 +13,7 @@ _RATE_TOLERANCE = 0.02
 
 @dataclass(frozen=True, kw_only=True)
 class FormatReport:
-    """The part of the output of `annotate` and `status` that compares the clips with the recipe."""
+    """Tells the user which frame rates, lengths and sizes the clips have, and how many differ from those requested."""
 
     formats: ClipFormats
     is_sample: bool

@@ -196,10 +196,10 @@ def _refuse_other_recipe(dataset_folder: str, recipe: "AnnotateRecipe") -> None:
 def _choose_setup(
     target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool
 ) -> tuple[LabelingSetup, LabelingSetup | None]:
-    """Decides whether labeling resumes under the dataset's existing recipe and stage versions, or starts anew.
+    """Decides whether to resume labeling a dataset with its saved settings, or to start anew with those of `recipe`.
 
-    Returns the configuration to label with, and that of the existing labels if they will be replaced (else None). Warns
-    if a resumed dataset was labeled with other versions of the stages.
+    Returns (settings to use, old settings). The second is None unless existing labels will be replaced. Warns if a
+    resumed dataset was labeled by other versions of the labeling stages.
     """
     tars = Tars(target)
     options = label_options(recipe)
@@ -307,9 +307,9 @@ def _label_batches(
 
 
 def _write_left_out(listing: sources.Listing, target: Output) -> None:
-    """Saves the table of source files that were not used as videos, or deletes it if there are none.
+    """Saves a CSV of the files that were skipped in the search for input videos, or deletes it if none were.
 
-    The saved table is left unchanged unless the whole source was listed.
+    Does nothing if the search has not finished.
     """
     table = listing.left_out_table()
     if table:

@@ -87,7 +87,10 @@ class Summary:
         messages.next_step(f"{look}, then {messages.command('curate', self.out)}")
 
     def _has_long_video(self) -> bool:
-        """Returns whether a video is known to have given several clips, from the counts or else the first shards."""
+        """Checks whether any video was cut into several clips, to decide which viewing command to suggest.
+
+        It may miss such a video, because it reads at most the first few shards.
+        """
         if self.annotated > self.videos:
             return True
         if self.annotated < 2:
@@ -126,9 +129,9 @@ def describe_leftover(time: SourceTime, cut: Cut) -> str:
 
 
 def suggest_rest_option(cut: Cut) -> str | None:
-    """Suggests a value of `cut.keep_rest` that turns more of the frames after a shot's last full clip into clips.
+    """Suggests an option that wastes less footage, such as "cut.keep_rest=true", or returns None if none would help.
 
-    Returns None if no value would help.
+    Cutting a shot into clips of a fixed length leaves frames over at its end. The option turns more of them into clips.
     """
     if not cut.rest_mode:
         return "cut.keep_rest=true" if cut.min_frames < cut.frames else None

@@ -277,9 +277,10 @@ class TaskRunner:
     def _annotate(
         self, *, entry: dict[str, Any], cut_uri: str, number: int, to: str, earlier_tar: str = ""
     ) -> dict[str, Any]:
-        """Labels clip `number` of the list at `cut_uri`, writes it to the file `to`, and returns timings and sizes.
+        """Decodes and labels one clip, writes the result to the file `to`, and returns timings and sizes.
 
-        With `--redo`, `earlier_tar` is the shard from which unchanged labels are reused.
+        The file `cut_uri` lists the video's clips, and `number` picks one. When relabeling with `--redo`, `earlier_tar`
+        is the clip's old shard, from which unchanged labels are reused.
         """
         assert self._labeler is not None, "a worker without models was given a clip"
         video_entry = Entry(**entry)

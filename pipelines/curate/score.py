@@ -136,7 +136,10 @@ class _ShardUpdate:
 
 
 class _Indexes:
-    """Reads and commits the indexes of many shards at once, because each request to a bucket costs a round trip."""
+    """Reads the shards' Parquet indexes, and writes new quality scores into them.
+
+    It handles many shards at once, because each request to a bucket costs a round trip.
+    """
 
     def __init__(self, target: Output, folder: str, only_shard: str | None) -> None:
         self._target = target
@@ -207,7 +210,7 @@ class _Scoring:
         self._skipped_clips_by_plug_in = Counter[str]()
 
     def run(self) -> Counter[str]:
-        """Measures the clips' missing quality scores on the workers, and commits finished shards in batches.
+        """Measures the clips' missing quality scores on the workers, and saves them a few shards at a time.
 
         Returns how many clips were `scored`, gained no new score (`complete`), or `failed`.
         """
@@ -244,7 +247,10 @@ class _Scoring:
             )
 
     def _make_tasks(self) -> Iterator[Task]:
-        """Yields a task for each clip that lacks a score, unless the same checks have already tried to measure it."""
+        """Yields a worker task for each clip that lacks a quality score.
+
+        A clip is skipped if an earlier run got no value for its missing scores, with the same inputs and checks.
+        """
         for name, rows, earlier_attempts in self._indexes.read():
             update = _ShardUpdate(name)
             tasks = []

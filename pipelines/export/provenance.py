@@ -45,9 +45,9 @@ class Provenance:
     def from_rows(
         cls, origin: SourceDataset, rows: list[IndexRow], label_hashes: dict[str, str] | None = None
     ) -> "Provenance":
-        """Describes what an export of these clips is made from: their dataset, licences, splits and label hashes.
+        """Records the dataset, licences and splits of clips that are being exported, given their index rows.
 
-        By default, the label hashes are read from the shards.
+        `label_hashes` has a checksum of each clip's labels, for detecting changes. By default it comes from the shards.
         """
         if label_hashes is None:
             label_hashes = origin.hash_labels_by_id(rows)
@@ -66,9 +66,9 @@ class Provenance:
 
 
 class Provenances:
-    """Maps the key of each exported clip or shot to its `Provenance`.
+    """A mapping that tells, for each exported clip or shot, from which dataset and labels it was made.
 
-    To save memory, entries stay serialized until they are read, and are shared with the export folder's record.
+    To save memory, entries are not copied, and stay serialized until they are read.
     """
 
     def __init__(self, facts_by_key: dict[str, Mapping[str, Any]]) -> None:

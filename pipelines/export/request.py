@@ -18,9 +18,9 @@ class NoClipPasses(InputError):
 
 @dataclass(frozen=True, kw_only=True)
 class ExportRequest:
-    """The options of one `worldreel export` command, such as its clip filters, that are not fixed for the folder.
+    """The options of a single `worldreel export` call, mainly those that choose the clips.
 
-    Unlike the format and the frame size, they may differ between commands that write to the same folder.
+    The format and the frame size are not among them, because all exports to one folder must share those.
     """
 
     clip_id: str | None
@@ -39,10 +39,10 @@ class ExportRequest:
         return config.digest([self.clip_id, self.shard, self.filters.kept, self.filters.commercial], 8)
 
     def choose_groups(self, dataset_folder: str, left_out: Counter[str], *, shot: bool) -> Iterator[shots.ClipGroup]:
-        """Selects the clips to export, with one group for each clip or, if `shot` is set, for each shot.
+        """Returns a lazy iterator over the clips to export, in groups that are exported together.
 
-        `left_out` counts the other clips by reason. The groups are read lazily, but NoClipPasses is raised at once if
-        there are none.
+        A group is a single clip or, with `shot`, the clips of one continuous shot. Clips that are filtered out are
+        counted in `left_out`, by reason. Raises NoClipPasses at once if there is nothing to export.
         """
         if shot:
             groups = shots.choose_groups(dataset_folder, self.filters, left_out)

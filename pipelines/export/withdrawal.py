@@ -14,10 +14,10 @@ from .request import NoClipPasses
 
 @contextlib.contextmanager
 def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> Iterator[None]:
-    """Checks a copy of a dataset, such as a publication, for removed or relicensed clips if updating it fails.
+    """Wraps the update of an exported dataset, so that a failure does not leave removed clips in it unnoticed.
 
-    If the `with` block raises InputError, a warning lists the tars that still hold such clips. If none of the copy's
-    clips may stay, its files are deleted instead, because no later update could replace them.
+    If the `with` block raises InputError, a warning lists the tars that still hold removed or relicensed clips. If no
+    clip may stay, the files are deleted instead, because no later update could replace them. The error is re-raised.
     """
     try:
         yield
@@ -29,10 +29,10 @@ def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> 
 
 
 def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
-    """Warns if a copy of a dataset, such as a publication, holds clips that were since removed or relicensed.
+    """Warns if an exported copy of a dataset still holds clips that were since removed or given another licence.
 
-    If all its clips were removed, it deletes them instead. Relicensed clips count as removed if the copy was made from
-    this dataset and the licence or curation filters leave no clip (`no_clip_passes`).
+    If the copy holds only removed clips, they are deleted instead. `no_clip_passes` means that the export's filters now
+    reject every clip. Relicensed clips then count as removed too, provided that the copy came from `origin`.
     """
     # Another dataset may state other licences for the same clips, which is no reason to delete them.
     deletes_relicensed = no_clip_passes and _is_copy_of(origin, copy_folder)

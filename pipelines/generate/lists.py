@@ -154,9 +154,10 @@ class ImageList:
         )
 
     def _explain_lost_condition(self, row: tables.Row, unread: Collection[str]) -> str:
-        """Returns an error message if a row asks for a condition, such as a camera path, in an ignored column.
+        """Returns an error message if a row of the user's table has a conditioning input that cannot be used, else "".
 
-        `unread` names the ignored columns. The message is empty if the row has no such condition.
+        An example is a camera path for a model that was trained without them. `unread` names the columns that
+        generation ignores.
         """
         for column in registered_conditions():
             cell = _text(row, column)

@@ -50,7 +50,10 @@ class _UnreadableClip(InputError):
 
 
 class ShardRewriter:
-    """Writes updated copies of shards, for a later atomic commit. The current files are never changed."""
+    """Removes clips from shards or updates their metadata, by writing new copies of the shards' files.
+
+    The originals stay untouched, so the caller can switch the dataset to all new files in one atomic step.
+    """
 
     def __init__(self, target: Output, *, is_resumable: bool) -> None:
         """Prepares to rewrite a dataset's shards. With `is_resumable`, finished tars survive an interruption."""
@@ -63,9 +66,9 @@ class ShardRewriter:
         self._is_stopping = threading.Event()
 
     def rewrite(self, changes: Sequence[ShardChange]) -> dict[str, RecordEntry | None]:
-        """Writes updated copies of the shards in parallel, which readers do not see until the caller commits them.
+        """Writes updated copies of the shards in parallel. Readers see the old ones until the caller swaps them.
 
-        Returns the description of each new shard for that commit, or None for a shard that has become empty. Raises
+        Returns the file names and metadata of each new shard, or None for a shard that has become empty. Raises
         InputError if a clip that should stay is unreadable, but only after all other shards are written.
         """
         if len(changes) < 2:
@@ -101,9 +104,9 @@ class ShardRewriter:
         return max(1, min(_MAX_THREADS, usable_bytes // largest_tar_bytes))
 
     def _rewrite_shard(self, change: ShardChange) -> RecordEntry | None:
-        """Writes a copy of one shard's index with the requested changes, and of its tar if that loses clips.
+        """Writes an updated copy of one shard's index. The tar is copied too if clips must be removed from it.
 
-        Returns the description of the new shard for the later commit, or None if the shard has become empty.
+        Returns the file names and metadata of the new shard, or None if no clip is left.
         """
         name = current.name_of(change.result) or ""
         index_file, tar_file = change.result.files

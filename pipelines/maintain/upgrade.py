@@ -36,10 +36,10 @@ def upgrade_dataset(target: Output) -> None:
 
 
 def _register_legacy_shards(target: Output) -> None:
-    """Adds the shards and finished batches that an earlier release wrote to the folder's log of committed files.
+    """Upgrades a dataset from an earlier release by recording its shards in the log that tells readers what to read.
 
-    Those releases kept two manifests during a `--redo`, and two entries for a changed video. One of each is kept, and
-    the files that only those releases needed are deleted.
+    It also removes obsolete files and two kinds of duplicates: the second list of videos that was kept during
+    relabeling, and the second entry of a changed video.
     """
     dataset_folder = target.folder
     folder = target.uri("shards")
@@ -97,9 +97,10 @@ def _register_legacy_shards(target: Output) -> None:
 
 
 def _drop_successors(target: Output, keys: set[str]) -> None:
-    """Drops the second manifest entry that earlier releases added for each of these changed videos.
+    """Removes duplicates from an old dataset's list of videos, where earlier releases listed a changed video twice.
 
-    The video keeps its old clips, so the next comparison with the source detects the change again.
+    `keys` identifies those videos. Each keeps its older entry and clips, so the next scan of the source detects the
+    change again.
     """
     stored = DatasetContents(target)
     edit = DatasetEdit(stored)
@@ -110,7 +111,10 @@ def _drop_successors(target: Output, keys: set[str]) -> None:
 
 
 def _finish_edit(target: Output, content: dict[str, Any]) -> None:
-    """Finishes a clip removal or metadata update that an earlier release began, given its saved `plan.json`."""
+    """Completes a removal of clips or a metadata update that was interrupted under an older version of worldreel.
+
+    `content` is the parsed `plan.json`, in which that version saved the intended changes.
+    """
     if content["removals"]:
         removed.add(target.folder, map(removed.Removal.from_json, content["removals"]))
 

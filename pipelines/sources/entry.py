@@ -81,10 +81,10 @@ class Entry:
         return [] if self.label_file in ("", self.uri) else label_files.files_of(self.label_file)
 
     def hash_labels(self) -> str:
-        """Hashes the video's label files, and the options that match their poses to frames, in order to detect changes.
+        """Hashes the files of camera poses or other labels that were supplied with the video, to detect changes.
 
-        This hash is separate from `hash_content`, so that a removed or held-out video stays so when its labels change.
-        Raises InputError if a file exists but cannot be read.
+        The options that align poses with frames are included. The video is identified by a separate hash, so that new
+        labels do not undo its removal or change its split. Raises InputError if a file exists but cannot be read.
         """
         hashes = []
         for uri in self.label_uris:
@@ -142,9 +142,10 @@ class Entry:
 
     @property
     def user_metadata(self) -> dict[str, Any]:
-        """Returns the user's metadata for all clips of the video: caption, licence, dataset, scores and split.
+        """Returns the metadata that the user gave for this video: caption, licence, dataset name, scores and split.
 
-        For a scene of a dataset it is only the split, because the dataset's reader provides the rest for each clip.
+        It applies to all of the video's clips. An input from a built-in dataset, such as Virtual KITTI 2, gives only
+        the split, because the dataset provides the rest.
         """
         split = {"split": self.split} if self.split else {}
         if self.dataset != "video":

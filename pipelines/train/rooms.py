@@ -76,9 +76,10 @@ def prepare_data(dataset: str, run_folder: AnyPath, size: Size, *, held_out: int
 
 
 def predict_selection(dataset: str, run_folder: AnyPath, size: Size) -> pa.Table | None:
-    """Predicts the table of clips of a synthetic dataset such as `rooms:4000`, for a dry run of training.
+    """Builds a stand-in for the clip table of a synthetic dataset, so that a dry run need not render all its clips.
 
-    Only the first clip is rendered, and its row is repeated. Returns None for a folder or already rendered data.
+    `dataset` is a name such as `rooms:4000`. Only the first clip is rendered, and its row is repeated. Returns None if
+    `dataset` is a folder or has been rendered already.
     """
     source = source_of(dataset)
     if source is None or has_selection(str(run_folder / source.folder)):
@@ -123,9 +124,10 @@ def render(
 
 
 def _write_dataset(source: Source, for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
-    """Renders the missing shards of a synthetic dataset, removes outdated ones, and selects all clips as usable.
+    """Renders synthetic clips into a dataset that is ready for training without curation.
 
-    The scenes numbered `for_training` form the training split, and `held_out` reserved scenes the test split.
+    Up-to-date shards are reused, and outdated ones are removed. `for_training` lists the scene numbers of the training
+    split, and `held_out` is the number of test scenes.
     """
     dataset_folder = paths.of(target.folder)
     for_test = HELD_OUT[:held_out]

@@ -32,9 +32,9 @@ def has_path(uri: Uri) -> bool:
 
 
 def join(folder: Uri, *names: str) -> str:
-    """Returns the URI of a name below a folder.
+    """Joins a folder's path or URI and further path components with slashes.
 
-    If the first name is absolute (a path or a URI), the folder is ignored.
+    If the first of `names` is an absolute path or a URI, the folder is ignored.
     """
     if names and (os.path.isabs(names[0]) or "://" in names[0]):
         return "/".join(names)

@@ -31,7 +31,7 @@ _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 
 
 class CurrentShard(NamedTuple):
-    """One shard of a dataset: the file from which its index rows are read, and its version."""
+    """Says where to read the metadata of a shard's clips, and holds a version string that reveals changes to it."""
 
     index: str
     """The URI of the file that gives the shard's rows: its index, or else its tar."""
@@ -43,7 +43,10 @@ class CurrentShard(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class ShardListing:
-    """The shards that currently belong to a dataset, sorted by name and divided by whether their tar is present."""
+    """The shards of a dataset, in order of name: those whose tar is `present`, and those whose tar is `absent`.
+
+    Tars may be absent if only part of the dataset was copied.
+    """
 
     folder: str
     present: dict[str, CurrentShard]
@@ -56,10 +59,10 @@ class ShardListing:
         return _stem(tar) in self.absent if self.has_record else _stem(tar) not in self.present
 
     def is_unchanged(self, tar: str, curated_version: str | None) -> bool:
-        """Tells whether a shard is present, and has not changed since `curate` saw it in `curated_version`.
+        """Checks that a shard exists and has not changed since it was curated.
 
-        If that version is unknown (None), it is enough that the shard's index was never corrected. In a folder without
-        a commit log, every present shard counts as unchanged.
+        `curated_version` is its version string at that time. If that is None, any shard whose metadata was never edited
+        passes. In a folder that does not track versions, every existing shard passes.
         """
         if (shard := self.present.get(_stem(tar))) is None:
             return False
@@ -109,7 +112,10 @@ def list_shards(folder: str) -> ShardListing:
 
 
 def _versions_without_record(folder: str, file_names: Collection[str]) -> dict[str, str]:
-    """Finds the shards among the file names of a folder that has no commit log, and gives each an empty version."""
+    """Finds a dataset's shards from its files alone, for a folder that has no log of what was written to it.
+
+    Returns {shard name: ""}, because the shards' versions are unknown without that log.
+    """
     indexed = {_stem(file) for file in file_names if file.endswith(".parquet")}
     unindexed_tars = [
         files.join(folder, file) for file in file_names if file.endswith(".tar") and _stem(file) not in indexed
@@ -119,9 +125,10 @@ def _versions_without_record(folder: str, file_names: Collection[str]) -> dict[s
 
 
 def _versions_from_record(record: FolderRecord, prefix: str, file_names: Collection[str]) -> dict[str, str]:
-    """Maps the name of each current shard to its version, according to the dataset folder's commit log (`record`).
+    """Returns {shard name: version string} for a dataset. The strings serve to detect changed shards.
 
-    A shard that is not in the log, such as one that was copied in, gets an empty version if it has an index.
+    They come from `record`, the log of the files that worldreel wrote to the folder. A shard that is not in the log,
+    such as one copied in by hand, gets the version "" if it has a Parquet index, and is ignored otherwise.
     """
     unknown_indexes = (
         prefix + file for file in file_names if file.endswith(".parquet") and record.checksum(prefix + file) is None

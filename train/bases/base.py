@@ -85,10 +85,10 @@ class Base(ABC):
         """Raises InputError for another version of the model, which would otherwise run with wrong conventions."""
 
     def _check_channels(self, transformer: Any, *other_in_channels: int) -> None:
-        """Raises InputError if the transformer's channel counts show that it is an unsupported variant of the model.
+        """Raises InputError if the transformer's numbers of input and output channels are not supported.
 
-        It may be the published image-to-video model, with or without added geometry channels, or have one of
-        `other_in_channels` with the published output channels.
+        Supported are those of the original image-to-video model, with or without extra channels for geometry.
+        `other_in_channels` allows further input sizes, for models with the original output size.
         """
         in_channels = transformer.config.in_channels
         published = self.channels + self.image_channels
@@ -168,8 +168,8 @@ class Base(ABC):
     ) -> ImageChannels:
         """Builds the input channels that condition the transformer on the first frame. All zeros mean no image.
 
-        `blur` adds noise to the frame if the base model was trained so, and is never set when sampling. `latent` is the
-        result of `image_latent`, if that is known already.
+        `blur` turns on noise augmentation of the frame, for models that were pretrained with it. It is only for
+        training. Pass a precomputed `latent` from `image_latent` to avoid encoding the frame again.
         """
         latent = self.image_latent(vae, image, frames) if latent is None else latent
         if latent is None:

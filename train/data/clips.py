@@ -218,7 +218,7 @@ def _without_weight(batch: pa.RecordBatch, rows: Bool[np.ndarray, " n"]) -> pa.R
 class Clips:
     """A compact in-memory index of the clips that training may sample, with one array entry for each clip.
 
-    The clips are in the order of the selection, which does not depend on how the dataset's index is divided into files.
+    The clips have the same order as in the table that `curate` writes, however the dataset is split into files.
     """
 
     row: Int32[np.ndarray, " n"]

@@ -28,10 +28,10 @@ FPS = 8.0
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Encoded:
-    """The VAE encoder's output for a batch: the posteriors of its RGB videos and of its videos of depth and flow.
+    """A batch's VAE latents, as mean and standard deviation, for the RGB video and the geometry (depth, flow) video.
 
-    They are unscaled and in the VAE's own precision, so that caching them loses nothing. `depth_min`, `depth_max` and
-    `flow_max` are the ranges by which depth and flow were normalized.
+    The latents are kept as the VAE returns them, without scaling or casting, so that caching loses nothing.
+    `depth_min`, `depth_max` and `flow_max` are the ranges by which depth and flow were normalized.
     """
 
     rgb_mean: Float[Tensor, "B F C h w"]
@@ -66,13 +66,13 @@ class Encoded:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Tensors:
-    """The tensors of a `Sample` (without the axis B) and of a `Batch`.
+    """The frames, training targets and loss weights that both `Sample` and `Batch` hold.
 
-    T counts the frames, and K the latent frames (every fourth frame). P = T - 1 and Q = K - 1 count their pairs.
+    Axes: B is the batch (a sample has none), T the frames, and K the latent frames (every fourth frame). P = T - 1 and
+    Q = K - 1 count adjacent pairs.
 
-    Every target has a weight from `shared.labels.weights`. A label that is missing or excluded has the weight 0, and
-    its `has_` flag is False. If the sample's latents come from the cache, the VAE's inputs are not needed: they have
-    one frame (T = 1, P = 0), of which only `rgb` is meaningful.
+    A missing or excluded label has the weight 0 (see `shared.labels.weights`), and its `has_` flag is False. With
+    cached latents, the full video is not needed: T is then 1, and of the tensors with that axis only `rgb` is valid.
     """
 
     rgb: UInt8[Tensor, "*B T H W 3"]
@@ -177,16 +177,15 @@ class _Tensors:
         return reduce(torch.logical_and, (flags[label] for label in labels), torch.ones_like(self.has_depth))
 
     def map_tensors(self: S, function: Callable[[Tensor], Tensor]) -> S:
-        """Returns a copy of the sample or batch with `function` applied to every tensor.
-
-        A tensor that is one broadcast value stays so, which saves pinning and copying it at its full size.
-        """
+        """Returns a copy of the sample or batch with `function` applied to every tensor."""
 
         def apply(value: Any) -> Any:
             if isinstance(value, Encoded):
                 return value.map_tensors(function)
             if not isinstance(value, Tensor):
                 return value
+
+            # Convert only the one value of a broadcast scalar, to avoid pinning and copying it at full size.
             if value.ndim and value.numel() and not any(value.stride()):
                 return function(value[(0,) * value.ndim].clone()).expand(value.shape)
             return function(value)
@@ -263,9 +262,10 @@ def prompt(caption: str, fps: float) -> str:
 
 
 def check_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> None:
-    """Raises InputError if the VAE or the transformer would have to pad or crop a video of this size.
+    """Raises InputError, with the nearest valid size, if the model would have to pad or crop a video of this size.
 
-    The message suggests the nearest valid size. `nearest_size` explains `side` and `detail`.
+    It needs 8N + 1 frames, and a height and width that are multiples of `side`. If the output is upsampled by the
+    factor `detail`, this applies to the size before upsampling.
     """
     legal = nearest_size(frames, height, width, side, detail)
     if legal != (frames, height, width):

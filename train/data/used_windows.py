@@ -20,7 +20,7 @@ Only a very rare augmentation can be missed in this way.
 
 @dataclass(frozen=True)
 class StreamRange:
-    """A range of consecutive training steps, together with the stream from which they take their samples."""
+    """A range of training steps, and the deterministic sequence of samples (`stream`) that fills their batches."""
 
     stream: Stream
     steps: range
@@ -39,9 +39,10 @@ class FirstUse:
 
 
 class UsedWindows:
-    """Lists the distinct samples that training will use, clip by clip, so that their latents can be encoded ahead.
+    """Lists the windows that training will sample, so that their VAE latents can be computed in advance.
 
-    Item i holds the first use of each combination of a frame range and augmentations of the i-th clip.
+    A window is a range of a clip's frames, with its augmentations. Item i lists the distinct windows of the i-th clip,
+    each with the first training sample that uses it.
     """
 
     def __init__(self, ranges: Sequence[StreamRange], share: int = 0, num_shares: int = 1) -> None:
@@ -66,9 +67,10 @@ class UsedWindows:
 def _sort_samples_by_row(
     stream_range: StreamRange, share: int, num_shares: int
 ) -> tuple[Int64[np.ndarray, " n"], Int64[np.ndarray, " n"]]:
-    """Groups the samples of a range of training steps by clip, for the clips with `row % num_shares == share`.
+    """Finds the clip of each sample in a range of training steps, and sorts the samples by clip and then by time.
 
-    Returns each sample's row in the clip table and its position in the stream, sorted by row and then by position.
+    Returns two arrays: the clip's row in the clip table, and the sample's position in the training order. So that ranks
+    can divide the work, only clips with `row % num_shares == share` are included.
     """
     row_chunks = []
     position_chunks = []
@@ -85,10 +87,10 @@ def _sort_samples_by_row(
 
 
 def _distinct_samples(stream: Stream, positions: Int64[np.ndarray, " n"]) -> Iterator[SampledWindow]:
-    """Yields one clip's training samples, skipping those that repeat an earlier frame range and augmentation.
+    """Yields the training samples that are drawn from one clip, without duplicates (same frames and augmentations).
 
-    `positions` are the places in the stream at which the clip is sampled. The search ends early once all combinations
-    have appeared, or after many repeats in a row.
+    `stream` is the sequence of all training samples, and `positions` are the indices of this clip's samples in it. The
+    search ends early once every possible sample has appeared, or after many duplicates in a row.
     """
     num_variants = math.prod(1 + augmentation.variants for augmentation in stream.augmentations.values())
     seen_windows: set[Window] = set()

@@ -9,10 +9,10 @@ from .inbetween import find_components
 
 
 def move_resting_objects(labels: LatentLabels) -> LatentLabels:
-    """Fills in the scene flow of objects that the decoder marks as moving, but for which it predicts no motion.
+    """Guesses the scene flow of objects that are in the predicted motion mask, but have almost no predicted motion.
 
-    Each gets the translation to the nearest object in the next latent frame. If an object leaves the motion mask, the
-    nearest one is another object, and the scene flow is wrong.
+    Each is assumed to move to the nearest masked object in the next latent frame. The guess is wrong if the object
+    itself is missing from that frame's mask.
     """
     scene_flow = labels.scene_flow.clone()
     for k in range(len(labels.points) - 1):

@@ -12,9 +12,9 @@ from ..loss import LabelReader
 
 
 class Augmentation(LabelReader):
-    """The base class of data augmentations, which change a clip and its labels in one of a few fixed ways.
+    """The base class of data augmentations, which transform a clip together with its labels.
 
-    An augmentation must not use random numbers, because the latents of each variant are cached.
+    An augmentation has a fixed number of variants. Each must be deterministic, because its VAE latents are cached.
     """
 
     probability: Annotated[float, Field(ge=0, le=1)] = 0.5
@@ -44,7 +44,7 @@ class Augmentation(LabelReader):
 
 @dataclass(frozen=True, kw_only=True)
 class Variant:
-    """An augmentation as it is applied to one sample: `number` picks one of its fixed ways to change a clip."""
+    """The data augmentation chosen for a training sample, and which of its deterministic variants to apply."""
 
     name: str
     augmentation: Augmentation

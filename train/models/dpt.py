@@ -138,8 +138,8 @@ class Backbone(nn.Module):
 def _pool_camera_features(latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K G"]:
     """Pools the latents to a coarse grid, as input features for predicting each frame's camera pose.
 
-    Each frame gets its own pooled latent, that of the first frame, and the running sum over frames. A pose is nearly
-    linear in these, because motion adds up to it. They go into the camera token, and directly to the camera head.
+    A frame's features are its own pooled latent, that of the first frame, and the cumulative sum up to it. The sum
+    helps because a pose is roughly the sum of the motions before it.
     """
     coarse = F.adaptive_avg_pool2d(latent.flatten(0, 1), OVERVIEW_GRID).flatten(1).unflatten(0, latent.shape[:2])
     return torch.cat((coarse, coarse[:, :1].expand_as(coarse), coarse.cumsum(1) / latent.shape[1] ** 0.5), dim=-1)
@@ -389,11 +389,10 @@ class DenseHead(nn.Sequential):
 
 
 class SceneFlowHead(DenseHead):
-    """The scene flow head, which has a leaky ReLU and a scaled-down output because its targets are mostly 0.
+    """The head that predicts scene flow, adapted to targets that are mostly 0.
 
-    With a plain ReLU the head reaches that 0 by switching off all its units, and never learns motion. Without the
-    scaling, the optimizer's steps are longer than the targets. The slope and the scale are stored with the weights,
-    since earlier decoders have other values.
+    It uses a leaky ReLU, because plain ReLUs would all die and never learn motion. Its output is scaled down, so that
+    optimizer steps do not overshoot the small targets.
     """
 
     leak: Tensor
@@ -401,6 +400,8 @@ class SceneFlowHead(DenseHead):
 
     def __init__(self, features: int, hidden: int) -> None:
         super().__init__(features, hidden, 3)
+
+        # These are saved with the weights, because earlier decoders have other values.
         self.register_buffer("leak", torch.tensor([0.25]))
         self.register_buffer("unit", torch.tensor([0.125]))
 

@@ -43,9 +43,9 @@ def describe_mismatch(folder: Path, model: ModelConfig) -> str:
 
 
 def without_cache(model: ModelConfig) -> ModelConfig:
-    """Returns the model's options with the embedding cache replaced by the text encoder that wrote it.
+    """Converts a model config that reads cached text embeddings into one that runs the text encoder itself.
 
-    Text options that differ from their defaults are kept.
+    It uses the encoder that produced the cache. Text options that differ from their defaults are kept.
     """
     if model.text.kind != "cached":
         return model

@@ -27,7 +27,7 @@ def sample_surface(
 def invert(flow: Float[Tensor, "H W 2"], z: Float[Tensor, "H W"]) -> tuple[Float[Tensor, "H W 2"], Bool[Tensor, "H W"]]:
     """Inverts forward optical flow by splatting with a z-buffer. Returns the backward flow and where it is known.
 
-    Source pixels with an infinite depth `z` are ignored. A pixel on which none lands gets its own flow, reversed.
+    Source pixels with an infinite depth `z` are ignored. Holes are filled with the negated forward flow.
     """
     height, width = z.shape
     grid = camera.pixel_centers(height, width, like=flow)

@@ -67,10 +67,10 @@ class PreEncoder:
     writer: latent_cache.LatentWriter
 
     def run(self, phases: Sequence[ScheduledPhase]) -> None:
-        """Precomputes the VAE latents that the remaining steps of these phases need, if that saves time.
+        """Computes and caches the VAE latents for the remaining steps of these training phases, if that saves time.
 
-        It reports how much the latent cache will grow. If not all latents fit, or if few samples are repeated or
-        already cached, the encoding is left to the training steps.
+        It logs how much space they need. If they would not fit in the cache, or if too few samples would reuse a cached
+        latent, the training steps encode them on demand instead.
         """
         ranges = [
             StreamRange(self.data.stream_of(phase), range(max(self.state.step, phase.steps.start), phase.steps.stop))
@@ -129,7 +129,7 @@ class PreEncoder:
         return np.sort(missing[first_of_each_name], order=["num_bytes", "range_index", "position"])
 
     def _look_up_clips(self, used: UsedWindows, indices: range) -> np.ndarray:
-        """Lists the training samples of the clips at `indices` whose VAE latents are not cached, using threads."""
+        """Looks up several clips in the cache of VAE latents, in parallel, and returns their uncached samples."""
         fetcher = reader.Fetcher(self.data.folders[0], Reading(), frozenset())
         pool = ThreadPoolExecutor(_LOOKUP_THREADS, thread_name_prefix="lookup")
         try:
@@ -144,10 +144,10 @@ class PreEncoder:
     def _look_up_clip(
         self, fetcher: reader.Fetcher, row: SelectionRow, uses: Sequence[FirstUse]
     ) -> list[tuple[int, int, int, str]]:
-        """Lists those of one clip's training samples, `uses`, whose VAE latents are not cached.
+        """Finds which of one clip's training samples (`uses`) are missing from the cache of VAE latents.
 
-        Each is a tuple of its estimated bytes in the cache, the index of its range of steps, its position in the
-        stream, and its cache key. An unreadable clip has none.
+        Returns a tuple for each: (estimated bytes, index of its training phase, position in the training order, cache
+        key). The list is empty if the clip is unreadable.
         """
         try:
             identifying_files = fetcher.read_record(row)

@@ -108,10 +108,10 @@ class RunState:
         self.is_stopping = step.stops_run
 
     def _prepare_folder(self) -> int:
-        """Prepares the run folder for training: rewinds it if `--back-to` asks for that, and saves the recipe.
+        """Prepares the run folder for training: rolls it back to the step of `--back-to`, if any, and saves the recipe.
 
-        The first rank returns the newest step that was ever saved and not discarded, and the others return 0. If that
-        step is after the current one, its checkpoint is missing or damaged.
+        On rank 0, it returns the step of the latest checkpoint that should exist, so that the caller can notice a
+        missing or damaged one. Other ranks return 0.
         """
         goes_back = self.start.goes_back
         if self.world.is_first:
@@ -147,9 +147,9 @@ class RunState:
         self.log.warn("checkpoint_missing", sentence, step=self.step)
 
     def _begin_corrected_targets(self) -> None:
-        """Warns that the training targets were corrected since the release that started this run.
+        """Warns that losses may jump, when resuming a run from an older release that computed targets differently.
 
-        The losses may therefore jump, so the reference loss for detecting divergence is reset.
+        It also resets the baseline loss, so that the jump is not mistaken for divergence.
         """
         kind = self.phase_of_last_step.stage.kind
         self.record.health = self.record.health.for_other_loss(kind, kind)

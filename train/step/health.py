@@ -57,10 +57,10 @@ class Health(BaseModel):
         return bool(self.num_diverged) or max(self.ratios[-EXPLOSION_STEPS:], default=0) > EXPLOSION_FACTOR
 
     def for_other_loss(self, old_stage: str, new_stage: str) -> "Health":
-        """Returns fresh statistics for detecting divergence, after a change of training stage, loss weights or data.
+        """Returns a reset divergence detector, for when a new training stage, loss weights or data shift the loss.
 
-        Each stage's baseline loss is remembered. A run that may be diverging keeps all its statistics within a stage,
-        so that its high loss is not taken as normal.
+        Only each stage's baseline loss is carried over. Nothing is reset if the stage stays the same and the run may
+        already be diverging, because its high loss would then be taken as normal.
         """
         if self.is_suspect and old_stage == new_stage:
             return self
@@ -100,9 +100,8 @@ class Health(BaseModel):
     def add(self, loss: float, norm: float, divergence: float) -> bool:
         """Records a step's loss and gradient norm, and updates whether training has diverged.
 
-        `divergence` is the threshold, as a multiple of the baseline loss. Returns True if the weights before the step
-        were healthy, which means that the last n steps were near the baseline for every n up to `WINDOW`. A divergence
-        ends only when the mean of the whole window is near the baseline too.
+        `divergence` is the threshold, as a multiple of the baseline loss. Returns True if the recent steps were near
+        the baseline, so that the weights before this step count as healthy.
         """
         if loss <= 0:  # its samples have no label for this stage
             return False
@@ -115,12 +114,16 @@ class Health(BaseModel):
         ratio = max(loss / self.level, norm / usual_norm / NORM_FACTOR)
         self.ratios = [*self.ratios, ratio][-WINDOW:]
 
-        # A run diverges by a few extreme steps, or by a whole window of high ones.
+        # The run is healthy if its last n steps were near the baseline, for every n up to `WINDOW`.
         explosion = EXPLOSION_FACTOR * divergence
         logs = [math.log(min(max(ratio, 1 / EXPLOSION_FACTOR), explosion)) for ratio in reversed(self.ratios)]
         is_healthy = max(accumulate(log / math.log(divergence) - DRIFT for log in logs)) <= 1 - DRIFT
+
+        # A run diverges by a few extreme steps, or by a whole window of high ones.
         has_exploded = sum(ratio >= explosion for ratio in self.ratios[-EXPLOSION_STEPS:]) == EXPLOSION_STEPS
         is_high = len(logs) == WINDOW and fmean(logs) > math.log(divergence)
+
+        # A divergence ends only when the mean of the whole window is near the baseline too.
         has_recovered = is_healthy and fmean(map(math.exp, logs)) <= divergence**DRIFT
         is_diverged = has_exploded or is_high or (self.num_diverged > 0 and not has_recovered)
         self.num_diverged = self.num_diverged + 1 if is_diverged else 0

@@ -86,13 +86,15 @@ def correct_by_triangulation(
 
 
 def find_usable_precision(log_z: static.Maps, triangulation: Triangulation, views: PosedFrames) -> static.Maps:
-    """Returns the precision of triangulated inverse depth, lowered because neighboring points share flow errors.
+    """Computes how much to trust each triangulated point, as the precision (1 / variance) of its inverse depth.
 
-    It is 0 at outliers, in regions without texture, and where `log_z` is NaN.
+    Outliers, regions without texture, and points where `log_z` is NaN get 0.
     """
     grays = (cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY).astype(np.float32) for t in triangulation.frames)
     texture = warping.resized(np.stack([cv2.cornerMinEigenVal(gray, 3) for gray in grays]), log_z.shape[1:])
     is_usable = np.isfinite(log_z) & ~triangulation.is_outlier & (texture > MIN_TEXTURE)
+
+    # Neighboring points share their flow errors, so they are less precise than triangulation reports.
     return triangulation.precision * is_usable / np.float32(FLOW_BIAS**2)
 
 
@@ -158,9 +160,9 @@ def _solve_scales(
 
 
 def _measure_network_error(log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps) -> float:
-    """Returns the depth network's mean relative error where triangulation is precise.
+    """Estimates the depth network's mean relative error on a clip, with triangulated depth as the reference.
 
-    Without parallax, the result tends to `NETWORK_SIGMA`.
+    Precisely triangulated points count more. Without parallax, the result tends to the default error `NETWORK_SIGMA`.
     """
     z = np.exp(np.nan_to_num(log_z))
     weight = precision / (z**2 + ERROR_SHARE**2 * precision)
@@ -169,22 +171,23 @@ def _measure_network_error(log_z: static.Maps, inverse_depth: static.Maps, preci
 
 
 def _fuse_with_triangulation(log_z: Map, inverse_depth: Map, precision: Map, network_sigma: float) -> tuple[Map, Map]:
-    """Fuses triangulated inverse depth into a network's log depth map, from coarse to fine.
+    """Corrects local errors of a network's log depth map with triangulated depth, from coarse to fine.
 
-    Returns the change to add to `log_z`, and the standard deviation after it.
-
-    The measurement is the ratio of the two inverse depths, whose noise is symmetric even without parallax. Its local
-    mean is weighed against a prior of no change.
+    Returns the correction to add to `log_z`, and the standard deviation of the corrected map.
     """
     fused = log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
     for radius in RADII:
         z = np.exp(fused)
+
+        # Measure the ratio of the two inverse depths, whose noise is symmetric even without parallax.
         excess = inverse_depth * z - 1
         variance = z**2 / (precision + 1e-12)
 
         # Half the depth is as unlikely as twice the depth. Reflections, and flow that fails, seem infinitely far.
         expected = variance + network_sigma**2 * (1 + excess).clip(min=0)
         weight = cauchy_weight(excess**2 / expected, 1.5) / (variance + ERROR_SHARE**2)
+
+        # Weigh the local mean of the measurements against a prior of no change.
         total, support = blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
         fused = fused - np.log1p((total / (support + network_sigma**-2)).clip(min=-0.8))
 

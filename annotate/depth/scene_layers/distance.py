@@ -180,7 +180,10 @@ class _MotionPrior:
         self._fps = fps
 
     def linearize(self, unknowns: np.ndarray) -> tuple[_LinearConstraints, ...]:
-        """Returns the penalties on the object's acceleration and speed, linearized at the log distances `unknowns`."""
+        """Builds the least-squares equations that penalize an object's acceleration and speed in depth.
+
+        They are linearized at `unknowns`, the current estimate of its log distance in each frame.
+        """
         # White noise: the steps of one correlated frame range add up to the variance of one.
         acceleration = ACCELERATION_SIGMA * np.sqrt(max(1, CORRELATED_S * self._fps)) / self._fps**2
         return (

@@ -43,9 +43,9 @@ def expand_box(box: Slices, margin: int) -> Slices:
 
 
 def has_corners(gx: np.ndarray, gy: np.ndarray) -> bool:
-    """Checks whether these gradients point in several directions.
+    """Checks whether a region's image gradients point in several directions, as those of a logo or text do.
 
-    An edge in only one direction looks fixed even while the scene slides along it.
+    This keeps a straight edge from passing for an overlay: it looks fixed even while the scene slides along it.
     """
     gradients = np.stack((gx, gy)).astype(np.float64)
     weak, strong = np.linalg.eigvalsh(gradients @ gradients.T)

@@ -30,11 +30,10 @@ NUM_TIMES = 9
 def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     """Builds the training recipe of the ablation variant (arm) `name` from a base recipe.
 
-    Each stage takes its steps, learning rate and options from the base's phase of the same kind, except for the options
-    that define the variant, such as a frozen backbone. Warping and upscaling are turned off. If the base has a renderer
-    and the variant trains the decoder, the renderer is trained last.
+    The variant decides what is trained and how, for example with a frozen backbone. The numbers of steps, learning
+    rates and other options come from the base, but warping and upscaling are turned off.
 
-    Raises InputError if the variant is unknown, or needs a kind of phase that the base lacks.
+    Raises InputError if the variant is unknown, or needs a kind of training phase that the base lacks.
     """
     if name not in ARMS:
         raise InputError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
@@ -44,6 +43,7 @@ def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     if arm.split_joint:
         phases = tuple(part for phase in phases for part in _split_joint(phase))
 
+    # If the base has a renderer, it is trained last.
     renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
     phases += tuple(phase for phase in base.phases if renders and phase.stage.kind == "renderer")
     model = base.model.changed(geometry_latent=arm.geometry_latent, renderer=renders, warp=False, upscale=1, seed=seed)
@@ -51,10 +51,9 @@ def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
 
 
 def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:
-    """Returns whether a run of `recipe` can start from the final checkpoint of a run of `other`.
+    """Checks whether `recipe` is `other` followed by more training, so that it can start from that final checkpoint.
 
-    It can if it trains the same model through all phases of `other` and at least one more, and if both recipes or
-    neither train the decoder.
+    Both must have the same model, and either both or neither must train the decoder.
     """
     count = len(other.phases)
     return (
@@ -222,10 +221,10 @@ def _split_joint(phase: Phase) -> list[Phase]:
 
 
 def _make_stage_phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
-    """Builds the training phases for one stage of the ablation variant `name`, from those of the base recipe.
+    """Adapts the base recipe's schedule for one training stage, such as decoder training, to an ablation variant.
 
-    They are the base's phases of the same kind, with the options that `stage` sets. A self-supervised stage falls back
-    on the schedule of the decoder phases. Raises InputError if the base has no suitable phase.
+    Returns the base's phases of that kind, overridden by the options that `stage` sets. If it has no self-supervised
+    phases, its decoder phases stand in for them. Raises InputError, which names the variant, if no phase is suitable.
     """
     phases = [phase for phase in base.phases if phase.stage.kind == stage.kind]
     if phases:

@@ -78,7 +78,10 @@ class RealWindows:
 
 
 def _measure_clip(windows: Sequence[_Window], predict: Predict) -> Measures:
-    """Runs the decoder on each frame window of one clip, and averages its scale-free errors against ground truth."""
+    """Evaluates the geometry decoder against the ground truth of one clip, which is split into `windows` of frames.
+
+    Returns the mean metrics of depth, camera rotation, masks and 3-D motion. Those that depend on scale are left out.
+    """
     window_errors = []
     track_error = metrics.SceneFlowError()
     for window in windows:

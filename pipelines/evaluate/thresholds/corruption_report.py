@@ -94,9 +94,9 @@ def score_corruptions(clips: Iterable[AnnotatedClip], seed: int = 0) -> Corrupti
 
 
 def _list_strengths(observations: CorruptionScores, corruption: Corruption) -> list[tuple[float, list[Scores]]]:
-    """Lists the strengths at which to apply a corruption, from mild to harmful.
+    """Lists the magnitudes, from mild to harmful, at which an artificial label error is added to test quality checks.
 
-    Each strength is paired with the list in `observations` to which the caller appends the resulting scores.
+    Returns (magnitude, results) pairs. `results` is a list inside `observations`, to which the caller appends scores.
     """
     name = corruption.name
     harmful = (corruption.harmful, observations.harmful.setdefault(name, []))
@@ -199,10 +199,10 @@ def rate_thresholds(observations: CorruptionScores, checks: Checks) -> Iterator[
 
 
 def find_weakest_rejected(observations: CorruptionScores, corruption: Corruption, checks: Checks) -> float | None:
-    """Finds how strong an artificial label error must be for the checks to reject `TARGET_SHARE` of the clips.
+    """Finds the smallest strength of an artificial label error from which on the quality checks reliably catch it.
 
-    All higher strengths must reach that share too, and the mild strength is not considered. Returns None if the checks
-    reject fewer clips even at the highest strength.
+    Reliably means that they reject at least `TARGET_SHARE` of the clips. Only strengths above `corruption.mild` are
+    considered. Returns None if not even the highest is caught.
     """
     harmful_scores = observations.harmful.get(corruption.name, [])
     by_strength = observations.between.get(corruption.name, {}) | {corruption.harmful: harmful_scores}
@@ -225,7 +225,10 @@ def rejected_share(rows: list[Scores], checks: Checks) -> float:
 
 
 def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
-    """Returns the share of the clips that each score's thresholds reject, and under `any` the share that any does."""
+    """Computes, for each quality score, the fraction of clips that are rejected because of it.
+
+    The extra key `any` has the fraction that is rejected by at least one score.
+    """
     rejected = {"any": np.zeros(len(rows), bool)}
     for _, score, side, threshold in rejecting_thresholds(checks):
         beyond = is_beyond(derive(score, lambda stored: _collect_score(rows, stored)), side, threshold)
@@ -235,9 +238,10 @@ def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
 
 
 def _find_strictest_threshold(good: np.ndarray, bad: np.ndarray, side: Side) -> float | None:
-    """Finds the strictest threshold that rejects bad clips with a precision of `TARGET_SHARE`, or returns None.
+    """Finds the score threshold that rejects the most clips while at least 95 % of the rejected ones are truly bad.
 
-    `good` and `bad` hold the scores of the two classes of clips, which are weighted equally.
+    `good` and `bad` hold the scores of the two classes, which are weighted equally. Returns None if no threshold
+    reaches that precision (`TARGET_SHARE`).
     """
     candidates = np.unique(np.concatenate((good, bad)))
     for threshold in candidates if side == "above" else candidates[::-1]:

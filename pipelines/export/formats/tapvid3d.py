@@ -80,7 +80,10 @@ def write(sequence: ExportSequence, root: Path) -> None:
 def _describe_partial_tracks(
     sequence: ExportSequence, is_partial: Bool[np.ndarray, " N"], is_moving: Bool[np.ndarray, " N"]
 ) -> str:
-    """Builds the warning that counts the tracks left out of TAPVid-3D's `tracks_XYZ` because they are lost in view."""
+    """Builds a warning that says how many point tracks are missing from `tracks_XYZ` in a TAPVid-3D export.
+
+    Tracking lost these points while they were still visible, which the format would mistake for occlusion.
+    """
     text = f"{is_partial.sum()} of {len(is_partial)} tracks were left out of `tracks_XYZ`"
     if is_moving.any():
         is_left_out = is_partial[is_moving]

@@ -15,11 +15,12 @@ from .content import without_paths
 
 
 def check_same_clips(target: Output, origin: SourceDataset) -> None:
-    """Raises InputError if publishing would delete an unrelated dataset, or clips that a partial copy lacks.
+    """Raises InputError if publishing to `target` would delete clips there by mistake.
 
-    Datasets are related if they share a clip ID, a video checksum or a video path. Any one is enough, because
-    relabeling, editing and moving a video each change some of them.
+    That is so if `target` holds an unrelated dataset, or if `origin` is an incomplete copy that lacks some of the
+    published clips. Datasets are related if they share any clip ID, video checksum or video path.
     """
+    # One match is enough, because relabeling, editing and moving a video each change some of these.
     columns = ["clip_id", "source", "source_sha256"]
 
     def identify(rows: Iterable[IndexRow]) -> Iterator[str]:
@@ -42,9 +43,9 @@ def check_same_clips(target: Output, origin: SourceDataset) -> None:
 
 
 def check_same_labels(target: Output, origin: SourceDataset) -> None:
-    """Raises InputError if publishing would replace the labels that another dataset has published in this folder.
+    """Raises InputError if publishing would overwrite different labels that another dataset has published in `target`.
 
-    That is allowed if this dataset has the same labels for all those clips, apart from clips that it has removed.
+    Clips that the user has removed from `origin`, the dataset being published, are not compared.
     """
     publisher = target.results.get("card", RecordEntry()).facts.get("dataset")  # earlier releases did not record it
     if publisher is None or origin.has_identity(publisher):
@@ -62,9 +63,10 @@ def check_same_labels(target: Output, origin: SourceDataset) -> None:
 
 
 def check_inputs(target: Output, origin: SourceDataset) -> None:
-    """Raises InputError if publishing again would lose metadata, because a shard index or the selection is missing.
+    """Raises InputError if publishing again would lose metadata, because the source dataset now lacks its files.
 
-    The index holds corrected captions and licences, and the selection of `curate` holds the splits.
+    These are the shards' indexes, which hold corrected captions and licences, and the table in which `curate` assigns
+    clips to splits.
     """
     columns = ["clip_id", "source", "split", "annotator_licences"]
     published_rows = _read_published_rows(target, columns)

@@ -17,7 +17,7 @@ from .staged_rows import PlannedClip, read_rows
 
 
 class PublishArguments(TypedDict):
-    """Asks a worker to convert or check one clip of a shard that is being published, or to pack that shard."""
+    """The arguments of a worker task of `worldreel publish`: re-encoding a clip, checking it, or packing a shard."""
 
     step: str
     """`convert`, `check` or `pack`."""
@@ -99,9 +99,10 @@ class Publisher:
         return self._convert(row, uri)
 
     def _read_published_copy(self, row: IndexRow, tar: str) -> ShardItem:
-        """Reads a clip from an already published tar, as a fallback if the dataset's own copy is unusable.
+        """Recovers a clip that is unusable in the source dataset from the tar in which it was published earlier.
 
-        The clip gets the current caption, licences and split from `row`. Raises InputError if its labels are outdated.
+        Its caption, licences and split are updated from its current index row, `row`. Raises InputError if the
+        published labels are outdated.
         """
         index = shards.read_index(tar)
         position = index["clip_id"].to_pylist().index(row["clip_id"])

@@ -19,13 +19,15 @@ _FILES_EXAMINED = 8
 
 
 def add_label_file_metadata(entries: Iterator[Entry]) -> Iterator[Entry]:
-    """Yields all videos, and adds metadata to those that come with a file of cameras or depth from another tool.
+    """Yields all input videos, and adds metadata to those that come with precomputed labels, such as camera poses.
 
-    Such a video gets fingerprints of those files, for detecting changes, and any signed URL. Files from `worldreel
-    export` also fill in a missing caption, licence and split. An `.npz` video brings its own labels.
+    It records fingerprints of the label files, to detect later changes, and their signed URL if they have one. If
+    `worldreel export` wrote the files, a missing caption, licence or split is taken from that export.
     """
     stamper = LabelStamper()
     records = ExportRecords()
+
+    # An `.npz` video can hold its own labels.
     entries = map(_with_own_labels, entries)
     for first in entries:
         if not first.label_file:  # a source without label files is not read ahead
@@ -50,7 +52,10 @@ def _with_own_labels(entry: Entry) -> Entry:
 
 
 def ignore_label_files(entries: Iterator[Entry], source: str) -> Iterator[Entry]:
-    """Yields the video entries without their camera pose files, and warns once that `cut.import_labels` is off."""
+    """Detaches any supplied camera pose files from the input videos, for use when importing labels is turned off.
+
+    It warns once that those files are ignored.
+    """
     for entry in entries:
         if not entry.label_file:
             yield entry
@@ -69,9 +74,9 @@ def warn_not_imported(where: str, source: str) -> None:
 
 
 def predict_given_labels(entries: Iterable[Entry], *, with_depth: bool) -> frozenset[str]:
-    """Predicts which of cameras, depth and instance masks can be imported for all videos.
+    """Guesses which labels (cameras, depth, instance masks) come with every video, and so need not be estimated.
 
-    It opens the label files of the first few videos, and ignores damaged ones.
+    The guess rests on the label files of the first few videos. Damaged files are ignored.
     """
     names = {"cameras", "raw_depth", "instances"}
     for entry in itertools.islice(entries, _FILES_EXAMINED):

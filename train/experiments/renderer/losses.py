@@ -38,12 +38,14 @@ def weighted_losses(
     predicted: Predicted,
     batch: Batch,
 ) -> Losses:
-    """Runs the renderer, and returns its weighted color, depth, mask, motion and track losses for each sample.
+    """Computes the per-sample training losses of the renderer, the network that sharpens a generated video.
 
-    `z` are generated latents, `decoded` is the VAE's video of them, and `predicted` the DPT's geometry. Only latent
-    frames (every fourth) are rendered, because they have all labels, and the other frames are no different.
+    Returns weighted color, depth, mask, motion and track losses. `z` holds generated latents, and `decoded` and
+    `predicted` are the video and the geometry that were decoded from them.
     """
     video = normalize_rgb(batch.rgb)
+
+    # Render only every fourth frame. These have all labels, and are representative of the others.
     latent_frames = slice(None, None, KEY_STRIDE)
     geometry, rendered = renderer(video[:, 0], z, decoded, predicted, latent_frames)
 
@@ -151,8 +153,8 @@ def _track_loss(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
 def _chain_flow(batch: Batch, uv: Float[Tensor, "B N 2"]) -> tuple[Float[Tensor, "B T N 2"], Bool[Tensor, "B T N"]]:
     """Tracks the first frame's points `uv` through the clip by chaining optical flow.
 
-    Returns the tracks and their validity. Only points on moving objects are valid, and only as long as they stay
-    visible until the next latent frame.
+    Returns the tracks and a validity mask. Only points on moving objects are valid. Visibility is checked for four
+    frames at a time, and a track is invalid from the first interval that fails.
     """
     tracks = [uv]
     valid = [_sample_nearest(_moving(batch)[:, 0], uv) & batch.has_flow[:, None]]

@@ -62,9 +62,10 @@ def _locate_model(model: ModelConfig, run_folder: AnyPath, pins: Pins) -> ModelC
 def pin_versions(model: ModelConfig, run_folder: AnyPath, saved_pins: Pins) -> Pins:
     """Pins the versions of the pretrained weights and text embeddings, so that a resumed run uses the same ones.
 
-    Weights that are not on the hub are copied into the run folder. Versions that are already in `saved_pins` stay, and
-    InputError is raised if such a copy cannot be restored or the text encoder differs. Returns the version for each
-    name in the model's options. One process calls it.
+    Returns {hub ID or path: version}. When resuming, pass the earlier result as `saved_pins`. Weights that are not on
+    the hub are copied into the run folder. Call it from one process only.
+
+    Raises InputError if the pinned weights cannot be restored, or if the text encoder has changed.
     """
     pins: Pins = {}
     for option, name in sources(model).items():

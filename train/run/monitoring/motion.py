@@ -21,9 +21,10 @@ MIN_SHIFT = 0.01
 
 @dataclass(frozen=True, kw_only=True)
 class MotionErrors:
-    """The errors of the predicted camera motion and scene flow of one clip, and the size of the true motion.
+    """The errors of one clip's predicted camera motion and scene flow, with the true magnitudes to normalize them.
 
-    Camera errors are relative to the first frame of each window, and are averaged over its other latent frames.
+    The clip is predicted in short windows. Poses are relative to a window's first frame, and their errors are averaged
+    over its other latent frames.
     """
 
     rotation_deg: float
