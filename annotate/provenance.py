@@ -33,9 +33,10 @@ class StageOutput:
 
 
 def fingerprint(clip: AnnotatedClip, dataset_labels: Labels) -> str:
-    """Hashes a clip's frames and its dataset's labels, so that `--redo` notices when the input has changed.
+    """Hashes the inputs for labeling a clip, so that cached results are reused only if those inputs are unchanged.
 
-    Texts, which can be corrected later, and the embedding are left out.
+    The hash covers the frames and any labels that came with them, such as ground-truth depth. It ignores the clip's
+    embedding, and texts such as the caption, which may be corrected later.
     """
     values = _leaves([clip.rgb, clip.fps, clip.overlay, clip.known_intrinsics, replace(dataset_labels, embedding=None)])
     numbers = (np.ascontiguousarray(value) for value in values if isinstance(value, np.ndarray | float | bool))
@@ -54,9 +55,10 @@ def _leaves(value: Any) -> Iterator[Any]:
 
 
 def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> dict[str, Any]:
-    """Builds a clip's provenance: for each labeling stage, its cache key and the names of its labels and scores.
+    """Returns metadata that says which labeling stage produced which of a clip's labels and scores.
 
-    It is stored with the clip, so that `--redo` can restore the outputs of unchanged stages.
+    It is stored with the clip, and includes each stage's cache key. When the clip is labeled again (`annotate --redo`),
+    stages with an unchanged key can then reuse their results.
     """
     provenance = {}
     for stage, result in results.items():
@@ -94,9 +96,10 @@ def import_of(clip: AnnotatedClip) -> dict[str, Any]:
 
 
 def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOutput]:
-    """Reads the outputs of the stages whose cache keys are unchanged from a stored clip, so that `--redo` skips them.
+    """Loads the results that can be reused when a clip is labeled again, and returns them by labeling stage.
 
-    Clips of releases up to 53f2311 have no provenance, so nothing is restored from them.
+    A stage's result is reused if its current cache key, in `keys`, equals the key that was stored with the clip.
+    Releases up to 53f2311 stored no keys, so nothing is reused from their clips.
     """
     provenance = read(()).provenance
     unchanged = {

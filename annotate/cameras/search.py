@@ -80,7 +80,10 @@ def static_share(problem: Problem, static: Float[Tensor, "K N"]) -> float:
 
 
 def refit_on_inliers(problem: Problem, solution: Solution, focal: Focal) -> Solution:
-    """Repeats bundle adjustment on the inliers while their share grows, which gradually excludes a moving object."""
+    """Refits the cameras to the points that look static, to gradually remove the influence of a moving object.
+
+    Bundle adjustment is repeated until the share of these inliers stops growing, at most `MAX_REFITS` times.
+    """
     settings = focal.free_in(SolverSettings(iterations=15, tolerance=1e-5))
     for _ in range(MAX_REFITS):
         previous = solution
@@ -124,9 +127,10 @@ def resolve_mirror(problem: Problem, solution: Solution, focal: Focal) -> tuple[
 
 
 def solve_point_subsets(problem: Problem, solution: Solution, focal: Focal) -> Iterator[Solution]:
-    """Yields alternative camera solutions, in case `solution` has followed a moving object instead of the background.
+    """Yields alternative camera solutions, in case `solution` has mistaken a moving object for the background.
 
-    They are first fitted to its outliers, or to the points with the least flow, which are mostly background.
+    Each starts from other points that may be the true background: the outliers of `solution`, or the points with the
+    least optical flow.
     """
     outliers = epipolar.reweight(problem, 1 - solution.static)
     slowest = initialization.favor_slow_points(problem)

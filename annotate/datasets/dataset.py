@@ -244,10 +244,10 @@ class Choice(Config):
 
 
 def place_below(root: str, uri: str) -> str:
-    """Returns a scene's path relative to the source folder `root`, against which exclusion patterns are matched.
+    """Returns the part of a scene's path that is compared with the patterns for excluding scenes.
 
-    A path of at most one folder is prefixed with the name of `root`, because `root` may be the scene or its parent.
-    Folders above `root` are left out, so that the pattern `closeup` does not exclude all of /data/closeup/bedlam/.
+    This is the path below the dataset's folder `root`, so the pattern `closeup` does not exclude all of
+    /data/closeup/bedlam/. If `root` is the scene itself or its parent, the name of `root` is included.
     """
     root = root.rstrip("/")
     relative_path = uri.removeprefix(root).strip("/")

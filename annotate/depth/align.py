@@ -30,10 +30,13 @@ MAX_REL_SIGMA = 0.1
 
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
-    """Brings the clip's raw depth and its cameras to one scale, and corrects a network's depth by triangulation.
+    """Makes a clip's depth maps consistent with its camera poses, using points triangulated from optical flow.
 
-    Depth that already has the cameras' scale keeps its values. Returns quality scores and two labels: `depth`, which is
-    invalid under overlays such as logos, and `unit`, the scale factor for the cameras.
+    Both are brought to one scale, and a depth network's errors are corrected. Depth that already has the cameras' scale
+    keeps its values.
+
+    Returns the depth, the factor by which to scale the cameras (`unit`), and quality scores. Depth is invalid under
+    overlays such as logos.
     """
     raw = clip.raw_depth
     cameras = clip.cameras
@@ -123,9 +126,9 @@ def _invalidate(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
 
 
 def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
-    """Lowers the depth confidence of the pixels that could not be classified as static or dynamic.
+    """Lowers the depth confidence where motion segmentation could not decide whether a pixel moves.
 
-    They got the depth of the static scene, but may show a limb in front of it.
+    Such a pixel was given the background's depth, which is wrong if it shows, say, an arm in front of the background.
     """
     if depth.confidence is None or clip.motion is None or clip.motion.unknown is None:
         return depth
@@ -176,9 +179,8 @@ def _log_ratios(
 def _preserve_metric_scale(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation) -> Triangulation:
     """Keeps noisy triangulation from changing the scale of depth, when both depth and cameras are already in meters.
 
-    All points share the errors of the flow, so the triangulated scale is no more certain than a typical point. If it
-    differs from the depth's scale by less than that, the triangulation is rescaled to the depth. If too few points are
-    reliable, the triangulation gets zero precision.
+    Returns the triangulation, rescaled to match the depth if their scales differ only by noise. If it has too few
+    reliable points, its weights (`precision`) are set to 0 instead.
     """
     usable = find_reliable_points(clip, triangulation)
     log_ratios = _log_ratios(raw, triangulation, usable) if usable.mean() >= 0.1 else np.empty(0)
@@ -192,6 +194,7 @@ def _preserve_metric_scale(clip: AnnotatedClip, raw: RawDepth, triangulation: Tr
         (z * triangulation.inverse_depth)[find_reliable_points(clip, replace(triangulation, inverse_depth=expected))]
     )
 
+    # All points share the errors of the flow, so the triangulated scale is no more certain than a typical point.
     signal_to_noise = np.median((triangulation.inverse_depth * np.sqrt(triangulation.precision))[usable])
     if abs(ratio - 1) * signal_to_noise > 1:
         return triangulation

@@ -40,9 +40,10 @@ MAX_LOOP_STRAIN = 1.4
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Adjustment:
-    """The result of a joint bundle adjustment of consecutive clips, with the evidence on whether to use it.
+    """The cameras from one bundle adjustment over several consecutive clips, with measures of their quality.
 
-    The alternative is the chain, in which each clip keeps its own cameras and is only aligned with the previous clip.
+    These measures decide whether the result replaces the baseline, which simply chains the clips' separately estimated
+    camera paths end to end.
     """
 
     chained: Sequence[Placement]
@@ -59,12 +60,14 @@ class Adjustment:
     """The errors of the chain and of the estimate; None if the frames have too few features."""
 
     def find_objection(self, *, is_chain_whole: bool, has_conflicting_clips: bool) -> str:
-        """Returns a reason to keep the clips' own cameras instead of their joint bundle adjustment, or else "".
+        """Returns why this multi-clip bundle adjustment should be discarded, or "" if it should be used.
+
+        It is compared, on held-out feature tracks, with simply chaining the clips' own camera paths end to end.
 
         Args:
-            is_chain_whole: Whether the relative pose of all adjacent clips could be measured without the adjustment.
-            has_conflicting_clips: Whether two adjacent clips without a measured relative pose disagree on the focal
-                length, or on whether the camera translates.
+            is_chain_whole: Whether chaining found the relative pose at every boundary between two clips.
+            has_conflicting_clips: Whether, at a boundary where it found none, the two clips disagree on the focal
+                length or on whether the camera translates.
         """
         if self.held_out_errors_px is None:
             return "the frames have too few features to test a joint solution"

@@ -93,8 +93,9 @@ class GridTracker:
         """The last keyframe of the previous clip, and its stored image."""
 
     def add(self, clip: AnnotatedClip, seam_flow: Flow | None) -> ClipTracks:
-        """Chooses the next clip's keyframes, and tracks their grid points to nearby keyframes and the frames between.
+        """Takes the next clip of a shot, and returns its keyframes and point correspondences for bundle adjustment.
 
+        A grid of points in each keyframe is tracked by optical flow, into nearby keyframes and the frames between them.
         `seam_flow` is the flow from the previous clip's last frame to this clip's first, if there is a previous clip.
         """
         flows = _at_working_size(clip.rgb, clip.flow, clip.key_flow)
@@ -188,9 +189,10 @@ def _is_near(flows: PairFlows, points: Float[Tensor, "N 2"], key: int, t: int) -
 def _make_keyframe(
     clip: AnnotatedClip, flows: PairFlows, points: Float[Tensor, "N 2"], t: int, offset: int
 ) -> Keyframe:
-    """Builds a keyframe from frame `t` of a clip: its gray image, static mask, and weights and depths at `points`.
+    """Prepares frame `t` of a clip as a keyframe for bundle adjustment across clips.
 
-    `offset` is the number of frames in the earlier clips.
+    Each of the grid `points` gets a depth and a weight. The weight is lower on moving objects, and 0 on overlays such
+    as logos. `offset` is the number of frames in the earlier clips.
     """
     weight = np.ones(flows.size, np.float32)
     margin = np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)

@@ -58,9 +58,10 @@ _BUILT_IN = _discover_checks()
 
 
 def _disable_replaced_thresholds(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
-    """Returns the options with the default thresholds switched off for built-in scores that a plug-in also measures.
+    """Switches off the default thresholds of each built-in quality score that a plug-in overrides.
 
-    The plug-in's value replaces the built-in one, so the defaults do not fit it. Thresholds that `options` sets stay.
+    The plug-in computes the score in its own way, so the defaults do not fit it. Returns the updated `options`, in
+    which thresholds that were set explicitly are kept.
     """
     plug_ins = [check for check in checks.values() if not issubclass(check, tuple(_BUILT_IN.values()))]
     measuring = [check for check in plug_ins if getattr(check, "measure", None) is not Check.measure]

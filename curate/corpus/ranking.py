@@ -36,9 +36,10 @@ _EMBEDDING_CANDIDATES = 3
 
 
 class Corpus:
-    """Makes the decisions that compare all clips: deduplication, caps, and the weights for balance and mixture.
+    """Deduplicates and balances a dataset: the steps of curation that need to see all clips together.
 
-    Call `add` for every table, then `decide` once, and `close` to free temporary files.
+    Balancing limits the number of clips per group, such as per video, and sets sampling weights. Call `add` for every
+    batch of clips, then `decide` once, and `close` to free temporary files.
     """
 
     def __init__(self, dataset_folder: str, recipe: CurateRecipe, *, may_write: bool = False) -> None:
@@ -70,10 +71,10 @@ class Corpus:
         given_splits: Hashes,
         quality: Float32[np.ndarray, " N"],
     ) -> None:
-        """Collects the index columns that are needed to rank and deduplicate a batch of clips.
+        """Collects the metadata of a batch of clips, for deduplicating and balancing the whole dataset later.
 
-        It takes the usable clips, and also those that the user dropped or held out, to find copies of their footage.
-        `clip` and `source` are the hashes of the clips' IDs and videos, and `given_splits` their predefined splits.
+        Clips that the user dropped or held out are collected too, so that their copies can be found. `clip` and
+        `source` are hashes that identify each clip and its video. `given_splits` holds any predefined splits.
         """
         table = judged.table
         level = judged.levels()
@@ -135,9 +136,9 @@ class Corpus:
         self._ids += table["clip_id"].chunks
 
     def decide(self) -> None:
-        """Rejects duplicates and the clips beyond a cap, and computes the sampling weights for balance and mixture.
+        """Rejects duplicates and the surplus clips of oversized groups, and computes the other clips' sampling weights.
 
-        Raises InputError if a dataset of the mixture has no clip that is kept.
+        Raises InputError if the requested dataset mixture names a dataset of which no clip is kept.
         """
         columns = {name: np.concatenate(self._columns.pop(name)) for name in list(self._columns)}  # frees each at once
         recipe = self._recipe
@@ -205,10 +206,11 @@ class Corpus:
                 self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
 
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
-        """Removes from the mask `kept` the clips that duplicate a better clip, or show dropped or held-out footage.
+        """Searches the dataset for duplicate clips, and sets the mask `kept` to False for all but the best copy.
 
-        Candidate pairs come from perceptual hashes, then from tiny thumbnails (sketches), then from embeddings. They
-        are verified on their frames, where those are stored. Videos that share footage are noted in `duplicates`.
+        Copies of held-out clips, and of clips that the user dropped, are rejected too. Candidates are found by
+        perceptual hashes, thumbnails and embeddings, and verified on their frames where those are stored. The pairs of
+        videos that share footage are saved in `self.duplicates`.
         """
         source = columns["clip" if config.within_source else "source"]
         is_candidate = (kept | ~columns["is_chosen"]) & (columns["has_phash"] | (columns["embedding"] >= 0))
@@ -249,9 +251,10 @@ class Corpus:
         self._reject_and_report_matches(columns, kept, finder)
 
     def _reject_and_report_matches(self, columns: Columns, kept: np.ndarray, finder: DuplicateFinder) -> None:
-        """Applies the result of the duplicate search: rejects copies of dropped, held-out or better clips.
+        """Rejects the duplicate clips that `finder` has found, by setting the mask `kept` to False for them.
 
-        It warns about clips that share footage with one that the user dropped, whether they are rejected or kept.
+        A clip is rejected as a copy of a better clip, of a held-out clip, or of one that the user dropped. A warning
+        tells the user about any clip that shares footage with a dropped one.
         """
         shows_dropped = np.flatnonzero(finder.barred & withheld.DROPPED)
         for is_match, reason in (
@@ -332,10 +335,10 @@ def _search_sorted_hashes(
 def _rank_duplicates(
     columns: Columns, is_candidate: Bool[np.ndarray, " N"], source_pixels: np.ndarray
 ) -> Int64[np.ndarray, " M"]:
-    """Sorts the candidate rows by which clip to keep among duplicates, the best first.
+    """Ranks clips from best to worst, to decide which of several duplicates is kept. Returns their row indices.
 
-    The criteria are, in order: passing the user's filters, being held out, reliable labels and captions, the source's
-    resolution, the outcome of the checks, the clip's resolution, and the source's duration and bit rate.
+    Clips that pass the user's filters come first, and among them the held-out ones. Ties are broken by the quality of
+    labels and caption, and then by criteria such as resolution and bit rate.
     """
     is_chosen = is_candidate & columns["is_chosen"]
     source = np.unique(columns["source"], return_inverse=True)[1]

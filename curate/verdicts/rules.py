@@ -72,7 +72,7 @@ class Finding(NamedTuple):
 
 
 class JudgedTable:
-    """A batch of index rows that collects the verdicts of thresholds and filters on its clips."""
+    """A table of clips under curation, which records the clips and labels that are rejected or flagged, and why."""
 
     def __init__(self, table: pa.Table, keep: Outcome = "flag") -> None:
         """Starts with no clip of the table flagged or rejected. `keep` is the worst outcome that keeps a clip."""
@@ -100,9 +100,10 @@ class JudgedTable:
                 self._apply_thresholds(name, check, score, thresholds, rows)
 
     def _apply_thresholds(self, name: str, check: Config, score: str, thresholds: Thresholds, rows: Rows) -> None:
-        """Compares one score of the clips in `rows` with its thresholds, and records failures, exclusions and flags.
+        """Compares one quality score with its thresholds for the clips in `rows`, and records the consequences.
 
-        Every threshold that a clip crosses takes effect, but only the most severe one is reported as a reason.
+        A threshold can reject a clip or some of its labels, mask out a region, or merely flag the clip. If a clip
+        crosses several thresholds, all take effect, but only the most severe one is reported.
         """
         values = column(self.table, score)
         has_reason = np.zeros(len(values), bool)
@@ -132,10 +133,10 @@ class JudgedTable:
     def _list_excludable_regions(
         self, check: Config, score: str, labels: tuple[str, ...]
     ) -> list[tuple[Exclusion, str]]:
-        """Lists the image regions and objects that a bad score can exclude from training while the clip is kept.
+        """Lists the parts of a clip's labels that are masked out in training if this quality score is bad.
 
-        A depth score can exclude a region of the depth. A motion score can exclude the scene flow of all objects or of
-        single ones. Each exclusion is paired with the name of the score that decides it.
+        For a depth score, that is a region of the depth maps. For a motion score, it is the scene flow of all objects
+        or of single ones. Returns pairs of (part to mask, name of the score that decides it).
         """
         if "depth" in labels:
             return [(depth_region_of(check), score)]
@@ -159,10 +160,10 @@ class JudgedTable:
 
     @cached_property
     def failed(self) -> Int32[np.ndarray, "N L"]:
-        """For each clip and label, a bit mask of the frame ranges that failed a check.
+        """Returns, for each clip and label, a bit mask of the time segments in which the label failed a check.
 
-        The value is `frame_ranges.ABSENT` if the clip lacks the label. Motion masks that depend on the cameras fail
-        with them.
+        The value is `frame_ranges.ABSENT` if the clip lacks the label. If motion masks were derived from the cameras,
+        they also fail wherever the cameras do.
         """
         failed = self._failed.copy()
         failed[:, JUDGED.index("dynamic")] |= failed[:, JUDGED.index("cameras")] * _masks_need_cameras(self.table)

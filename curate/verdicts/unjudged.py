@@ -32,9 +32,10 @@ def count_outdated(judged: JudgedTable) -> int:
 
 
 def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
-    """Counts, for each threshold that the user has set, the annotated clips that lack its score and so always pass.
+    """Counts the clips that escape a user's quality threshold because they have no value for its score.
 
-    The keys are `check.score`. Default thresholds are left out, because many are meant for some labels only.
+    Returns a count for each `check.score`. Default thresholds are ignored, because many of them are meant only for
+    clips with certain labels.
     """
     annotated = judged.annotated()
     defaults = dict(Checks())

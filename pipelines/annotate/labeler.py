@@ -109,9 +109,10 @@ def _needs_no_setup(annotator: Annotator | None) -> bool:
 
 
 def _add_placeholder_labels(clip: AnnotatedClip, labels: set[str]) -> AnnotatedClip:
-    """Gives the smoke test's clip constant stand-ins for the `labels` that real videos would come with.
+    """Adds dummy labels to the synthetic clip on which the annotators are smoke-tested.
 
-    Unless `labels` is empty, the clip always gets cameras. Depth and masks are added if they are named.
+    They imitate the `labels` that will be imported with the real videos, such as depth or instance masks. Dummy cameras
+    are added whenever `labels` is not empty.
     """
     if not labels:
         return clip

@@ -82,9 +82,10 @@ def make_pool_factory(
 
 
 def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
-    """Chooses the workers that cut, label and pack clips on a cluster, or on this machine if `cluster` is None.
+    """Decides how many worker processes an annotation run uses, and returns the specification of each.
 
-    `arguments` are passed on to each worker. Without a cluster, raises InputError if the workers do not fit.
+    If `cluster` is None, they run on this machine, and InputError is raised if it is too small for them. `arguments`
+    are passed on to each worker.
     """
     needs_gpus = any(annotator.gpus for annotator in recipe.annotators)
     machines = [this_machine(with_gpus=needs_gpus)] if cluster is None else cluster
@@ -156,8 +157,8 @@ def _count_annotators(workers: list[Worker]) -> int:
 def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Worker:
     """Returns the specification of one worker process for a recipe: its arguments, cores, GPUs and memory.
 
-    Unless it `annotates`, the worker only cuts videos and packs shards. The recipe fixes its number of threads, so that
-    labels do not depend on the machine.
+    With `annotates=False`, the worker only cuts videos into clips and writes shards. The thread count comes from the
+    recipe rather than the hardware, so that labels do not depend on the machine.
     """
     cpus = max(annotator.cpus for annotator in recipe.annotators) if annotates else 1.0
     threads = max(1, int(cpus))

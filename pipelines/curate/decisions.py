@@ -94,7 +94,10 @@ def resolve(
 
 
 def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
-    """Yields a note wherever the user set only a score's `flag_above`, but its `exclude_above` also applies."""
+    """Yields a note for each score on which the user may expect only a flag, but that also removes training labels.
+
+    This happens if they set the threshold `flag_above` and leave the default `exclude_above` active.
+    """
     for name, check in recipe.checks:
         for score, thresholds in thresholds_of(check).items():
             if not isinstance(thresholds, RegionThresholds) or thresholds.exclude_above is None:
@@ -121,7 +124,7 @@ def _check_list_urls(recipe: CurateRecipe) -> None:
 
 
 def _is_unavailable(file: str) -> bool:
-    """Returns whether a file is missing, or is a URL that cannot be read, such as one without its signature."""
+    """Returns whether a file is missing, or is a web URL that cannot be read, for example for lack of a token."""
     try:
         return not files.exists(file)
     except (InputError, files.StorageError):
@@ -187,7 +190,7 @@ def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[An
 def _format_changed_options(base: CurateRecipe, recipe: CurateRecipe, only_from: CurateRecipe | None = None) -> str:
     """Formats the first few options in which `recipe` differs from `base`, as `name=value`. Thresholds come last.
 
-    With `only_from`, it lists only the values that this other recipe has too.
+    Pass the previous run's recipe as `only_from` to list only the values that were carried over from that run.
     """
     changes = _differences(base, recipe)
     if only_from is not None:

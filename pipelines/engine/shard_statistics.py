@@ -80,12 +80,13 @@ def count_source_time(dataset_folder: str, results: Mapping[str, RecordEntry]) -
 
 
 def count_formats(dataset_folder: str, results: Mapping[str, RecordEntry]) -> tuple[ClipFormats, bool]:
-    """Counts the frame rates, lengths and sizes of a dataset's clips. Also returns whether it missed any shards.
+    """Counts a dataset's clips by frame rate, length and resolution. Returns (counts, whether shards were skipped).
 
-    Earlier releases did not store these counts, which must then be read from each tar's index. If that concerns many
-    tars, only every n-th tar of the dataset is counted. Unreadable indexes are skipped.
+    A shard is skipped if its index is needed but unreadable. Large datasets from earlier releases are only sampled.
     """
     tars = _current_tars(results)
+
+    # Earlier releases stored no counts, so their indexes must be read. If there are many, take every n-th shard.
     num_unknown = sum("formats" not in tar.facts.get(FACT, {}) for tar in tars)
     stride = max(1, math.ceil(num_unknown / _MAX_INDEXES_FOR_FORMATS))
 
@@ -116,7 +117,10 @@ def _current_tars(results: Mapping[str, RecordEntry]) -> list[RecordEntry]:
 
 
 def add_batch(progress: Progress, tars: Iterable[Sums]) -> None:
-    """Adds the statistics of a batch's shards to `progress`. A video that spans several shards is counted once."""
+    """Adds the clip, video and failure counts of a group of shards to the totals in `progress`.
+
+    A video that spans several of these shards is counted once.
+    """
     videos = set[str]()
     failed_videos = set[str]()
     unused = {}

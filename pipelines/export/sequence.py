@@ -167,9 +167,10 @@ class ExportSequence:
             start += len(clip.rgb)
 
     def _read_rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
-        """Reads a clip's frames from its source video, or returns the shard's frames for `--size stored`.
+        """Reads the RGB frames for exporting a clip, from the original video if possible.
 
-        If the video cannot be read, it adds a warning, and uses the shards' frames from then on.
+        With `--size stored`, it returns the dataset's own copy of the frames instead. If the original is unreadable, it
+        adds a warning and uses that copy from then on.
         """
         if self._sources is None:
             return clip.rgb

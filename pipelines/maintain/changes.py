@@ -75,9 +75,10 @@ class SourceChanges:
         return (entry for entry in entries if entry.key not in left_out)
 
     def describe_outdated(self, source: str) -> list[str]:
-        """Returns error messages for videos whose list row, metadata file or label file can no longer be read.
+        """Returns error messages for the videos whose metadata or imported labels could not be updated.
 
-        Their clips keep the earlier values, and the command fails.
+        The cause is an invalid row in the user's video list, an unreadable metadata file, or a missing label file. The
+        clips keep their earlier values.
         """
         sentences = []
         if self.with_bad_rows:
@@ -208,9 +209,9 @@ class _SourceComparison:
         """The files at new paths that may be moved, duplicated or removed videos."""
 
     def apply(self, entries: Iterator[Entry]) -> SourceChanges:
-        """Classifies the dataset's videos as unchanged, moved, changed or missing, and commits the updates.
+        """Finds out which source videos were moved, changed or deleted, and updates the dataset accordingly.
 
-        `entries` is the current listing of the source. Returns a summary of the differences.
+        `entries` lists the input videos as they are now. Returns a summary of the differences.
         """
         differing = self._find_differences(entries)
         self._add_moves_by_name([video for video in differing if self._is_gone(video)])
@@ -271,7 +272,10 @@ class _SourceComparison:
         return self._changes
 
     def _commit(self) -> None:
-        """Commits the collected updates, and cancels any unfinished relabeling that is no longer needed."""
+        """Writes the pending updates to the dataset.
+
+        If an earlier run began to relabel a video that no longer needs it, that relabeling is canceled.
+        """
         if self._stored.changed:
             for video in self._stored.videos():
                 if video_key(video.entry) in self._stored.changed and video.entry.key not in self._changes.replacing:
@@ -280,10 +284,10 @@ class _SourceComparison:
         self._edit.apply()
 
     def _find_differences(self, entries: Iterator[Entry]) -> list[StoredVideo]:
-        """Returns the dataset's videos that are absent from the source listing, or whose file or metadata differ.
+        """Returns the dataset's videos that are missing or look different in `entries`, the current list of inputs.
 
-        For the later steps, it remembers the current state of those videos, counts the new files, and collects the new
-        files that may be moved, duplicated or removed videos.
+        It also counts the files at new paths. Those that might be a known video, for example because they have the same
+        size, are saved in `_unknown` for a closer look.
         """
         fingerprints: dict[int, int] = {}
         batches: set[int] = set()
@@ -312,7 +316,7 @@ class _SourceComparison:
         return [video for video in self._stored.videos() if not is_same.get(hash(video.entry.key))]
 
     def _refuse_lost_ranges(self, gone: list[StoredVideo]) -> None:
-        """Raises InputError if the table that gave a video's time ranges has become unreadable.
+        """Raises InputError if the user's table that says which time ranges of a video to label is now unreadable.
 
         Without the table, the whole video would be labeled as if it were new.
         """
@@ -350,9 +354,10 @@ class _SourceComparison:
         return new_entry is None or new_entry.stamp == stamps.ABSENT
 
     def _add_moves_by_name(self, gone: list[StoredVideo]) -> None:
-        """Finds the new folder of missing videos for which the dataset stored no size or change time.
+        """Detects by their file names that missing videos were moved to another folder, and notes their new paths.
 
-        They are matched by file name. If stored clips confirm the move, the videos count as present at their new paths.
+        This is a fallback for videos whose size and change time were never recorded. The move is accepted only if a
+        spot check confirms that the dataset's clips were cut from the files in the new folder.
         """
         without_stamp = [video for video in gone if not video.entry.stamp]
         if not without_stamp or not self._unknown:
@@ -375,10 +380,10 @@ class _SourceComparison:
         self._unknown = unknown
 
     def _has_same_bytes(self, video: StoredVideo) -> bool | None:
-        """Checks whether a source video's content is unchanged since it was labeled. None means it is unreadable.
+        """Tells whether a source video's content is unchanged since it was labeled. Returns None if it is unreadable.
 
-        The file is read only if its size and change time do not decide. A video on which no stored clip depends may
-        count as unchanged without any check.
+        If its size and change time are the same, the file is not read. A video that has no clips yet may be assumed to
+        be unchanged.
         """
         old_entry = video.entry
         new_entry = self._listed[video.entry.key]
@@ -411,7 +416,7 @@ class _SourceComparison:
         return upgrade.start_time(self._stored.out)
 
     def _find_moved_videos(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Finds the new file of each video that is gone from its path, by file metadata, hash, clip IDs or name."""
+        """Finds out which of the missing videos were only moved or renamed, and returns the new file of each."""
         moved: dict[StoredVideo, Entry] = {}
         for match_videos in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
             matched_keys = {entry.key for entry in moved.values()}
@@ -433,9 +438,10 @@ class _SourceComparison:
         return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
 
     def _pair_by_clips(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Matches moved videos to their new files, by checking whether a file reproduces a stored clip's ID.
+        """Finds the new files of moved videos that an earlier release labeled without saving their SHA-256.
 
-        This is for videos from earlier releases, which have no stored hash, and no size until they are listed again.
+        A clip's ID is a hash that depends on its source video. So a file matches if recomputing the ID of one of the
+        video's clips from that file gives the same ID.
         """
         by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
         for entry in new_files:
@@ -461,9 +467,10 @@ class _SourceComparison:
         return moved
 
     def _pair_by_name(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Matches moved videos to their new files by name and size, if their hashes were lost with a shard file.
+        """Finds the new files of moved videos by file name and size alone, as a last resort.
 
-        This weak test is enough, because such videos are labeled again anyway.
+        It applies only to videos whose shard has lost its tar or index file, so that their SHA-256 cannot be looked up.
+        A weak match is enough, because they must be labeled again anyway.
         """
 
         def identify(entry: Entry) -> tuple[str, tuple[int | None, str]]:
@@ -484,10 +491,10 @@ class _SourceComparison:
         return [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
 
     def _count_new(self, replaced: list[StoredVideo], moved: dict[StoredVideo, Entry], matched_keys: set[str]) -> None:
-        """Finds the duplicates among the new files, and corrects the count of new videos for the report.
+        """Corrects the reported number of new videos, by leaving out files that the dataset has seen before.
 
-        `matched_keys` identifies the files that proved to be moved or removed videos. The hashes of duplicates and
-        removed videos are saved, so that the next command need not read them again.
+        These are copies of its videos, which are detected here, and the files in `matched_keys`: videos that were
+        moved, or that the user removed from the dataset.
         """
         changes = self._changes
         changes.duplicates = self._find_duplicates([entry for entry in self._unknown if entry.key not in matched_keys])
@@ -495,14 +502,16 @@ class _SourceComparison:
         changes.num_new += sum(
             video in moved and self._listed[video.entry.key].key not in matched_keys for video in replaced
         )
+
+        # Save the hashes of the skipped files, so that the next run need not read them again.
         self._hashes.save([*changes.duplicates, *changes.removed])
 
     def _find_duplicates(self, entries: list[Entry]) -> list[Entry]:
-        """Returns the new files that repeat a video of the dataset: the same bytes, time range and reading options.
+        """Returns the new input files that are exact copies of a video in the dataset, and so need no labeling.
 
-        While annotation is unfinished, only known duplicates are returned, because an uninterrupted run would have
-        labeled the others.
+        A copy has the same bytes, and is to be read with the same time range and options.
         """
+        # A resumed run skips only the copies that are known already: an uninterrupted run would have labeled the rest.
         entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
         sizes = {_size_and_range(entry) for entry in entries if stamps.size(entry.stamp)}
         if not sizes:
@@ -524,10 +533,10 @@ class _SourceComparison:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
 
     def _sync_imported_labels(self, entry_by_video: dict[StoredVideo, Entry]) -> None:
-        """Marks videos with unchanged content for relabeling if their imported pose or depth files have changed.
+        """Schedules videos to be labeled again if the pose or depth files that came with them have changed.
 
-        The other videos keep their clips, and get their current path and metadata. That includes videos whose label
-        files are merely missing, and moved videos, which a second comparison marks.
+        The video files themselves must be unchanged. Videos that are not scheduled only get their path and metadata
+        updated. A missing label file is reported, and the video's clips keep their labels.
         """
         imported = {
             video: new_entry
@@ -546,6 +555,7 @@ class _SourceComparison:
                 self._changes.lost_label_files.append(lost_file)
                 self._update_metadata(video, label_changes.with_labels_of(new_entry, old_entry))
             elif new_entry.uri != old_entry.uri:
+                # Only record the move now. `sync_with_source` then compares again, which schedules the relabeling.
                 self._changes.has_moved_with_other_labels = True
                 self._update_metadata(video, label_changes.with_labels_of(new_entry, old_entry))
             else:
@@ -584,10 +594,10 @@ class _SourceComparison:
             self._edit.update(video, new_entry)
 
     def _mark_for_relabeling(self, video: StoredVideo, *, is_taken: bool) -> None:
-        """Marks a video whose file or imported labels have changed, so that its clips are replaced.
+        """Schedules a changed video to be labeled again, so that new clips will replace its old ones.
 
-        The video and its clips are dropped instead if none of the clips is committed, or if its path now holds another
-        labeled or removed video (`is_taken`).
+        If it has no finished clips, the video is dropped from the dataset instead. The same happens with `is_taken`,
+        which means that its file was overwritten by another video that the dataset already knows.
         """
         self._changes.changed.append(video.entry.uri)
         new_entry = self._listed[video.entry.key]
@@ -600,10 +610,9 @@ class _SourceComparison:
             self._edit.begin_change(video, _version(new_entry))
 
     def _handle_missing_video(self, video: StoredVideo) -> None:
-        """Reports a video that has disappeared from the source, and keeps its clips.
+        """Adds a source video that has disappeared to the report for the user. Its clips stay in the dataset.
 
-        If a list still names the video, its row still updates the metadata. A video that was deleted before it gave a
-        clip is dropped from the manifest.
+        A video that was deleted before any clip was cut from it is dropped from the dataset's list of videos.
         """
         old_entry = video.entry
         listed = self._listed.get(video.entry.key)
@@ -615,6 +624,7 @@ class _SourceComparison:
         # The entry was a broken link, or a time range that has been deleted from its list.
         is_void = old_entry.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
 
+        # The user's video list may still name the missing file, and then still supplies its metadata.
         if listed is not None:
             self._update_metadata(
                 video, label_changes.with_labels_of(replace(listed, stamp=old_entry.stamp), old_entry)
@@ -643,6 +653,7 @@ class _SourceComparison:
 
 
 def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
+    """Returns the error message for videos that could not be updated because their metadata file is unreadable."""
     first_file, *other_files = dict.fromkeys(file_by_video.values())
     others = f" and {number(len(other_files), 'other file')}" if other_files else ""
     return (

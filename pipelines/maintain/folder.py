@@ -22,10 +22,10 @@ _WORKING = (
 
 @contextlib.contextmanager
 def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Iterator[Output]:
-    """Locks a dataset folder for writing, and upgrades it if an earlier release wrote it.
+    """Locks a dataset folder for writing, upgrades it from an older format if necessary, and cleans it up.
 
-    Outdated shard files that have reappeared, for example from a backup, are renamed. The uncommitted tars of an
-    interrupted `worldreel remove` are deleted, unless `keep_drafts` is set.
+    Obsolete shards, such as those restored from a backup, are renamed so that no reader uses them. Unfinished output of
+    an interrupted `worldreel remove` is deleted, unless `keep_drafts` is set.
     """
     with output.write(dataset_folder, kinds.ANNOTATION, working=_WORKING) as target:
         upgrade.upgrade_dataset(target)
@@ -42,9 +42,9 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
 
 
 def _check_manifest(target: Output) -> None:
-    """Raises InputError if the dataset has shards, but the numbered files that list its videos are gone or have a gap.
+    """Raises InputError if a dataset has shards, but files of its manifest (the list of its videos) are missing.
 
-    Without them, new videos would get the batch numbers of finished shards.
+    The manifest assigns videos to numbered batches. Without it, new videos would get the numbers of finished batches.
     """
     uris = manifest.list_files(target.folder)
     is_whole = bool(uris) and uris[-1].endswith(f"-{len(uris) - 1:06d}.jsonl")

@@ -16,8 +16,8 @@ READERS = 8
 class VideoHashCache:
     """Caches the SHA-256 of source videos for as long as their size and change time stay the same.
 
-    The hashes of skipped videos (duplicates and removed ones) are saved in the dataset folder, because no shard index
-    holds them.
+    For videos that annotation skips, such as duplicates, the cache is also saved to disk for the next run. Labeled
+    videos do not need that, because their hashes are stored with their clips.
     """
 
     def __init__(self, dataset_folder: str) -> None:

@@ -146,10 +146,10 @@ def _warn_about_left_out(source: str, left_out: LeftOut) -> None:
 def _list_footage(
     source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded, import_labels: bool
 ) -> Iterator[Entry]:
-    """Yields the videos of a file, folder, glob or list, as opposed to the scenes of a published dataset.
+    """Yields the input videos in a file, a folder, a glob pattern or a list of videos.
 
-    The rows of `video_list` come first. If the source is a folder, the videos that the list does not name follow,
-    unless the list is `videos.txt`. Tars are read only if there are no other videos.
+    If a folder contains a list, the listed videos come first, and then the folder's other videos. A list named
+    `videos.txt` excludes those others. Tar archives are searched only if no other video is found.
     """
     list_uri = video_list.uri if video_list else None
     listed_uris: set[str] = set()
@@ -305,7 +305,7 @@ class Listing:
         )
 
     def _iterate_entries(self) -> Iterator[Entry]:
-        """Yields all videos of the source, first from the cache file and then by continuing the listing."""
+        """Yields all input videos: first those that are cached already, and then the rest as they are found."""
         offset = 0
         for num_read in itertools.count():
             if num_read < self._num_cached:
@@ -336,11 +336,10 @@ class Listing:
 
 
 def check(listing: Listing, *, writes_captions: bool) -> None:
-    """Validates the source before annotation starts, and logs how many of its videos have captions and label files.
+    """Validates the input videos' listing before annotation, and logs how many have captions and label files.
 
-    A list of videos is read to its end, so that malformed rows, duplicates and unread columns are reported at once.
-    Otherwise only the first videos are checked, and the scenes of a published dataset are not counted. Raises
-    InputError if the source holds no videos.
+    A table of videos is read completely, to report malformed rows, duplicates and ignored columns at once. For a plain
+    folder, only the first videos are counted. Raises InputError if there are no videos.
     """
     source = listing.source
     listed_entries = iter(listing)

@@ -96,8 +96,8 @@ def read_text(origin: str, row: tables.Row, meaning: str) -> str:
 def _find_texts(cell: Any, meaning: str, where: str) -> list[str | None]:
     """Extracts the strings from a table cell, which may hold nested lists and objects such as `{"text": "A door."}`.
 
-    `meaning` is the column's standard name, such as `caption`. An unusable value, such as `True` or a number as a
-    caption, gives None.
+    `meaning` says what the column holds, such as `caption`. The result has None in place of each unusable value, such
+    as a caption that is a number.
     """
     value = _parse_literal(cell) if isinstance(cell, str) else cell
     if not tables.has_value(value):

@@ -21,10 +21,10 @@ _MEGASAM_MULTIPLE = 8
 
 
 def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: Size | None) -> Size:
-    """Infers the image size (height, width) to which imported pixel intrinsics refer.
+    """Infers the image size (height, width) for which another tool computed these intrinsics, given in pixels.
 
-    That is normally `map_size`, the size of the depth maps or masks. If there are none, or if they seem to have been
-    resized without the intrinsics, the principal point is assumed to be the image's center.
+    That is normally `map_size`, the size of the tool's depth maps or masks. If those are missing or seem to have been
+    resized, the size is taken to be twice the principal point.
     """
     check_positive(uri, intrinsics)
     cx, cy = np.median(intrinsics[:, 2:], axis=0).tolist()

@@ -65,10 +65,10 @@ def write(
 
 
 def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) -> None:
-    """Raises InputError if a folder cannot take this kind of output, such as a dataset or a training run.
+    """Raises InputError if a command must not use `folder` for its output. Nothing is written.
 
-    The folder must not be a file or one of the command's `inputs`, hold another kind of output, or be a part of another
-    output. Nothing is written, so a command can check this early.
+    `kind` is what the command writes, such as a dataset or a training run. The folder is refused if it holds another
+    kind of output, belongs to another output folder, is one of the command's `inputs`, or is a file.
     """
     folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
     files.resolve(folder)  # refuses an address that cannot be written
@@ -105,7 +105,7 @@ def is_busy(folder: files.Uri, kind: Kind) -> bool:
 
 
 def is_settled(folder: files.Uri) -> bool:
-    """Tells whether an output folder has no half-finished change, so that other libraries can read it safely."""
+    """Tells whether all writes to an output folder are complete, so that its files can safely be read directly."""
     folder_record = read(folder)
     if folder_record is None:
         return True

@@ -17,9 +17,9 @@ _networks = _Networks()
 
 @contextmanager
 def in_network() -> Iterator[None]:
-    """Counts the CPU time that the whole process uses during the block as time for model inference.
+    """Marks a `with` block as neural network inference, so that timing reports can show its CPU time separately.
 
-    Each thread has its own total, in which nested blocks count once.
+    The process's CPU time during the block is added to a thread-local total. Nested blocks are not counted twice.
     """
     before = _networks.cpu
     began = time.process_time()

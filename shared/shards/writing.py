@@ -58,11 +58,10 @@ def write_shard(
 def add_shard(
     target: Output, name: str, items: Iterable[tuple[str, Members, ColumnValues]], fingerprint: str
 ) -> RecordEntry:
-    """Writes a new shard into a dataset folder, and returns its entry for the folder's commit log.
+    """Writes a new shard into a dataset folder. Readers ignore it until the result is passed to `target.commit`.
 
-    Readers see the shard once the caller passes that entry to `target.commit`. `fingerprint` is a hash of the shard's
-    inputs. A committed tar is never rewritten, so `name` must change with the content: include the start of
-    `fingerprint` in it.
+    `fingerprint` is a hash of the shard's inputs. Include its first characters in `name`: finished shards are never
+    overwritten, so new content needs a new name.
     """
     target.reserve(current.files_of(name))
     write_shard(target.uri("shards"), name, items)

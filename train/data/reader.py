@@ -91,8 +91,8 @@ class SampleBytes:
 class Fetcher:
     """Reads the undecoded bytes of training samples from the shards, or from a local cache. Threads may share it.
 
-    `parts` names the tar members to read from each clip. If a sample's latents are cached, only `parts_beside_latents`
-    are read. The mask of overlays, such as logos, is always read, because every loss needs it.
+    `parts` names the files to read for each clip, such as `rgb`. If a sample's VAE latents are cached,
+    `parts_beside_latents` is used instead. The mask of logos and other overlays is always read, as every loss needs it.
     """
 
     def __init__(
@@ -139,9 +139,9 @@ class Fetcher:
         return self._read(row, frozenset())
 
     def _read(self, row: SelectionRow, wanted: frozenset[str]) -> Members:
-        """Reads the wanted tar members of a clip, through the local disk cache if there is one.
+        """Reads the `wanted` files of a clip from its shard, through the local disk cache if there is one.
 
-        It adds the members that are needed to mask overlays and the pixels that `curate` excluded.
+        It also reads the files that the loss masks need, to ignore logos and pixels with unreliable labels.
         """
         wanted |= {"overlay", *instance_parts(kept_exclusions(row).instances, wanted), *occlusion_parts(row, wanted)}
         parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
@@ -309,9 +309,10 @@ class ListedSamples(Samples):
 def read(
     stream: Stream, dataset_folder: str, parts: Collection[str], config: Reading, positions: Collection[int]
 ) -> LoadedBatch:
-    """Reads the training samples at these positions of the stream as one batch, without workers or cached latents.
+    """Loads the training samples with the indices `positions` as one batch, without workers or cached latents.
 
-    `parts` names the tar members to read, in addition to those for the pixel filter, conditions and augmentations.
+    `parts` names the data to load for each clip, such as `rgb`. Labels that are needed for loss masks, conditioning or
+    augmentation are added automatically.
     """
     fetcher = Fetcher(dataset_folder, config, stream.pixel_filter.parts.union(stream.input_parts, parts))
     sampled_windows = [stream[position] for position in positions]
@@ -340,8 +341,8 @@ def read_as_in_step(
 ) -> tuple[LoadedBatch, int]:
     """Loads one sample as a training step of `stage` would, so that the caller can time the data loader.
 
-    With `is_cached`, it skips the work that cached latents would save. Returns the sample as a batch of one, and the
-    number of bytes that were read.
+    `is_cached` simulates a hit in the VAE latent cache, with which less must be read and decoded. Returns the sample as
+    a batch of one, and the number of bytes that were read.
     """
     parts, beside_latents = _list_parts_to_read(stream, [stage])
     fetched = Fetcher(dataset_folder, Reading(), beside_latents if is_cached else parts)(sampled, stream.row(sampled))
@@ -399,10 +400,10 @@ def _decode_batch(
 def _collate(sampled_windows: list[SampledWindow], samples: list[tuple[Sample, Failure | None]]) -> LoadedBatch:
     """Stacks decoded training samples into a batch, replacing each caption by the prompt to train on.
 
-    `sampled_windows` holds the sampler's choices for each sample: whether the prompt also describes the motion, and
-    which augmentations reword it (mirroring swaps "left" and "right"). Prompts are set this late because a sample that
-    is cached in memory may need a different one each time. `samples` pairs each sample with its read error, or None.
+    A prompt may also describe the motion, and is reworded to match augmentations: mirroring swaps "left" and "right".
+    `samples` pairs each sample with its read error, or None.
     """
+    # Prompts are set this late because a sample that is cached in memory may need a different one each time.
     prompted = [
         replace(sample, caption=augmentation.reword(sampled.motion_prompt or sample.caption, sampled.variants))
         for sampled, (sample, _) in zip(sampled_windows, samples)
@@ -464,8 +465,8 @@ def _decode_clip(
 ) -> AnnotatedClip:
     """Decodes a training sample's fetched files into a clip, or raises the error that occurred in reading them.
 
-    `frames` are the frames that are needed; None means all. A labeled clip gets the caption of the curated table and,
-    if curation asks for it, loses confidence in moving pixels that lie behind the static scene.
+    `frames` are the frames that are needed; None means all. Corrections from curation are applied: the clip gets its
+    latest caption, and moving pixels whose depth lies behind the background may be marked as unreliable.
     """
     if fetched.error is not None:
         raise fetched.error

@@ -140,9 +140,9 @@ class Stream:
         sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]],
         mixture: Mapping[str, float] | None,
     ) -> None:
-        """Builds the sampling schedules: the size of each step, the dataset of each sample, and each epoch's clips.
+        """Sets up the sampling order: each step's video size, each sample's dataset, and the clips of an epoch.
 
-        `sources` holds the indices of the clips for each pair of a dataset and a training size.
+        `sources` maps (dataset, video size) to the indices of its clips.
         """
         self.num_clips = sum(len(indices) for indices in sources.values())
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
@@ -171,9 +171,10 @@ class Stream:
         return self._by_needs[needs]
 
     def _filter_by_labels(self, needs: Needs) -> "Stream | None":
-        """Returns a copy of this sampler that picks only frames with one of the label sets in `needs`.
+        """Returns a copy of this stream that samples only frames which have the required labels.
 
-        Returns None if no sampled dataset has enough such frames in a row for a training sample.
+        `needs` lists alternative sets of labels, such as ("depth", "flow"). Returns None if no clip of the dataset
+        mixture has enough such frames in a row for a training sample.
         """
         clips = load_clips(self._selection, self.splits, self._partial_clips, self._min_frames, needs)
         try:
@@ -274,10 +275,10 @@ class Stream:
         return derive_seed("epoch", self.seed, dataset, size, epoch)
 
     def _choose_variants(self, clip_id: str, epoch: int) -> Iterator[Variant]:
-        """Yields the augmentations to apply to a clip in an epoch, each with the fixed variant of it to use.
+        """Yields the augmentations to apply to a clip in this epoch.
 
-        The choice cycles from a random start. For example, `probability=0.5` mirrors a clip in every second epoch. With
-        independent draws, the latent cache would lack some variants for many epochs.
+        They follow a fixed cycle with a random start: `probability=0.5` mirrors a clip in exactly every second epoch.
+        This fills the VAE latent cache with all augmented versions of the clip sooner than independent draws would.
         """
         for name, augmentation in self.augmentations.items():
             clip_generator = generator(self.seed, 0, f"{name} of {clip_id}")
@@ -299,10 +300,10 @@ class Stream:
         ]
 
     def _excluded_labels(self, row: SelectionRow, window: Frames) -> frozenset[str]:
-        """Returns the names of the labels that are missing or that `curate` excluded in a frame range of a clip.
+        """Returns the names of the labels that training cannot use in these frames, as they are missing or unreliable.
 
-        The set is part of the latent cache's key, so it also has a marker for each of two exclusions that change only
-        loss weights: "unsure_depth" and "behind_scene".
+        The set may also hold "unsure_depth" or "behind_scene", which mean that only some pixels are masked out. They
+        are included because the set is part of the sample's key in the VAE latent cache.
         """
         exclusions = exclusions_in(row, window)
 
@@ -357,7 +358,10 @@ class Stream:
         )
 
     def describe_partial(self) -> str:
-        """Returns a note on whether training uses the clips with some excluded labels, or "" if there are none."""
+        """Tells the user whether training uses or skips the clips in which only some labels passed curation.
+
+        Returns the message, or "" if there are no such clips.
+        """
         if not self.num_partial:
             return ""
         clips = terminal.number(self.num_partial, "partly usable clip")
@@ -522,10 +526,9 @@ def _sum_by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]
 def _build_schedules(
     weights: Mapping[tuple[str, str], float], mixture: Mapping[str, float] | None
 ) -> tuple[Schedule, dict[str, Schedule]]:
-    """Builds the round-robin schedules that give each dataset its share, although all samples of a step have one size.
+    """Builds round-robin schedules that mix datasets in the requested proportions, with one video size per batch.
 
-    Each dataset's share is divided among the sizes in proportion to `weights`, the total clip weight of each pair of a
-    dataset and a size. All sizes of a dataset therefore finish their epochs together.
+    `weights` maps (dataset, video size) to the total sampling weight of its clips.
 
     Returns:
         The schedule that picks each step's size, and for each size the schedule that picks each sample's dataset.
@@ -537,6 +540,7 @@ def _build_schedules(
             f"{', '.join(sorted(dataset_weights))} only. Use those dataset names."
         )
 
+    # Divide each dataset's share among its sizes by weight, so that they all finish their epochs together.
     share = mixture or dataset_weights
     by_size: dict[str, dict[str, float]] = defaultdict(dict)
     for (dataset, size), weight in weights.items():

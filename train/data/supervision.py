@@ -32,10 +32,10 @@ LOW_SHARE = 0.1
 def count_pixels(
     recipe: TrainRecipe, dataset_folder: str, selection: Selection, earlier: Mapping[str, ClipCounts] | None = None
 ) -> dict[str, ClipCounts]:
-    """Counts the moving pixels that each loss can supervise, in a random subset of the training splits' clips.
+    """Counts the pixels of moving objects that have usable labels for each loss, in a random subset of the clips.
 
-    The subset may include clips that curation rejected, and unreadable clips are skipped. The result is keyed by a hash
-    of each clip. Pass a previous result as `earlier` to avoid reading clips again.
+    The subset comes from the training splits, including clips that curation rejected. Unreadable clips are skipped.
+    Returns the counts by a hash of each clip. Pass a previous result as `earlier` to avoid reading clips again.
     """
     pixels = PixelFilter.of(selection.metadata)
     if recipe.unlabeled:
@@ -77,12 +77,10 @@ def describe_with_warning(
 def _tabulate(
     recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
 ) -> tuple[dict[str, Counter[str]], list[str]]:
-    """Builds a table of the share of the samples, and of the moving pixels, that supervises each loss.
+    """Builds a text table that shows how much of the training data each loss can use.
 
-    A loss is counted in the first training stage that has it.
-
-    Returns:
-        Each loss's moving pixels, counted by whether they are used or why not, and the lines of the table.
+    A row gives the usable share of the samples, and of the pixels on moving objects. A loss that occurs in several
+    training stages is shown for the first. Returns the pixel counts behind the table, and the table's lines.
     """
     stages = _find_first_stage_of_each_loss(recipe)
     pixel_outcomes = _sum_pixel_outcomes(recipe, selection, stream, stages, counts)
@@ -202,7 +200,10 @@ def _sum_pixel_outcomes(
     stages: Mapping[str, Stage],
     counts: Mapping[str, ClipCounts],
 ) -> dict[str, Counter[str]]:
-    """Sums, over the inspected clips, how many moving pixels each loss uses, and how many it misses for each reason."""
+    """Counts, for each loss, how many pixels of moving objects it trains on, and how many it ignores and why.
+
+    Returns {loss: {outcome: number of pixels}}, summed over the random subset of clips that `counts` covers.
+    """
     outcomes = defaultdict[str, Counter[str]](Counter)
     if not counts:
         return outcomes

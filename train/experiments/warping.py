@@ -55,9 +55,10 @@ def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> Annotated
 def _sharpen_background(
     clip: AnnotatedClip, plate: Float32[Tensor, "H W 3"], video: Float32[Tensor, "T H W 3"]
 ) -> Float32[Tensor, "T H W 3"]:
-    """Warps the input image into each frame by depth and cameras, and blends it in where the scene has not changed.
+    """Sharpens the background of a generated `video`, by warping the input image `plate` into each frame.
 
-    `plate` is the input image and `video` the generated video, both with their moving objects removed.
+    The warp uses the clip's depth and cameras, and is blended in only where the scene has not changed. Moving objects
+    must already be removed from both inputs.
     """
     assert clip.depth is not None and clip.cameras is not None  # noqa: PT018
     labels = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics

@@ -132,10 +132,10 @@ def count_windows(frames: int, window: int, overlap: int) -> int:
 def _encode_overlap(
     models: Models, z0: Float[Tensor, "1 F Z h w"], overlap_rgb: Float[Tensor, "1 M H W 3"]
 ) -> Float[Tensor, "1 N Z h w"]:
-    """Encodes the last frames of a generated window into the latents on which the next window is conditioned.
+    """Encodes the last frames of one chunk of a long generated video, as the conditioning for the next chunk.
 
-    RGB comes from the finished frames `overlap_rgb`, and geometry from the window's latents `z0`. These cannot simply
-    be sliced, because a latent depends on the frames before it.
+    `overlap_rgb` holds these frames. Their depth and flow are decoded from the chunk's latents `z0`, and encoded again.
+    Slicing `z0` would not work, because each latent depends on the frames before it.
     """
     videos = [downscale_video(overlap_rgb, models.config.output_factor)]
     length = videos[0].shape[1]

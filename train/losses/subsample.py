@@ -13,7 +13,8 @@ from ..models import pose
 def halve(batch: Batch, noise: Noise) -> Batch:
     """Downsamples a batch to half its height and width, and adapts its optical flow and intrinsics.
 
-    It keeps every second row and column, from a random offset, so that on average no edge shifts and all labels count.
+    It keeps every second row and column. Even or odd ones are chosen at random, because a fixed choice would shift
+    edges and never train on the other pixels.
     """
     row, column = divmod(int(4 * noise.uniform("kept_pixel", torch.empty(0))[0]), 2)
     size = batch.key_depth.shape[2:]

@@ -77,7 +77,7 @@ class Models:
     def activate(self, network: nn.Module | None) -> None:
         """Moves `network` to the GPU and offloads the other large networks to the CPU, to save GPU memory.
 
-        With None, all of them are offloaded. It does nothing unless `swaps_on` names a GPU.
+        With None, all of them are offloaded. It does nothing if CPU offloading is off (`swaps_on` is None).
         """
         if self.swaps_on is None:
             return
@@ -173,9 +173,9 @@ class Models:
         return self.base.context(copy_to_device(self.text(captions), image.device), self.extra_parts, image)
 
     def with_text_encoder(self) -> "Models":
-        """Returns the model with its text embedding cache replaced by the encoder that wrote it.
+        """Returns the model with a real text encoder instead of precomputed embeddings, so that it takes any prompt.
 
-        If the base model lacks that encoder, it logs a warning and keeps the cache.
+        If the base model lacks the encoder that computed the embeddings, it warns and returns the model unchanged.
         """
         if not isinstance(self.text, text_encoders.CachedText):
             return self
@@ -371,7 +371,10 @@ def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:
 
 
 def encoder_behind_cache(config: ModelConfig) -> text_encoders.T5 | None:
-    """Builds the text encoder that a model's embedding cache stands in for. Returns None if the base lacks it."""
+    """Builds the real text encoder for a model that is configured to use precomputed prompt embeddings.
+
+    Returns None if the base model does not include that encoder.
+    """
     uncached = text_cache.without_cache(config)
     try:
         encoder = text_encoder(uncached)
@@ -389,9 +392,9 @@ def load(folder: Path) -> Models:
 
 
 def _load_decoder(folder: Path, base: Base, with_branch: DecoderConfig | None) -> TemporalDPT:
-    """Loads the geometry decoder of a saved model.
+    """Loads a saved model's geometry decoder, the DPT network that predicts geometry from latents.
 
-    If `with_branch` is given, the decoder is built with these options, and its added motion branch is untrained.
+    To add a new, untrained branch for motion prediction, pass the extended decoder's config as `with_branch`.
     """
     config = DecoderConfig.model_validate_json((folder / "decoder" / "config.json").read_text())
     with torch.device("cpu"):  # it is small: every rank can read it

@@ -20,11 +20,12 @@ MAX_LEARNING_RATE = 5e-4
 
 
 def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
-    """Builds the fine-tuning recipe from the recipe with which the base model was trained.
+    """Builds a fine-tuning config from the config with which the base model was trained.
 
-    The base is the `model.base` among the `--set` options in `overrides`, or else the included model. The new recipe
-    keeps its architecture, optimizer and video sizes. It has a short phase for each of its stages, but leaves the VAE
-    frozen. Raises InputError if worldreel has not trained the base, or only its VAE.
+    The architecture, optimizer and video sizes stay the same. Each training stage is repeated briefly, except that the
+    VAE stays frozen. `model.base=...` in `overrides` selects the base, which defaults to worldreel's bundled model.
+
+    Raises InputError if the base was not trained with worldreel, or if only its VAE was.
     """
     base_overrides = [option.removeprefix("model.") for option in overrides if option.startswith("model.base=")]
     base = config.load(ModelConfig, ModelConfig(base=str(SHIPPED / "model")), base_overrides).base
@@ -85,7 +86,8 @@ def fit_to_ranks(recipe: TrainRecipe, num_ranks: int) -> TrainRecipe:
 def _adapt_for_finetuning(phase: Phase) -> Phase:
     """Turns a phase of the base model's training into a fine-tuning phase, with capped steps and learning rate.
 
-    It gets the recipe's batch size and the default form of the scene flow loss. A decoder phase trains all its layers.
+    It also resets the phase's own batch size, and any fixed weight of moving pixels in the scene flow loss. A phase
+    that trained only a part of the geometry decoder now trains all of it.
     """
     stage = phase.stage
     if isinstance(stage, Decoder | Joint) and (term := stage.decoding.scene_flow):

@@ -59,10 +59,10 @@ RESCUE_TIMEOUT = timedelta(seconds=30)
 
 @dataclass(frozen=True, kw_only=True)
 class World:
-    """Identifies this process among all ranks, and exchanges small values with them.
+    """The rank and device of this process in distributed training, with collectives for small Python values.
 
-    Its methods wait up to `TRANSFER_TIMEOUT` for the other ranks, except inside `stepping`. Sharded networks never wait
-    that long, so call `wait` between slow work and their next use.
+    Outside training steps, these collectives have a long timeout, so that one rank can do slow work such as an upload.
+    FSDP's collectives time out sooner, so call the barrier `wait` after such work, before using a sharded network.
     """
 
     rank: int
@@ -123,9 +123,9 @@ class World:
 
     @contextmanager
     def _using_group(self, group: Any) -> Iterator[None]:
-        """Temporarily uses another process group.
+        """Runs this object's collectives on another process group within a `with` block, to change their timeout.
 
-        Barriers at both ends make its timeout cover only the enclosed work.
+        All ranks synchronize on entry and on exit, so that the timeout applies only to the work inside the block.
         """
         self.wait()
         self._entered_groups.append(group)

@@ -295,12 +295,14 @@ def _stack_scene_flow(
     *,
     static: bool,
 ) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"]]:
-    """Stacks the scene flow of all frame pairs in the axes of the first camera, and returns it with its valid mask.
+    """Stacks the scene flow of all frame pairs into one array, rotated into the first camera's coordinates.
 
-    On static pixels it is exactly 0, and valid wherever depth is. In a `static` scene, `fields` can only mark further
-    pixels as invalid. To save memory, each element of `fields` is set to None once it is copied.
+    Returns the array and its validity mask. Static pixels get exactly 0, and with `static` all pixels do. To save
+    memory, each element of the input `fields` is set to None once it is copied.
     """
     vectors = np.zeros((*dynamic.shape, 3), np.float32)
+
+    # The zero motion of a static pixel is valid wherever its depth is.
     valid = ~dynamic
     if clip.depth is not None:
         valid &= clip.depth.valid[0 : len(dynamic) * stride : stride]

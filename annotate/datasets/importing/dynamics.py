@@ -154,25 +154,27 @@ def _find_moving_by_scene_flow(
 ) -> Bool[np.ndarray, "T H W"]:
     """Computes a motion mask by marking the pixels whose scene flow exceeds rounding error.
 
-    In latent frames (every fourth), the scene flow to the next latent frame counts too. With instances, the background
-    is always static, and pixels without scene flow follow the majority of their instance. Without instances, a last
-    frame that has no scene flow gets the previous frame's mask, propagated by optical flow.
+    If instance masks are given, only pixels on an instance can be marked.
     """
     meter = _estimate_meter(clip)
     z = clip.depth.z if clip.depth is not None else np.zeros(clip.shape, np.float32)
     dynamic = np.zeros(clip.shape, bool)
+
+    # Every fourth frame may also have scene flow over four frames, which counts too.
     latent_frames = range(0, clip.shape[0], KEY_STRIDE)
     for t, field in [*enumerate(flows.scene_flow), *zip(latent_frames, flows.key_scene_flow)]:
         if field is not None:
             length = np.linalg.norm(field.values, axis=-1)
             dynamic[t] |= (length > np.maximum(MIN_MOTION_M * meter, MIN_MOTION_OF_Z * z[t])) & field.valid
 
+    # Without instances, a last frame that lacks scene flow gets the previous mask, warped by optical flow.
     if instances is None:
         last_flow = flows.forward[-1] if flows.forward else None
         if flows.scene_flow[-1] is None and last_flow is not None and clip.depth is not None:
             dynamic[-1] = _propagate_mask_to_last_frame(clip, last_flow, dynamic[-2])
         return dynamic
 
+    # Pixels without scene flow count as moving if most of their instance's other pixels move.
     for instance in range(1, int(instances.max(initial=0)) + 1):
         mask = instances == instance
         has_scene_flow = np.stack(
@@ -321,11 +323,10 @@ def _reprojected_fraction(
     a: int,
     b: int,
 ) -> tuple[float, float] | None:
-    """Measures which fraction of an instance's interior pixels in frame `a` reproject onto the instance in frame `b`.
+    """Measures how well an object is explained as static, by reprojecting its pixels from frame `a` into frame `b`.
 
-    Their depth must match too. Returns the fraction with a tolerance of one pixel and the exact fraction, or None if
-    there are too few pixels. Pixels that are occluded or out of view do not count, nor do those that land on unknown
-    depth near an instance, which may occlude them. Unknown depth elsewhere is sky, and counts as a miss.
+    Returns the fraction that lands on the object at the expected depth, twice: with a tolerance of one pixel, and with
+    none. Occluded and out-of-view pixels are ignored. Returns None if too few pixels remain.
     """
     assert clip.depth is not None
     assert clip.cameras is not None
@@ -346,6 +347,8 @@ def _reprojected_fraction(
     near = cv2.erode(np.where(z[b] > 0, z[b], np.inf).astype(np.float32), box)
     far = cv2.dilate(z[b], box)
     near_instance = cv2.dilate(mask[b].astype(np.uint8), box)
+
+    # Unknown depth near an instance may be an occluder, and is ignored. Elsewhere it is sky, and counts as a miss.
     unknown = (z[b] <= 0) & (cv2.dilate((mask[b] | others[b]).astype(np.uint8), np.ones((5, 5), np.uint8)) > 0)
     images = np.stack((near_instance, near, far, unknown, mask[b], z[b]), axis=-1).astype(np.float64)
     near_instance, near, far, unknown, on_instance, exact_z = warp.sample(

@@ -68,9 +68,10 @@ def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, sou
 
 
 def _find_similar_frames(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.ndarray:
-    """Takes a few frames of each clip as probes, and finds the clips of other videos with the most similar frames.
+    """Finds candidates for duplicate clips, by a nearest-neighbor search over thumbnails of their frames.
 
-    Returns a structured array with the `probe`, the matching `clip` and their `distance`.
+    A few query frames of each clip are compared with the frames of other videos. Returns a structured array of the best
+    matches: the query frame's index (`probe`), the matching `clip` and their `distance`.
     """
     from scipy.spatial import KDTree
 

@@ -92,9 +92,9 @@ class Placement:
         return any(self._starting.values())
 
     def expects_workers(self, kind: TaskKind) -> bool:
-        """Returns whether workers for this kind of task are still starting, and may add other machines or GPUs.
+        """Tells whether more machines or GPUs may soon be available for this kind of task, as workers are starting.
 
-        A worker is no longer expected after the start timeout, because a full cluster may never start it.
+        Workers that have exceeded the start timeout do not count, because a full cluster may never start them.
         """
         newest = next(reversed(self._starting[kind].values()), None)
         has_devices = self._on_cluster or (self.has_several_gpus and kind == "annotate")
@@ -180,12 +180,13 @@ class Placement:
     def _take_next_task(self, worker: int, machine: Machine) -> PendingTask | None:
         """Takes the most urgent waiting task that this worker can run now, or returns None.
 
-        A task that ran out of memory comes first: it goes to the machine with the most memory, which labels no other
-        clip meanwhile. Retries come next, and new tasks last.
+        Retries after an out-of-memory error come first, then other retries, and then new tasks.
         """
         kinds = self.workers[worker].kinds
         if self.workers[worker].at_first and self.is_starting:
             kinds -= {"annotate"}  # this worker begins without models, and leaves labeling to the others
+
+        # An out-of-memory task is retried on the machine with the most memory, which labels no other clip meanwhile.
         if machine.num_alone:
             kinds -= {"annotate"}
         elif self._alone and self._is_on_largest(worker, self._alone[0].task.kind):
@@ -202,9 +203,10 @@ class Placement:
         return self.backlog.take(kinds, partial(self._fits, machine))
 
     def _is_on_largest(self, worker: int, kind: TaskKind) -> bool:
-        """Returns whether this worker is on the GPU or machine that retries tasks after they ran out of memory.
+        """Tells whether this worker is on the machine with the most RAM, where out-of-memory tasks are retried.
 
-        The choice prefers hardware that is known to work for this kind of task, and then the machine with the most RAM.
+        One device (a GPU or a machine) is chosen for each kind of task. A device that is known to work is preferred
+        even to one with more RAM.
         """
         if kind not in self.workers[worker].kinds:
             return False

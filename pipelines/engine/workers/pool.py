@@ -75,9 +75,9 @@ class InlinePool:
 
 
 class LocalPool:
-    """Runs workers as subprocesses of this machine, each supervised by a `Guard` in its own thread.
+    """Runs workers as subprocesses of this machine, each with a thread that enforces its time and memory limits.
 
-    A process for shared networks starts with the first call to it.
+    Several workers may share their neural networks through one extra process, which starts on first use.
     """
 
     def __init__(self, workers: Sequence[Worker]) -> None:

@@ -66,10 +66,10 @@ def read_clips(
     sequences: Mapping[str, RealSequence],
     static: Collection[str] = (),
 ) -> Iterator[tuple[str, AnnotatedClip, GroundTruth | None]]:
-    """Yields (sequence name, clip, ground truth) for each row, and loads one sequence's ground truth at a time.
+    """Loads the annotated clips of benchmark sequences, and yields (sequence name, clip, ground truth) for each.
 
-    The sequences named in `static` are marked as having no moving objects. Raises InputError if a clip lacks cameras,
-    depth or motion masks.
+    Ground truth is loaded one sequence at a time. `static` names the sequences that have no moving objects. Raises
+    InputError if a clip lacks cameras, depth or motion masks.
     """
     for name, group in itertools.groupby(rows, key=lambda entry: entry[0]):
         read_truth = sequences[name].ground_truth

@@ -58,7 +58,7 @@ class ReferenceVerdicts:
     def from_errors(cls, errors: Sequence[Mapping[str, float]], rule: Rule) -> "ReferenceVerdicts":
         """Derives each clip's correct verdict, such as "keep" or "wrong depth", from its errors against ground truth.
 
-        A clip that violates the accuracy requirements of `rule` is marked with the first label that does.
+        `rule` says how accurate each label must be. If several labels are wrong, the verdict names the first.
         """
         marks = []
         for clip_errors in errors:
@@ -189,10 +189,15 @@ def _count_rejected(
 def _rate_thresholds(
     judged: JudgedTable, reference: ReferenceVerdicts, recipe: CurateRecipe, criteria: Sequence[Criterion]
 ) -> Iterator[Sequence[object]]:
-    """Yields a table row for each rejection threshold, which shows how well it separates right from wrong clips.
+    """Yields a report row for each rejection threshold, which shows how well it detects clips with wrong labels.
 
-    A row counts the rejected clips, the wrong ones among them, and the right ones that nothing else rejects. It then
-    gives the value within which 95 % of the right clips lie, and the score's rank correlation with each true error.
+    After the score and its threshold, the columns are:
+
+    * the number of clips that it rejects;
+    * how many of those really have wrong labels;
+    * how many correct clips are lost to this threshold alone;
+    * the threshold that would keep 95 % of the correct clips;
+    * the score's rank correlation with each error against ground truth.
     """
     right = reference.right
     is_only_failure = judged.count_failures() == 1

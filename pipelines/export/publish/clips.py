@@ -122,9 +122,9 @@ def raise_if_incomplete(published: PublicationSummary) -> None:
 
 @contextlib.contextmanager
 def _discard_on_refusal(origin: SourceDataset, folder: str) -> Iterator[None]:
-    """If the `with` block raises InputError, deletes removed clips from the leftovers of an interrupted `publish`.
+    """Makes sure that clips which the user has deleted do not survive in the files of an unfinished `publish`.
 
-    Otherwise, clips that the user has removed from the dataset would survive in those unfinished files.
+    If the `with` block raises InputError, the unfinished files in `folder` that may hold such clips are deleted.
     """
     try:
         yield
@@ -141,15 +141,17 @@ def _start_grouping(origin: SourceDataset, which: ClipFilter, published: Publica
 
 
 def _check_update(target: Output, origin: SourceDataset, *, is_for_hub: bool, redo: bool) -> None:
-    """Raises InputError if publishing would overwrite a user's file or, without `redo`, lose published data.
+    """Raises InputError if publishing into the folder `target` would destroy something that is already there.
 
-    For the Hub, `target` is the dataset's own upload folder, so it is not checked for clips of another dataset.
+    The user's own files are always protected. Clips, labels and metadata that were published earlier are protected
+    unless `redo` is set.
     """
     upgrade.check_card(target, hub.CARD)
     target.check_names([hub.CARD, READER, PREVIEWS])
     if redo:
         return
 
+    # Uploads to the Hub are prepared inside the dataset's own folder, so only other targets need these checks.
     if not is_for_hub:
         existing.check_same_clips(target, origin)
         existing.check_same_labels(target, origin)
@@ -159,7 +161,7 @@ def _check_update(target: Output, origin: SourceDataset, *, is_for_hub: bool, re
 def _plan_shards(
     target: Output, origin: SourceDataset, groups: Iterable[plan.RowGroup], published: PublicationSummary
 ) -> list[plan.PlannedShard]:
-    """Plans one output shard for each group of clips, and shows a progress bar for large datasets."""
+    """Prepares the jobs that write each group of clips as a published shard. Large datasets get a progress bar."""
     plan_shard = functools.partial(plan.plan_shard, target, origin, published.codec)
     planned = []
     with messages.ProgressBar() as bar:
@@ -222,9 +224,10 @@ def _draw_preview(origin: SourceDataset, row: IndexRow) -> np.ndarray:
 
 
 def _choose_output_folder(dataset_folder: str, dest: str) -> str:
-    """Returns the folder that `publish` writes: `dest` itself or, for the Hub, an upload folder inside the dataset.
+    """Returns the folder into which the published dataset is written, which is normally `dest`.
 
-    Raises InputError if a dataset for the Hub is in a bucket, or is only a partial copy.
+    If `dest` is a Hugging Face repository, it is a staging folder inside the dataset. In that case, InputError is
+    raised if the dataset is in a bucket or lacks some of its shard files.
     """
     if (repository := hub.parse_repository(dest, "dataset")) is None:
         return dest

@@ -65,9 +65,10 @@ def group_rows(origin: SourceDataset, which: ClipFilter, published: PublicationS
 
 
 def plan_shard(target: Output, origin: SourceDataset, codec: Codec, group: RowGroup) -> PlannedShard:
-    """Plans one shard of a published dataset, and writes its index rows to a temporary file for the workers.
+    """Prepares the job of writing one shard of a published dataset: lists its clips and estimates its size.
 
-    If an earlier command has already written the same shard, the plan has no clips.
+    The clips' metadata is saved in a temporary file for the workers. If an earlier run has already written the same
+    shard, the returned job has no clips.
     """
     stem, rows = group
     fingerprint = origin.fingerprint(rows, codec, _VERSION)

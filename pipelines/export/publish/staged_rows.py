@@ -24,7 +24,7 @@ class PlannedClip(NamedTuple):
 
 
 def encode_rows(rows: list[IndexRow], codec: content.Codec) -> tuple[bytes, list[PlannedClip]]:
-    """Serializes index rows as JSON lines, and returns the bytes together with each clip's offset and size."""
+    """Serializes the metadata of clips as one JSON line each. Returns the bytes, and the byte range of each line."""
     lines = bytearray()
     clips = []
     for row in rows:

@@ -86,9 +86,10 @@ class MovingPointTracker:
         self._extend(later, points[comparison.is_alike], p_world[comparison.is_alike], True)
 
     def _follow_neighbors(self, t: int, later: int, points: Indices) -> None:
-        """Extends tracks that have no usable flow to the frame `later`, by the motion of nearby points of their object.
+        """Advances points without usable optical flow from frame `t` to `later`, by moving them with their neighbors.
 
-        A point becomes visible again if it lands on its object at the right depth, and looks as in its query frame.
+        The neighbors are tracked points on the same object. A point is marked as visible again if it lands on that
+        object at the expected depth, and looks as it did where its track began.
         """
         surfaces = self._surfaces
         owners = self._owners[points]

@@ -22,9 +22,10 @@ from .network import Renderer
 
 
 def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
-    """Generates latents from each clip's first frame, and computes the renderer's losses against the true clip.
+    """Computes the training losses of the renderer, the network that sharpens generated videos.
 
-    If `stage.latent_weight` is positive, the transformer is trained too, with an added loss on the latents.
+    A video is generated from each clip's first frame, sharpened, and compared with the real clip. If
+    `stage.latent_weight` is positive, the diffusion transformer is trained too, with an added loss on its latents.
     """
     assert isinstance(models.renderer, Renderer)
     coarse = detail.downscale_video(normalize_rgb(batch.rgb), models.config.detail)

@@ -20,11 +20,11 @@ from ....shared.output import Output, RecordEntry, checksums
 
 
 def register(locked_folder: Output, json_name: str, content: bytes, trained_steps: range = range(0)) -> None:
-    """Notes in the run folder's metadata that a new checkpoint or model belongs to the run.
+    """Adds a new checkpoint or saved model to the training run's list of valid ones.
 
-    It is identified by the name and the content of its JSON file. Call this before writing that file.
-    `trained_steps` are the steps since the previous checkpoint. Checkpoints that were registered for these steps come
-    from an earlier attempt, and are marked as abandoned.
+    Call this before writing its JSON file, whose name and `content` identify it. `trained_steps` are the steps since
+    the previous checkpoint. Any older checkpoint within them is left from an earlier attempt, and is marked as
+    obsolete.
     """
     entries = _read_entries(locked_folder, json_name)
     superseded = {
@@ -35,10 +35,10 @@ def register(locked_folder: Output, json_name: str, content: bytes, trained_step
 
 
 def abandon_after(locked_folder: Output, json_name: str, step: int, folders: Iterable[AnyPath]) -> None:
-    """Marks the checkpoints or models after `step` as abandoned, so that they are not used after a rewind.
+    """Marks the checkpoints or saved models after `step` as obsolete, when training goes back to that step.
 
-    Each is recognized by the checksum of its file `json_name`. Any of the `folders` that is not registered yet is
-    registered first.
+    `folders` are the existing ones. Each is remembered by the checksum of its JSON file `json_name`, so it stays
+    obsolete even if a backup restores it later.
     """
     entries = _read_entries(locked_folder, json_name)
     for folder in folders:

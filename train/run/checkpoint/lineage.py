@@ -70,8 +70,8 @@ def record_training_data(history: TrainingHistory, run_folder: AnyPath, dataset_
 def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancestry, LicenceCounts]:
     """Collects the licences of all clips that a model was trained on, for its model card.
 
-    Returns the earlier runs that produced its base model, and this run's number of clips under each licence. Both
-    combine the licences that were recorded during training with those that the datasets state now.
+    Licences may have been corrected since training, so both the recorded and the current ones count. Returns the
+    earlier training runs behind the base model, with their licences, and this run's clip count for each licence.
     """
     ancestry = ancestry_of(history)
     clip_table = _list_clips(history, run_folder, ancestry)
@@ -217,7 +217,7 @@ def _terms(clips: LicensedClips) -> Terms:
 
 
 def _count_licences(clips: pa.Table) -> LicenceCounts:
-    """Counts these clips by dataset and licence, as their shard indexes state it now.
+    """Looks up the current licence of each clip in its dataset, and counts the clips by dataset and licence.
 
     A None in the result means that some clips were not found, so that their licences are unknown.
     """

@@ -15,7 +15,10 @@ from ..data import Data
 
 
 class StoredFormats:
-    """The frame rates, lengths and sizes of the clips that a run trains on. Only their usable frames count."""
+    """Summarizes the frame rates, lengths and resolutions of the training clips, for the overview before a run.
+
+    A clip's length counts only the frames that training can use.
+    """
 
     def __init__(self, recipe: TrainRecipe, data: Data) -> None:
         """Counts the training clips by frame rate and shape, and those that are longer than their samples."""
@@ -41,7 +44,10 @@ class StoredFormats:
         return lines
 
     def describe_mixed_rates(self) -> str:
-        """Returns advice on training at one frame rate, or "" if the clips have only one or are unlabeled."""
+        """Returns a note that the training clips differ in frame rate, with advice on how to avoid that.
+
+        Returns "" if they all have the same rate, or if the run trains on unlabeled videos.
+        """
         rates = self._formats.rates
         if len(rates) < 2 or not self._is_annotated:
             return ""
@@ -68,7 +74,7 @@ class StoredFormats:
 
 
 def _group_clips(recipe: TrainRecipe, data: Data) -> Iterator[tuple[float, tuple[int, int, int], int]]:
-    """Yields each combination of frame rate and shape in the run's splits and datasets, with its number of clips."""
+    """Counts the training clips by format, and yields (fps, (frames, height, width), number of clips)."""
     min_frames = min(size.frames for size in data.sizes)
     clips = load_clips(data.selection, data.stream.splits, recipe.partial_clips, min_frames)
     sampled_datasets = [dataset for dataset, _ in data.stream.sources()]
