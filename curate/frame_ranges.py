@@ -53,9 +53,10 @@ def reduce_by_frame_range(
 
 @functools.lru_cache(maxsize=1 << 16)
 def lost_frames(failed: int, num_frames: int) -> tuple[Frames, ...]:
-    """Returns the frames to exclude from training, given a bit mask of the frame ranges that failed a check.
+    """Returns the frame ranges of a clip to exclude from training because they failed a quality check.
 
-    If most ranges fail, all frames are excluded, because the others may have passed by luck.
+    A clip is checked in short segments, and bit i of `failed` is set if segment i failed. If most segments failed, the
+    whole clip is excluded, because the others may have passed by luck.
     """
     ranges = split(num_frames)
     good = [frame_range for number, frame_range in enumerate(ranges) if not failed >> number & 1]

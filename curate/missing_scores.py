@@ -63,7 +63,7 @@ class MissingScores:
 
 
 class InstalledChecks:
-    """The checks of this installation that measure scores, including plug-ins."""
+    """Lists the scores that the built-in and plug-in quality checks compute, to find those that a clip still lacks."""
 
     def __init__(self) -> None:
         """Lists the scores to expect from the built-in and plug-in quality checks, and hashes each check's code."""

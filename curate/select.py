@@ -85,9 +85,10 @@ def curate(
 def _select(
     dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str], target: str, *, dry_run: bool
 ) -> Summary:
-    """Judges each clip, decides duplicates, weights and splits over all clips, and returns the statistics.
+    """Curates a dataset: filters and deduplicates its clips, and assigns sampling weights and train/test splits.
 
-    Unless this is a `dry_run`, it writes the selection, its options and the manual reviews (`marks`) to `target`.
+    Returns summary statistics. Unless this is a `dry_run`, the result is written to the folder `target`, together with
+    the recipe and the user's manual reviews (`marks`).
     """
     summary = Summary()
     sample = ScoreSample(recipe.report.sample)
@@ -172,7 +173,7 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
 
 
 def _rebatch(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Regroups tables into batches of up to `BATCH` rows, because judging has a fixed cost per table."""
+    """Merges and splits tables into batches of up to `BATCH` rows, because curating many small tables is slow."""
     pending: list[pa.Table] = []
     num_rows = num_bytes = 0
     for table in tables:
@@ -198,9 +199,10 @@ def _concatenate(tables: list[pa.Table]) -> pa.Table:
 def _build_preliminary_rows(
     judged: JudgedTable, source_hashes: UInt64[np.ndarray, " N"], recipe: CurateRecipe, shard_prefix: str
 ) -> pa.Table:
-    """Builds the rows of `selection.parquet` for a batch of clips, from the results of thresholds and filters.
+    """Tabulates the results of per-clip curation: each clip's verdict, reasons, sampling weight and usable frames.
 
-    Duplicates, balancing and splits are applied later, so the table also has the helper columns that they need.
+    The rows are a draft of `selection.parquet`. Deduplication, balancing and the train/test split follow later, so the
+    table also has the helper columns that they need.
     """
     table = judged.table.select([name for name in _COPIED if name in judged.table.column_names])
     num_frames = judged.table["num_frames"].fill_null(0).to_numpy()
@@ -261,9 +263,10 @@ def _kept_frames(num_frames: int, failed: int) -> dict[str, Any]:
 
 
 def _encode_label_exclusions(num_frames: int, *excluded: int) -> dict[str, Any]:
-    """Builds the selection's columns that say which of a clip's labels are excluded from training in which frames.
+    """Encodes the frames in which each label of a clip must not be trained on, as columns of `selection.parquet`.
 
-    `excluded` has a bit mask of frame ranges for each label in `JUDGED`, or `ABSENT` if the clip lacks the label.
+    `excluded` has one bit mask for each label in `JUDGED`, such as depth. Bit i excludes segment i of the clip, and the
+    value `ABSENT` means that the clip lacks the label.
     """
     frames_by_label = {
         label: frame_ranges.lost_frames(range_mask, num_frames)
@@ -288,9 +291,10 @@ def _finalize_selection(
     summary: Summary,
     previous: _PreviousSelection | None,
 ) -> Iterator[pa.Table]:
-    """Yields the final selection in batches, sorted by clip hash, with each clip's verdict, weight and split.
+    """Yields the final curation table in batches: whether each clip is kept, its sampling weight and its split.
 
-    On the way, it adds their statistics to `summary`, including the differences from the `previous` selection.
+    Rows are sorted by the hash of the clip ID. Their statistics are added to `summary`, including what has changed
+    since the `previous` curation.
     """
     evaluation = EvaluationSets(recipe.evaluation_clips)
     composition = facets.Composition()
@@ -316,9 +320,10 @@ def _finalize_selection(
 def _finalize_verdicts(
     clip_hashes: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe
 ) -> pa.Table:
-    """Decides which clips of a batch are kept, and computes their sampling weights.
+    """Decides which clips of a batch are kept for training, and computes their sampling weights.
 
-    It combines each clip's own verdict with the dataset-wide results in `corpus`: duplicates, caps and balancing.
+    A clip that passed its quality checks can still be dropped or reweighted by the dataset-wide decisions in `corpus`,
+    for example because it is a duplicate or its category has too many clips.
     """
     level = table["level"].to_numpy().copy()
     reasons = table["reasons"]

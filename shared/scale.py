@@ -39,9 +39,9 @@ def least_reliable(sources: Iterable[ScaleSource]) -> ScaleSource:
 
 
 def scores_for(source: ScaleSource) -> dict[str, float]:
-    """Encodes where an imported clip's metric scale comes from as numeric flags, to be stored among its scores.
+    """Encodes how a clip's metric scale was obtained as numbers, which can be stored with its quality scores.
 
-    `source_of_meters` decodes them.
+    For example, "network" gives `{"is_scale_guessed": 1.0}`. `source_of_meters` decodes them.
     """
     if source == "arbitrary":
         return {}

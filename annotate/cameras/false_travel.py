@@ -62,7 +62,10 @@ def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal)
 
 
 def _measure_relief(views: Views, travel: Solution, inverse_depth: Float[Tensor, "K N"]) -> float:
-    """Returns the ratio of far to near depth among a keyframe's static points, as the median over the keyframes."""
+    """Measures how much the static scene varies in depth, to tell whether it is flat like a wall.
+
+    Returns the ratio of far to near depth, as the median over the keyframes. A wall that faces the camera gives 1.
+    """
     problem = views.coarse
     flow_weight = torch.zeros_like(travel.static).index_add_(0, problem.edges[:, 0], problem.weight)
     is_usable = (flow_weight > bundle.CONFIDENT) & (travel.static > 0.5) & (inverse_depth > 0)

@@ -95,6 +95,7 @@ class GeometryCrafter(Annotator):
 
     @model_validator(mode="after")
     def _check_overlap_is_below_window(self) -> "GeometryCrafter":
+        """Raises InputError unless the sliding windows of frames overlap by less than their length."""
         if self.overlap >= self.window:
             raise InputError(
                 f"windows of {self.window} frames overlap by {self.overlap}; depth.overlap must be smaller than "

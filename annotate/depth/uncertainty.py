@@ -52,9 +52,10 @@ def estimate_sigma(
 
 
 def _compare_with_parallax(log_z: Map, inverse_depth: Map, precision: Map, prior_sigma: Map) -> Map:
-    """Returns the standard deviation of a frame's log depth, from a prior and from its difference to triangulation.
+    """Estimates the per-pixel error of a frame's depth map by comparing it with triangulated depth.
 
-    `inverse_depth` and `precision` are triangulated. Pixels at which `log_z` is NaN keep `prior_sigma`.
+    Returns the standard deviation of `log_z`. It falls back to `prior_sigma` where there is little parallax or no
+    depth. `inverse_depth` and `precision` come from the triangulation.
     """
     is_known = np.isfinite(log_z)
     log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))

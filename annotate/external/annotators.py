@@ -93,7 +93,10 @@ class External(_ExternalModel):
     provides: ClassVar = tuple(_MAIN_ARRAYS)
 
     def stages(self, key: str) -> tuple[Stage, ...]:
-        """Returns a labeling stage that must produce depth or cameras (`key`), and may produce the other labels too."""
+        """Defines the step of the labeling pipeline that runs this external model.
+
+        `key` names the label that the model must produce: "depth" or "cameras". Its other outputs are optional.
+        """
         required_label = "raw_depth" if key == "depth" else key
         offers = tuple(label for label in self.provides if label != required_label)
         load = partial(self.load, _MAIN_ARRAYS[required_label])
@@ -221,9 +224,9 @@ class _ModelOutput:
         )
 
     def scene_flow(self, depth: RawDepth | None) -> RawSceneFlow:
-        """Returns the external model's scene flow in each frame's camera axes, with the depth that gives its scale.
+        """Reads the scene flow that an external model predicted, and expresses it in each frame's camera axes.
 
-        If the model also wrote poses, its vectors are in world axes, and are rotated here.
+        The result includes the model's `depth`, which defines the unit of the vectors.
         """
         if depth is None:
             raise self._format_error("scene_flow without z", "both, because the depth gives the unit")
@@ -231,6 +234,8 @@ class _ModelOutput:
         vectors = self._read_resized_maps("scene_flow", is_scene_flow=True).astype(np.float32)
         valid = np.isfinite(vectors).all(-1) & depth.valid[:-1]
         vectors[~valid] = 0
+
+        # A model that predicts poses gives its scene flow in world axes.
         if "world_from_cam" in self.arrays:
             rotations = self._read_finite_array("world_from_cam", (len(depth.z), 4, 4))[:-1, None, :3, :3]
             vectors = vectors @ rotations.astype(np.float32)

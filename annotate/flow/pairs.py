@@ -36,11 +36,10 @@ class _TrackedPoints(NamedTuple):
 
 
 class PairFlows:
-    """Computes and caches the optical flow between any two frames of one clip. It is itself a `FlowModel`.
+    """Computes and caches the optical flow between any two frames of one clip. It can stand in for a `FlowModel`.
 
-    The wrapped model runs only on adjacent frames. Flow between other frames is chained and then refined, because small
-    steps cannot jump to the next tile of a repeated texture. The steps of a chain are the "direct" pairs: adjacent
-    frames, adjacent latent frames (every fourth), and the pairs given to `PairFlows.add_direct_pairs`.
+    The wrapped model runs only on adjacent frames. Flow between distant frames is composed of shorter steps and then
+    refined, because a long step could match the wrong tile of a repeated texture.
     """
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, larger: "PairFlows | None" = None) -> None:
@@ -127,9 +126,9 @@ class PairFlows:
 
     @cached_property
     def adjacent(self) -> Flow:
-        """The flow between adjacent frames.
+        """The forward and backward optical flow between all adjacent frames of the clip.
 
-        All stages get the same object, so `warping.reduced` reduces it only once.
+        All callers get the same object, so that they also share its cached downsampled versions.
         """
         flow = self.with_stride(1)
         self.remember(flow)  # the cache then holds views of it instead of a second copy
@@ -141,10 +140,10 @@ class PairFlows:
         return self._fields[pair]
 
     def _compute(self, first: int, last: int) -> None:
-        """Computes and caches the flow between two frames, in both directions.
+        """Computes the forward and backward optical flow between two frames, and caches both.
 
-        It is downsampled from a higher resolution if possible. Otherwise, distant frames are chained through the frames
-        between them, and for adjacent frames the model runs on the whole clip at once.
+        Flow is downsampled from the full-resolution clip where possible. Otherwise, adjacent frames get it from the
+        flow model, and distant frames by composing the flow of the frames in between.
         """
         both_ways = (first, last), (last, first)
         if self._larger is not None and last in self._larger._direct[first]:
@@ -199,9 +198,10 @@ class PairFlows:
         return [(first, last)] if last in self._direct[first] else self._steps_between(first, last)
 
     def _steps_between(self, first: int, last: int) -> list[Pair]:
-        """Finds the shortest sequence of frame pairs whose flow fields can be composed to lead from `first` to `last`.
+        """Splits the span between two distant frames into the fewest shorter steps whose optical flow can be composed.
 
-        It uses only pairs that are marked for direct flow, and never the pair (`first`, `last`) itself.
+        For example, 0 to 9 becomes [(0, 4), (4, 8), (8, 9)]. A step connects adjacent frames, consecutive multiples of
+        four, or a pair that was registered with `add_direct_pairs`.
         """
         sign = 1 if last > first else -1
         chains: dict[int, list[Pair]] = {first: []}
@@ -214,10 +214,10 @@ class PairFlows:
         return chains[last]
 
     def at_most(self, long_side: int) -> "PairFlows":
-        """Returns a flow cache for the same clip, downscaled to at most `long_side` pixels, for estimating geometry.
+        """Returns the optical flow cache of this clip downscaled to at most `long_side` pixels on its longer side.
 
-        That cache refines the flow between adjacent frames with DIS, unless it came from DIS. This cache, and so the
-        stored labels, keep the model's own flow.
+        It is used to estimate geometry. It refines other models' flow with OpenCV's DIS optical flow, which does not
+        affect the stored flow labels.
         """
         scale = min(1.0, long_side / max(self.size))
         small = (round(self.size[0] * scale), round(self.size[1] * scale))
@@ -278,9 +278,10 @@ class PairFlows:
         return torch.from_numpy(worst).to(points)
 
     def _track_points(self, chain: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:
-        """Follows points along the flow of a sequence of frame pairs, accumulating their forward-backward error.
+        """Tracks points by optical flow through a `chain` of frame pairs, such as ((0, 4), (4, 5)).
 
-        `cache` holds the result for each prefix of the sequence, with the starting points under the empty prefix.
+        Their forward-backward error is summed on the way. The caller puts the start points in `cache[()]`. Intermediate
+        results are cached there too, so that chains which begin alike share work.
         """
         if chain not in cache:
             uv, cycle, trust = self._track_points(chain[:-1], cache)

@@ -51,7 +51,10 @@ class Origins(NamedTuple):
 
 
 class Neighbor(NamedTuple):
-    """One of the two frames from which a frame between them is interpolated, with the warp that leads into it."""
+    """An earlier or later frame from which depth or masks are interpolated to a target frame along optical flow.
+
+    `coordinates` says where each pixel of the target lies in this frame, and `trust` how reliable that match is.
+    """
 
     frame: int
     share: float

@@ -36,10 +36,12 @@ class FrameRange:
 
 
 def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[FrameRange]:
-    """Splits a shot into frame ranges wherever its frame rate changes or its timestamps have a gap.
+    """Splits a video shot into frame ranges wherever its frame rate changes or its timestamps have a gap.
 
-    Consecutive ranges with fewer than `min_frames` frames are merged into one of variable rate, unless a gap separates
-    them. A time step of up to `longest_step` seconds never prevents such a merge.
+    Args:
+        seconds: The timestamp of each frame.
+        min_frames: Adjacent ranges that are shorter than this are merged, though never across a gap.
+        longest_step: Frames that are at most this many seconds apart never count as a gap when merging.
     """
     steps = np.diff(seconds)
     typical_steps = _local_median_steps(seconds)

@@ -15,9 +15,10 @@ from .seam_pose import Join
 
 
 def has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
-    """Returns whether two adjacent clips that could not be aligned disagree on focal length or on camera translation.
+    """Returns whether any two consecutive clips that failed to align have contradictory camera estimates.
 
-    One of them is then probably wrong as a whole, which no relative pose between them can correct.
+    Either their focal lengths differ, or the camera translates in only one of them. One whole clip is then probably
+    wrong, so a better relative pose would not help.
     """
     for earlier, later in pairwise(links):
         if later.join is not None:
@@ -32,9 +33,10 @@ def has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
 def bridge_seams(
     clips: Sequence[ClipSummary], adjusted: Sequence[Placement], inlier_shares: Sequence[float]
 ) -> list[ClipSummary]:
-    """Fills in the missing relative poses and scales between adjacent clips from their joint bundle adjustment.
+    """Connects the consecutive clips of a video whose relative camera pose could not be measured directly.
 
-    Clips whose focal lengths disagree stay unconnected. Returns the updated clips.
+    The missing pose and scale are taken from `adjusted`, the result of bundle adjustment over all the clips. Clips
+    whose focal lengths disagree stay unconnected. Returns the updated clips.
     """
     bridged = list(clips)
     for index, (earlier, later) in enumerate(pairwise(clips)):
@@ -54,9 +56,10 @@ def bridge_seams(
 
 
 def _adjusted_unit(cameras: Cameras, adjusted: Placement) -> float:
-    """Returns the factor by which the joint bundle adjustment has rescaled a clip.
+    """Returns the factor by which a clip's scene was scaled when it was bundle-adjusted together with other clips.
 
-    It is taken from the camera path if the camera translates, because that is more precise than the depth.
+    If the camera translates, the factor compares the size of its path after and before. Otherwise it is the change in
+    depth scale, which is less precise.
     """
     if not seam_pose.has_translation(cameras):
         return math.exp(adjusted.log_scale)

@@ -93,9 +93,9 @@ def estimate_join(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matc
 
 
 def imported_join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join | None:
-    """Computes the relative pose and scale of two consecutive clips whose cameras were imported from one file.
+    """Computes the relative pose and scale of two consecutive clips from their video's imported camera trajectory.
 
-    Returns None unless both clips have recorded their first pose in that file.
+    Each clip's metadata must hold the pose at which it starts in that trajectory. Otherwise the result is None.
     """
     earlier_pose, later_pose = (clip.provenance.get("import", {}).get("first_pose") for clip in (earlier, later))
     if earlier.cameras is None or earlier_pose is None or later_pose is None:
@@ -137,10 +137,10 @@ def _check_focal_lengths(earlier: Cameras, later: Cameras) -> None:
 
 
 def _intrinsics_after_seam(earlier: Cameras, later: Cameras) -> Float64[np.ndarray, " 4"]:
-    """Chooses the intrinsics of the later clip's first frame, for estimating its pose in the earlier clip by PnP.
+    """Chooses the intrinsics with which PnP estimates the camera's motion across the boundary of two clips.
 
-    Unless they are known, they are extrapolated from the earlier clip, including its zoom. With the later clip's own
-    estimate, PnP would explain the difference in focal length by a jump along the optical axis.
+    Known intrinsics of the later clip are used as they are. Otherwise, those of the earlier clip are extrapolated by
+    one frame, because PnP would mistake a mismatch of two estimated focal lengths for motion along the optical axis.
     """
     if later.focal_source == "given":
         return later.intrinsics[0]
@@ -160,9 +160,9 @@ def _fit_scale(depth: Float[np.ndarray, " N"], later_depth: Float[np.ndarray, " 
 
 
 class _StepSolver:
-    """Solves robust PnP between 3-D points of one clip's last frame and pixels of the next clip's first frame.
+    """Estimates the camera's motion from one clip's last frame to the next clip's first frame, by robust PnP.
 
-    It starts from the identity.
+    The optimization starts from zero motion.
     """
 
     def __init__(

@@ -245,10 +245,10 @@ def _depth_prior(
 def _local_unknowns(
     keyframes: Int[Tensor, " B"], targets: Int[Tensor, "B D"], adjoint: Float[Tensor, "E 8 7"], num_keyframes: int
 ) -> tuple[Int[Tensor, "B W"], Float[Tensor, "B L W"]]:
-    """Maps the unknowns of each keyframe's small local system to those of the global bundle adjustment.
+    """Finds where each keyframe's normal equations belong in the global system of bundle adjustment.
 
-    Returns the global column indices that each keyframe touches, and the matrix that converts their update into that of
-    its local unknowns: the relative pose of each edge, the depth scale, and the lens.
+    A keyframe's equations use relative poses, whereas the global system uses absolute ones. Returns the global columns
+    that each keyframe touches, and the Jacobian of its own unknowns with respect to those columns.
     """
     count, degree = targets.shape
     source = KEYFRAME_PARAMS * keyframes[:, None] + torch.arange(KEYFRAME_PARAMS)

@@ -50,9 +50,9 @@ def find_static_instances(
     ids: Int32[np.ndarray, "T h w"],
     by_flow: Bool[np.ndarray, "T h w"],
 ) -> list[int]:
-    """Returns the IDs of the instances that seemed to move, but that a static scene explains after all.
+    """Finds the false positives among the objects that were detected as moving, and returns their instance IDs.
 
-    An instance really moves if reliable flow shows it, or if no static depth explains its colors in nearby frames. Only
+    An object really moves if camera motion alone cannot explain its optical flow or its colors in nearby frames. Only
     `frames` are tested. `by_flow` marks the pixels that the motion network considers moving.
     """
     assert clip.cameras is not None
@@ -90,9 +90,11 @@ def _rules_out_static(tracks: FlowTracker, neighbors: NeighborFrames, t: int, co
 def _excess_photometric_error(
     views: PosedFrames, tracks: FlowTracker, neighbors: NeighborFrames, t: int, contrast: Map
 ) -> Float32[np.ndarray, "G h w"]:
-    """Measures how much worse the best static depth explains frame t's colors than the optical flow does.
+    """Measures per-pixel evidence of object motion in frame `t`, by warping nearby frames onto it in two ways.
 
-    Returns one map for each frame distance in `GAPS`, in gray levels beyond the noise. Positive values indicate motion.
+    One warp assumes a static scene at the best-fitting depth, and the other follows the optical flow. Returns the extra
+    color error of the static warp, in gray levels beyond the noise, so positive values indicate motion. There is one
+    map for each frame distance in `GAPS`.
     """
     by_flow = neighbors.triangulate()[0].numpy().clip(1e-6)
     inverse_depths = [by_flow]

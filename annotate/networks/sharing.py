@@ -124,9 +124,10 @@ class Host:
         return answer
 
     def _run_request(self, worker: int, request: Request) -> Any:
-        """Runs a worker's chain of calls on a shared model, and returns the last result, or None for an unknown model.
+        """Serves a worker's remote call to a model of this process. Returns the result, or None for an unknown model.
 
-        A result that is a function stays in this process for later calls, and the worker gets a placeholder.
+        Calls can be chained, as in `model(frames)(prompts)`. A function that a call returns is kept here for later
+        calls, and the worker gets a handle to it.
         """
         if request.model not in self._models:
             return None
@@ -146,9 +147,9 @@ class Host:
 
 
 def _call_model(model: Any, arguments: tuple[Any, ...]) -> Any:
-    """Calls a shared model for a worker.
+    """Runs a model on the arguments that a worker process sent, and returns the result to send back.
 
-    If an annotator returns a whole clip, only the changed fields are returned, as a dictionary.
+    If the model takes a clip and returns it with new labels, the result is a dictionary of only the changed fields.
     """
     match arguments:
         case (AnnotatedClip() as clip,):
@@ -220,14 +221,16 @@ class Client:
         return self.ask(name, ()) or load()
 
     def ask(self, model: str, calls: Calls) -> Any:
-        """Calls a model in the host process, and returns the result or raises the call's exception.
+        """Makes a remote call to a model in another process, and returns its result or raises its exception.
 
-        `calls` is a chain such as `model(a)(b)`. Only its last call is sent, unless the host has lost the intermediate
-        result. A result that is a function is returned as a proxy.
+        If the model returns a function, the caller gets a proxy for it. `calls` is therefore a chain, as in
+        `model(frames)(prompts)`.
         """
         with self._lock:  # a stage may ask from several threads
             in_use = frozenset(call for remote in self._remotes for call, _ in remote.calls)
             after = calls[-2][0] if len(calls) > 1 else None
+
+            # Send only the last call, and repeat the whole chain if the host has lost the intermediate result.
             answer = self._send(Request(model=model, calls=calls[-1:], after=after, in_use=in_use))
             if isinstance(answer, _UnknownFunction):
                 answer = self._send(Request(model=model, calls=calls, in_use=in_use))
@@ -242,7 +245,10 @@ class Client:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Remote:
-    """A callable proxy for a model in another process, or for a function that `calls` to that model returned."""
+    """A proxy that forwards calls to a model in another process, so that workers can share one loaded copy.
+
+    If the model returns a function, that function gets such a proxy too.
+    """
 
     client: Client
     model: str

@@ -105,9 +105,10 @@ class SortedRows:
 
 
 def _sort_and_deduplicate(hashes: Hashes, table: pa.Table) -> tuple[UInt64[np.ndarray, " M"], pa.Table]:
-    """Sorts rows by their clip's hash, and keeps one row per clip.
+    """Sorts a table of clips by the hashes of their IDs, and keeps one row per clip.
 
-    If a clip is in several shards, the row with the best outcome stays, and among equals that of the first shard.
+    If a clip is stored in several shards, the copy that did best in the quality checks stays. Ties go to the first
+    shard.
     """
     order = np.argsort(hashes, kind="stable")
     if (hashes[order[1:]] == hashes[order[:-1]]).any():

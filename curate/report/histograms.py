@@ -40,9 +40,10 @@ class Histogram:
 
 
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
-    """Builds the report's histogram of each thresholded score that varies among the sampled clips.
+    """Builds a histogram of each quality score over a sample of clips, for the curation report.
 
-    Each also says what share of the clips would be kept if its failure threshold were raised or lowered.
+    Each also says what share of the clips a stricter or looser threshold would keep. Scores that are constant or have
+    no thresholds are skipped.
     """
     num_rejecting = np.zeros(len(sample), int)
     for _, score, side, threshold in rejecting_thresholds(recipe.checks):

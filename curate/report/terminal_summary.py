@@ -96,7 +96,11 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
 
 
 def notes(summary: Summary, out: str) -> Iterator[str]:
-    """Yields the notes that `curate` prints: unlabeled or repeated clips, advice on checks, and the depth's unit."""
+    """Yields the informational messages that are printed after a dataset was curated.
+
+    They count the clips that have no labels or are stored twice, give advice on the quality checks that flagged or
+    dropped clips, and state the unit of the depth.
+    """
     if unlabeled := summary.found - summary.status["annotated"]:
         yield (
             f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "

@@ -200,9 +200,9 @@ def _is_true(row: tables.Row, column: str) -> bool:
 
 
 def _warn_about_ignored_columns(table: tables.Table, option: str, num_overruled: int) -> None:
-    """Tells the user about columns of a `keep_list` or `drop_list` table that may not have the expected effect.
+    """Warns if the user's table of clips to keep or drop has misleading columns, such as `split`, which is ignored.
 
-    `num_overruled` is the number of rows that a `drop_list` drops although their column `keep` is true.
+    `num_overruled` counts the rows of a drop list that say `keep=true`, and are dropped anyway.
     """
     columns = set(map(tables.column_name, table.columns))
     if num_overruled:

@@ -19,9 +19,9 @@ log = logging.getLogger(__name__)
 
 
 class OpenBatches:
-    """Finds the batches of videos that `annotate` has not finished, and passes them to the scheduler.
+    """Finds the batches of videos that still need labeling, when `annotate` starts or resumes.
 
-    The batches that the dataset's manifest already lists come first. New videos of the source form further batches.
+    Unfinished batches of earlier runs come first. Then new input videos are grouped into further batches.
     """
 
     def __init__(
@@ -51,9 +51,9 @@ class OpenBatches:
     def find(self, retry_storage: Callable[[Callable[[], Any]], Any]) -> Iterator[VideoBatch]:
         """Yields each unfinished batch with the videos that still need labeling.
 
-        It runs in a background thread of the scheduler, so it sets only the totals of `progress`. `retry_storage`
-        repeats a function while storage is unavailable.
+        `retry_storage` calls a function again and again while storage is unavailable.
         """
+        # This runs in a background thread of the scheduler, so it sets only the totals of `progress`.
         for batch in self._manifest.batches(retry_storage):
             self._manifest.report(self.progress)
             entries = tuple(self._changed.replacing.get(entry.key, entry) for entry in batch.entries)
@@ -64,9 +64,9 @@ class OpenBatches:
         self._manifest.report(self.progress)
 
     def _list_videos(self) -> Iterator[Entry]:
-        """Lists the videos of the source, except duplicates of labeled videos and those that the user has removed.
+        """Lists the input videos, skipping copies of already labeled videos and videos that the user has removed.
 
-        A missing source is only a warning if all its videos were processed earlier.
+        If the input no longer exists but an earlier run has processed all of it, this warns instead of raising.
         """
         try:
             return self._changed.without_left_out(iter(self.listing))
@@ -80,7 +80,10 @@ class OpenBatches:
             return iter(())
 
     def _without_finished_videos(self, batch: VideoBatch) -> VideoBatch:
-        """Removes the videos that need no relabeling from a batch, and keeps their index rows in `finished_rows`."""
+        """Narrows a previously processed batch to the videos that must be labeled again.
+
+        The clip metadata of the other videos is carried along in the result's `finished_rows`.
+        """
         to_label = []
         finished_rows = []
         for entry in batch.entries:

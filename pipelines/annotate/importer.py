@@ -29,9 +29,9 @@ _MAX_WARNINGS = 5
 
 @dataclass(frozen=True, kw_only=True)
 class MatchedLabels:
-    """The result of matching an imported file of camera poses to the frames of its video.
+    """Records which pose in an imported camera file belongs to which frame of its video.
 
-    It is computed once when the video is cut, and stored for the workers that label the video's clips.
+    It is computed once, when the video is split into clips, and saved for the workers that label those clips.
     """
 
     frames: list[int]
@@ -156,7 +156,7 @@ def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip)
 
 
 def _describe_partial_range(frames: np.ndarray, video: Video, entry: Entry) -> str:
-    """Returns a warning if imported labels miss the start or the end of their video, and otherwise "".
+    """Returns a warning if imported camera poses do not cover their video from start to end, and otherwise "".
 
     There is no warning if the user asked for only a time range of the video.
     """

@@ -31,7 +31,10 @@ def describe(target: Output, *, reads_shards: bool) -> list[str]:
 
 
 def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:
-    """Counts the supervised moving pixels in a sample of the clips, and caches the counts beside the report."""
+    """Counts how many pixels of moving objects each training loss could use, in a random sample of the clips.
+
+    The counts are cached on disk, so that the next curation report need not read the same clips again.
+    """
     cached_counts = {}
     if target.is_up_to_date(_COUNTS, ""):
         cached_counts = _AS_JSON.validate_json(files.read_bytes(target.uri(_COUNTS)))

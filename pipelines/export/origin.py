@@ -63,11 +63,11 @@ class SourceDataset:
 
     @functools.cached_property
     def identity(self) -> list[str]:
-        """Two hashes by which a later export recognizes this dataset. It is enough that one of them matches.
+        """Two fingerprints of this dataset, saved with exported files to tell later whether they came from it.
 
-        The first hashes the path, so it survives deleting the dataset and labeling it again. The second survives a
-        move: it hashes the first line of the dataset's event log or, without a log, the tars. Nothing is stored, so the
-        folder may be read-only.
+        Either one may match. The first hashes the folder's path, so it survives rebuilding the dataset in place. The
+        second hashes the first line of its log, or else its shards, so it survives a move. Nothing is written to the
+        dataset, which may be read-only.
         """
         first_event = journal.read_first_line(self.folder)
         content_mark = first_event or [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]

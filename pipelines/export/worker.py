@@ -23,7 +23,7 @@ from .source import SourceReader
 
 
 class ExportArguments(TypedDict):
-    """Asks a worker to write the files of one clip or shot."""
+    """The arguments of a worker's task to export one clip, or consecutive clips that are joined into one sequence."""
 
     rows: list[IndexRow]
     """The clips to export."""
@@ -42,7 +42,7 @@ class CorrectionArguments(TypedDict):
 
 
 class _Stager:
-    """Puts the files that a worker exports into a staging folder, local or in a bucket, until they are committed."""
+    """Collects exported files in a temporary folder, local or in a bucket, until they are moved into place."""
 
     def __init__(self, staging: str, export_folder: str) -> None:
         self.staged_files: dict[str, output.StagedFile] = {}
@@ -51,7 +51,10 @@ class _Stager:
 
     @contextmanager
     def scratch_folder(self) -> Iterator[Path]:
-        """Yields an empty local folder, and then stages the files that were written to it."""
+        """Yields an empty local folder to write exported files into, and transfers them to temporary storage on exit.
+
+        Each file's path in the folder becomes its path in the finished export.
+        """
         with files.scratch_folder() as scratch:
             yield Path(scratch)
             for path in filter(Path.is_file, sorted(Path(scratch).rglob("*"))):
@@ -62,7 +65,10 @@ class _Stager:
 
 
 class Exporter:
-    """Exports clips or shots in a worker process. It writes to a staging folder, which the main process commits."""
+    """Converts labeled clips to another dataset format, in a worker process of `worldreel export`.
+
+    The files go to a temporary folder first. The main process decides when they are moved to their destination.
+    """
 
     def __init__(self, *, out: str, to: str, format_name: str, size: str, motion: bool) -> None:
         self._origin = SourceDataset(out)
@@ -104,9 +110,10 @@ class Exporter:
         return answer | {"description": description, "staged_files": stager.staged_files}
 
     def _export(self, arguments: ExportArguments, stager: _Stager) -> dict[str, Any]:
-        """Writes the frames and labels of a clip or shot to the staging folder, and returns their JSON metadata.
+        """Writes one clip, or several consecutive ones, in the export format, and returns JSON metadata about them.
 
-        The metadata has `left_out` if clips lack required labels, and `source_stamp` if the source video is unreadable.
+        Clips that lack a label which the format needs are skipped, and listed under `left_out`. If the original video
+        is needed but unreadable, its fingerprint is recorded under `source_stamp`.
         """
         description: dict[str, Any] = {"sequences": []}
         for shot in shots.join_clips(arguments["solved_rows"], self._read, arguments["rows"]):
@@ -162,9 +169,10 @@ class Exporter:
 
 
 def _describe_world(sequence: ExportSequence) -> dict[str, Any]:
-    """Returns JSON metadata on how the cameras of a joined shot were solved.
+    """Returns JSON metadata on how the clips of an exported sequence were aligned in one world coordinate frame.
 
-    Sequences with the same `name` in this metadata share one world coordinate frame.
+    It includes the method, the number of loop closures and the lens distortion. Sequences with the same `name` share
+    their coordinate frame.
     """
     world = sequence.shot.world
     return {

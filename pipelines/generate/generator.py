@@ -258,9 +258,10 @@ class ClipGenerator:
 
 
 def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
-    """Finds the model that `run` names, or the included model for None, and downloads or exports it if necessary.
+    """Finds a trained model's weights, and downloads them or extracts them from a checkpoint if necessary.
 
-    Returns the run folder or published model folder, and the local folder with the weights.
+    `run` is the folder of a training run or a model, a Hugging Face repository, or None for the model that ships with
+    worldreel. Returns the folder that `run` resolves to, and the local folder with the weights.
     """
     if run is None and step is not None:
         raise InputError("The included model has no checkpoints. Leave out --step, or pass a run folder.")

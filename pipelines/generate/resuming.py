@@ -49,9 +49,9 @@ class PlannedClip:
 
 
 def plan_clip(generator: ClipGenerator, item: GenerationInput, image: Image) -> PlannedClip:
-    """Hashes the inputs and options of a clip before it is generated, so that an existing clip can be recognized.
+    """Hashes the image, prompt and options of a video to generate, so that a rerun can tell if it already exists.
 
-    Raises InputError if the model cannot follow one of the clip's conditions.
+    Raises InputError if the model cannot use one of the conditioning inputs, such as a camera path.
     """
     conditions = generator.request(image, item.conditions, item.camera_scale)
     image_hash = hashlib.sha256(image.tobytes()).hexdigest()
@@ -64,10 +64,10 @@ def plan_clip(generator: ClipGenerator, item: GenerationInput, image: Image) -> 
 
 
 def read_items(table: ImageList, output_folder: str, generator: ClipGenerator) -> list[GenerationInput]:
-    """Reads the images and prompts to generate videos from, so that a list that an older release began can resume.
+    """Reads the user's table of images and prompts to generate videos from.
 
-    A user's own column, such as `camera`, may have become an input of the model since then. It stays ignored if the
-    clips in `output_folder` were generated without it, and it still cannot affect them.
+    A column with a reserved name, such as `camera`, is ignored if the model cannot use it and an earlier run into
+    `output_folder` ignored it too. This lets a run resume that began before worldreel gave the name a meaning.
     """
     unusable_columns = registered_conditions().keys() - generator.conditions.keys()
     has_paths = generator.takes_camera_paths and (table.has_camera_paths or generator.options["camera"] is not None)
@@ -87,10 +87,10 @@ def read_items(table: ImageList, output_folder: str, generator: ClipGenerator) -
 
 
 def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGenerator, *, redo: bool) -> list[int]:
-    """Returns the indices of the clips that must still be generated, and prints what happens to the existing ones.
+    """Returns the indices of the clips that must still be generated, so that a repeated command skips finished ones.
 
-    Raises InputError if a clip asks for a condition that cannot be used or, without `redo`, if it would overwrite a
-    video that was generated with other options.
+    It prints how many existing videos are skipped, replaced or kept. Raises InputError if a clip's conditioning input
+    is unusable. Overwriting a video that was generated with other options is an error too, unless `redo` is set.
     """
     missing = [index for index, clip in enumerate(clips) if not target.is_up_to_date(f"videos/{clip.name}", clip.id)]
     changed = []
@@ -129,9 +129,10 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGe
 def _describe_other_options(
     target: Output, earlier: RecordEntry, clip: PlannedClip, generator: ClipGenerator
 ) -> str | None:
-    """Describes how the options of an already generated clip differ from the current ones, for an error message.
+    """Explains why an existing generated video must not be overwritten, as in "seed 0, now it is 1".
 
-    Returns None if only the clip's row in the input table has changed, in which case the clip may be replaced.
+    Returns None if the command's options are the same and only the video's own inputs, such as its prompt or image,
+    have changed. It may then be replaced.
     """
     if unread := set(earlier.facts.get("read_columns", ())) & set(clip.item.unread_columns):
         return f"the column `{min(unread)}`, whose files cannot be found now"
@@ -155,10 +156,10 @@ def _describe_other_options(
 def _compare_unrecorded_conditions(
     target: Output, earlier: RecordEntry, item: GenerationInput, generator: ClipGenerator
 ) -> str | None:
-    """Checks whether a clip of an earlier release was generated with other conditions, such as another `--camera`.
+    """Checks whether an existing video may have been generated with other conditioning, such as a camera path.
 
-    Those releases did not record the conditions, so they are compared through the clip's ID, which is a hash of all
-    inputs. Returns a description of the possible difference, or None.
+    This is for videos from older worldreel versions, which saved only a hash of all inputs, and not the conditioning
+    options. Returns a description of the possible difference, or None.
     """
     suspect_conditions = generator.conditions.keys() - item.conditions.keys()
     shard = f"shards/generated-{earlier.fingerprint}"

@@ -96,9 +96,10 @@ def _with_path_set(set_paths: set[str], path: str, value: Any) -> set[str]:
 
 
 def _find_implied_overrides(recipe: Config, override: str) -> Iterator[str]:
-    """Yields the further `path=value` overrides that follow from one override.
+    """Yields `path=value` overrides for the config options that must change along with one that the user overrides.
 
-    Each config group along the override's path may change dependent options in its `implied_by` method.
+    For example, raising a quality score's `flag_above` threshold can also raise its `exclude_above`. Config classes
+    declare such dependencies in `implied_by`.
     """
     path, value = _parse_override(override)
     parts = path.split(".")

@@ -58,10 +58,9 @@ def fill(recipe: R, values: Config | Mapping[str, Any]) -> R:
 
 
 def describe_kept(folder: str, recipe: Config, filled: Config) -> str:
-    """Returns a message that lists the options which an existing output folder keeps from its stored config.
+    """Returns a message that tells the user which unset options were inherited from an earlier run in `folder`.
 
-    `recipe` is the requested config, and `filled` is that config with the folder's values filled in. The message is
-    empty if they are equal.
+    `recipe` is the config before inheriting, and `filled` the config after. The message is empty if they are equal.
     """
     kept = differences(*(without_secrets(config.model_dump(mode="json")) for config in (recipe, filled)))
     settings = [f"{path}={to_inline_yaml(value)}" for path, (_, value) in kept.items()]

@@ -27,10 +27,11 @@ _lock = threading.RLock()
 
 @contextlib.contextmanager
 def remembered(folder: str, *subfolders: str) -> Iterator[None]:
-    """Caches the listings and small files of an S3 folder and of the named subfolders during the block.
+    """Caches the listings and small files of an S3 folder and its `subfolders` in a `with` block, to save requests.
 
-    It does nothing for other storage. On Google Cloud Storage, a listing would miss folders.
+    It does nothing for other storage.
     """
+    # Google Cloud Storage is not cached, because its listings would miss folders.
     if not folder.startswith("s3://"):
         yield
         return

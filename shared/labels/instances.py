@@ -77,9 +77,9 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
 def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
     """Measures how much the scene flow makes each moving object grow or shrink, which reveals wrong motion in depth.
 
-    Returns an array for each instance ID, where ID 0 has the dynamic pixels outside all instances. The array holds the
-    number of pixels with scene flow, and three sums over those pixels: the motion in depth that would keep the object's
-    size, the length of the scene flow, and the depth.
+    Returns:
+        `[pixel count, error of the motion in depth, scene flow length, depth]` by instance ID, as totals over the
+        object's pixels with scene flow. ID 0 collects the moving pixels that belong to no instance.
     """
     sums = {}
     for t, instance_id, count, pixels, scene_flow in _sample_scene_flow(clip):
@@ -99,8 +99,9 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
 def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.ndarray, " 3"]]:
     """Measures how much each moving object's scene flow jitters around its mean over `span` frames.
 
-    Returns an array for each instance ID. It holds the number of pixels with scene flow, and two sums over those
-    pixels: the deviation from the mean parallel to the image plane, and the length of the scene flow.
+    Returns:
+        `[pixel count, jitter, scene flow length]` by instance ID, as totals over the object's pixels with scene flow.
+        Only jitter parallel to the image plane counts.
     """
     spans = defaultdict(list)
     sums = {}

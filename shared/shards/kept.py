@@ -69,10 +69,12 @@ def pixel_filter_of(row: ClipRow, pixels: PixelFilter) -> PixelFilter:
 
 
 def usable_ranges(row: SelectionRow, needs: Needs, min_frames: int, *, partial_clips: bool) -> list[Frames]:
-    """Returns the frame ranges of a curated clip that have reliable labels and are at least `min_frames` long.
+    """Returns the frame ranges of a curated clip in which the labels that training needs are reliable.
 
-    `needs` lists sets of required labels in order of preference, and the first set that gives any range is used.
-    Without `partial_clips`, the ranges must also lie within the frames that passed all checks.
+    Args:
+        needs: Alternative sets of required labels. They are tried in order, until one gives a range.
+        min_frames: The minimum length of a range.
+        partial_clips: Whether to also use frames that curation rejected, as long as the required labels are reliable.
     """
     exclusions = exclusion_columns.decode(row)
     if not partial_clips and not row["keep"]:
@@ -105,10 +107,11 @@ def windows(row: SelectionRow, needs: Needs, frames: int, *, partial_clips: bool
 def sampling_weights(
     batch: pa.RecordBatch, partial_clips: bool = False, min_frames: int = 1
 ) -> Float32[np.ndarray, " n"]:
-    """Returns the weight with which each clip of a curated dataset is sampled.
+    """Returns the weight with which training samples each clip of a curated dataset.
 
-    A kept clip gets its column `weight`. Any other clip gets its column `partial_weight` if `partial_clips` is set or
-    if `min_frames` consecutive frames of it passed curation, and otherwise 0. A clip whose video is unusable gets 0.
+    Clips that passed curation get their `weight`. A rejected clip gets its `partial_weight` if it still has
+    `min_frames` good frames in a row, or if `partial_clips` waives that requirement. All others get 0, as does any clip
+    whose video is unusable.
     """
     keep, weight = (batch[name].to_numpy(zero_copy_only=False) for name in ("keep", "weight"))
     partial_weight = (

@@ -32,9 +32,9 @@ class DuplicateSearchCache:
     def answer(
         self, arguments_by_key: Mapping[str, int], compute: Callable[[int], Answer | None]
     ) -> Iterator[tuple[int, Answer]]:
-        """Yields (argument, result of `compute`) for each argument, from the disk cache where possible.
+        """Maps `compute` over the arguments, memoized on disk under their keys, and yields (argument, result) pairs.
 
-        Cached results come first. Missing ones are computed in threads, and are cached if writing is allowed. Results
+        Cached results come first. The others are computed in threads, and saved unless the cache is read-only. Results
         that are None are left out.
         """
         if not arguments_by_key:

@@ -20,7 +20,10 @@ class MemberLocation(TypedDict):
 
 
 class _CommonColumns(TypedDict):
-    """The columns of a clip that both a shard's index and selection.parquet have. They suffice to read the clip."""
+    """The basic metadata of a clip, which is enough to read it from its shard.
+
+    Both the Parquet index of a shard and the table of curation results have these columns.
+    """
 
     clip_id: str
     source: str

@@ -149,10 +149,10 @@ def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
 
 
 def _with_times(video: Video, timestamps: list[int | None]) -> Video:
-    """Returns the video's metadata with the frame count and the timestamps that decoding actually gave.
+    """Updates a video's metadata with the frame count and the timestamps that were found by decoding it.
 
-    Missing or unordered timestamps are replaced by evenly spaced ones. In that case, or if they are not those of the
-    packets, they cannot verify a seek, so the video is marked as `sequential`.
+    Seeking needs reliable timestamps. If they are missing, unordered or differ from the container's, the video is
+    marked as `sequential`, to be read without seeking. Missing or unordered ones are replaced by evenly spaced times.
     """
     pts = np.array([-1 if timestamp is None else timestamp for timestamp in timestamps], np.int64)
     if video.sequential or None in timestamps or (np.diff(pts) <= 0).any():

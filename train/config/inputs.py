@@ -14,7 +14,10 @@ from ..inputs.mirror import Mirror
 
 
 class _Switches(Config):
-    """The base class of config sections in which each field is a condition or an augmentation, or None if it is off."""
+    """The base class of the config sections that turn conditioning inputs or data augmentations on and off.
+
+    Each field holds the options of one of them, or None if it is off.
+    """
 
     @property
     def active(self) -> dict[str, Any]:

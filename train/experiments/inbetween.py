@@ -48,13 +48,12 @@ class Scene:
 def annotate(
     clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"], min_flow_diagonals: float, *, follow_flow: bool
 ) -> AnnotatedClip:
-    """Adds depth, cameras, flow and motion labels to a generated clip whose frame rate was upscaled.
-
-    The decoder predicts labels (`keys`) only at latent frames, so masks and scene flow are interpolated between them.
+    """Adds depth, cameras, flow and motion labels to a generated clip whose frame rate was increased.
 
     Args:
+        keys: The predicted labels, one set per VAE latent frame. Masks and scene flow are interpolated between them.
         geometry: The depth and flow video that the VAE decoded, at the size of the clip.
-        follow_flow: Whether objects follow the optical flow between latent frames, instead of a straight line.
+        follow_flow: Whether interpolated objects follow the optical flow, instead of a straight line.
     """
     clip = outputs.with_scene(clip, keys, geometry, min_flow_diagonals)
     assert clip.depth is not None and clip.cameras is not None and clip.flow is not None  # noqa: PT018

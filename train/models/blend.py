@@ -13,10 +13,10 @@ from .motion import small_head
 
 
 class PredictionBlend(nn.Module):
-    """A learned weighted average of two geometry predictions: that of the DPT and that of the motion branch.
+    """A learned weighted average of two networks' predictions of depth, cameras and motion.
 
-    An MLP chooses the weights from how much the two disagree on a clip. The DPT is sharper on clips like its training
-    data, but on others it predicts memorized motion that contradicts the optical flow.
+    The DPT decoder is sharper on clips like its training data, but predicts memorized motion on others. The small
+    "motion branch" derives motion from optical flow instead. An MLP chooses the weights from how much they disagree.
     """
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class PredictionBlend(nn.Module):
         self.shares = nn.Sequential(nn.Linear(5, 32), nn.SiLU(), small_head(32, 3))
 
     def forward(self, dpt: Predicted, branch: Predicted) -> Predicted:
-        """Interpolates between the two predictions, with separate weights for the scene, the camera and the objects."""
+        """Averages two networks' predictions, with learned per-clip weights for geometry, cameras and object motion."""
         with nullcontext() if dpt.depth.is_meta else torch.autocast(dpt.depth.device.type, enabled=False):
             dpt_shares = (4 * self.shares(_measure_disagreement(dpt, branch))).sigmoid()
             scene_share, camera_share, object_share = dpt_shares.unbind(-1)
@@ -46,10 +46,10 @@ class PredictionBlend(nn.Module):
 
 @torch.no_grad()
 def _measure_disagreement(dpt: Predicted, branch: Predicted) -> Float[Tensor, "B 5"]:
-    """Computes five log-scaled features that say how much two geometry predictions of a clip differ.
+    """Measures how much two networks' predictions for a clip differ, as input to the MLP that blends them.
 
-    They are the relative differences in depth, camera-induced flow, motion mask and scene flow, followed by the
-    magnitude of the branch's camera-induced flow.
+    Returns five log-scaled features: the relative differences in depth, camera-induced flow, motion mask and scene
+    flow, and the magnitude of the camera-induced flow in `branch`.
     """
 
     def mean_abs(values: Tensor) -> Float[Tensor, " B"]:

@@ -61,10 +61,10 @@ def start_run(
     back_to: int | None,
     typed: Command | None,
 ) -> Iterator[Trainer | Outcome]:
-    """Yields a trainer that is ready for its next step, or the outcome of a run that has no step left.
+    """Sets up a new or resumed training run, and yields its trainer, or only an `Outcome` if it is already finished.
 
-    The arguments are those of `loop.train`. Inside the context, the ranks are connected, the run folder is locked, and
-    signals set `stop`. Raises InputError if the run cannot work.
+    Inside the context, the distributed ranks are connected, the run folder is locked, and termination signals set
+    `stop`. See `loop.train` for the arguments. Raises InputError if the config, the data or the machine is unsuitable.
     """
     spawning.check_main_guard()
     run_folder = paths.of(run)
@@ -222,9 +222,10 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
 def _record_base_and_data(
     history: TrainingHistory, run_folder: paths.AnyPath, data: Data, world: parallel.World
 ) -> None:
-    """Pins the version of the base model, and stores the metadata that the trained model will need in `history`.
+    """Records in `history` which pretrained model a training run starts from, and what kind of video it trains on.
 
-    That is the origin of the weights, the frame rate, the sample sizes, and the base's range of camera motion.
+    That is the model's exact version and origin, the range of camera motion that it has seen, and the frame rate and
+    sizes of the training samples. The trained model needs this metadata later.
     """
     model = history.recipe.model
     history.pins = world.gather(world.on_first(lambda: pins.pin_versions(model, run_folder, history.pins)))[0]

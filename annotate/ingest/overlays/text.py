@@ -92,9 +92,10 @@ def _find_text_lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, 
 
 
 def _scene_moves(edges: Mask, steady_edges: Mask, box: Slices, lines: list[tuple[Slices, Mask, Mask]]) -> bool:
-    """Checks whether the scene behind some lines of text moves, both in the whole frame and near `box`.
+    """Checks whether the scene moves behind stationary text, which suggests an overlay such as a subtitle.
 
-    It moves if few of the `edges` outside of the text are among the `steady_edges`, which stay in place.
+    The scene moves if few of its `edges` stay in place (`steady_edges`), both in the whole frame and around the text's
+    `box`. The edges within the text `lines` do not count.
     """
     scene = edges.copy()
     for line_box, _, _ in lines:
@@ -114,9 +115,10 @@ def _measure_visibility(gray: UInt8[np.ndarray, "T H W"], start: int, box: Slice
 
 
 def _starts_and_ends_abruptly(visibility: np.ndarray, start: int) -> bool:
-    """Checks that a candidate for text does not fade gradually, as distant scenery does when it drifts out of place.
+    """Checks that suspected text appears and disappears abruptly, as subtitles do.
 
-    `visibility` is the share of the letter pixels of frame `start` that each frame shows.
+    Distant scenery that resembles text drifts away gradually instead. The text was detected in frame `start`, and
+    `visibility` is the fraction of its pixels that each frame shows.
     """
     for away in (visibility[start:], visibility[start::-1]):
         end = int(np.argmax(away <= _MIN_SHOWN_SHARE))

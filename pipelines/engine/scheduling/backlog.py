@@ -17,10 +17,11 @@ _MAX_CLIPS = 50_000
 
 
 class Backlog:
-    """Queues the tasks that wait for a worker, by priority.
+    """The priority queue of the labeling pipeline's tasks that wait for a worker.
 
-    Packing comes first, because it frees the disk. Then come the clips of short videos, cutting, and the clips of long
-    videos. If several long videos wait, their clips share the time with cutting.
+    Packing labeled clips into shards comes first, because it frees disk space. Next come labeling the clips of short
+    videos, splitting more videos into clips, and labeling the clips of long videos. If several long videos wait, the
+    last two take turns.
     """
 
     def __init__(self, max_short: int) -> None:
@@ -40,7 +41,10 @@ class Backlog:
         videos may go first. Otherwise, all long videos would be cut before any is labeled."""
 
     def add(self, pending: PendingTask) -> None:
-        """Queues a task. A retry goes to the front, because later clips cannot be packed before it."""
+        """Queues a task for the workers.
+
+        A retried task goes to the front, because later clips cannot be written to their shard until it is done.
+        """
         kind = pending.task.kind
         self._counts[kind] += 1
         if kind == "annotate":
@@ -70,10 +74,10 @@ class Backlog:
         return self._counts[kind] > 0 and (kind != "cut" or self._counts["annotate"] < _MAX_CLIPS)
 
     def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> PendingTask | None:
-        """Removes and returns a task from the most urgent queue that a worker can serve, or returns None.
+        """Pops a task for an idle worker, or returns None if there is no suitable one.
 
-        `kinds` are the kinds of task that the worker accepts, and `fits` says whether its machine has enough memory.
-        The task is picked at random from the first few of its queue.
+        It is picked at random among the first few of the highest priority. `kinds` are the kinds of task that the
+        worker accepts, and `fits` says whether its machine has enough memory for a task.
         """
         short_videos = list(islice(self._short.values(), _NUM_CANDIDATES))
         clips = random.choice(short_videos) if short_videos else min(self._long.values(), key=len, default=deque())

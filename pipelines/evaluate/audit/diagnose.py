@@ -73,7 +73,7 @@ FLOW_BY_DIRECTION = {"left": (0, 1.0), "right": (0, -1.0), "up": (1, 1.0), "down
 
 @dataclass(frozen=True, kw_only=True)
 class Finding:
-    """An error that the audit found in a clip's labels, with its evidence and, if possible, its repair."""
+    """An error detected in a clip's labels, such as a shift by one frame, with its evidence and an optional repair."""
 
     cause: str
     """The error as `kind: details`. The report groups findings by the kind."""
@@ -282,9 +282,10 @@ def _find_correction(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding
 
 
 def _describe_gain(before: Float64[np.ndarray, " N"], after: Float64[np.ndarray, " N"]) -> str | None:
-    """Describes how much a label correction helps, or returns None if it helps too little to be accepted.
+    """Describes how much better a clip's labels match its video after a trial repair, as evidence for the report.
 
-    `before` and `after` hold each frame pair's disagreement between the labels and the measured flow, from 0 to 1.
+    Returns None if the repair helps too little to be accepted. `before` and `after` hold each frame pair's disagreement
+    between the labels and the measured optical flow, from 0 to 1.
     """
     is_affected = np.maximum(before, after) >= before.max() / 4
     mean_before = before[is_affected].mean()
@@ -375,9 +376,8 @@ def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Findin
 def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[FramePair], edges: EdgeMatch) -> Finding | None:
     """Detects labels that are off by one frame, and so belong to the previous or the next image.
 
-    In each frame, the depth edges and the motion each vote, from -1 to 1, on whether they match a neighboring image
-    better. Exact edges reveal a shift even in steady motion. Other labels reveal it only where the motion changes. Only
-    a shift of the whole clip can be repaired.
+    It tests whether the depth edges and the labeled motion match a neighboring image better than their own. A repair is
+    offered only if the whole clip is shifted.
     """
     steps = _select_adjacent_pairs(pairs)
     if clip.flow is None:
@@ -396,6 +396,7 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[FramePair], edges: Ed
         unshifted, shifted = (steps[step].color_misfit(flows[t], where) for t in (step, label_step))
         return (unshifted - shifted) / max(CLEAR_COLOR_GAIN, MAX_REMAINING_SHARE * unshifted)
 
+    # Exact depth edges reveal a shift even in steady motion. Other labels reveal it only where the motion changes.
     for shift, word in ((-1, "earlier"), (1, "later")):
         by_edges = (edges[:, 1 + shift] - edges[:, 1]) / CLEAR_EDGE_GAIN
         votes = np.array([by_edges, [vote_by_motion(t, t + shift) for t in range(len(edges))]]).clip(-1, 1)
@@ -464,9 +465,10 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding
 
 
 def _find_moving_pixels(pair: FramePair, labeled: Flow) -> Bool[np.ndarray, "H W"]:
-    """Marks the pixels that move in both the reliable measured flow and the flow label, which leaves out shadows.
+    """Marks the pixels that move according to both the flow label and the optical flow measured in the images.
 
-    If nothing moves in the label, the measured flow alone decides.
+    Requiring both leaves out shadows, which move only in the images. If the label shows no motion at all, the measured
+    flow alone decides. Pixels with unreliable measured flow are never marked.
     """
     moving = pair.is_reliable & (pair.length > MIN_FLOW_PX)
     is_labeled = np.abs(labeled).max(-1) > MIN_FLOW_PX / 10

@@ -80,10 +80,10 @@ class FramePair:
         return cv2.blur(cv2.transform(cv2.absdiff(warped, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
     def disagreement(self, flow: Flow, *, of_sensor: bool = False) -> Map:
-        """Scores how clearly the frames contradict `flow` at each pixel, from 0 to 1.
+        """Scores how clearly the optical flow label `flow` is wrong at each pixel, from 0 to 1.
 
-        A high score needs both a distance from the measured flow and a larger photometric error. `of_sensor` tolerates
-        the usual errors of depth and pose sensors.
+        A pixel scores high only if the label differs from the flow measured in the two images, and also aligns their
+        colors worse. Set `of_sensor` to tolerate the usual errors of depth and pose sensors.
         """
         error = _length(flow - self.flow)
         if of_sensor:
@@ -165,8 +165,7 @@ def match_edges(clip: AnnotatedClip) -> EdgeMatch:
     """Measures how well each frame's depth edges match the color edges of the previous, the same and the next frame.
 
     This reveals labels that are off by one frame. Each value is the share of the depth edges that lie exactly on a
-    color edge, or NaN if there are too few. Shares are raised to the chance level of a third, so that the inexact edges
-    of a sensor or a network favor no frame.
+    color edge (clamped to at least 1/3), or NaN if there are too few.
     """
     shares = np.full((len(clip.rgb), 3), np.nan)
     if clip.depth is None:
@@ -179,6 +178,8 @@ def match_edges(clip: AnnotatedClip) -> EdgeMatch:
             shares[t] = [
                 color_edges[s][depth_edges].mean() if 0 <= s < len(shares) else np.nan for s in (t - 1, t, t + 1)
             ]
+
+    # A third is the chance level. With this floor, the inexact edges of a sensor or a network favor no frame.
     return shares.clip(min=1 / 3)
 
 

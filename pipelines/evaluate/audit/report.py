@@ -28,9 +28,9 @@ _SEPARATOR = " | "
 
 
 class StoredVerdict(NamedTuple):
-    """The audit's verdict on one clip, such as "sound" or "wrong", with its reasons as text.
+    """The result of checking a clip's labels against its video: a verdict such as "sound" or "wrong", with reasons.
 
-    It is stored in the index column `reason`, where people and resumed audits read it.
+    It is saved as text in the Parquet column `reason`, for people to read and for resuming an interrupted check.
     """
 
     name: str
@@ -83,9 +83,9 @@ def write(target: Output, audited: Sequence[AuditPart], extent: str) -> tuple[Su
 
 
 def _build_selection_rows(index: pa.Table, summary: Summary, verdicts: Counter[str]) -> pa.Table:
-    """Converts the audit results of one shard into rows of the selection file, which says which clips are kept.
+    """Builds the table that says which clips of a shard to keep, after their labels were checked for errors.
 
-    Also adds the clips to the running counts in `summary` and `verdicts`. Unreadable clips are only counted.
+    Also adds the clips to the running counts in `summary` and `verdicts`. Unreadable clips are counted, but get no row.
     """
     rows = []
     for row in index.to_pylist():
@@ -119,7 +119,7 @@ def describe(summary: Summary, verdicts: Counter[str], extent: str) -> list[str]
 
 
 def warn_of_omissions(summary: Summary, verdicts: Counter[str]) -> None:
-    """Warns about the clips and the frames that the audit could not examine."""
+    """Warns that the search for label errors was incomplete, if clips were unreadable or frames were left out."""
     if unread := summary.found - verdicts.total():
         messages.warning(f"{number(unread, 'clip')} could not be read, for example: {summary.not_annotated}")
     if scenes := [f"{uri}: {what}" for uri, what in summary.partly_used.items()]:

@@ -171,15 +171,18 @@ def _with_saved_options(folder: Path, recipe: TrainRecipe) -> TrainRecipe:
 
 
 def _find_saved_overrides(recipe: TrainRecipe, arm_recipe: TrainRecipe, saved: TrainRecipe) -> Iterator[str]:
-    """Yields `path=value` overrides that copy the options of a saved run into the ablation's base recipe.
+    """Yields the `path=value` overrides with which a resumed ablation keeps the settings of an earlier training run.
 
-    `arm_recipe` is the variant of `recipe` that the run trains, and only its unset options are copied. A variant may
-    omit or add phases, so the n-th phase of each kind is mapped to the base recipe's n-th phase of that kind.
+    Args:
+        recipe: The training config from which all variants are derived. The overrides apply to it.
+        arm_recipe: The current config of that run's variant. Options that it sets explicitly are not overridden.
+        saved: The config that the run has saved.
     """
     filled = precedence.fill(arm_recipe, saved)
     for path, (_, value) in differences(arm_recipe.model_dump(mode="json"), filled.model_dump(mode="json")).items():
         match path.split(".", 2):
             case ["phases", index, option]:
+                # A variant may omit or add phases, so match the n-th phase of a kind with the n-th one in `recipe`.
                 kind = arm_recipe.phases[int(index)].stage.kind
                 occurrence = sum(phase.stage.kind == kind for phase in arm_recipe.phases[: int(index)])
                 base_indices = [number for number, phase in enumerate(recipe.phases) if phase.stage.kind == kind]

@@ -57,7 +57,7 @@ TRIVIAL = "trivial prediction"
 
 @dataclass(frozen=True, kw_only=True)
 class _EvaluationSet:
-    """The held-out clips on which all models of a sweep are compared, and the function that scores a model on them."""
+    """Held-out clips and a scoring function, for comparing models that were trained on differently curated data."""
 
     sources: Collection[str]
     """The videos that no model of the sweep trains on."""

@@ -39,9 +39,10 @@ class Criterion(NamedTuple):
 
 @dataclass(frozen=True)
 class Rule:
-    """A set of accuracy requirements that decides, from errors against ground truth, which labels are right.
+    """A set of error thresholds that classifies a clip's labels, such as its depth and cameras, as right or wrong.
 
-    A label is right if it fails no criterion, and a clip is right if all its labels are.
+    Errors are measured against ground truth. A label is right if it meets all its thresholds, and a clip is right if
+    all its labels are.
     """
 
     criteria: Sequence[Criterion]
@@ -63,9 +64,10 @@ class Rule:
 
 
 class Usable(Config):
-    """The accuracy that labels need to count as usable, when they are compared with exact ground truth.
+    """The accuracy thresholds that estimated labels must meet against exact ground truth to count as usable.
 
-    `rule` shows the metric that each threshold applies to. The aliases are the names of earlier releases.
+    For example, `depth` is the largest accepted AbsRel, and `masks` the smallest IoU. The aliases are the names that
+    earlier releases used.
     """
 
     depth: Annotated[float, Field(gt=0)] = 0.1
@@ -77,7 +79,7 @@ class Usable(Config):
 
     @property
     def rule(self) -> Rule:
-        """The thresholds as a `Rule`, which ties each of them to its label and its error metric."""
+        """The pass/fail criteria that these thresholds define, such as "depth is wrong if AbsRel is above 0.1"."""
         criteria = (
             Criterion("depth", "depth", "static_depth.abs_rel", "above", self.depth),
             Criterion("cover", "coverage", "static_depth.coverage", "below", self.cover),

@@ -88,9 +88,10 @@ def _measure_false_static(clip: AnnotatedClip, truth: GroundTruth) -> float:
 
 
 def _find_scale(clip: AnnotatedClip, truth: GroundTruth, true: GroundTruthTracks) -> float:
-    """Estimates the factor that converts the clip's unit of length to meters, preferably from the static scene.
+    """Estimates the factor that scales a clip's geometry to the ground truth's meters, for scoring its point tracks.
 
-    The depth of the tracked points is only a fallback, because an object at a wrong distance must count as an error.
+    It is fitted to the static scene if possible. Fitting it to the tracked points is only a fallback, because that
+    would hide the error of an object that is placed at the wrong distance.
     """
     assert clip.depth is not None
     if scale := find_static_scale(clip, truth):

@@ -67,8 +67,8 @@ def list_clips(folder: str) -> list[ClipReader]:
 def list_real(real: str, names: Collection[str]) -> tuple[str, list[ClipReader]]:
     """Chooses the real clips to compare generated ones with. Returns a description of them, and their readers.
 
-    Of a curated dataset's two test sets, it takes the one that contains more of the generated clips' `names`, or the
-    general one in a tie. From a folder that does not have both test sets, it takes every clip.
+    A curated dataset has two test sets, "general" and "complex". The one with more clip IDs among `names`, the names of
+    the generated clips, is used ("general" in a tie). If the folder `real` lacks either set, all its clips are used.
     """
     if has_selection(real):
         check_current(real)

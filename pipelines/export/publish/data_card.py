@@ -60,7 +60,10 @@ class PublicationSummary:
     """The IDs of the failed clips that are published nonetheless, because the publication already had them."""
 
     def add(self, row: IndexRow) -> str:
-        """Adds a clip to the dataset card's statistics, and returns its shard prefix, such as `clips-validation`."""
+        """Counts a clip in the statistics of the Hugging Face dataset card.
+
+        Returns the file name prefix of the shards that the clip belongs in, such as `clips-validation`.
+        """
         labels = _labels_of(row)
         if {"depth", "motion.dynamic"} <= set(labels) and len(self.previewed) < _MAX_PREVIEWS:
             self.previewed.append(row)
@@ -70,7 +73,10 @@ class PublicationSummary:
         return _prefix(table_name, row["split"] or "train")
 
     def remove(self, row: IndexRow) -> None:
-        """Takes a failed clip out of the statistics, and counts it as left out. Call it after all clips were added."""
+        """Subtracts a clip that could not be read or converted from the dataset card's statistics.
+
+        The card counts it as left out instead. Call this only after all clips were added.
+        """
         labels = _labels_of(row)
         self._count(row, self.tables[labels], -1)
         self.left_out["could not be read or converted"] += 1

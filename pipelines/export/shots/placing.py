@@ -66,9 +66,10 @@ def _place_scene_flow(
     placement: Placement,
     lens: Undistortion | None,
 ) -> Float32[np.ndarray, "H W 3"]:
-    """Recomputes the scene flow between two frames for the new cameras and depth corrections in `placement`.
+    """Updates the scene flow between two frames after their clip was aligned with its neighbors in the video.
 
-    Both ends of each vector keep their pixel positions, and are unprojected with the corrected depth.
+    `placement` holds the aligned cameras and the corrections of the depth. Both ends of each vector keep their pixel
+    positions, and are unprojected again with these.
     """
     assert clip.cameras is not None
     assert clip.depth is not None

@@ -29,9 +29,9 @@ Read = Callable[[IndexRow, Collection[str] | None], AnnotatedClip]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class World:
-    """Consecutive clips that were aligned in one coordinate frame, including the clips that `--kept` leaves out.
+    """Consecutive clips of a video that were aligned in one coordinate frame, with the first camera as its origin.
 
-    The first camera is the origin.
+    It includes the clips that took part in the alignment but are filtered out of the export.
     """
 
     rows: Sequence[IndexRow]
@@ -70,9 +70,10 @@ class World:
         return Flow(forward=flows[:1], backward=flows[1:], source="seam")
 
     def blend_placement(self, index: int) -> Placement:
-        """Returns the cameras and depth scale factors of clip `index` in the coordinate frame of its shot.
+        """Returns the cameras and the depth scale factors that align clip `index` with the neighboring clips.
 
-        The factors are blended so that depth does not jump between clips, unless the alignment only rescaled the depth.
+        The factors are blended so that depth does not jump at the clip's boundaries. Depth that must keep its shape,
+        such as measured or imported depth, is only rescaled.
         """
         placement = self.piece.placements[index]
 
@@ -105,7 +106,10 @@ class World:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Shot:
-    """A gapless series of clips in one coordinate frame. If `--kept` leaves gaps, several shots share a `World`."""
+    """Consecutive clips of a video, read as one continuous sequence in a common world coordinate frame.
+
+    If clips in the middle are filtered out, each remaining stretch is a shot of its own, in the same coordinate frame.
+    """
 
     world: World
     rows: Sequence[IndexRow]
@@ -166,7 +170,7 @@ class Shot:
         return measure_seam(earlier, later, flow)
 
     def _read_placed(self, index: int, row: IndexRow, parts: Collection[str] | None) -> AnnotatedClip:
-        """Reads one clip, and converts its cameras, depth, scene flow and instance IDs to those of the whole shot."""
+        """Reads one clip of a longer sequence, and converts its labels to the sequence's world frame and object IDs."""
         world = self.world
 
         # Correcting scene flow needs depth and cameras, even if the caller does not ask for them.
@@ -188,13 +192,13 @@ class Shot:
 
 
 def join_clips(rows: Sequence[IndexRow], read: Read, chosen_rows: Sequence[IndexRow] | None = None) -> Iterator[Shot]:
-    """Aligns consecutive clips in one coordinate frame, and yields them as a shot.
+    """Aligns consecutive clips of a video in one coordinate frame, and yields them as continuous sequences (shots).
 
-    There are several shots if some clips cannot be aligned, or if `chosen_rows` leaves gaps.
+    A new shot begins wherever two clips cannot be aligned, or frames are left out.
 
     Args:
-        rows: The unfiltered index rows of the clips.
-        read: Reads a clip.
+        rows: The metadata of all clips to align.
+        read: Loads a clip, given its row.
         chosen_rows: The clips and frames to yield, if not all. They do not affect the alignment.
     """
     chosen_by_id = {row["clip_id"]: row for row in chosen_rows or rows}

@@ -77,7 +77,10 @@ class PoseColumns:
         return self._names_label_files[column]
 
     def _holds_pose_files(self, column: str) -> bool:
-        """Checks by its first cells whether a column names camera pose files, and warns about other files."""
+        """Checks whether a column of the user's video table holds paths of camera pose files, from its first few rows.
+
+        If it seems to hold paths of other files, a warning says that the column is ignored.
+        """
         cells = (row.cells[column] for row in self._read_rows() if isinstance(row, tables.Row) and column in row.cells)
         paths = [cell for cell in itertools.islice(cells, _CELLS_EXAMINED) if isinstance(cell, str)]
         if any(map(self._may_be_label_file, paths)):

@@ -24,7 +24,7 @@ _APART = 1e9
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Sample:
-    """Random surface points of the objects in one frame, with their object IDs and their motion to adjacent frames."""
+    """Random 3-D points on the objects of one frame, whose motion predicts that of occluded track points nearby."""
 
     p_world: Points
     owners: Owners

@@ -19,7 +19,7 @@ _NEIGHBORS_PX = np.array([(0, 0), (-1, -1), (-1, 1), (1, -1), (1, 1)], np.float3
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Sightings:
-    """Per-frame evidence on whether 3-D points that are assumed to be static are visible, occluded or gone."""
+    """Records what each frame shows where static 3-D points project, to tell if they are visible, occluded or gone."""
 
     is_unobstructed: PerFrame
     """The position is inside the frame, and behind no dynamic object, overlay or nearer surface."""
@@ -32,10 +32,11 @@ class Sightings:
 
     @property
     def valid(self) -> PerFrame:
-        """False in the frames where a supposedly static point is gone from its position, although nothing occludes it.
+        """Marks, for each frame, the supposedly static points that may still be in place, including occluded ones.
 
-        The color there must have changed. In addition, the frame must show a farther surface, or some frame a dynamic
-        object. Neither sign is enough alone, because lighting changes and estimated depth flickers.
+        A point is gone if its pixel has changed color and there is a second sign: the depth there lies behind the
+        point, or a moving object is there in some frame. One sign is not enough, because lighting and estimated depth
+        vary.
         """
         return ~(self.is_unobstructed & self.is_recolored & (self.is_farther | self.is_dynamic.any(0)))
 

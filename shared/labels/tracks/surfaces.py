@@ -71,7 +71,7 @@ class BilinearCorners:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class FlowStep:
-    """The pixel positions and depths to which optical flow takes some points in an adjacent frame."""
+    """The result of tracking points by optical flow for one frame: their new pixel positions, depths and validity."""
 
     uv: Pixels
     z: Values
@@ -181,7 +181,11 @@ def find_missing_label(clip: AnnotatedClip) -> str:
 
 
 def _find_owners(clip: AnnotatedClip) -> Int32[np.ndarray, "T H W"]:
-    """Builds a map of object IDs for tracking, with special IDs for background, overlays and unassigned motion."""
+    """Assigns each pixel of a clip the ID of the object that it shows, so that tracked points stay on their object.
+
+    The static background gets `STATIC`, and overlays such as subtitles get `OVERLAY`. Pixels that may move but belong
+    to no instance get `UNNAMED`.
+    """
     motion = clip.motion
     assert motion is not None
     owners = np.zeros(clip.shape, np.int32) if motion.instances is None else motion.instances.astype(np.int32)

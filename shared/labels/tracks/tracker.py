@@ -87,11 +87,10 @@ def _unproject_queries(surfaces: Surfaces, queries: Queries) -> tuple[Points, Ow
 
 
 def _is_static(surfaces: Surfaces, followed: Tracks, p_world: Points, owners: Owners, colors: resting.Colors) -> Mask:
-    """Decides which tracked points are static, by comparing their flow-based tracks with their start positions.
+    """Decides which tracked points stay at a fixed world position throughout the clip.
 
-    A point of an instance moves if a motion mask covers it, or if the flow has led it away, because a small or far
-    object that moves is often labeled as static. A background point needs both, and must keep its color, because the
-    flow of a passing object can drag it along.
+    There are two signs of motion: a motion mask covers the point, or optical flow carries it away from its start. One
+    sign is enough for a point on an object. A background point needs both, and must still have its color.
     """
     is_static = owners >= STATIC
     for t, visible in enumerate(followed.visible):
@@ -100,6 +99,10 @@ def _is_static(surfaces: Surfaces, followed: Tracks, p_world: Points, owners: Ow
         pixels = surfaces.pixel_index(uv)
         is_away = np.linalg.norm(uv - surfaces.project(t, p_world[points])[0], axis=-1) >= _AT_REST_PX
         is_dynamic = surfaces.motion.dynamic[t].take(pixels)
+
+        # Be strict with background points, because the flow of a passing object can drag them along.
         has_left = is_away & is_dynamic & resting.has_color(surfaces, t, pixels, colors[points])
+
+        # On objects, flow alone suffices, because small or far ones that move are often labeled as static.
         is_static[points] = ~np.where(owners[points] == STATIC, has_left, is_away | is_dynamic)
     return is_static

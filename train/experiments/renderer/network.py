@@ -30,7 +30,7 @@ FRAMES_AT_ONCE = 4
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Rendered:
-    """Rendered frames with their depth and masks."""
+    """Video frames that were synthesized by warping the first frame, with their depth maps and motion masks."""
 
     video: Float[Tensor, "B P H W 3"]
     """Colors in -1..1, or slightly beyond."""
@@ -51,7 +51,8 @@ for _returned in (Rendered, Geometry):  # FSDP and DDP look for tensors inside t
 class Renderer(nn.Module):
     """A network that sharpens a generated video, by warping the first frame into the others with predicted geometry.
 
-    Before training, it warps with the DPT's geometry, and fills unseen regions from the VAE's video.
+    At initialization, it uses the DPT decoder's geometry as it is, and copies the regions that the first frame does not
+    show from the generated video.
     """
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:

@@ -30,7 +30,10 @@ class UNet(nn.Module):
     def forward(
         self, x: Float[Tensor, "N C H W"], *extra: Float[Tensor, "N E h w"]
     ) -> tuple[Float[Tensor, "N D H W"], Float[Tensor, "N G h w"]]:
-        """Returns the U-Net's full-resolution features and its bottleneck features. `extra` joins at the bottleneck."""
+        """Runs the U-Net on `x`, and returns its full-resolution features and its bottleneck features.
+
+        `extra` are further low-resolution feature maps, which are concatenated to the bottleneck's input.
+        """
         x = self.into(x.contiguous(memory_format=torch.channels_last))
         skips = []
         for encoder_block, down in zip(self.left, self.down):

@@ -43,9 +43,9 @@ class Workload:
 
     @contextmanager
     def counting(self) -> Iterator[None]:
-        """Provides the context in which a network is built and run to measure its memory.
+        """Switches to PyTorch's fake tensors, so that a network's memory use can be measured without allocating it.
 
-        It uses fake tensors, except for small CPU workloads, for which real computation is faster.
+        Build and run the network inside this context. Small CPU workloads keep real tensors, which are faster for them.
         """
         num_pixels = self.micro_batch * self.size.frames * self.size.height * self.size.width
         is_computed = self.device.type == "cpu" and num_pixels <= MAX_COMPUTED_PIXELS
@@ -61,7 +61,7 @@ class Workload:
 
 @dataclass(frozen=True, kw_only=True)
 class TransformerBytes:
-    """The transformer's activation memory in bytes, at three moments of a training step."""
+    """The transformer's activation bytes after the forward pass, and at the start and the end of the backward pass."""
 
     stored: float = 0.0
     """What the forward pass leaves for the backward pass."""
