@@ -12,9 +12,9 @@ log = logging.getLogger(__name__)
 
 
 def extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:
-    """Extracts the declared labels and the new scores from the output of a legacy annotator, which is a whole clip.
+    """Converts the output of an old-style labeling plug-in, which is a modified copy of `clip`, to `Labels`.
 
-    `clip` is the annotator's input. Changes to anything that the annotator does not declare are dropped with a warning.
+    It keeps new scores, and the labels that the plug-in lists as its outputs. Other changes are dropped with a warning.
     """
     names = [name for name in (*stage.provides, *stage.offers) if name in LABELS]
     declared_fields = {"scores", *(field_name for name in names for field_name in LABELS[name].slots)}
@@ -37,16 +37,17 @@ def extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: Annotated
 
 
 def with_default_labels(stage: Stage, needs_cameras: bool) -> Stage:
-    """Adapts the stage of a depth or camera plug-in that was written before stages declared their labels.
+    """Wraps an old-style depth or camera plug-in, so that it runs in the current labeling pipeline.
 
-    Such a plug-in may also return other labels, such as masks or scene flow. It reads and writes the network's depth as
-    `clip.depth`, and returns instances as a `motion` in which nothing moves.
+    Such plug-ins do not list the labels that they read and write, so default lists are filled in. These also let the
+    plug-in return masks and scene flow.
     """
 
     def load() -> Any:
         plugin = stage.load()
 
         def annotate(clip: AnnotatedClip, flow: Any) -> AnnotatedClip:
+            # Old plug-ins call the network's depth `depth`, and return instances as a `motion` in which nothing moves.
             output = plugin(clip.with_(depth=clip.raw_depth), flow)
             if output.depth is not None:
                 output = output.with_(raw_depth=RawDepth(**vars(output.depth)))

@@ -34,11 +34,12 @@ _FIXED_IN_A_RUN = ("model.base", "model.vae", "model.text.folder")
 
 
 def check(options: Config, saved: Config | None = None, prefix: str = "") -> None:
-    """Raises InputError if a path option, at any depth of `options`, has a URL that it cannot use.
+    """Raises InputError if a path in a nested config is an unusable URL, such as `s3://...` for a local model folder.
 
-    For example, a model folder must be on a local disk. A value that equals the one in `saved`, the options of an
-    existing run, is exempt from that rule, because earlier releases took a URL for the name of a local folder. `prefix`
-    goes before the option names in messages.
+    Args:
+        saved: The options of an existing run. Unchanged paths may be of any scheme, because earlier releases treated
+            a URL as the name of a local folder.
+        prefix: The text before the option names in error messages.
     """
     for name, value in options:
         saved_value = getattr(saved, name, None)
@@ -64,7 +65,10 @@ def _require_disk_or_bucket(value: str, option: str) -> None:
 
 
 def _refuse_stored_address(value: object, option: str) -> None:
-    """Raises InputError if an option holds a URL that cannot work, because it was saved without its secret query."""
+    """Raises InputError if an option holds a redacted URL, and asks the user to give the full URL again.
+
+    URLs are saved without query parameters that may be secret, so such a URL from a saved config no longer works.
+    """
     for text in value if isinstance(value, tuple) else (value,):
         if isinstance(text, str) and re.search(rf"://\S*[?&]{url_secrets.DIGEST}=", text):
             raise InputError(
@@ -74,9 +78,9 @@ def _refuse_stored_address(value: object, option: str) -> None:
 
 
 def with_saved_path_spelling(saved: TrainRecipe, recipe: TrainRecipe) -> TrainRecipe:
-    """Returns `recipe` with its model paths written as in the run's `saved` recipe, if they name the same folder.
+    """Rewrites the model paths in `recipe` to match those in `saved`, wherever both point to the same folder.
 
-    A resumed run must keep these options, and `./base` in place of `base` must not count as a change.
+    A resumed run may not change these paths. This keeps `./base` in place of `base` from counting as a change.
     """
     overrides = []
     for option in _FIXED_IN_A_RUN:

@@ -35,20 +35,18 @@ TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 
 def finished_batches(names: Collection[str]) -> set[str]:
-    """Returns the batches of videos whose shards are complete, given the file names of an old `shards/` folder.
-
-    The first releases wrote a batch's first shard last. So a batch has finished if that shard's index exists, unless
-    there is also a file `BATCH.open`.
-    """
+    """Finds the batches of videos that an early release finished labeling, from the file names in `shards/`."""
+    # Those releases wrote a batch's first shard last. So a batch has finished if that shard's index exists, unless
+    # there is also a file `BATCH.open`.
     started = {name.rpartition("-")[0] for name in names if re.search(r"(-00|_0000)(\.\d+)?\.parquet$", name)}
     return started - {name.removesuffix(".open") for name in names}
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Brings the labeling options that an earlier release stored in a dataset folder up to date.
+    """Migrates the labeling options that an earlier release saved with a dataset to the current format.
 
-    Options of `cut` that did not exist yet are turned off. The obsolete option `after`, which ordered the camera and
-    depth stages, is removed.
+    Newer features for cutting videos into clips are turned off. The obsolete option `after`, which set the order of
+    camera and depth estimation, is removed.
     """
     methods = {
         section: {name: value for name, value in options[section].items() if name != "after"}
@@ -77,9 +75,9 @@ def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:
 
 
 def count_progress(dataset_folder: str) -> Progress | None:
-    """Reconstructs the annotation progress of a dataset from the first release, which did not store its progress.
+    """Counts the videos, clips and shards of a dataset that worldreel's first release wrote, to report its progress.
 
-    Returns None for a dataset of any later release.
+    That release saved no progress file. Returns None for a dataset of any later release.
     """
     blocks = [
         json.loads(line)["block"]

@@ -46,9 +46,10 @@ def fit_on_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solutio
 
 
 def fit_while_moving(views: Views, constant: Solution, focal: Focal, settings: SolverSettings) -> Solution | None:
-    """Fits a varying focal length for a translating camera.
+    """Tests whether a moving camera also zooms, by repeating the bundle adjustment with a varying focal length.
 
-    Returns None unless the zoom is large and fits clearly better than the solution with a `constant` focal length.
+    Returns the new solution if the zoom is large and explains the flow clearly better than a `constant` focal length.
+    Returns None otherwise, or if the focal length is given.
     """
     if focal.is_given:
         return None

@@ -48,10 +48,10 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
 
 
 def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarray, " N"]) -> bool:
-    """Verifies that the frames marked in `is_repeat` are duplicates: there is clear motion, and it stops at them.
+    """Checks that suspected duplicate frames are real ones, by testing whether clear motion pauses at them.
 
-    `find` compares mean changes. Where little moves, the noise of regular keyframes outweighs the motion, so that the
-    frames between them look like repeats. That noise is weak everywhere, whereas motion is strong in a few places.
+    This prevents false alarms in nearly static video. There, compression noise at keyframes outweighs the motion, so
+    that the frames between keyframes look like duplicates.
     """
     import cv2
 
@@ -59,6 +59,8 @@ def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarra
     cells = np.stack([cv2.resize(luma, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for luma in lumas])
     cells = cells.astype(np.int16)
     changes = np.abs(np.diff(cells, axis=0))
+
+    # Noise is weak everywhere, whereas motion is strong in a few places, so use the largest change and not the mean.
     peaks = changes.max((1, 2))
     is_widespread = (changes > _CLEAR_CHANGE / 2).mean((1, 2)) > _WIDESPREAD
 

@@ -105,10 +105,10 @@ def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
 def _cut_frame_range(
     seconds: Seconds, frame_range: FrameRange, cut: Cut, least_fps: float, rest_mode: RestMode
 ) -> list[Window]:
-    """Chooses a frame rate for a range of frames without gaps, and cuts the range into clips at that rate.
+    """Cuts a continuous stretch of video into clips, after choosing a frame rate for them.
 
-    If the range is too short, or its frame rate too low, it is returned whole with the reason. `least_fps` is the
-    lowest rate at which optical flow is reliable, and `rest_mode` says what to do with leftover frames.
+    If the stretch is too short or its frame rate too low, the result is one entry that says why it is skipped.
+    `least_fps` is the lowest rate at which optical flow is reliable. `rest_mode` says what to do with leftover frames.
     """
     times = seconds[frame_range.first : frame_range.end]
     all_frames = np.arange(frame_range.first, frame_range.end)
@@ -144,10 +144,10 @@ def _find_stride(source_fps: float, fps: float) -> int | None:
 
 
 def _list_candidate_rates(source_fps: float, cut: Cut) -> list[float]:
-    """Lists the frame rates that a clip may have, in ascending order.
+    """Lists the frame rates to which a video can be subsampled by taking every n-th frame, in ascending order.
 
-    These take every n-th frame of the source, so that frames are evenly spaced. Only if `cut.max_fps` allows none of
-    them, the result is `cut.fps`, with uneven spacing.
+    For a 30 fps video and a target `cut.fps` of 12, they are 15 and 30. If all exceed `cut.max_fps`, the target itself
+    is returned, although its frames will be unevenly spaced.
     """
     rates = [cut.fps] if _find_stride(source_fps, cut.fps) else []
     if source_fps < cut.fps:
@@ -160,7 +160,10 @@ def _list_candidate_rates(source_fps: float, cut: Cut) -> list[float]:
 
 
 class _FramePicker:
-    """Picks the frames of clips at one rate from a frame range without gaps. Frames are counted from 0."""
+    """Subsamples a continuous stretch of video to a target frame rate, and divides its frames into clips.
+
+    Frame indices count from the start of that stretch.
+    """
 
     def __init__(self, times: Seconds, fps: float, source_fps: float, cut: Cut) -> None:
         """Prepares to subsample frames with the timestamps `times` from `source_fps` to `fps`."""
@@ -251,11 +254,10 @@ def _merge_short_ranges(seconds: Seconds, short: list[Window], cut: Cut) -> Wind
 
 
 def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Window], cut: Cut) -> Windows:
-    """Records with each clip how many seconds of its shot it covers, and how many beside it go unused.
+    """Adds statistics on used and unused footage to the scores of a shot's clips (`windows`).
 
-    Unused time is leftover frames, gaps in the timestamps, or the `skipped` clips. Each of the `windows` accounts for
-    the time up to the next one, and the first also for the time before it, so the scores add up to the shot's duration.
-    A clip whose frames are unevenly spaced gets a score for that too.
+    Each clip gets the seconds that it covers, and the seconds lost to leftover frames, timestamp gaps and `skipped`
+    clips. Over all clips, these add up to the shot's duration. Uneven frame spacing is recorded too.
     """
     durations, gaps = frame_ranges.durations(seconds, 1 / cut.fps)
     by_frame = {
@@ -271,6 +273,7 @@ def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Windo
             by_frame[name][first:last] += gaps[first:last]
             by_frame[LEFTOVER][first : last + 1] = gaps[first:last] = 0
 
+    # Each clip accounts for the time up to the next one, and the first also for the time before it.
     starts = [0, *(window.frames[0] for window in windows[1:])]
     sums = {name: np.add.reduceat(values, starts).round(3).tolist() for name, values in by_frame.items()}
     scored_windows = []
@@ -281,7 +284,10 @@ def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Windo
 
 
 def _uneven_score(seconds: Seconds, window: Window) -> dict[str, float]:
-    """Measures how unevenly a clip's frames are spaced in time. The result is empty for an even or a skipped clip."""
+    """Scores a clip's timing jitter: the largest relative deviation of a frame interval from the mean interval.
+
+    Returns {score name: value}, or {} if the frames are evenly spaced or the clip is skipped.
+    """
     steps = np.diff(seconds[window.frames])
     if window.reason or not len(steps):
         return {}

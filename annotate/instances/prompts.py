@@ -27,10 +27,10 @@ Of two masks of similar quality, the larger wins.
 def suppress_border_regions(
     logits: Float32[np.ndarray, "T h w"], occupied: Bool[np.ndarray, "T h w"]
 ) -> Float32[np.ndarray, "T h w"]:
-    """Marks moving regions as static, by negating their logits, if they run along the frame's border as a strip.
+    """Removes false motion detections that form a strip along the image border, by negating their motion logits.
 
-    Such regions are not objects, but water, or near ground that the cameras explain badly. Pixels that are `occupied`
-    by an instance keep their logits.
+    Such strips are water or nearby ground, whose flow the camera motion explains badly. The pixels of detected objects
+    (`occupied`) are left unchanged.
     """
     logits = logits.copy()
     for frame_logits, is_instance in zip(logits, occupied):
@@ -50,10 +50,10 @@ def _lies_along_border(regions: np.ndarray, areas: np.ndarray) -> Bool[np.ndarra
 def add_moving_instances(
     detected: Instances, tracker: Tracker, probability: Float32[np.ndarray, "T h w"]
 ) -> tuple[Instances, list[int]]:
-    """Adds the moving objects that the detector missed, by prompting SAM where the `probability` of motion is high.
+    """Segments the moving objects that the detector missed, by prompting SAM where motion is likely.
 
-    Returns the old and new instances together, and a list of parent IDs that is indexed by ID. A new mask that is only
-    a part, such as a limb, has the detected instance as its parent. Every other ID is its own parent.
+    Returns all instances, old and new, and a list `parents` for merging them. If the new instance i is only a part of a
+    detected object, such as its arm, `parents[i]` is that object's ID. Otherwise, it is i.
     """
     motion_probability = warping.resized(probability, tracker.size, cv2.INTER_LINEAR)
     detected_ids = warping.resized_mask(detected.ids, tracker.size)
@@ -90,9 +90,9 @@ def _find_parent_instance(
     detected_ids: Int32[np.ndarray, "T h w"],
     motion_probability: Float32[np.ndarray, "T h w"],
 ) -> int:
-    """Returns the ID of the detected instance of which a mask track is only a part, such as a limb or a cap, or 0.
+    """Finds the detected object that a tracked mask is a part of, such as the person to whom an arm belongs.
 
-    A part is either brief and always touches the instance, or it is small and mostly touches an instance that moves.
+    Returns that object's instance ID, or 0 if the mask is an object of its own.
     """
     # The candidate is the instance that the track touches in the most keyframes.
     touched = {
@@ -103,6 +103,7 @@ def _find_parent_instance(
         sorted(counts), key=lambda k: (counts[k], sum((ids == k).sum() for ids in touched.values())), default=0
     )
 
+    # A part is either brief and always touches the instance, or it is small and mostly touches an instance that moves.
     frames = list(track.logits)
     parent_motion = motion_probability[frames][detected_ids[frames] == parent]
     area = sum(np.count_nonzero(logits > 0) for logits in track.logits.values())

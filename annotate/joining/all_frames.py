@@ -19,7 +19,10 @@ from .tracking import ClipTracks
 
 
 def place_clips(adjustment: Adjustment, tracks: Sequence[ClipTracks], stored_size: tuple[int, int]) -> list[Placement]:
-    """Extends a multi-clip bundle adjustment from its keyframes to cameras and depth corrections for all frames."""
+    """Computes the cameras and depth scale factors that put every frame of consecutive clips into one world frame.
+
+    It runs after the clips' joint bundle adjustment, which solves only their keyframes.
+    """
     estimate = adjustment.estimate
     intrinsics = camera.resized(estimate.lens.intrinsics(estimate.state.focal), estimate.lens.size, stored_size)
     log_factors = depth_fields.fit_keyframes(adjustment.graph, estimate)
@@ -54,10 +57,10 @@ def _interpolation_weights(tracks: ClipTracks) -> Float[np.ndarray, "T K"]:
 def _solve_poses(
     adjustment: Adjustment, clip_keyframes: slice, tracks: ClipTracks, chained: Placement
 ) -> Float[np.ndarray, "T 4 4"]:
-    """Computes the camera-to-world poses of all frames of a clip from its bundle-adjusted keyframes.
+    """Estimates the camera-to-world pose of every frame of a clip, after bundle adjustment has solved its keyframes.
 
-    Each frame is resected against the two keyframes around it. `clip_keyframes` selects this clip's keyframes among
-    those of all clips, and `chained` has its poses from before the adjustment.
+    Each frame's pose is fitted to its point matches with the keyframes before and after it. The adjustment spans
+    several clips, and `clip_keyframes` is this clip's slice of it. `chained` has the poses from before the adjustment.
     """
     estimate = adjustment.estimate
     keys = _keyframe_times(tracks)

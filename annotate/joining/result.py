@@ -40,9 +40,9 @@ class Placement:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Piece:
-    """A run of consecutive clips that were aligned into one world frame, with a report on how that was done.
+    """The result of aligning consecutive clips of a video in one world frame: cameras, depth scales and diagnostics.
 
-    It covers a whole shot, unless some of the shot's clips could not be aligned.
+    A shot normally gives one piece. Where two adjacent clips cannot be aligned, a new piece begins.
     """
 
     clips: range

@@ -115,9 +115,10 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
 def _segment_motion_with_sam(
     clip: AnnotatedClip, logits: MotionLogits, vote: voting.InstanceMotionVote, tracker: Tracker, flow: Flow
 ) -> tuple[Masks, Instances]:
-    """Turns per-pixel motion logits into motion masks of whole objects. Returns the masks and the updated instances.
+    """Turns per-pixel motion logits into masks of whole moving objects, with the help of SAM.
 
-    Only instances can be dynamic: the detected ones, and those that SAM finds where motion is likely.
+    SAM segments the objects that the detector missed, and each object is then classified as moving or static. Returns
+    the motion masks and the updated instance segmentation.
     """
     detected = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
     logits = prompts.suppress_border_regions(logits, warping.resized_mask(detected.ids, logits.shape[1:]) > 0)
@@ -231,9 +232,9 @@ def _build_motion_label(
 
 
 def _score_mask_stability(dynamic: Masks, logits: MotionLogits) -> dict[str, float]:
-    """Computes the score `motion_mask_stability`: a lenient IoU of the final motion masks and the motion logits.
+    """Scores how well the final motion masks agree with the network's raw per-pixel predictions, similar to an IoU.
 
-    Pixels with logits from 0 to `CONFIDENT_LOGIT` never count as disagreeing.
+    Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing.
     """
     dynamic = warping.resized_mask(dynamic, logits.shape[1:])
     disagreement = np.mean(np.where(dynamic, logits < 0, logits > CONFIDENT_LOGIT))

@@ -34,12 +34,13 @@ Maps = Float32[np.ndarray, "T h w"]
 
 
 class InstanceMotionVote:
-    """Decides in which frames each instance of a clip moves, by a vote of its pixels at the resolution of `flow`.
+    """Classifies each segmented object as moving or static in every frame, by a vote of its pixels.
 
-    `still_px` is the speed below which an instance is static, in pixels of `pairs` per `KEY_STRIDE` frames.
-
-    `nearness` is a network's inverse depth with a median of 1. It is 0 where it is unknown, or cannot be compared with
-    the cameras.
+    Args:
+        pairs: The optical flow between pairs of frames, from which the scene's median depth is triangulated.
+        flow: The frame-to-frame optical flow. The vote has its resolution.
+        nearness: Predicted inverse depth with a median of 1. It is 0 where unknown or not comparable with the cameras.
+        still_px: The speed below which an object is static, in pixels of `pairs` per `KEY_STRIDE` frames.
     """
 
     def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, still_px: float) -> None:
@@ -105,10 +106,10 @@ class InstanceMotionVote:
         return bool(travel > MAX_DRIFT and drift < MAX_DRIFT * min(travel, 1))
 
     def _measure_residual_speed(self, scene_depth: float) -> Maps:
-        """Measures how fast each pixel departs from the rigid flow, in pixels per `KEY_STRIDE` frames.
+        """Measures each pixel's speed after subtracting the flow of the camera, in pixels per `KEY_STRIDE` frames.
 
-        Pixels are tracked over `WINDOW` frames. The result is the larger of the residuals at infinity and at
-        `scene_depth`, so it is small only if both the camera and the point stay in place.
+        The camera's flow depends on depth, so both `scene_depth` and infinity are tried, and the larger speed is kept.
+        It is thus small only if both the camera and the point stay in place.
         """
         size = warping.shrink_by_integer(self._flow.forward.shape[1:3], NUM_PIXELS)
         poses = self._poses

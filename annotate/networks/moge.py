@@ -187,9 +187,9 @@ def samples(points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"]) -> S
 def solve(
     points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"], focal: Float[np.ndarray, " B"] | float | None = None
 ) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
-    """Recovers the focal length and the shift of z with which each point map projects onto its own pixels.
+    """Estimates each image's focal length and depth offset from its point map, by minimizing the reprojection error.
 
-    Both are NaN for an image with fewer than two valid samples.
+    MoGe predicts z only up to that offset. Both results are NaN if fewer than two of the sampled pixels are valid.
     """
     return solve_samples(samples(points, valid), focal)
 
@@ -197,9 +197,10 @@ def solve(
 def solve_samples(
     samples: Samples, focal: Float[np.ndarray, " B"] | float | None = None
 ) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
-    """Recovers each image's focal length and shift of z from its subsampled point map. A known `focal` is kept.
+    """Fits each image's focal length and depth offset to a subsample of its predicted 3-D points.
 
-    The least-squares solver has MoGe's official options, because the result depends on where it stops.
+    If `focal` is given, only the offset is fitted. The least-squares solver has MoGe's official options, because the
+    result depends on where it stops.
     """
     uv, points, valid = (part.numpy() for part in samples)
     known_focals = (

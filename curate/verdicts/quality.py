@@ -52,11 +52,11 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
 
 
 def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
-    """Returns the factor, at least 1, by which each clip's errors are divided to make up for fast motion.
+    """Computes how much more label error each clip is allowed for its fast motion, as a factor of at least 1.
 
-    Without it, static clips would always rank first. For clips without the score `flow_px`, the speed comes from the
-    score `motion`, which is the flow over half a second at 640 wide.
+    Errors are divided by it when clips are ranked by quality. Otherwise, static clips would always rank first.
     """
+    # Without the score `flow_px`, use the score `motion`: the flow over half a second at a width of 640 pixels.
     from_screening = rules.column(table, "motion") * (720 / 640) / (table["fps"].to_numpy() / 2)
     flow_px = rules.column(table, "flow_px")
     flow_px = np.nan_to_num(np.where(np.isnan(flow_px), from_screening, flow_px), nan=USUAL_FLOW_PX)
@@ -64,9 +64,9 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
 
 
 def _normalize_errors(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
-    """Divides each error that a check measures by its failure threshold, so that clips above 1 fail.
+    """Returns each clip's errors in a quality check, scaled so that 1 is the threshold at which the clip fails.
 
-    A score with a lower threshold is a fraction of good pixels, so its error is 1 minus the score.
+    Where a higher score is better, the score is a fraction of good pixels, and 1 - score is taken as the error.
     """
     ratios = []
     for score, thresholds in thresholds_of(check).items():

@@ -39,9 +39,9 @@ def predict(source: str, recipe: recipes.AnnotateRecipe, video_folder: str | Non
 
 
 def predict_for_auto(source: str, out: str, overrides: Sequence[str], video_folder: str | None) -> frozenset[str]:
-    """Predicts which labels come with the videos, so that `--recipe auto` can choose a recipe for a new dataset.
+    """Guesses which labels, such as cameras, the input videos already have, so that `--recipe auto` can pick a recipe.
 
-    The result is empty if the dataset `out` already has a saved recipe.
+    Returns an empty set if the output dataset `out` has a saved recipe, because there is then nothing to pick.
     """
     if manifest.saved_recipe(out):
         return frozenset()
@@ -52,9 +52,9 @@ def predict_for_auto(source: str, out: str, overrides: Sequence[str], video_fold
 def predict_for_overview(
     source: str, out: str, recipe: recipes.AnnotateRecipe, video_folder: str | None
 ) -> frozenset[str]:
-    """Predicts which labels come with the videos, so that their networks are not listed when `annotate` starts.
+    """Guesses which labels, such as cameras, the input videos already have, for the start-up summary of `annotate`.
 
-    If the recipe has no networks, the source is not read.
+    The summary omits the networks that would estimate those labels. A recipe without networks gives an empty set.
     """
     if not any(stage.networks for stage in recipe.plan.stages):
         return frozenset()

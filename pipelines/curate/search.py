@@ -119,10 +119,13 @@ def _how_to_embed(dataset_folder: str) -> str:
 
 
 def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
-    """Yields each clip's ID, source, verdict and reasons, from the last `curate` run or else from the annotation.
+    """Streams a dataset's clips, each as a dict with its ID, source video, verdict (such as "kept") and reasons.
 
-    With `kept`, it yields only clips that have kept frames, which needs an up-to-date `curate` run. With `reason`, it
-    yields only those whose reasons contain this text. One batch at a time is in memory.
+    The verdicts come from `curate` if its results are up to date, and otherwise from labeling.
+
+    Args:
+        kept: Yields only clips that were kept, wholly or in part. This needs up-to-date results of `curate`.
+        reason: Yields only clips that were flagged or rejected for a reason that contains this text.
     """
     clips = _read_selection(dataset_folder) if kept or is_current(dataset_folder) else _read_indexes(dataset_folder)
     for clip in clips:

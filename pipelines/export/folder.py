@@ -81,7 +81,10 @@ class ExportFolder:
         return not self.knows_files(key) or any(files.exists(self.target.uri(name)) for name in names)
 
     def find_files(self, key: str, sequence_name: str) -> list[str]:
-        """Returns the URIs of the existing files of one exported video, which belongs to the clip or shot `key`."""
+        """Returns the URIs of the files that exist for the exported video `sequence_name`.
+
+        `key` is the relative path of the JSON metadata that lists this video.
+        """
         if self.knows_files(key):
             names = [name for name in self.target.results[key].files if name != key]
         else:
@@ -90,7 +93,11 @@ class ExportFolder:
         return list(filter(files.exists, uris))
 
     def delete_sequence(self, key: str, sequence_name: str, provenance: Provenance) -> None:
-        """Deletes one exported video with its labels, and marks the other videos of its shot (`key`) as outdated."""
+        """Deletes the exported video `sequence_name` and its labels.
+
+        A shot may be exported as several videos, which its JSON metadata file `key` lists. The remaining ones are
+        marked as outdated.
+        """
         description = self.read_description(key)
         description["sequences"] = [
             sequence for sequence in description["sequences"] if sequence["name"] != sequence_name
@@ -115,15 +122,15 @@ class ExportFolder:
         staged_files: Mapping[str, StagedFile],
         keeps_other_files: bool,
     ) -> None:
-        """Queues the exported files of one clip or shot for the next commit.
+        """Queues the files of one exported clip or shot, to be moved into the export folder with the next batch.
 
         Args:
-            key: The key of the clip or shot in the folder's record.
-            description: Its JSON metadata.
+            key: The relative path of its JSON metadata, which identifies it in the export.
+            description: The content of that metadata.
             provenance: The dataset, labels and options that it was exported from.
             fingerprint: A hash of all inputs, by which a later export sees whether the files are up to date.
-            staged_files: The new files that a worker has written, by their names in the export.
-            keeps_other_files: Whether the existing files stay too, because at most the metadata has changed.
+            staged_files: The temporary files that a worker has written, by their final names.
+            keeps_other_files: Whether its existing files stay too, because at most the metadata has changed.
         """
         if keeps_other_files:
             names = self.target.results[key].files
@@ -142,13 +149,13 @@ class ExportFolder:
         self.target.commit({key: amended}, {} if is_unchanged else {key: content})
 
     def commit_lists(self, captions: Mapping[str, str], dropped: set[str], *, is_complete: bool) -> None:
-        """Writes the JSON files that list the exported videos and splits, and deletes dropped clips in that commit.
+        """Writes the export's JSON lists of videos and splits, and deletes the `dropped` clips, in one atomic update.
 
         Args:
-            captions: The caption of each sequence to list, by its name.
-            dropped: The keys of the clips or shots to delete.
-            is_complete: Whether no clip has failed. New settings are stored only then, so that a folder with mixed
-                files still needs `--redo`.
+            captions: The caption of each video to list, by its name.
+            dropped: The clips or shots to delete, each given by the path of its JSON metadata.
+            is_complete: Whether no clip has failed. Changed export settings are saved only then, so that a folder
+                with a mix of old and new files still needs `--redo`.
         """
         kept_results = (result for key, result in self.target.results.items() if key not in dropped)
         all_splits = (pair for result in kept_results for pair in result.facts.get("splits", {}).items())

@@ -19,20 +19,21 @@ from .request import ExportRequest
 
 
 def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:
-    """Registers the files `names` of an old export as worldreel's own, so that they may be overwritten.
+    """Allows the files `names` to be overwritten, if an early release of worldreel wrote this export.
 
-    Early releases did not keep track of the files that they wrote. It does nothing unless the export is that old, which
-    shows in a missing fingerprint under `key` or `marker` in the folder's record.
+    worldreel overwrites only files that it has logged as its own, and early releases kept no such log. This adds the
+    files to the log, under the entry `key`.
     """
+    # An old export is recognized by a missing fingerprint in the entry `key` or `marker`.
     if any(name in target.results and not target.results[name].fingerprint for name in (key, marker)):
         entry = target.results.get(key, RecordEntry())
         target.commit({key: RecordEntry(files=sorted({*entry.files, *names}), facts=entry.facts)})
 
 
 def read_provenances(target: Output, keys: set[str], origin: SourceDataset, request: ExportRequest) -> Provenances:
-    """Reads from which dataset and with which options each clip or shot in an export folder was exported.
+    """Looks up the source dataset and the export options of the clips or shots that are already in an export folder.
 
-    Earlier releases did not store this, so it is reconstructed from the JSON metadata of their clips.
+    Earlier releases did not store these, so for their exports they are inferred from the clips' JSON metadata.
     """
     facts = {key: target.results[key].facts for key in keys}
     provenances = Provenances({key: facts[key] for key in keys if "dataset" in facts[key]})
@@ -83,13 +84,16 @@ def _recover_filter_hashes(
     origin: SourceDataset,
     request: ExportRequest,
 ) -> dict[str | None, str]:
-    """Works out which exports of an earlier release came from this dataset, and which clip filters they used.
+    """Works out with which filters, such as `--kept`, an earlier release exported clips from the dataset `origin`.
 
-    Those releases stored only one hash of the dataset's path and the filters, which they called `choice`.
-    `foreign_choices` are the hashes of exports with videos that this dataset lacks.
+    Those releases stored only a `choice`: one hash of the dataset's path and the filters together.
+
+    Args:
+        clips_by_choice: The IDs of the exported clips, grouped by that old hash.
+        foreign_choices: The old hashes of exports with videos that this dataset lacks.
 
     Returns:
-        For each `choice` of this dataset, the hash of its filters, or "" if the filters are unknown.
+        {old hash: hash of the filters alone, or "" if they are unknown}, for the exports of this dataset only.
     """
     old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
     folder_names = {os.path.basename(event["to"].rstrip("/")) for event in old_events}
@@ -114,9 +118,9 @@ def _recover_filter_hashes(
 
 
 def read_single_provenance(clip_id: str, result: RecordEntry, origin: SourceDataset) -> Provenance:
-    """Reads which dataset and inputs a single-clip export was made from.
+    """Looks up the source dataset of a clip that was exported on its own, and which of its data the export used.
 
-    Earlier releases did not record the dataset, so it is assumed to be `origin`.
+    Earlier releases did not store the dataset, so their exports are assumed to come from the dataset `origin`.
     """
     if "dataset" in result.facts:
         return Provenance(**result.facts)

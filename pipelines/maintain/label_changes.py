@@ -42,9 +42,10 @@ def has_same_labels(stored: DatasetContents, video: StoredVideo, new_entry: Entr
 
 
 def find_lost_file(old_entry: Entry, new_entry: Entry) -> str | None:
-    """Returns a label file that a video was labeled with, and that has since been deleted or become unreadable.
+    """Returns the path of a video's imported label file, such as its poses, if it is now missing or unreadable.
 
-    Labeling the video again would replace its imported labels with estimates, just because a file is absent.
+    Returns None otherwise. Such a video should not be labeled again, because estimates would replace its imported
+    labels.
     """
     if not old_entry.label_file:
         return None

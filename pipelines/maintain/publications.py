@@ -10,9 +10,10 @@ def conversions_folder(publication_folder: str) -> str:
 
 
 def clear_hub_copies(dataset_folder: str, removed_ids: set[str]) -> None:
-    """Empties each local copy of a Hugging Face upload that holds a removed clip. `publish` writes it again.
+    """Purges removed clips from the local folders in which `worldreel publish` prepares uploads to Hugging Face.
 
-    Converted clips that still wait for their shard are deleted from all copies.
+    A folder that contains such a clip is emptied, and the next `publish` rebuilds it. Temporary clip files that are not
+    yet packed into shards are deleted from every folder.
     """
     copies_folder = files.join(dataset_folder, "published")
     if not files.exists(copies_folder):
@@ -29,9 +30,9 @@ def clear_hub_copies(dataset_folder: str, removed_ids: set[str]) -> None:
 
 
 def discard_unfinished(folder: str, removed_ids: set[str]) -> None:
-    """Deletes the leftovers of an interrupted `worldreel publish` that may hold removed clips.
+    """Purges clips that the user has removed from the partial output of an interrupted `worldreel publish`.
 
-    The shards of the last finished publication are kept.
+    The shards of the last completed `publish` are kept.
     """
     if not removed_ids or kinds.recorded_kind(folder) is not kinds.PUBLICATION:
         return

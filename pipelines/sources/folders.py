@@ -137,12 +137,13 @@ def _holds_sequence(folder: str) -> bool:
 def _classify_image_folder(
     folder: str, may_be_video: bool, root: str, stills: StillImageDetector, captioned: set[str]
 ) -> tuple[WithSidecars | None, list[tuple[str, str]]]:
-    """Decides whether a folder of images is a video, belongs to a COLMAP or nerfstudio capture, or is skipped.
+    """Decides whether to read a folder of images as video frames or as a COLMAP or nerfstudio scene, or to skip it.
 
-    A folder that is read as a video, although its images have captions as photos do, is added to `captioned`.
+    If it is read as a video but has per-image captions, which suggest separate photos, it is added to `captioned`.
 
     Returns:
-        The video or capture with its sidecar files (or None), and the path and reason of everything that is skipped.
+        The video or scene with its caption and metadata files (None if skipped), and a (path, reason) pair for each
+        skipped file or folder.
     """
     if may_be_video and (capture := captures.find_capture(folder, root)):
         return (capture, []), []

@@ -61,11 +61,13 @@ def apply(
 ) -> Iterator[Entry]:
     """Fills in each video's missing caption and metadata from its sidecar files, such as `walk.txt` for `walk.mp4`.
 
+    Sidecars lie beside the video, or in a parallel folder such as `captions/`.
+
     Args:
-        videos: The entries, each with the files beside its video.
-        root: The folder of the source. In a bucket, no caption folder outside it is read, because access may end there.
-        left_out: Records which files in folders of captions are used, and which files cannot be read.
-        prefers_text_files: Whether a text file beside a whole video replaces the caption that the entry has.
+        videos: Pairs of a video and the sidecar files beside it.
+        root: The input folder. In a bucket, no folder outside it is searched, because access may be denied there.
+        left_out: The report of unused input files. It is told of used parallel files, and of unreadable sidecars.
+        prefers_text_files: Whether a `.txt` beside the video overrides an existing caption, except that of an excerpt.
     """
     index_caption_folders = functools.lru_cache(maxsize=16)(_index_caption_folders)
 
@@ -112,9 +114,10 @@ def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
 
 
 def _read_sidecar(uri: str, video: str) -> Entry | None:
-    """Reads a video's caption, camera pose or JSON metadata file, and returns an `Entry` with only those values.
+    """Reads a caption, camera pose or JSON metadata file that accompanies a video, such as `walk.txt` for `walk.mp4`.
 
-    After a warning, an invalid file gives None, and a file with unrelated content gives an entry without metadata.
+    If the file is invalid, it warns and returns None. If the file holds unrelated data, it warns and returns an entry
+    with only the video's URI.
     """
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")

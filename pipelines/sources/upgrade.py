@@ -20,10 +20,10 @@ def was_ignored(metadata_uri: str, first_present_row: int, columns: Iterable[str
 
 
 def read_as_before(origin: str, row: tables.Row, video: str, *, ignores_range: bool) -> Entry | None:
-    """Parses a row of a video list as earlier releases did, in order to recognize the videos that they annotated.
+    """Parses a row of a table of input videos as earlier releases did, so that their videos are not labeled twice.
 
-    They knew no other time range than a single `start` and `end`, and `ignores_range` drops that too. Returns None if
-    the row is malformed.
+    Those releases ignored all time ranges except a single `start` and `end`. With `ignores_range`, these two are
+    ignored as well. Returns None if the row is malformed.
     """
     cells = dict(row_parts.without_ranges(row).cells)
     for meaning, name in columns_of(row).items():

@@ -248,12 +248,14 @@ class _S3:
         return self._call("get_file_info", fs.FileSelector(path, allow_not_found=True))
 
     def _may_be_denied_file(self, path: str) -> bool:
-        """Tells whether an S3 path whose HEAD request was denied may be an existing file, rather than a missing folder.
+        """Tells whether S3's "access denied" for `path` may mean that a file exists there but cannot be read.
 
-        It looks for the file in a listing of the parent folder. If that listing is denied, the credentials seem to be
-        limited to `path/*`, so the result is False. Raises OSError if they cannot read below the path either.
+        Credentials that are limited to `path/*` get the same error for a folder that does not exist yet. Raises OSError
+        if the credentials cannot read below `path` either.
         """
         self._call("get_file_info", f"{path}/any")  # raises if the key may read nothing there
+
+        # Look for the file in its parent folder. If that is denied too, the credentials seem limited to `path/*`.
         try:
             return any(info.path == path and info.is_file for info in self.list(path.rpartition("/")[0]))
         except OSError as error:
@@ -319,10 +321,10 @@ def waiting_for_access() -> Iterator[None]:
 
 @contextlib.contextmanager
 def short_retries_after(stop: threading.Event) -> Iterator[None]:
-    """Cuts storage retries short once `stop` is set, in this process and in the children that the block starts.
+    """Limits the retries of storage operations to `BRIEF_SECONDS` once `stop` is set, so that the job can exit quickly.
 
-    A cluster kills a job soon after asking it to end, so retries then last only `BRIEF_SECONDS`. The children learn of
-    the request through a temporary file.
+    A cluster kills a job soon after asking it to stop. The limit also applies to subprocesses that are started inside
+    the `with` block.
     """
     has_ended = threading.Event()
 
@@ -332,6 +334,7 @@ def short_retries_after(stop: threading.Event) -> Iterator[None]:
                 file.write(b"stop")
                 return
 
+    # Subprocesses learn of the stop through this file.
     with tempfile.NamedTemporaryFile(buffering=0, prefix="worldreel-hurry-") as file:
         watcher = threading.Thread(target=watch, args=(file,), daemon=True)
         watcher.start()

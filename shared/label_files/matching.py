@@ -73,10 +73,11 @@ def match_frames(
 def _place_poses(
     labels: LabelFile, video_seconds: np.ndarray, start: int | None, step: int | None
 ) -> tuple[np.ndarray, list[str]]:
-    """Finds the time in the video of each imported pose, and returns these times with notes for the user.
+    """Aligns the camera poses of an external file with a video. Returns each pose's time, and notes for the user.
 
-    It uses `start` and `step` if the user gave them, or else the poses' frame numbers if they fit the video's length,
-    or else their timestamps. Poses after the video's end may be left out.
+    If given, `start` is the frame of the first pose, and `step` the number of frames between poses. Otherwise, the
+    file's frame numbers are used or, if they do not fit the video's length, its timestamps. Poses after the video's end
+    may be left out.
     """
     if start is not None or step is not None:
         return _place_by_start_and_step(labels, video_seconds, start or 0, step)

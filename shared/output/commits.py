@@ -81,9 +81,10 @@ class Output:
         return all(files.exists(self.uri(name)) for name in unlisted)
 
     def set_aside_superseded(self, parent: str) -> list[str]:
-        """Renames the files in the subfolder `parent` that worldreel had deleted, but that have reappeared.
+        """Adds the suffix `.aside` to outdated files in the subfolder `parent`, so that no reader uses them.
 
-        That can happen when a backup is restored. Returns the new URIs, which have the suffix `.aside`.
+        These are files that worldreel once deleted and that came back, for example from a backup. Returns their new
+        URIs.
         """
         moved = []
         for name in self._listings.read(parent):
@@ -157,10 +158,11 @@ class Output:
             self.finish_commit()
 
     def begin_commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]) -> bool:
-        """Starts an update of the output folder: stages the new files, and appends the change to the commit log.
+        """Starts an atomic update of the output folder: writes the new files and logs the change.
 
-        From then on, the update survives a crash. Returns False if there is nothing to change. Otherwise, workers may
-        call `move_into_place` for the staged files, and the caller must then call `finish_commit`.
+        Once logged, the update survives a crash. Workers may then give temporary files their final names with
+        `move_into_place`, and the caller must end with `finish_commit`. Returns False, and starts no update, if nothing
+        would change.
         """
         results = {key: result for key, result in results.items() if self.results.get(key) != result}
         if not results and not contents:
@@ -194,10 +196,10 @@ class Output:
             self._record.save()
 
     def close(self, *, is_refused: bool = False) -> None:
-        """Deletes uncommitted and superseded files, and compacts the folder's commit log into a snapshot.
+        """Tidies the output folder when a command ends: deletes temporary and replaced files, and compacts its log.
 
-        `is_refused` says that the command failed on bad input. If that command created the commit log and wrote nothing
-        else, the log is removed too, so that the folder is left as it was.
+        Pass `is_refused` if the command failed on bad input. If it has created nothing but the folder's log of updates,
+        that log is removed too, so that the folder is left as it was.
         """
         self.lock.check()
         is_untouched = self._is_inherited or not any(map(self._has_content, self._record.working))
@@ -212,14 +214,14 @@ class Output:
     def _upload_to_final_names(
         self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content]
     ) -> dict[str, str]:
-        """Uploads new files straight to their final names in a bucket, where moving a staged file would copy it.
+        """Uploads new files to a bucket without a temporary name, because renaming a file there means copying it.
 
-        This applies only to files of `results` whose content is a function, and which replace no existing file. Returns
-        the URIs of the uploaded files by name. On a local disk, it does nothing.
+        Returns {name: URI} for the files that could be uploaded this way. On a local disk, it does nothing.
         """
         if not files.is_remote(self.folder):
             return {}
 
+        # Only files of `results` qualify, and only if a function writes them and they replace no existing file.
         result_files = {name for result in results.values() if result for name in result.files}
         streamed = {name: content for name, content in contents.items() if callable(content) and name in result_files}
         new_names = [name for name in streamed if not self._record.uses[name] and not files.exists(self.uri(name))]
@@ -257,9 +259,9 @@ class Output:
         return files.exists(uri)
 
     def _find_legacy_results(self) -> dict[str, RecordEntry]:
-        """Builds commit log entries for the files of a folder that was written before worldreel kept such a log.
+        """Finds the output files of an old release, which kept no list of what it wrote, so that they can be tracked.
 
-        Each file gets an entry under its name, except that a shard's tar and index share one under their stem.
+        Returns one entry per file, keyed by its path. A shard's tar and index share one, keyed without the suffix.
         """
         kind = self._record.kind
         names = (name for pattern in kind.inherits.split() for name in kinds.find(self.folder, pattern))
@@ -286,9 +288,9 @@ class Output:
         self._record.moves = {}
 
     def _delete_unreferenced(self, names: Iterable[str]) -> None:
-        """Deletes those of the named files that the commit log no longer references, and folders that become empty.
+        """Deletes the files among `names` that are no longer part of the output, and any folders that become empty.
 
-        A file that the user has edited stays, but is no longer tracked.
+        A file that the user has edited stays, but worldreel stops tracking it.
         """
         unused = {name for name in names if not self._record.uses[name]}
         names_by_uri = {self.uri(name): name for name in unused}
@@ -307,7 +309,11 @@ class Output:
             self._record.forget(name)
 
     def _clean_up(self) -> None:
-        """Completes an interrupted commit, deletes uncommitted and superseded files, and compacts the commit log."""
+        """Brings the output folder into a clean state, for example after a crash.
+
+        It finishes an interrupted update, deletes temporary and replaced files, and compacts the folder's log of
+        updates.
+        """
         self._move_staged_files()
 
         unused = [name for name, count in self._record.uses.items() if not count]

@@ -187,12 +187,13 @@ def _warn_of_edit(dataset_folder: str) -> None:
 
 
 def check_current(dataset_folder: str | Path) -> frozenset[str]:
-    """Raises InputError if a dataset is not curated, or if its shards have changed since `curate` ran.
+    """Raises InputError if a dataset's curation results (selection.parquet) are missing or out of date.
 
-    Clips that were added later do not count. It warns if another program has edited selection.parquet. If the dataset
-    is a partial copy, it warns too, and returns the paths of the missing tars as they appear in the column `shard`.
+    They are out of date if a shard that they list has changed; new shards do not matter. Call this before reading clips
+    at the byte offsets that they store. To test without raising, use `is_current`.
 
-    Call this before reading clips by the selection's byte ranges, or `is_current` if the selection is optional.
+    Returns the relative paths of the shards that are missing, as in a partial download. It warns of these, and of edits
+    to selection.parquet by other programs.
     """
     read_schema(str(dataset_folder))
     if is_edited(dataset_folder, is_quick=True):
@@ -355,10 +356,10 @@ def write_selection(
     compression: Literal["zstd", "snappy"] = "zstd",
     as_edited: bool = False,
 ) -> None:
-    """Writes curation results atomically to a dataset's selection.parquet, with one table in memory at a time.
+    """Streams tables of curation results into a dataset's selection.parquet, and replaces that file atomically.
 
-    Only the columns of `schema` are written. The footer gets a mark and a checksum, which reveal later edits by other
-    programs. `as_edited` leaves both out, so that an edited file still counts as edited after it is rewritten.
+    Only the columns of `schema` are written. A checksum in the footer reveals later edits by other programs. Pass
+    `as_edited` when rewriting a file that already has such edits, so that it still counts as edited.
     """
     from pyarrow import parquet
 
@@ -376,10 +377,10 @@ def write_selection(
 
 
 def drop_clips(dataset_folder: str, clip_ids: Collection[str]) -> None:
-    """Deletes clips from a dataset's selection.parquet, if it has one, and from the cache of the duplicate search.
+    """Removes clips from a dataset's curation results (selection.parquet), if any, and from its deduplication cache.
 
-    Duplicates of a deleted clip get a reason that keeps them dropped. If a deleted clip is itself a duplicate, its
-    original stays, and a warning says so.
+    Clips that were rejected as duplicates of a removed clip stay rejected. If a removed clip was itself a duplicate, a
+    warning says that its footage is still in the dataset.
     """
     import pyarrow.compute as pc
 

@@ -21,7 +21,11 @@ from .wan import Wan
 
 
 class Wan22(Wan):
-    """Wan2.2-TI2V-5B. Its image channels are a mask of the given latent frame, and that frame's clean latent."""
+    """Adapts the video diffusion model Wan2.2-TI2V-5B to the trainer.
+
+    The model is conditioned on an image by replacing the first noisy latent frame with the image's clean latent. So the
+    `image` channels hold a mask of that frame, followed by the clean latent.
+    """
 
     wide_pipeline = "WorldReelWan22Pipeline"
     pipeline_options: ClassVar[Mapping[str, Any]] = {"expand_timesteps": True}

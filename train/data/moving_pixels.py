@@ -29,7 +29,7 @@ ALONG = "scene_flow along the ray"
 
 
 class Target(NamedTuple):
-    """A training target whose supervised moving pixels are counted: its loss, and how to get its per-pixel weights."""
+    """A predicted quantity, such as depth, with its loss and pixel weights. Used to count supervised moving pixels."""
 
     loss: str
     weigh: Callable[[LabelWeights], np.ndarray]
@@ -50,7 +50,7 @@ TARGETS = {
 
 
 class Count(NamedTuple):
-    """The number of moving pixels of one object in one latent frame, and how many of them remain supervised."""
+    """The number of moving pixels of one object in one frame, and how many of them pass each filter before the loss."""
 
     frame: int
     instance: int
@@ -112,11 +112,15 @@ def count(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> ClipCo
 
 
 def count_outcomes(name: str, counts: ClipCounts, row: SelectionRow, windows: list[Frames]) -> Counter[str]:
-    """Counts how many moving pixels of a clip supervise a training target, and why the others do not.
+    """Counts the moving pixels of a clip that contribute to a loss, and groups the others by why they are left out.
 
-    `name` is the target, such as "depth". `counts` has the clip's moving pixels by frame and object, and `windows` are
-    the frame ranges in which the target is trained. The result has the supervised pixels under the key `REACHED`, and
-    the others under their reason in words.
+    Args:
+        name: The predicted quantity, such as "depth".
+        counts: The clip's numbers of moving pixels, by frame and object.
+        windows: The frame ranges in which the quantity is trained.
+
+    Returns:
+        {reason: number of pixels}. The pixels that contribute have the key `REACHED`.
     """
     exclusions = kept_exclusions(row)
     check = (row["reasons"] or ["the selection"])[0].partition(":")[0]

@@ -35,9 +35,9 @@ class Inputs:
 def from_batch(
     models: Models, batch: Batch, noise: Noise, *, caption_dropout: float = 0.0, image_dropout: float = 0.0
 ) -> Inputs:
-    """Extracts the first frames, prompts and other conditions from a training batch, and applies their dropout.
+    """Builds the conditioning of a training batch (first frames, prompts and others), with random condition dropout.
 
-    A sample also loses a condition if the labels that it needs are excluded.
+    A condition is also dropped where a sample has no usable labels for it, such as a camera path without poses.
     """
     first_frame = normalize_rgb(batch.rgb[:, 0])
     on_cpu = torch.empty(0)  # a draw that decides about text must not wait for a device

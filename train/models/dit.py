@@ -139,10 +139,11 @@ def _with_input_weights(transformer: Transformer, *weights: Tensor) -> Transform
 def _widen_output(
     linear: nn.Linear, channels: int, extra: int, rows: Literal["zero", "copy"], *, by_channel: bool
 ) -> nn.Linear:
-    """Returns a copy of the transformer's output layer with `extra` more latent channels after its `channels`.
+    """Returns a copy of the transformer's output layer that predicts `channels + extra` latent channels.
 
-    The new weights are zero or copies of the first channels, as `rows` says. `by_channel` means that the layer's
-    outputs are ordered (channel, patch pixel), rather than (patch pixel, channel).
+    Args:
+        rows: How the new channels' weights start: as zeros, or as copies of those of the first `extra` channels.
+        by_channel: Whether the layer's outputs are ordered (channel, patch pixel), rather than (patch pixel, channel).
     """
     wide = copy.deepcopy(linear)
     pixels = linear.out_features // channels

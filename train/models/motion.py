@@ -48,9 +48,10 @@ RARE_LOGIT = -2.0
 
 
 class _CameraFit(NamedTuple):
-    """The relative camera poses that were fitted to optical flow, and where they would move each static point.
+    """The result of fitting frame-to-frame camera motion to optical flow.
 
-    `residual` is the flow that these poses do not explain. Each 3-D point is divided by its depth in the earlier frame.
+    `residual` is the flow that the camera motion does not explain. Each 3-D point is in units of its own depth in the
+    earlier frame.
     """
 
     steps: Float[Tensor, "B Q 6"]
@@ -68,7 +69,7 @@ class _CameraFit(NamedTuple):
 class MotionBranch(nn.Module):
     """A small network that predicts depth and optical flow from latents, and derives cameras and scene flow from them.
 
-    It has all outputs of the DPT, and always computes in float32.
+    It runs beside the main geometry decoder, a DPT, and predicts everything that the DPT does. It always uses float32.
     """
 
     def __init__(self, width: int, in_channels: int) -> None:
@@ -155,10 +156,11 @@ class MotionBranch(nn.Module):
         match_logit: Float[Tensor, "B Q a b 1"],
         prior_logit: Float[Tensor, "B S"],
     ) -> Float[Tensor, " B"]:
-        """Estimates the unknown scale of each clip's normalized optical flow.
+        """Estimates, for each clip, the factor that restores its normalized optical flow to the true magnitude.
 
-        The result is a soft argmax over candidate scales. It favors those at which the flow warps each frame's depth
-        edges onto the next frame's. `match_logit` weights the pixels, and `prior_logit` the candidates.
+        With the right factor, the flow warps each frame's depth edges onto those of the next frame. Candidate factors
+        are scored by this match, and combined by a soft argmax. `match_logit` weights the pixels, and `prior_logit` the
+        candidates.
         """
         log_scales = torch.linspace(math.log(MIN_SCALE), math.log(MAX_SCALE), NUM_SCALES, device=flow.device)
         with torch.no_grad():
@@ -300,10 +302,10 @@ def _object_motion_cues(
 
 
 def _object_motion(fit: _CameraFit, learned: Float[Tensor, "B Q a b 5"]) -> Float[Tensor, "B Q a b 3"]:
-    """Lifts the optical flow that camera motion does not explain to 3-D scene flow.
+    """Computes the 3-D scene flow of moving objects from the optical flow that camera motion does not explain.
 
-    The flow gives the ray on which a point ends. `learned`, the network's output, gives its distance along that ray and
-    small corrections. The result is in the axes of the next camera, and is divided by the point's depth.
+    Optical flow only tells on which viewing ray a point ends up. The network's output `learned` supplies the distance
+    along that ray, and small corrections. The result is in the next camera's axes, in units of the point's depth.
     """
     gain, keeps_distance, offset = learned.split((1, 1, 3), dim=-1)
     growth = torch.lerp(fit.static[..., 2:], torch.ones_like(gain), keeps_distance) + STEP_UNIT * offset[..., 2:]

@@ -63,7 +63,11 @@ class SpatialVID(Choice):
     )
 
     def predict_labels(self, root: str, cut: Cut) -> frozenset[str]:
-        """Predicts which labels need no estimating because SpatialVID provides them, without reading any video."""
+        """Returns the names of the labels, such as cameras, that this download of SpatialVID is expected to provide.
+
+        These need not be estimated. It judges by the dataset's folders and the requested frame rate, and reads no
+        video.
+        """
         if self.labels is False or not files.exists(files.join(root, "annotations")):
             return frozenset()
         if cut.fps > _ANNOTATED_FPS + 1:  # the clips then have frames between the annotated ones

@@ -64,9 +64,10 @@ def _is_worth_quantizing(layer: nn.Conv2d) -> bool:
 
 
 class _QuantizedLayer(nn.Module):
-    """The base class of layers with int8 weights.
+    """The base class of the int8 linear and convolution layers, which speed up inference on a CPU.
 
-    A quantized input `low + step * levels` gives the output `step * (weights @ levels) + low * sum(weights) + bias`.
+    An input is quantized to integer `levels`, as `low + step * levels`. The layer's output is then `step * (weights @
+    levels) + low * sum(weights) + bias`.
     """
 
     def _quantize_weights(self, layer: nn.Linear | nn.Conv2d) -> Int8[Tensor, "O I *kernel"]:

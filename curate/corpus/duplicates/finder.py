@@ -28,7 +28,7 @@ _BLURRED_DETAIL = 0.55
 
 
 class DuplicateFinder:
-    """Collects the duplicates and the shared footage among clips. Clips of one `source` are not compared."""
+    """Finds clips of different videos that show the same footage, and decides which of them to drop as duplicates."""
 
     def __init__(
         self,
@@ -76,9 +76,10 @@ class DuplicateFinder:
         return self._ranked[(is_chosen & ((self.original < 0) | may_bar))[self._ranked]]
 
     def search_sketches(self) -> None:
-        """Finds duplicate clips by their tiny thumbnails (sketches), and verifies them on their frames.
+        """Finds duplicate clips in two steps: tiny thumbnails (sketches) suggest pairs, whose frames are then compared.
 
-        A round pairs each clip with only a few others, so the search repeats while it finds more, up to `_MAX_ROUNDS`.
+        Each round pairs a clip with only a few others. So it repeats while new duplicates turn up, for at most
+        `_MAX_ROUNDS` rounds.
         """
         clips = self.list_remaining(self._stored.has_sketch)
         for _ in range(_MAX_ROUNDS):
@@ -91,11 +92,12 @@ class DuplicateFinder:
             clips = remaining[np.isin(remaining, self.overlaps)]
 
     def examine_withheld(self, clips: Indices, group: np.ndarray, *, may_be_cropped: bool = False) -> None:
-        """Compares clips with look-alikes that the user dropped or held out, to keep that footage out of training.
+        """Searches for clips that would leak footage of a test clip, a validation clip, or one that the user dropped.
 
-        `clips` has the best clip first, and `group` is equal for clips that look alike. Each clip is compared with the
-        best dropped, test and validation clip of its group, as far as it is forbidden to share footage with them.
+        `clips` is sorted best first, and `group` has a cluster ID for each, which similar clips share. Only clips of
+        the same cluster are compared.
         """
+        # For each reason to withhold footage, compare a clip with the best clip of its cluster that has this reason.
         for bit in 1 << np.arange(8):
             is_withheld = self._withheld[clips] & bit > 0
             if not is_withheld.any():
@@ -123,7 +125,10 @@ class DuplicateFinder:
         self._rank[self._ranked] = np.arange(len(self._ranked))
 
     def _demote_upscaled(self) -> None:
-        """Re-ranks duplicates so that an upscaled copy is not preferred to its original for its higher resolution."""
+        """Lowers the rank of clips that are upscaled copies of another clip.
+
+        Deduplication prefers higher resolutions, so it could otherwise keep the copy and drop the original.
+        """
         pixels = self._stored.source_pixels[self.overlaps]
         is_enlarged = (pixels > pixels[:, ::-1]) & _lacks_detail(self._comparisons["details"])
         if is_enlarged.any():
@@ -138,12 +143,12 @@ class DuplicateFinder:
         return clips[proposals.propose_by_sketches(sketch_of, self._fps[clips], self._source[clips])]
 
     def _mark_duplicates(self) -> None:
-        """Marks a clip as a duplicate if better clips, which are not duplicates themselves, show over half of it.
+        """Decides which clips to drop as duplicates: those of which over half is also in higher-ranked clips that stay.
 
-        The clip that shows the most of it becomes its `original`. Matches with dropped or held-out clips come first.
+        For each duplicate, `original` is set to the clip that overlaps it most.
         """
         self.original[:] = -1
-        self._mark_withheld_footage()
+        self._mark_withheld_footage()  # a match with a dropped or held-out clip takes precedence
 
         is_worse = self._rank[self.overlaps] > self._rank[self.overlaps[:, ::-1]]
         worse = self.overlaps[is_worse]
@@ -161,9 +166,9 @@ class DuplicateFinder:
                 self.original[clip] = better[staying[np.diff(spans).argmax()]]
 
     def _mark_withheld_footage(self) -> None:
-        """Marks the clips that must be rejected because they share footage with a dropped or held-out clip.
+        """Rejects the clips that would leak footage of a test clip, a validation clip, or one that the user dropped.
 
-        If several such clips match, the best one becomes the `original`.
+        For each of them, `original` is set to the highest-ranked clip whose footage it would leak.
         """
         pairs = np.concatenate([self.overlaps, self.overlaps[:, ::-1]])
         pairs = pairs[self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] > 0]

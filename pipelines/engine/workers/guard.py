@@ -64,10 +64,10 @@ class _Attempt:
 
 @dataclasses.dataclass(order=True)
 class _QueuedCall:
-    """An inference request that waits for the process with the shared networks. The oldest task's request goes first.
+    """A worker's inference request in the priority queue of the shared model server. The oldest task goes first.
 
-    If requests were served in order of arrival, the workers would stay in step: all would wait for the networks, and
-    then all would need a core.
+    Serving requests in order of arrival would keep the workers in lockstep: all would wait for the server at once, and
+    then all would compete for the CPU.
     """
 
     began: float
@@ -126,7 +126,7 @@ class Guard:
         return self._load(self._worker.at_first or self._worker)
 
     def _load(self, worker: Worker) -> Outcome:
-        """Loads a worker's models in the supervised process, after starting that process if there is none."""
+        """Has the worker subprocess load its models, and waits for the outcome. Starts the subprocess if necessary."""
         if self._process is None:
             self._spawn()
         self._loaded = worker
@@ -137,9 +137,9 @@ class Guard:
         return dataclasses.replace(outcome, starting=True)
 
     def run(self, task: Task) -> Outcome:
-        """Runs one task in the supervised process, and returns its result or the reason for its failure.
+        """Runs one task in the worker subprocess, and returns its result or the reason for its failure.
 
-        A new process is started first if there is none, or if it has run `fleet.recycle_after` tasks.
+        The subprocess is started on demand, and replaced by a fresh one after `fleet.recycle_after` tasks.
         """
         if self._num_tasks >= self._worker.limits.recycle_after:
             self._kill()
@@ -159,7 +159,10 @@ class Guard:
         return dataclasses.replace(outcome, seconds=seconds) if isinstance(outcome, Done) else outcome
 
     def _add_stages(self, names: tuple[str, ...]) -> None:
-        """Enables labeling stages that were skipped, and kills the processes that lack them so that they reload."""
+        """Enables labeling stages that were not loaded at start-up, when a clip turns out to need them.
+
+        Subprocesses that lack these stages are killed, and load them when they restart.
+        """
         worker = self._worker.with_stages(names)
         if worker != self._worker:
             self._worker = worker
@@ -182,9 +185,9 @@ class Guard:
             oldest.outcome.set_exception(error)
 
     def _serve(self, call: Call, attempt: _Attempt) -> Outcome:
-        """Runs a worker's inference request in the supervised process, which hosts the shared networks.
+        """Runs one inference request on the model server, the subprocess that holds the networks for several workers.
 
-        The process is restarted first if it has died, uses too much memory, or has served `fleet.recycle_after` tasks.
+        The server is restarted first if it has died, uses too much memory, or has served `fleet.recycle_after` tasks.
         """
         if self.closing:
             return _CLOSING
@@ -342,7 +345,7 @@ class Guard:
         return Failure(kind="crash", message=f"{name} crashed its worker with {cause}", log=self._read_log())
 
     def _read_log(self) -> str:
-        """Returns the last output of the worker process during its current task, without the secrets of URLs."""
+        """Returns the tail of what the worker process logged during its current task, with URL credentials redacted."""
         end = self._log.seek(0, os.SEEK_END)
         self._log.seek(max(self._log_start, end - LOG_BYTES - _MODULE_LIST_BYTES))
         log = _MODULE_LIST.sub(b"", self._log.read())[-LOG_BYTES:].decode(errors="replace").strip()

@@ -131,10 +131,10 @@ class SweepPoint(Config):
 
 
 def list_points(recipe: SweepRecipe) -> list[SweepPoint]:
-    """Lists the sweep's training runs: every combination of strictness, varied options and seed, in recipe order.
+    """Expands a sweep into its training runs, one for each combination of filter strictness, option values and seed.
 
-    Runs on synthetic data alone come first, and a control run follows the run that it matches. Raises InputError if
-    `vary` names an option that `curate` lacks.
+    The recipe may add two baselines. Runs on synthetic data alone come first. A control run, on equally many random
+    clips, follows the run that it is compared with. Raises InputError if `recipe.vary` names an unknown option.
     """
     sweep_points = []
     if rendered := recipe.synthetic.partition(":")[0]:
@@ -152,9 +152,10 @@ def list_points(recipe: SweepRecipe) -> list[SweepPoint]:
 
 
 def curate_recipe(recipe: SweepRecipe, point: SweepPoint) -> CurateRecipe:
-    """Returns the curation options of one run of the sweep, with its strictness and its varied options applied.
+    """Builds the data filtering options for one training run (`point`) of a sweep over curation settings.
 
-    A strictness of None turns off all checks and pixel weights. A control run is curated with a strictness of 0.
+    The run's strictness scales the quality thresholds: 2 allows half the label error. None turns off all checks and
+    pixel weights. A control run, which trains on randomly chosen clips, gets no limits on label errors.
     """
     overrides = [f"{path}={'null' if value is None else value}" for path, value in point.varied.items()]
     chosen = load(CurateRecipe, recipe.curate, overrides)

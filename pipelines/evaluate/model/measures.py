@@ -278,10 +278,11 @@ def measure_quality(
 
 
 def _measure_geometric_consistency(clip: AnnotatedClip) -> tuple[float, float]:
-    """Measures how well a clip's depth, cameras, scene flow and optical flow agree between its latent frames.
+    """Measures whether a clip's depth, cameras, scene flow and optical flow agree, using every fourth frame.
 
-    Returns the median distance between projected scene flow and optical flow, in image diagonals, and the median
-    relative depth difference of reprojected static points. Either is infinite if no pixel can be compared.
+    Returns two median errors. The first is the distance between projected scene flow and optical flow, as a fraction of
+    the image diagonal. The second is the relative depth error of reprojected static points. An error is infinite if no
+    pixel can be compared.
     """
     assert clip.depth is not None
     assert clip.cameras is not None

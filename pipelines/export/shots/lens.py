@@ -123,9 +123,9 @@ class Undistortion:
         return self._zoom * (vectors + end_offsets - start_offsets)
 
     def _extend_source_map(self, source_map: SourceMap) -> SourceMap:
-        """Adds this undistortion to the mapping from a clip's pixels to those of its source video.
+        """Adds the lens undistortion to `source_map`, which says how a clip was cropped and resized from its video.
 
-        Frames that are read from the source video are then undistorted like the stored ones.
+        Frames that are later read from the original video are then undistorted in the same way as the clip.
         """
         assert source_map.distortion_model is None, "the solve finds no distortion in frames that were undistorted"
 

@@ -31,9 +31,10 @@ SCHEMA = pa.schema([("run", pa.int32()), *((name, pa.string()) for name in _TEXT
 
 
 def read(run_folder: AnyPath) -> pa.Table:
-    """Reads the table of the clips that a run, and the runs that trained its base model, could sample.
+    """Reads the list of clips that a run's model may have been trained on, including in earlier runs that it builds on.
 
-    It is empty if the file is missing, as for releases up to 0aa322a. Raises InputError if the file is damaged.
+    The table is empty if the file is missing, which releases up to commit 0aa322a did not write. Raises InputError if
+    the file is damaged.
     """
     path = run_folder / FILE_NAME
     if not path.exists():
@@ -62,10 +63,10 @@ def list_sampled(
     partial_clips: bool,
     splits: Sequence[str],
 ) -> pa.Table:
-    """Builds a table of the clips that training can sample from these datasets. It is empty if one is not curated.
+    """Lists the clips that a run can sample from these datasets, to document what the model was trained on.
 
-    Every row is tagged with `run_index`, the number of runs that trained the model before this one, and with
-    `selection`, the hash of the training data.
+    The table is empty if any of the datasets is not curated. Two arguments are copied into every row: `run_index`, the
+    number of earlier runs that trained this model, and `selection`, the hash of the training data.
     """
     if not all(map(has_selection, dataset_folders)):
         return SCHEMA.empty_table()
@@ -89,7 +90,7 @@ def find_dataset_folders(run_folder: AnyPath) -> dict[str | None, list[str]]:
 
 
 def is_unchanged(selection: str, dataset_folders: Sequence[str], history: TrainingHistory) -> bool:
-    """Checks whether these datasets still give the training data whose hash is `selection`."""
+    """Checks whether a run's training data is unchanged, by comparing its hash with the saved one, `selection`."""
     recipe = history.recipe
     with suppress(InputError):
         selections = {folder: Selection(folder, shards_elsewhere=True) for folder in dataset_folders}

@@ -24,7 +24,10 @@ MAX_COUNTED_CLIPS = 1000
 
 @dataclass(frozen=True, kw_only=True)
 class CacheUse:
-    """The expected misses and writes of the latent cache in one training phase. The defaults mean no cache."""
+    """The predicted miss rate and write rate of the cache of VAE latents during one training phase.
+
+    The default values describe training without a cache.
+    """
 
     miss_share: float = 1.0
     """The share of the samples that are encoded in their step."""
@@ -75,9 +78,9 @@ def _count_own_bytes(folder: AnyPath, run_folder: AnyPath) -> int:
 
 
 def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, entry_bytes: dict[Size, int]) -> None:
-    """Adds the cache size and the miss rates of some training phases to the forecast `plan`.
+    """Estimates the size and miss rates of the VAE latent cache in these training phases, and adds them to `plan`.
 
-    The phases must have the same VAE, so that they share their cached latents.
+    The phases must use the same VAE, so that they share their cached latents.
     """
     ranges = [StreamRange(data.stream_of(phase), phase.steps) for phase in phases]
     new_windows_by_phase = _count_new_windows(ranges)
@@ -107,10 +110,10 @@ def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, e
 
 
 def _count_new_windows(ranges: Sequence[StreamRange]) -> list[Counter[Size]]:
-    """Counts, for each range of steps and each video size, the distinct samples that no earlier range has used.
+    """Counts how many new entries each range of training steps would add to the latent cache, by video size.
 
-    Each of them needs one file in the latent cache. For a large dataset, the counts are extrapolated from a random
-    subset of its clips.
+    The cache needs one entry per window: a distinct combination of a clip's frame range and augmentations. For a large
+    dataset, the counts are extrapolated from a random subset of its clips.
     """
     used = UsedWindows(ranges)
     counted_clips = np.random.default_rng(0).permutation(len(used))[:MAX_COUNTED_CLIPS].tolist()

@@ -22,7 +22,7 @@ Pixels = Int[np.ndarray, "3 N"]
 
 
 class MeasuredLabel(NamedTuple):
-    """Describes how the per-pixel error of one training target, such as depth, is titled, capped and weighted."""
+    """The settings for evaluating one kind of label, such as depth, pixel by pixel against ground truth."""
 
     title: str
     unit: str
