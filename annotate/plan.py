@@ -42,8 +42,8 @@ class Plan:
     def outputs(self, stage: Stage) -> tuple[str, ...]:
         """Returns the names of the labels that the pipeline takes from a stage.
 
-        These are the labels that it always `provides`, and the optional ones that it `offers` unless another stage,
-        which is not a fallback, provides them.
+        Its main outputs (`provides`) are always taken. A by-product (`offers`) is taken unless it is another stage's
+        main output. Stages that run only as a fallback do not count for that.
         """
         provided = {label for other in self.stages if not other.is_fallback for label in other.provides}
         return (*stage.provides, *(label for label in stage.offers if label not in provided))
@@ -65,7 +65,8 @@ class Plan:
     def needed(self, present: Collection[str]) -> list[Stage]:
         """Returns the labeling stages that must run on a clip that already has the labels named in `present`.
 
-        A stage must run if it provides a missing label, except an intermediate one that no later stage reads.
+        These are the stages with a missing output that is either stored in the dataset, or read by a later stage that
+        runs.
         """
         read_later: set[str] = set()
         stages: list[Stage] = []
@@ -87,9 +88,10 @@ class Plan:
         return tuple(names)
 
     def without(self, names: Collection[str]) -> "Plan":
-        """Returns the plan without the named stages.
+        """Returns a copy of the labeling pipeline without the named stages.
 
-        Leaving out `instances` also turns off the object segmentation within other stages.
+        If instance segmentation (`instances`) is removed, other stages use the clip's existing object masks instead of
+        segmenting objects themselves.
         """
         stages = [stage for stage in self.stages if stage.name not in names]
         if "instances" in names:
@@ -153,9 +155,9 @@ def _without_segmentation(stage: Stage) -> Stage:
 
 
 def _drop_unneeded_fallbacks(stages: list[Stage]) -> Iterator[Stage]:
-    """Yields all labeling stages except the fallback stages whose labels are provided by other stages.
+    """Yields the labeling stages, but skips a fallback stage if regular stages already produce all of its labels.
 
-    Raises InputError if two of the remaining stages provide the same label or score.
+    Raises InputError if two of the remaining stages produce the same label or score.
     """
     provided = {label for stage in stages if not stage.is_fallback for label in stage.provides}
     owners: dict[str, Stage] = {}

@@ -151,9 +151,10 @@ class Check(Config):
     @model_validator(mode="before")
     @classmethod
     def _complete_scores(cls, options: Any) -> Any:
-        """Fills in the thresholds that a recipe file leaves out, but that depend on thresholds which it sets.
+        """Keeps a quality check's related thresholds consistent when a config file sets only some of them.
 
-        For example, a file that raises only `flag_above` also raises `exclude_above`. For `--set`, see `implied_by`.
+        For example, if the file raises the threshold for flagging a clip (`flag_above`), the one for excluding its
+        faulty labels (`exclude_above`) rises too. `implied_by` does the same for the command line.
         """
         if not isinstance(options, dict):
             return options
@@ -167,12 +168,14 @@ class Check(Config):
         return completed
 
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
-        """Returns the other thresholds that must change when the user passes `--set path=value`.
+        """Returns the related thresholds that must change too when the user overrides one with `--set path=value`.
 
-        Raising `flag_above` also raises the score's `exclude_above` or `note_above`, unless the user has chosen that
-        value. Setting `fail_above` switches off a derived score that would still reject clips (see `exceptions`).
+        For example, raising the threshold for flagging a clip also raises the one for excluding its faulty labels,
+        unless the user has chosen that one.
         """
         score, _, threshold = path.partition(".")
+
+        # Switch off the variant of this score, which would still reject clips at its own threshold.
         if score in self.exceptions and threshold in ("", "fail_above"):
             return {self.exceptions[score]: None}
 

@@ -327,9 +327,9 @@ def with_saved_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateR
 
 
 def with_saved_cut_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
-    """Makes a recipe cut videos as an existing dataset folder did, so that its clips and their IDs stay the same.
+    """Fills unset options for cutting videos into clips from an existing dataset, so that its clips stay the same.
 
-    This concerns the options that `upgrade.cut_options` lists. Those that are None get the folder's saved values.
+    This covers the options that newer releases added. They stay off for a dataset that is older than they are.
     """
     if not (saved := saved_recipe(dataset_folder)):
         return recipe
@@ -340,10 +340,9 @@ def with_saved_cut_options(recipe: AnnotateRecipe, dataset_folder: str) -> Annot
 
 
 def with_source_defaults(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
-    """Makes a recipe's dataset reader options match the input `source`, such as `sintel:FOLDER` or plain videos.
+    """Returns the labeling options with a dataset reader that suits `source`, such as Sintel's for `sintel:FOLDER`.
 
-    Options that are missing, or are meant for another kind of input, are replaced by the defaults. If the recipe
-    estimates cameras with ViPE, SpatialVID's own labels are ignored unless the user asks for them.
+    Reader options that already suit it are kept, and others are replaced by the defaults. Plain videos need no reader.
     """
     dataset = sources.parse_dataset(source)
     kind = dataset[0] if dataset else "video"
@@ -351,6 +350,7 @@ def with_source_defaults(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
         default = datasets.DATASETS[dataset[0]] if dataset else None
         recipe = AnnotateRecipe.model_validate(recipe.model_dump() | {"source": default})
 
+    # If ViPE estimates the cameras, ignore SpatialVID's own labels, unless the user asks for them.
     if isinstance(recipe.source, SpatialVID) and recipe.source.labels is None and isinstance(recipe.cameras, Vipe):
         return recipe.changed(source=recipe.source.changed(labels=False))
     return recipe
@@ -408,8 +408,8 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """Loads the training options for a new or resumed run in `run_folder`.
 
-    A resumed run keeps its saved value of every option that neither a recipe file nor `overrides` sets. The name of a
-    built-in recipe therefore matters only for a new run.
+    `name_or_file` is a built-in preset or a YAML file. A resumed run starts from its saved options: a YAML file and
+    `overrides` can change them, but a preset is ignored.
     """
     if name_or_file in (*TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
         base = precedence.as_defaults(load(TrainRecipe, saved_path))

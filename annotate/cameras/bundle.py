@@ -86,7 +86,7 @@ class Problem:
         )
 
     def subsample(self) -> "Problem":
-        """Returns a smaller problem with every second row and column of the point grid, and without the depth prior."""
+        """Returns a cheaper bundle adjustment problem, with about a quarter of the points and no depth prior."""
         kept = torch.arange(len(self.points), device=self.points.device).view(self.grid)[::2, ::2]
         grid = (kept.shape[0], kept.shape[1])
         kept = kept.flatten()
@@ -251,11 +251,9 @@ def in_front(predicted: Reprojection) -> Bool[Tensor, "E N"]:
 
 
 def linearize(problem: Problem, state: State, predicted: Reprojection, weight: Float[Tensor, "E N"]) -> Linearization:
-    """Computes the weighted reprojection residuals and their Jacobians for poses, focal lengths and inverse depths.
+    """Computes the weighted reprojection residuals and their Jacobians, for a Gauss-Newton step of bundle adjustment.
 
-    Each Jacobian is that of the projection times the derivative of the point Y in the target camera. That derivative is
-    d v + w x Y for the target's pose, t for the inverse depth d, and -R (x1, x2, 0) for ln f, which also scales the
-    image.
+    The Jacobians are with respect to the camera poses, the focal lengths and the inverse depths.
     """
     residual, y = predicted
     rotation, translation = relative_poses(state, problem.edges)
@@ -264,6 +262,8 @@ def linearize(problem: Problem, state: State, predicted: Reprojection, weight: F
     translation = translation.to(weight)
     focal = state.log_focal.exp().to(weight)[problem.edges[:, 1]]
 
+    # Each Jacobian is that of the projection times the derivative of the point Y in the target camera: d v + w x Y for
+    # the target's pose, t for the inverse depth d, and -R (x1, x2, 0) for ln f, which also scales the image.
     root = weight.sqrt()
     x = rays(problem, state)
     root_focal = root * focal[:, None]
@@ -298,10 +298,12 @@ def linearize(problem: Problem, state: State, predicted: Reprojection, weight: F
 
 
 def _adjoint(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]) -> Float[Tensor, "E 8 7"]:
-    """Returns the matrices that convert an update of source camera i into the equivalent update of target camera j.
+    """Returns, for each camera pair, the matrix that turns the target camera's Jacobian into the source camera's.
 
-    For translation v, rotation w and zoom s: w_j = -R w_i, v_j = -R v_i - t x R w_i, s_j = -s_i, and ln f = s_i.
+    It expresses a small update of the source camera i as the update of the target camera j that has the same effect on
+    the reprojection. `rotation` and `translation` are the pair's relative pose (R, t).
     """
+    # For translation v, rotation w and zoom s: w_j = -R w_i, v_j = -R v_i - t x R w_i, s_j = -s_i, and ln f = s_i.
     adjoint = rotation.new_zeros(len(rotation), PARAMS_PER_KEYFRAME + 1, PARAMS_PER_KEYFRAME)
     adjoint[:, :3, :3] = adjoint[:, 3:6, 3:6] = -rotation
     adjoint[:, :3, 3:6] = -cross_matrix(translation) @ rotation

@@ -73,10 +73,10 @@ def median_flow(problem: Problem) -> float:
 
 
 def measure_still_border(problem: Problem) -> float:
-    """Measures the share of the image border that has no optical flow, which is high for a static camera.
+    """Measures the share of the image border where optical flow is almost zero, to recognize a static camera.
 
-    A near object can fill most of a frame, but rarely its border, even if it keeps pace with the camera. The result is
-    the 20th percentile over keyframe pairs.
+    Only the border is tested, because a near object that travels with the camera can fill most of a frame, but rarely
+    its border. The result is the 20th percentile over keyframe pairs.
     """
     border, lower_border = (mask.to(problem.points.device) for mask in border_points(problem.grid))
     still = (problem.target - problem.points).norm(dim=-1) < STILL_PX
@@ -157,14 +157,15 @@ def is_static(problem: Problem) -> bool:
 
 
 def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float) -> bool:
-    """Returns whether a rotation-only camera explains the flow about as well as the `full` solution with translation.
+    """Returns whether the camera only rotates, or translates too little to triangulate depth.
 
-    A pixel of parallax is useless for depth. The inlier shares are compared as well as the residuals, because a large
-    object that keeps pace with the camera seems only to rotate.
+    That is so if `rotating`, a solution without translation, fits the optical flow about as well as the `full` one.
     """
     residual_px = median_residual(problem, rotating)
     if residual_px >= min(2 * max(sigma_px, median_residual(problem, full)), MAX_ROTATION_RESIDUAL_PX):
         return False
+
+    # Compare the inlier shares too, because a large object that travels with the camera seems only to rotate.
     rotating_share, full_share = (measure_agreement(problem, state, sigma_px).agreeing for state in (rotating, full))
     return rotating_share > MIN_ROTATION_AGREEMENT * full_share
 

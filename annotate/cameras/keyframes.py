@@ -49,12 +49,14 @@ def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int,
 
 
 def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side: int) -> PairFlows:
-    """Returns the clip's flow cache at a long side of at most `long_side` pixels, with its keyframe graph filled in.
+    """Returns the cache of optical flow between a clip's frames, after choosing its keyframes if it has none yet.
 
-    Flow between consecutive keyframes is refined, and not only chained. The keyframes are therefore chosen before any
-    other use of the cache, so that its results do not depend on which stage asks first.
+    The frames are reduced to a long side of at most `long_side` pixels.
     """
     pairs = PairFlows.of(rgb, flow).at_most(long_side)
+
+    # Flow between consecutive keyframes is refined, not only chained. Choosing them before any other use of the cache
+    # keeps its results independent of which stage asks first.
     if not pairs.keyframes:
         pairs.keyframes = keys = choose(pairs)
         pairs.add_direct_pairs(pair for a, b in pairwise(keys) for pair in ((a, b), (b, a)))
@@ -155,9 +157,10 @@ def make_problem(
 def _sample_for_centered_camera(
     pairs: PairFlows, frames: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], intrinsics: np.ndarray
 ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
-    """Converts flow from the real intrinsics to the solver's camera, which is centered and has one focal length.
+    """Samples optical flow at `points`, as if the video had a centered principal point and a constant focal length.
 
-    Returns each grid point's position in the second frame of each pair, and the flow's confidence and uncertainty.
+    Bundle adjustment assumes such a camera, whereas the real one has `intrinsics`. Returns each point's position in the
+    second frame of each pair, and the flow's confidence and uncertainty.
     """
     real = points.new_tensor(np.broadcast_to(intrinsics, (len(pairs.rgb), 4)).copy())
     focal_px = float(np.median(intrinsics[..., 0]))

@@ -28,9 +28,9 @@ SMEAR_PX = 6
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Views:
-    """The inputs of camera estimation: a clip's downscaled flow, pixel weights and optional network depth.
+    """The inputs of camera estimation: a clip's optical flow, pixel weights and, optionally, predicted depth.
 
-    All coordinates are in pixels of `pairs`.
+    The flow (`pairs`) is downscaled, and all coordinates are in pixels of that resolution.
     """
 
     pairs: PairFlows

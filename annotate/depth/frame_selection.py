@@ -38,7 +38,10 @@ def choose_depth_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0)
 
 
 def _measure_flow_coverage(flow: Flow, first: int, last: int) -> float:
-    """Returns the share of the pixels, in the frame midway between two frames, that flow can track to either one."""
+    """Measures how well optical flow can propagate depth from the frames `first` and `last` to those between them.
+
+    The result is the share of the middle frame's pixels that can be tracked to at least one of the two.
+    """
     middle = (first + last) // 2
     covered = np.zeros(1, bool)
     for end, sign in ((first, -1), (last, 1)):

@@ -15,7 +15,7 @@ SCORE = "is_scale_guessed"
 
 
 def mark_scale_source(labels: Labels, stage: Stage) -> Labels:
-    """Records on a labeling stage's raw depth and cameras whether their scale was measured, or guessed by a network."""
+    """Tags the depth and cameras from a labeling stage with the origin of their scale: "measured" or "network"."""
     source = "measured" if stage.measures_scale else "network"
     if labels.raw_depth is not None:
         labels = replace(labels, raw_depth=labels.raw_depth.with_scale_source(source))
@@ -25,7 +25,7 @@ def mark_scale_source(labels: Labels, stage: Stage) -> Labels:
 
 
 def is_measured(raw: RawDepth, cameras: Cameras, *, has_scale_of_cameras: bool) -> bool:
-    """Returns whether the metric scale of aligned depth and cameras was measured, rather than guessed by a network.
+    """Returns whether a clip's scale in meters is a real measurement, such as a dataset's, and not a network's guess.
 
     `has_scale_of_cameras` says whether the depth was computed from the cameras, or was scaled to fit them.
     """
@@ -36,9 +36,9 @@ def is_measured(raw: RawDepth, cameras: Cameras, *, has_scale_of_cameras: bool) 
 
 
 def score_unaligned_depth(labels: Labels, outputs: Mapping[Stage, Labels]) -> Labels:
-    """Adds the score `is_scale_guessed` to a clip whose final metric depth came from a plug-in.
+    """Records whether the metric scale of a plug-in's depth is guessed or measured, as the score `is_scale_guessed`.
 
-    Normally the depth alignment stage writes this score, but such a plug-in replaces that stage.
+    The built-in stage that aligns depth with the cameras normally records this, but a plug-in can replace that stage.
     """
     if SCORE in labels.scores:
         return labels

@@ -26,7 +26,7 @@ _CLIPS_PER_FILE = 4
 
 @dataclass(frozen=True, kw_only=True)
 class ListedClip:
-    """One clip in the stored list of a video's clips, with what is needed to schedule its labeling and to index it."""
+    """The metadata of a clip that has been cut from a video, but has no labels yet."""
 
     clip_id: str
     reason: str
@@ -40,7 +40,10 @@ class ListedClip:
 
 
 class ClipListWriter:
-    """Writes a video's list of clips to small JSON files, so that labeling can begin before cutting ends."""
+    """Saves the metadata of the clips that a video is being split into, a few clips per JSON file.
+
+    The first clips of a long video can thus be labeled while the rest is still being split.
+    """
 
     def __init__(self, uri: str, dataset: str) -> None:
         self._uri = uri
@@ -116,9 +119,10 @@ def has_started(uri: str, since: int, names: set[str]) -> bool:
 
 
 def read_span(uri: str, number: int) -> Span:
-    """Reads the description of clip `number` from a video's list of clips, so that `cut.load_clip` can decode it.
+    """Reads which frames of a video form its clip number `number`, and the other metadata needed to decode them.
 
-    `uri` is that of the list, or of the JSON file that describes this clip.
+    This was saved as JSON when the video was split into clips. `uri` is the video's main JSON file, or the one that
+    describes this clip.
     """
     content = _load(uri)
     first = content["first_clip"]
@@ -204,9 +208,9 @@ def _span_to_json(span: Span) -> dict[str, Any]:
 
 
 def _build_index_row(content: dict[str, Any], span: dict[str, Any]) -> dict[str, Any]:
-    """Builds a clip's row for the dataset index, with the columns that are known before labeling.
+    """Collects a clip's source, caption, frame range, size and scores into a row of the dataset's metadata table.
 
-    `span` is the clip's entry in the parsed JSON file `content`.
+    `content` is a parsed JSON file that describes a video and some of its clips, and `span` is this clip's entry in it.
     """
     video = content["video"]
     height, width = span["size"]

@@ -22,7 +22,10 @@ _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES = 100, 16
 
 
 class SceneFrames:
-    """Crops the thumbnails of `shared.video.scan`, drops duplicates, and passes the others to a callback in blocks."""
+    """Prepares a video's downscaled frames for shot detection, by cropping black bars and dropping repeated frames.
+
+    Feed it frames with `add`. It buffers them, and passes the cleaned frames to a callback.
+    """
 
     def __init__(
         self, video: Video, wanted: range, cut: Cut, on_frame: Callable[[Thumbnail, Layout, float], Any]

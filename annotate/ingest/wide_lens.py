@@ -66,7 +66,8 @@ PINHOLE = Fisheye(angle=0.0, cost_ratio=1.0)
 def build_undistortion_map(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> SourceMap | None:
     """Returns the pixel mapping that removes a fisheye's distortion from a clip, or None to leave the clip as it is.
 
-    With `confirm`, an uncertain estimate only gives a warning and None. Raises InputError if the lens is too wide.
+    If `confirm` is set and the evidence for a fisheye lens is weak, it warns and returns None. Raises InputError if the
+    lens is too wide to undistort.
     """
     mapping = clip.source_map
     size = clip.shape[1:]
@@ -200,8 +201,9 @@ def _unproject_fisheye(
 ) -> Float64[np.ndarray, "A 2 N 3"]:
     """Unprojects image points through an equidistant fisheye lens, for each candidate field of view in `angles`.
 
-    The result is in homogeneous coordinates, which also exist beyond 90° from the axis. The factor 4 gives the three
-    coordinates a similar size, as the eight-point algorithm needs.
+    The rays are in homogeneous coordinates, so that they can point more than 90° away from the optical axis.
     """
     off_axis = angles[:, None, None, None] * np.linalg.norm(xy, axis=-1, keepdims=True)
+
+    # The factor 4 gives the three coordinates a similar size, as the eight-point algorithm needs.
     return np.concatenate((4 * xy * np.sinc(off_axis / np.pi), np.cos(off_axis)), -1)

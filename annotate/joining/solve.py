@@ -62,9 +62,10 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
 
 
 def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment) -> list[Piece]:
-    """Chooses between the clips' joint bundle adjustment and the simple concatenation of their own camera paths.
+    """Aligns the consecutive clips of one shot, and returns the groups of clips that then share a world frame.
 
-    Returns the aligned runs of clips, with warnings where tracking was lost. The clips must contain no scene cut.
+    It uses their joint bundle `adjustment` if there is evidence that it is better, and otherwise joins their camera
+    paths end to end. A group in which camera tracking was lost gets a warning.
     """
     is_chain_whole = all(clip.seam.join is not None for clip in clips[1:])
     objection = adjustment.find_objection(
@@ -103,9 +104,10 @@ def _warn_of_lost_tracking(piece: Piece, clips: Sequence[ClipSummary], lost_fram
 
 
 def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
-    """Concatenates the clips' own camera paths, and starts a new world frame wherever a relative pose is unknown.
+    """Joins the camera paths of consecutive clips end to end, as the fallback for a joint bundle adjustment.
 
-    `reason` tells the user why bundle adjustment was not used.
+    Returns groups of clips that share a world frame. A new group starts wherever the relative pose of two clips is
+    unknown. `reason` tells the user why bundle adjustment was not used.
     """
     pieces = []
     for part in _split(clips, [clip.seam.join is None for clip in clips[1:]]):
@@ -123,7 +125,10 @@ def _place_adjusted(clips: Sequence[ClipSummary], adjustment: Adjustment) -> lis
 
 
 def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment) -> Piece:
-    """Converts a joint bundle adjustment of consecutive clips into their final cameras, depth scales and distortion."""
+    """Places consecutive clips in one world frame, using the result of a bundle adjustment over all of them.
+
+    Returns each clip's cameras and depth scale, and their common lens distortion.
+    """
     placements = _place_adjusted(clips, adjustment)
     estimate = adjustment.estimate
     piece = _make_piece(clips, placements, adjustment.seam_inlier_shares, k1=estimate.lens.k1(estimate.state.focal))
@@ -139,9 +144,10 @@ def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment) -> Pie
 def _make_piece(
     clips: Sequence[ClipSummary], placements: Sequence[Placement], inlier_shares: Sequence[float], k1: float
 ) -> Piece:
-    """Builds the result for a run of aligned clips: measures their agreement at each boundary, and blends their depth.
+    """Combines aligned consecutive clips into one sequence, and smooths the jumps in depth between them.
 
-    The depth is not blended if any clip has measured or imported labels.
+    It also records how much scale, focal length and depth differ at each boundary. Nothing is smoothed if any clip has
+    measured or imported labels.
     """
     links = _links(clips)
     size = links[0].size

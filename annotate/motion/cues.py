@@ -146,10 +146,10 @@ def _plane_sweep(
 def _compute_residual_cues(
     comparison: _PhotometricComparison, by_flow: Maps, by_color: Maps, by_surroundings: Maps
 ) -> list[OfNeighbors]:
-    """Computes the flow and color residuals that a static scene leaves in neighboring frames, as evidence of motion.
+    """Computes features for motion segmentation: how badly a static scene explains each pixel in neighboring frames.
 
-    The three maps are alternative estimates of inverse depth. The results are the distance between optical and rigid
-    flow, and the photometric errors along the optical flow and at each of the three depths.
+    `by_flow`, `by_color` and `by_surroundings` are three estimates of inverse depth. The features are the distance
+    between optical and camera-induced flow, and the color errors after warping by the optical flow and by each depth.
     """
     neighbors = comparison.others
     static = neighbors.project(by_flow)

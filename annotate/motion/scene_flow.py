@@ -67,9 +67,9 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
 
 
 def _to_world_frame(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
-    """Rotates and scales a network's scene flow into the clip's world frame. It is valid only at dynamic pixels.
+    """Converts a network's scene flow from its camera coordinates and depth scale to the clip's world frame.
 
-    A dataset's scene flow, which has no `z`, is returned unchanged.
+    Only moving pixels stay valid. Scene flow from a dataset (`raw.z` is None) is returned unchanged.
     """
     if raw.z is None:
         return raw

@@ -94,15 +94,16 @@ def _normalize_disparity(z: Float[Tensor, "T 1 H W"], mask: Float[Tensor, "T 1 H
 
 
 def _fit_grid(xy: Float[Tensor, "T 2 H W"]) -> tuple[Float[Tensor, "T 2"], Float[Tensor, "T 2"]]:
-    """Fits a pinhole camera to each frame's rays (x/z, y/z), as `xy ≈ center + focal * grid`. Returns both terms.
+    """Fits pinhole intrinsics to each frame's per-pixel rays (x/z, y/z), and returns (center, focal).
 
-    The grid runs from -1 to 1, so `focal` is the tangent of half the field of view. The middle row or column of an odd
-    side, where the grid is 0, is left out of its mean.
+    The model is `xy ≈ center + focal * grid`, with pixel coordinates `grid` from -1 to 1. So `focal` is the tangent of
+    half the field of view.
     """
     center = xy.mean(dim=(2, 3))
     grid_x, grid_y = grid(xy.shape[2], xy.shape[3], xy)
     offset = xy - center[:, :, None, None]
 
+    # An odd side has a middle row or column where the grid is 0. Skip it, to avoid dividing by zero.
     columns, rows = grid_x.abs() > 1e-6, grid_y.abs() > 1e-6
     fx = (offset[:, 0][..., columns] / grid_x[columns]).mean(dim=(1, 2))
     fy = (offset[:, 1][:, rows] / grid_y[rows][:, None]).mean(dim=(1, 2))

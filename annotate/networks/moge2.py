@@ -180,7 +180,7 @@ class Pyramid(nn.Module):
         self.output_blocks = nn.ModuleList([*(nn.Identity() for _ in LEVELS), last])
 
     def mix_last_level(self, matrix: Float[Tensor, "O C 1 1"]) -> None:
-        """Folds the 1x1 convolution `matrix` into the highest-resolution layers, as if it were applied after them."""
+        """Fuses a subsequent 1x1 convolution, `matrix`, into the last level's convolutions, for speed."""
         for layer in (*self.resamplers[-1].children(), self.input_blocks[-1]):
             if not isinstance(layer, nn.Conv2d):
                 continue

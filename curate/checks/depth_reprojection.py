@@ -59,9 +59,10 @@ class ScaleDrift(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        """Measures the drift of the depth's scale, as the standard deviation of its logarithm over time.
+        """Measures how much the scale of the depth maps drifts over a clip, as the standard deviation of the log scale.
 
-        The scale is chained from the median depth ratios between frames. Clips with `depth_held_out` get no score.
+        Each frame's scale is the running product of the median depth ratios between frames. A clip is skipped if
+        labeling has already scored its depth's consistency across frames (`depth_held_out`).
         """
         import torch
 

@@ -109,7 +109,10 @@ def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
 
 
 def _sample_clips(dataset_folder: str, number: int) -> list[SelectionRow]:
-    """Samples `number` clips of the selection, half kept and half dropped. If one kind runs out, the other fills up."""
+    """Picks `number` clips for the report's gallery: half that curation kept, and half that it dropped.
+
+    If there are too few of one kind, it takes more of the other.
+    """
     rows: list[SelectionRow] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
     columns += ["caption", "num_frames", VERSION, *WORDS.names, *USABILITY.names]

@@ -244,7 +244,10 @@ class _IndexWriter:
             self.close()
 
     def close(self) -> None:
-        """Writes all buffered values to the indexes, and saves the embedding model's options if they are new."""
+        """Flushes the buffered captions or embeddings to the Parquet index of each shard.
+
+        With a dataset's first embeddings, it also saves the options of the model that made them.
+        """
         if self._unsaved and self._label == "embedding" and read_saved_model(self._out, "embedding") is None:
             recorded = {"embedding": self._model.model_dump(mode="json")}
             self._target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})
@@ -266,9 +269,9 @@ class _IndexWriter:
 
 
 def load_network(*, options: dict[str, Any], label: Label, folder: str) -> sharing.Host:
-    """Loads the captioning or embedding model in a process that serves it to several workers.
+    """Loads the captioning or embedding model in a server process, so that several workers can share one copy.
 
-    It gets the same arguments as those workers, so `folder` is unused.
+    `folder` is ignored. It is accepted only because the server is started with the same arguments as the workers.
     """
     host = sharing.Host()
     with sharing.loading_through(host):

@@ -38,11 +38,11 @@ def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:
 
 
 def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") -> str:
-    """Hashes the clip ID, the video's checksum and the recipe's options on which a clip's stored labels depend.
+    """Returns a cache key for a clip's labels: a hash of its ID, its video's checksum and the labeling options.
 
-    The checksum is needed because an uncompressed video keeps its clip IDs if it is replaced. Imported label files are
-    not covered; the caller appends their hash.
+    It does not cover imported label files; the caller appends their hash.
     """
+    # The checksum is needed because an uncompressed video keeps its clip IDs if it is replaced.
     inputs = [clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")]
     if recipe.cut.keeps_shots_whole:
         inputs.append("whole_shots")  # this option can change a clip's intrinsics without changing its ID
@@ -52,15 +52,16 @@ def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") 
 def reuse(
     clip: AnnotatedClip, tar: str, keys: Mapping[str, str], recipe: "AnnotateRecipe"
 ) -> tuple[AnnotatedClip, ReadEarlier | None]:
-    """Prepares a clip for relabeling with `--redo`, so that unchanged labels can be taken from its existing shard.
+    """Looks up a clip's existing labels, so that relabeling with `--redo` need not recompute the unchanged ones.
 
     Args:
         tar: The shard that holds the clip.
-        keys: The cache keys of the existing labels, if they were stored.
+        keys: For each existing label, a hash of the options that produced it, if that was stored.
 
     Returns:
-        The clip, with any still valid caption or embedding that was added after labeling, and a function that reads
-        its stored labels. That function is None if the shard's codec is lossier than the recipe's.
+        The clip, and a function that reads its stored labels. The function is None if they were compressed lossily,
+        but the recipe now asks for lossless labels. The clip gets back a caption or embedding that was added
+        after labeling, if that is still valid.
     """
     index = shards.read_index(tar)
     (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
@@ -82,9 +83,9 @@ def reuse(
 
 
 def text_licences(clip: AnnotatedClip, dataset_folder: str) -> set[str]:
-    """Returns the licences of the models that made a clip's reused caption and embedding.
+    """Returns the licences of the models that made a clip's existing caption and embedding.
 
-    The current recipe need not contain those models.
+    A relabeled clip may keep both, so these licences apply even if the new run uses neither model.
     """
     from .captions import read_saved_model  # not at the top: it imports the recipes
 

@@ -47,11 +47,13 @@ _COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", 
 
 
 class ItemReader:
-    """Finds the curated clips that can be training samples of one shape, and reads each as a dictionary of tensors.
+    """Reads the clips of a curated dataset as training samples: dictionaries of tensors of one length and size.
 
-    It holds no rows of the selection, so it is cheap to send to a loader's workers. A partly usable clip is included if
-    it has enough consecutive kept frames. Warns if clips are left out, enlarged, or shortened by default. Raises
-    InputError if the selection is missing or out of date, or if no clip is left.
+    A clip that curation kept only in part is included if that part is long enough. The reader keeps no per-clip
+    metadata in memory, so it is cheap to send to data loader workers.
+
+    Warns if clips are left out, upscaled, or trimmed to the default length. Raises InputError if the results of
+    curation are missing or out of date, or if no clip is left.
     """
 
     def __init__(

@@ -60,11 +60,7 @@ def stream_clips(
 
 
 class _ClipPipeline(FluidWrapper):
-    """A `webdataset` pipeline of clips that can resume at any epoch, and that works with Accelerate.
-
-    It passes the epoch length of `with_epoch` to its first stage, seeds shuffle stages reproducibly, and raises a clear
-    error for items that Accelerate cannot send to other ranks.
-    """
+    """A `webdataset` pipeline of clips that shuffles reproducibly, resumes at any epoch, and supports Accelerate."""
 
     def set_epoch(self, epoch: int) -> None:
         """Makes the next iteration start at this epoch, also in a new process. Accelerate calls it for each epoch."""
@@ -186,10 +182,10 @@ class _DistributedRowSource:
         return self._senders[os.getpid()] if is_spawned_worker else detect_rank()
 
     def set_epoch(self, epoch: int, *, has_epochs: bool) -> None:
-        """Makes this rank's loader workers seek to the start of `epoch` when they next iterate.
+        """Tells this rank's data loader workers to start their next iteration at `epoch`, as when training resumes.
 
-        Where seeking could repeat clips that were just read, the workers continue from their position instead.
-        `has_epochs` says whether `with_epoch` has set the length of an epoch.
+        If the call merely continues a running training, the workers read on from where they are, so that no clip is
+        repeated. `has_epochs` says whether webdataset's `with_epoch` has set an epoch length.
         """
         rank_info = detect_rank()
         is_next = has_epochs and self._epoch == epoch - 1  # a filter may have read further than the epoch's length
@@ -277,9 +273,10 @@ class _DistributedRowSource:
     def _iterate_pass(
         self, rank_info: RankInfo, reader: _RoundRobinSlice, pass_number: int, length: int
     ) -> Iterator[dict[str, Any]]:
-        """Yields the metadata rows of one loader worker's clips, for one pass over the dataset.
+        """Yields the metadata of the clips that one data loader worker reads in one pass over the dataset.
 
-        With shuffling, each `pass_number` has its own order. A worker with fewer than `length` clips gets an extra one.
+        With shuffling, each pass has its own order. If the worker's share has fewer than `length` clips, one clip is
+        repeated as padding, so that all ranks take equally many steps.
         """
         rng = random.Random(f"{self._seed_of(rank_info)} {reader.number} {pass_number}")
         groups = np.flatnonzero(self._items.counts).tolist()

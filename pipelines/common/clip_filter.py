@@ -75,10 +75,10 @@ def _exclusions_of(selected: SelectionRow) -> ColumnValues:
 def _add_exclusions(
     folder: str, row: IndexRow, frames: Frames | None, exclusions: ColumnValues, pixels: PixelFilter
 ) -> IndexRow:
-    """Returns a clip's index row with the frame range and the pixel exclusions that `curate` chose for it.
+    """Returns a clip's metadata row, extended by which frames curation kept and which pixels it excluded.
 
-    Each restriction is also appended to `work_key`, which identifies the labels, so that the result is not mistaken for
-    the stored clip.
+    The cache key of the clip's labels (`work_key`) changes too, so that the filtered clip is not mistaken for the
+    original.
     """
     if pixels.parts:
         options = pixels.model_dump(exclude={"soft_weights"})

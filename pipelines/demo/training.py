@@ -44,9 +44,10 @@ class TrainingProcess:
 
 @contextlib.contextmanager
 def start_process(dataset_folder: Path, run_folder: Path, log: Path) -> Iterator[TrainingProcess]:
-    """Starts the demo's training subprocess, which loads its libraries and then waits for the handle's `begin`.
+    """Launches the demo's training subprocess ahead of time, so that it can import its libraries in the background.
 
-    If the `with` block ends early, the training saves a checkpoint and stops.
+    Yields a handle whose `begin()` starts the training. If the `with` block ends early, the training saves a checkpoint
+    and stops.
     """
     command = [sys.executable, "-m", __name__, str(dataset_folder), str(run_folder)]
     environment = os.environ | {"OMP_NUM_THREADS": "1"}  # waking a second thread takes longer than these small layers

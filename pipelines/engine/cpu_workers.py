@@ -118,7 +118,7 @@ class CpuWorkers:
         self._follow_ups.append(task)
 
     def advance(self, num_clips: int) -> None:
-        """Counts clips as done in the progress bar. `run` does this itself for the clips of its tasks."""
+        """Advances the progress bar by `num_clips`, for example for skipped clips. Finished tasks do so themselves."""
         self._num_done += num_clips
         if self._total_clips is None:
             count = number(self._num_done, self._unit)
@@ -172,10 +172,10 @@ class CpuWorkers:
             os.environ[name] = "1"
 
     def _prepare_required_paths(self) -> dict[str, str]:
-        """Prepares a check that all machines of a cluster share the disks of the inputs and outputs.
+        """Returns the paths that each cluster machine must see, to prove that inputs and outputs are on a shared disk.
 
-        Returns the path that each machine must find for each of them: an input itself, or a marker file that this
-        method writes into an output folder. Buckets are not checked.
+        An input path maps to itself. An output folder maps to a marker file, which this method writes into it. Cloud
+        buckets are not checked.
         """
         required_paths = {path: path for path in map(files.absolute, self._inputs) if os.path.exists(path)}
         for target in self._outputs:

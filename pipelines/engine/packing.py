@@ -19,11 +19,14 @@ Item = tuple[str, Mapping[str, bytes], ColumnValues]
 
 
 def pack(*, name: str, folder: str, shards_uri: str, videos: list[VideoToPack], spent: list[str]) -> dict[str, Any]:
-    """Packs labeled clips from their temporary files into one tar, unless an earlier attempt has written it.
+    """Packs labeled clips from their temporary files into one tar shard, unless an earlier attempt has written it.
 
-    Returns the tar's checksum and statistics, which the scheduler commits. If a clip's file is missing or damaged, it
-    is removed, the clip's ID is returned under `missing`, and no tar is written. `spent` has the IDs of the clips in
-    the previous tar, whose temporary files are deleted now.
+    Args:
+        spent: The IDs of the clips in the previous shard, whose temporary files are deleted now.
+
+    Returns:
+        The shard's checksum and statistics. If a clip's temporary file is missing or damaged, that file is deleted,
+        no shard is written, and the result is `{"missing": [clip_id]}`.
     """
     files.for_each(files.remove, [clip_uri(folder, clip_id) for clip_id in spent])
     if not files.exists(files.join(shards_uri, f"{name}.parquet")):
@@ -49,9 +52,9 @@ def _read_video(folder: str, video: VideoToPack) -> Iterator[Item]:
 
 
 def _read_labeled_clip(folder: str, row: DraftRow) -> Item:
-    """Reads a labeled clip from its temporary file, and returns its ID, its tar members and its complete index row.
+    """Reads a labeled clip from its temporary file, for packing into a shard. Returns (ID, files, metadata row).
 
-    A clip has no members if it was skipped or failed, or if its labels stay in an earlier tar (`is_stored`).
+    There are no files if the clip was skipped, failed, or is already stored in another shard.
     """
     clip_id = row["clip_id"]
     if row.pop("is_stored", False) or row["status"] != "annotated":

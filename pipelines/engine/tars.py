@@ -25,9 +25,9 @@ NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<batch>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
 
 
 class Tars:
-    """Looks up which shards a dataset has, and which batches of videos are finished or are being relabeled.
+    """Looks up a dataset's labeling progress: which tar shards exist, and which batches of videos are finished.
 
-    The dataset folder must be locked. `by_batch` is not updated by later commits.
+    It also knows which batches are being relabeled. The caller must hold the dataset folder's lock.
     """
 
     def __init__(self, target: Output) -> None:
@@ -40,7 +40,7 @@ class Tars:
         self.is_redo = bool(self.run and self.current_run and self.run.name != self.current_run.name)
 
         self.by_batch: dict[int, list[str]] = defaultdict(list)
-        """The keys of the tars of each batch number, under any setup."""
+        """The keys of the tars of each batch number, under any setup. Tars that are written later are not added."""
         for key in sorted(target.results):
             if key.startswith("shards/") and (name := NAME.fullmatch(key.removeprefix("shards/"))):
                 self.by_batch[int(name["batch"])].append(key)

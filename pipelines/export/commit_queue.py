@@ -23,7 +23,10 @@ class MoveArguments(TypedDict):
 
 
 class CommitQueue:
-    """Collects the files that workers have exported, and commits them to the export folder in batches."""
+    """Moves exported files from the workers' staging folders into the export folder, in crash-safe batches.
+
+    Each batch is first written to the folder's transaction log ("committed"), and workers then move its files.
+    """
 
     def __init__(self, target: Output) -> None:
         self._target = target
@@ -40,7 +43,7 @@ class CommitQueue:
             self._results[key] = result
 
     def commit_batch(self) -> list[Task]:
-        """Commits the queued clips to the export, and returns the worker tasks that move their files into place.
+        """Writes the queued clips to the export's transaction log, and returns tasks that move their files into place.
 
         It does nothing while the files of the previous batch are still being moved.
         """

@@ -89,9 +89,9 @@ def _continue_tracks(sequence: ExportSequence, tracks: Tracks, is_static: np.nda
 def _carry_to_next_clip(
     sequence: ExportSequence, earlier: AnnotatedClip, later: AnnotatedClip, p_world: np.ndarray
 ) -> tuple[Queries, np.ndarray]:
-    """Moves points from one clip's last frame to the next clip's first frame by optical flow.
+    """Continues point tracks from one clip's last frame into the next clip's first frame, by optical flow.
 
-    Returns tracking queries (frame, x, y) for the next clip, and a mask of those that are reliable.
+    Returns each point's start position in the next clip as (frame, x, y), and a mask of the reliable ones.
     """
     seam = sequence.shot.measure_seam(earlier, later)
     surfaces = Surfaces(earlier)

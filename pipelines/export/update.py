@@ -82,7 +82,7 @@ class ExportUpdate:
         self._current_keys: set[str] = set()
 
     def write(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> None:
-        """Exports the clips that are missing or outdated on the workers, and commits their files as they arrive."""
+        """Exports all missing or outdated clips in parallel, and moves their files into place as the workers finish."""
         queue = self._folder.queue
         for task, outcome in cpu_workers.run(self._make_tasks(groups, cpu_workers)):
             if commit_queue.is_move(task):
@@ -96,11 +96,11 @@ class ExportUpdate:
         queue.commit_batch()  # only results without new files can be left
 
     def finish(self, *, knows_clips: bool = True) -> None:
-        """Cleans up the clips that remain from earlier exports, and writes the JSON lists of the exported videos.
+        """Ends an export: deletes obsolete clips of earlier exports, and writes the JSON lists of the exported videos.
 
-        It deletes clips that were removed from the dataset, were exported again within another shot, or no longer pass
-        the filters that they were exported with. `knows_clips` is False if the filters could not be applied, so that no
-        clip counts as filtered out.
+        A clip is obsolete if it was removed from the dataset, is now exported as part of another shot, or no longer
+        passes the filters that it was exported with. Pass `knows_clips=False` to skip that last test if the filters
+        could not be evaluated.
         """
         report = self._report
         if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
@@ -174,10 +174,10 @@ class ExportUpdate:
             plan.error = str(error)
 
     def _check_reusability(self, key: str, plan: _ExportPlan) -> tuple[Provenance, bool]:
-        """Checks whether the frames and labels exported under `key` are complete and still match the dataset.
+        """Checks whether the previously exported files of a clip or shot are complete and up to date.
 
-        Returns the provenance (dataset, label hashes and options) that a new export would have, and whether the files
-        can be reused. It also fills in the hashes that an earlier release did not record for unchanged files.
+        Returns a description of the current inputs (dataset, options and checksums of the labels), and whether the
+        files can be reused.
         """
         group = plan.group
         description = plan.description
@@ -192,6 +192,8 @@ class ExportUpdate:
         if (existing.label_hashes, existing.options_hash) != (new.label_hashes, new.options_hash):
             if not is_unchanged:
                 return new, False
+
+            # Fill in the hashes that an earlier release did not record.
             self._existing[key] = replace(existing, label_hashes=new.label_hashes, options_hash=new.options_hash)
 
         if self._request.clip_id:  # the clip remains a part of the export that chose it
@@ -204,10 +206,12 @@ class ExportUpdate:
         return new, descriptions.has_current_scale_sources(description, group.solved_rows)
 
     def _make_task(self, plan: _ExportPlan) -> Task | None:
-        """Creates the worker task that exports a clip or shot, or that only updates its metadata.
+        """Creates the worker task that exports a clip or shot.
 
-        If the files are up to date or must not be replaced, or if the clip cannot be read, it notes that in the report
-        and returns None.
+        If only its metadata changed, the task updates just that.
+
+        Returns None if the files are up to date, if overwriting them would lose data, or if the clip is unreadable.
+        These cases are noted in the export's summary.
         """
         rows = plan.group.rows
         if plan.error is not None:
@@ -234,10 +238,10 @@ class ExportUpdate:
         return make_task(plan.first_id, arguments, num_clips=len(rows))
 
     def _handle_worker_result(self, plan: _ExportPlan, answer: dict[str, Any], staging: str) -> None:
-        """Queues the files that a worker has exported for their commit.
+        """Accepts or discards the files that a worker has exported into the temporary folder `staging`.
 
-        They are discarded instead if the source video exists here but not on the worker's machine, or if they would
-        lose data that the existing files have. `answer` is the return value of `Exporter`.
+        Accepted files are queued to be moved into the export folder. They are discarded if the worker's machine could
+        not see a source video that exists here, or if overwriting the previous export would lose data.
         """
         description = answer["description"]
         plan.provenance = replace(
@@ -257,7 +261,7 @@ class ExportUpdate:
             self._queue_result(plan, description, answer["staged_files"])
 
     def _queue_result(self, plan: _ExportPlan, description: Description, staged_files: dict[str, StagedFile]) -> None:
-        """Counts an exported clip or shot in the report, and queues its files for the next commit."""
+        """Counts a clip or shot as exported, and queues its temporary files to be moved into the export folder."""
         self._report.add(description, is_new=bool(staged_files))
         if not description["sequences"]:
             return
@@ -278,7 +282,10 @@ class ExportUpdate:
         self._report.failures |= {row["clip_id"]: reason for row in plan.group.rows}
 
     def _build_provenance(self, group: shots.ClipGroup) -> Provenance:
-        """Describes the dataset, options and filters of a new export of these clips. Label hashes are added later."""
+        """Describes the dataset, options and filters of this export, so that a later run can detect outdated files.
+
+        The checksums of the clips' labels are left empty here, and are filled in later.
+        """
         rows = group.rows
 
         # `--kept` states its exclusions in columns that the index does not have.
@@ -304,10 +311,10 @@ class ExportUpdate:
         return options
 
     def _refuse_if_blocked(self, rows: list[IndexRow], new: Provenance) -> bool:
-        """Returns True, and reports the clips as outdated, if overwriting their exported files would lose data.
+        """Returns True, and reports the clips as outdated, if exporting them again would overwrite better data.
 
-        `new` describes the export that would replace them. If the source video is unreadable, their JSON metadata is
-        still updated. With `--redo`, nothing is refused.
+        For example, the existing frames may come from a source video that is now unreadable. In that case, only the
+        JSON metadata is updated. `new` describes the planned export. With `--redo`, the result is always False.
         """
         if self._request.redo:
             return False
@@ -330,9 +337,9 @@ class ExportUpdate:
         return False
 
     def _may_delete_unrequested(self, existing: Provenance) -> bool:
-        """Returns whether this command may delete previously exported clips that it no longer selects.
+        """Returns whether clips of an earlier export may be deleted if the current export does not include them.
 
-        It may if they were exported from the same dataset with the same filters, or if `--redo` replaces them.
+        They may if both exports have the same dataset and filters, or if the user replaces them with `--redo`.
         """
         request = self._request
         if self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids):
@@ -342,11 +349,11 @@ class ExportUpdate:
         return is_same_dataset and (replaces_filters or existing.request == request.hash_filters())
 
     def _update_leftover(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
-        """Updates a clip or shot of an earlier export that this command has neither rewritten nor dropped.
+        """Applies licence changes and clip removals to files of an earlier export that this run has not rewritten.
 
-        Its licences are refreshed if it came from this dataset. `unwanted_ids` are removed or filtered clips. An
-        exported video with only such clips is deleted if its files are known. Other videos with such clips are taken
-        out of the JSON lists, and their files are reported to the user.
+        `unwanted_ids` are the clips that have since been removed or filtered out. An exported video that contains one
+        is taken off the export's JSON lists of videos. It is deleted if all its clips are unwanted and its file names
+        were recorded. Otherwise, its files are reported to the user.
         """
         existing = self._existing[key]
         licences = {clip_id: self._origin.licences.get(clip_id, old) for clip_id, old in existing.licences.items()}

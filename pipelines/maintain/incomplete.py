@@ -23,9 +23,10 @@ log = logging.getLogger(__name__)
 
 
 def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
-    """Finds the unreadable source videos that prevent rebuilding shards which have lost their tar or index.
+    """Finds the source videos that are needed to rebuild broken shards, but cannot be read.
 
-    Returns a possibly empty list for each affected batch of videos. A video with a lost label file counts too.
+    A shard is broken if its tar or index file is missing. Returns a list, possibly empty, for each batch of videos with
+    such a shard. A video also counts as unreadable if a label file that was imported with it is gone.
     """
     unreadable_by_batch: dict[int, list[StoredVideo]] = {
         batch: [] for batch in stored.by_batch if stored.find_incomplete(batch)
@@ -46,16 +47,16 @@ def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
 
 
 def schedule_relabeling(stored: DatasetContents, edit: DatasetEdit, located: Collection[str]) -> list[int]:
-    """Schedules the videos of shards that have lost their tar or index to be labeled again.
+    """Schedules broken shards (tar or index file missing) to be rebuilt, by labeling their source videos again.
 
-    This needs all videos of the shard's batch. `located` has the keys of videos that are known to be available even if
-    their stored paths are unreadable, for example because they were moved.
+    Videos are labeled in batches, and a shard can be rebuilt only if all videos of its batch are available. `located`
+    names videos that are available although their stored path is unreadable, for example because they were moved.
 
     Returns:
-        The numbers of the batches that are left as they are, because one of their videos is missing.
+        The numbers of the batches that cannot be rebuilt, which are left as they are.
 
     Raises:
-        InputError: If such a batch is unfinished. It cannot be resumed, because its stored clips are not known.
+        InputError: If such a batch is only partly labeled. It cannot be resumed without knowing its stored clips.
     """
     reopened = []
     kept = []
@@ -85,10 +86,10 @@ def is_blocked_by(stored: DatasetContents, videos: Collection[StoredVideo]) -> b
 
 
 def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[StoredVideo]) -> list[IndexRow]:
-    """Drops these videos' clips from the shards that have lost their tar or index, and returns the dropped rows.
+    """Removes these videos' clips from broken shards (tar or index file missing), and returns the clips' metadata.
 
-    The shards' other videos are scheduled for relabeling, and keep their rows until then. Raises InputError if a tar
-    without an index has both clips to drop and others, because rewriting it would lose what only the index knows.
+    Other videos in those shards are scheduled for relabeling. Raises InputError if a tar whose index is missing also
+    holds other videos' clips, because rewriting it would lose their metadata.
     """
     sources = {files.printable(video.entry.uri) for video in videos}
     dropped = []
@@ -124,9 +125,10 @@ def _read_remaining_rows(index: str, tar: str) -> list[IndexRow]:
 
 
 def drop_replaced(stored: DatasetContents, edit: DatasetEdit, batch: int, new_rows: list[StoredRow]) -> None:
-    """Drops the shards that had lost their tar or index, after their videos were labeled again into `new_rows`.
+    """Removes broken shards (tar or index file missing) from a dataset, once their videos have been labeled again.
 
-    Raises InputError if failures have left fewer new clips than the old tars still hold.
+    `new_rows` describes the new clips. Raises InputError if labeling failures have left fewer new clips than the old
+    tars still hold.
     """
     keys = [key for key in stored.find_incomplete(batch) if stored.is_replaced_whole(key)]
     failures = [row["reason"] if row["status"] == "failed" else row["unused"] for row in new_rows]

@@ -141,7 +141,10 @@ def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
 
 
 def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]:
-    """Maps each abbreviated clip ID among `names` to the full ID. The name of a file is never an abbreviation."""
+    """Expands abbreviated clip IDs, as git does with short hashes, and returns {prefix: full ID}.
+
+    `names` may also contain file paths, which are skipped.
+    """
     blocklist = Blocklist(stored.out)
     prefixes = [name for name in names if not os.path.lexists(name) and files.absolute(name) not in blocklist.places]
     if not prefixes:
@@ -173,9 +176,10 @@ def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
 
 
 def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Matches) -> None:
-    """Adds the deletion of the matched videos and clips to the transaction `edit`, and puts them on the blocklist.
+    """Adds the deletion of the matched videos and clips to `edit`, a pending change of the dataset.
 
-    The blocklist, `removed.jsonl`, is written before the commit, so that a removed clip is never labeled again.
+    It also lists them in the blocklist `removed.jsonl` at once, before anything is deleted, so that they are never
+    labeled again.
     """
     hashes = VideoHashCache(stored.out)
     removals = list[Removal]()

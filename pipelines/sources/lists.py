@@ -167,10 +167,10 @@ class VideoList:
         )
 
     def _locate_row(self, row: AnyRow) -> tuple[AnyRow, list[str]]:
-        """Resolves the video path in a table row, and returns the row together with a list of that one URI.
+        """Resolves the video path in a table row to an absolute URI, and returns `(row, [uri])`.
 
-        For a malformed row, the list holds every URI that the row may mean. A row whose path is invalid is returned as
-        a `BadRow` without URIs.
+        If the row could not be split into columns, the list has every fragment of it that might be the video's path. If
+        the path is invalid, the result is `(BadRow, [])`.
         """
         if isinstance(row, tables.BadRow):
             candidates = []
@@ -190,9 +190,9 @@ class VideoList:
         return _locate_path(self._video_folder, name)
 
     def _read_row(self, row: tables.Row, video: str, left_out: LeftOut) -> list[Entry]:
-        """Converts a row of a video list to one entry for each of its time ranges, and reports errors to `left_out`.
+        """Parses a table row into the video segments to label, one per time range. Errors are recorded in `left_out`.
 
-        If the video was already annotated without these ranges, they are ignored, with a warning.
+        If an older release has already labeled the video while ignoring these ranges, it warns and ignores them too.
         """
         parts = []
         entries = []
@@ -222,10 +222,10 @@ class VideoList:
         return entries
 
     def _find_labeled_without_range(self, row: tables.Row, video: str, parts: list[Entry]) -> Entry | None:
-        """Checks whether the dataset already has this video without the time ranges (`parts`) that its row selects.
+        """Detects a video that an older release has already labeled while ignoring the time ranges in its table row.
 
-        If so, returns the row as the earlier releases read it that ignored most range columns, and otherwise None.
-        Annotating the ranges too would label their frames twice.
+        Labeling those ranges (`parts`) now would label their frames twice. Returns the video's entry as that release
+        read it, to be used in their place, or None if the video was not labeled that way.
         """
         if not self._is_recorded(video.rpartition("/")[2]) or any(self._is_recorded(part.key) for part in parts):
             return None

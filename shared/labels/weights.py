@@ -46,7 +46,7 @@ class WindowExclusions:
 
     @classmethod
     def of(cls, exclusions: Collection[Exclusion], pixels: PixelFilter) -> "WindowExclusions":
-        """Sorts curation's exclusions into whole labels, single instances and low-confidence depth."""
+        """Groups what curation excluded from training by kind: entire labels, single objects, and uncertain depth."""
         return cls(
             labels=frozenset(exclusion.label for exclusion in exclusions if exclusion.region == "all"),
             instances=tuple(exclusion.region for exclusion in exclusions if isinstance(exclusion.region, int)),
@@ -75,9 +75,10 @@ NO_EXCLUSIONS = WindowExclusions()
 
 
 def mark_invalid(clip: AnnotatedClip, exclusions: WindowExclusions) -> AnnotatedClip:
-    """Marks excluded object motion and filtered pixels as invalid, for readers that use masks instead of loss weights.
+    """Returns the clip with its validity masks cleared at the pixels that curation found unreliable.
 
-    Other labels that are excluded as a whole, such as all depth, stay in the clip.
+    This is for code that uses masks instead of loss weights. It applies the per-pixel filters, and masks the scene flow
+    of excluded objects. Other exclusions of an entire label, such as all depth, are not applied.
     """
     motion = clip.motion
     if motion is not None and (exclusions.excludes_all_object_motion or exclusions.instances):
@@ -105,10 +106,10 @@ class CameraWeights(NamedTuple):
 
 
 class LabelWeights:
-    """Computes the per-pixel loss weights of a clip's labels, from their validity, confidence and exclusions.
+    """Computes per-pixel loss weights from 0 to 1 for a clip's labels, so that unreliable labels count less.
 
-    Depth, cameras and motion labels that were not read have the weight 0. A method's `stride` is 1 for all frames, or
-    `KEY_STRIDE` for the latent frames.
+    Labels that are invalid or that curation excluded get 0, as do depth, cameras and motion that were not loaded. A
+    method's `stride` is 1 for all frames, or `KEY_STRIDE` for one frame per VAE latent frame.
     """
 
     def __init__(self, clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> None:
@@ -204,10 +205,10 @@ class LabelWeights:
         return np.minimum(self.depth() + self.is_sky, np.concatenate((flow, flow[-1:])))
 
     def scene_flow(self, stride: int = 1) -> SceneFlowWeights:
-        """Returns the per-pixel loss weights of scene flow over `stride` frames, across and along the viewing ray.
+        """Returns the per-pixel loss weights of the scene flow between frames that are `stride` apart.
 
-        Static pixels need only the motion mask, because their scene flow is zero in any unit. Moving pixels lose weight
-        with an uncertain focal length, and along the ray also with uncertain depth.
+        Motion across the viewing ray and motion along it have separate weights. At moving pixels, an uncertain focal
+        length lowers both, and uncertain depth lowers only the second.
         """
         starts = slice(0, -stride, stride)
         motion = self.clip.motion
@@ -216,6 +217,7 @@ class LabelWeights:
             zeros = self._nowhere[starts].astype(np.float32)
             return SceneFlowWeights(across=zeros, along=zeros)
 
+        # Static pixels need only the motion mask, because their scene flow is zero at any scale.
         static = (self.is_static[starts] & (valid | self.is_sky[starts])).astype(np.float32)
         if not self.has_object_motion:
             return SceneFlowWeights(across=static, along=static)
@@ -236,12 +238,15 @@ class LabelWeights:
     def cameras(self) -> CameraWeights:
         """Returns the loss weights of the cameras' translation, rotation and field of view.
 
-        An uncertain focal length lowers all three, and the field of view most. A camera at rest keeps the weight of its
-        pose, which is the same for any focal length. Without depth, translation has no scale and gets the weight 0.
+        They are lower if the estimated focal length is uncertain, that of the field of view most.
         """
         if self.clip.cameras is None:
             return CameraWeights(translation=0.0, rotation=0.0, field_of_view=0.0)
+
+        # The pose of a static camera is the same for any focal length, so it keeps its full weight.
         pose = 1.0 if "static_camera" in self.clip.cameras.flags else self._focal_weight
+
+        # Without depth, translation has no scale.
         has_unit = self.has_own_depth.any()
         return CameraWeights(translation=pose if has_unit else 0.0, rotation=pose, field_of_view=self._focal_weight**2)
 

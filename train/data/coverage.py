@@ -97,9 +97,9 @@ def _choose_samples(stream: Stream, model: ModelConfig, phases: Sequence[Phase],
 
 
 def _find_available(stream: Stream, dataset_folder: str | None, model: ModelConfig, sampled: SampledWindow) -> set[str]:
-    """Returns the names of the conditioning inputs, such as "camera", for which a training sample has the labels.
+    """Returns the names of the conditioning inputs, such as "camera", that a training sample's labels can supply.
 
-    The sample is read from its shard. Without a `dataset_folder`, only the results of curation are consulted.
+    If `dataset_folder` is None, the sample is not loaded, and every label counts that curation found usable.
     """
     conditions = model.conditions.active.items()
     if dataset_folder is None:
@@ -150,7 +150,10 @@ def _dropout_of(condition: Condition, stream: Stream, sample: _Sample) -> float:
 
 
 def _add_unused_condition(coverage: Coverage, name: str, *, is_new: bool) -> None:
-    """Reports that no training phase uses a conditioning input, and warns if the base has not learned it either."""
+    """Notes in the report that a conditioning input goes unused, because the run never trains the transformer.
+
+    If the pretrained model has not learned that input either (`is_new`), it warns that the model will ignore it.
+    """
     coverage.rows[f"Condition {name}"] = "not used, because no phase trains the transformer"
     if is_new:
         coverage.warnings[f"condition_{name}"] = (

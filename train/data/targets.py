@@ -121,9 +121,10 @@ def _pool_overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
 
 
 def _build_geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int) -> dict[str, Any]:
-    """Prepares the per-frame depth, flow, masks and cameras from which the VAE's video of depth and flow is made.
+    """Returns a clip's depth, optical flow, masks and cameras at the training size, as fields of `Sample`.
 
-    Returns them as fields of `Sample`, at training size, for the clip's first `num_frames` frames.
+    They are later combined into a video of depth and flow, which the VAE encodes. Only the first `num_frames` frames
+    are used.
     """
     clip = weights.clip
     depth_valid = crop.nearest_frames(weights.has_depth[:num_frames])
@@ -148,10 +149,10 @@ def _build_geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int)
 
 
 def _is_rigid(weights: LabelWeights, frames: slice) -> Bool[np.ndarray, "P H W"]:
-    """Marks the pixels whose optical flow is best computed from depth and pinhole cameras, instead of estimated.
+    """Marks the pixels whose estimated optical flow should be replaced by the flow that camera motion induces.
 
-    These are the confirmed static pixels that have depth or show the sky, and those under an overlay such as a logo. A
-    clip without depth or pinhole cameras has none.
+    These are static pixels that have depth or show the sky, and pixels hidden by an overlay such as a logo. The mask is
+    empty if the clip lacks depth or pinhole cameras.
     """
     clip = weights.clip
     if clip.cameras is None or clip.depth is None or clip.points is not None:

@@ -68,9 +68,9 @@ def _read_tar(folder: str, uri: str) -> pa.Table:
 
 
 def decode(clip_id: str, members: dict[str, bytes], *, pixels: bool = True) -> AnnotatedClip:
-    """Decodes a sample of a plain tar as a clip without labels. Without `pixels` its frames are black.
+    """Decodes a WebDataset sample that has only a video, and perhaps a caption, into a clip without labels.
 
-    Raises InputError if its video does not decode.
+    `pixels=False` skips decoding the frames, and leaves them black. Raises InputError if the video does not decode.
     """
     data = next((members[suffix] for suffix in VIDEOS if suffix in members), None)
     if data is None:
@@ -119,9 +119,9 @@ def _read_caption(uri: str, clip_id: str, parts: list[dict[str, Any]]) -> str | 
 
 
 def _build_selection_row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
-    """Builds the clip table's row for one sample of a plain WebDataset tar, or returns None if it has no video.
+    """Builds the metadata that the trainer needs to sample an unlabeled video from a WebDataset tar.
 
-    `row` lists the sample's files with their byte ranges in the tar `uri`.
+    `row` lists one sample's files with their byte ranges in the tar `uri`. Returns None if none of them is a video.
     """
     parts = [part for part in row["parts"] if part["name"] in (*VIDEOS, *CAPTIONS)]
     video = next((part for part in parts if part["name"] in VIDEOS), None)

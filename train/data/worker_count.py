@@ -56,10 +56,10 @@ class WorkerCount:
 
 
 def choose(reading: Reading, sizes: Sequence[Size], micro_batch: int, machine: Machine) -> WorkerCount:
-    """Chooses the number of data loader workers of each rank: `reading.workers`, or else as many as fit the machine.
+    """Chooses the number of data loader workers per rank: the configured number, or else as many as fit the machine.
 
-    There are none if `reading.keep` holds the samples on the training device. Raises InputError if `reading.workers`
-    needs more shared memory than there is.
+    It is 0 if the samples are cached on the training device (`reading.keep`). Raises InputError if the configured
+    number needs more shared memory than there is.
     """
     if reading.keep:
         return WorkerCount(0)

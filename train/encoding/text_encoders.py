@@ -89,6 +89,7 @@ class CachedText:
         return torch.stack([self._read(caption) for caption in captions])
 
     def _read(self, caption: str) -> Float[Tensor, "L D"]:
+        """Loads a caption's precomputed text embedding. Raises InputError if the cache folder does not have it."""
         path = _text_path(self.folder, caption)
         if not path.exists():
             raise InputError(

@@ -91,10 +91,10 @@ def measure_batch(conditions: Conditions, batch: Batch) -> list[Extent]:
 
 
 def inherit(base: str) -> CameraRange | None:
-    """Creates the camera motion statistics of a new run, starting from the range that its base model was trained on.
+    """Initializes a run's statistics of how far its training cameras move, from those of the pretrained model `base`.
 
-    Returns None if the base has learned to follow cameras, but does not record how far. The range of the new model is
-    then unknown too, because it may follow longer paths than those of its own samples.
+    `generate` uses them to warn about camera paths beyond the training range. Returns None (range unknown) if `base`
+    was trained with camera conditioning, but saved no such statistics.
     """
     if not bases.is_published(base):
         return CameraRange()

@@ -84,10 +84,10 @@ def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = 
 
 
 def with_dropout(conditions: Conditions) -> Conditions:
-    """Returns the conditions that a new run inherits from its base model, with any dropout of 0 reset to the default.
+    """Turns conditioning dropout back on for fine-tuning, where the pretrained model was trained with a rate of 0.
 
-    A dropout of 0 suited the base's data. If it were kept, the model would never see the new clips without the
-    condition, and could not generate similar ones without it.
+    Such rates are reset to the default. Otherwise, the model would never see the new clips without the conditioning
+    input, such as a camera path, and could not generate similar ones without it.
     """
     changed = {
         name: condition.changed(dropout=type(condition).model_fields["dropout"].default)
@@ -102,7 +102,10 @@ def _trains_branch_alone(recipe: TrainRecipe) -> bool:
 
 
 def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
-    """Marks the model options in `names` as unset where they equal their defaults, so that they can be inherited."""
+    """Treats the model options in `names` as not set by the user if they have their default values.
+
+    When fine-tuning, options that the user did not set are taken from the pretrained model.
+    """
     default = ModelConfig().model_dump(mode="json")
     changed_paths = [f"{path}." for path in config.differences(default, recipe.model.model_dump(mode="json"))]
 

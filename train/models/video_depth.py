@@ -22,9 +22,9 @@ INLIER_SHARE = 0.99
 
 @dataclass(frozen=True, kw_only=True)
 class VideoDepth:
-    """An affine map from a generated video of normalized depth to actual depth, used to correct other depth maps.
+    """Converts the generated depth video, whose values lie in -1..1, to scene depth: z = scale · value + shift.
 
-    The map is z = scale · value + shift.
+    It is used to correct the depth maps that are interpolated between latent frames.
     """
 
     scale: float
@@ -53,10 +53,10 @@ class VideoDepth:
         return cls(scale=scale, shift=shift, tolerance=float(tolerance), min_depth=float(z.min()))
 
     def correct(self, z: Float[Tensor, "H W"], values: Float[Tensor, "H W"]) -> Float[Tensor, "H W"]:
-        """Corrects the pixels of the depth map `z` that disagree with the normalized depth `values` of the same frame.
+        """Corrects an interpolated depth map `z` where it contradicts the generated depth video's frame `values`.
 
-        Such a pixel takes the nearest or farthest depth of its 3x3 neighborhood if that agrees, and otherwise the depth
-        that `values` implies.
+        A wrong pixel takes the minimum or maximum depth of its 3x3 neighborhood if that matches the video, and
+        otherwise the video's own depth.
         """
         nearest = -F.max_pool2d(-z[None], 3, stride=1, padding=1)[0]
         farthest = F.max_pool2d(z[None], 3, stride=1, padding=1)[0]

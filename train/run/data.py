@@ -98,7 +98,11 @@ class Loader:
         return (self._next_batch(phase, loaded) for _ in steps)
 
     def open_cache(self, vae: torch.nn.Module) -> None:
-        """Opens the latent cache for the VAE's current weights and precision, unless it is disabled or open."""
+        """Opens the cache of VAE latents, so that samples need not be encoded again.
+
+        Its entries are tied to the VAE's current weights and precision. Does nothing if caching is off or the cache is
+        already open.
+        """
         if self.cache_folder is not None and self.latents is None:
             options = self.data.model.latent.model_dump_json()
             identity = latent_cache.identity(vae, options, repr(self.data.stream.pixel_filter))

@@ -71,10 +71,10 @@ class Flows:
         )
 
     def store(self, clip: AnnotatedClip, source: str) -> AnnotatedClip:
-        """Returns the clip with its optical flow labels, between adjacent frames and between every fourth frame.
+        """Returns a copy of the clip with this optical flow attached as its labels `flow` and `key_flow`.
 
-        Each of the two labels is added only if all of its frame pairs have flow. To save memory, this object's optical
-        flow arrays are replaced by views of the clip's arrays.
+        `flow` links adjacent frames, and `key_flow` every fourth frame. Each is attached only if no frame pair is
+        missing. To save memory, this object then shares those arrays with the clip.
         """
         flow = _to_clip_flow(clip, self.forward, self.backward, 1, source)
         key_flow = _to_clip_flow(clip, self.key_forward, self.key_backward, KEY_STRIDE, source)
@@ -253,9 +253,10 @@ def _with_smoothness(flow: Field) -> Float32[Tensor, "H W 3"]:
 def _sample(
     image: Float32[Tensor, "H W 3"], uv: Float32[Tensor, "H W 2"]
 ) -> tuple[Float32[Tensor, "H W 2"], Bool[Tensor, "H W"]]:
-    """Samples a flow map with a third channel of smoothness (see `_with_smoothness`) bilinearly at the points `uv`.
+    """Interpolates optical flow bilinearly at the points `uv`, and returns it with a mask of where it is reliable.
 
-    Returns the flow, and a mask of the points at which all interpolated pixels are smooth.
+    `image` holds the flow and a third channel that is 0 at occlusions and motion edges, and 1 elsewhere. A point is
+    reliable if all the pixels that it blends have a 1.
     """
     values = warp.sample(image, uv)
     return values[..., :2], values[..., 2] > 0.999

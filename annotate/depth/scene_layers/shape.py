@@ -83,9 +83,9 @@ def _fuse(first: Estimate, second: Estimate) -> Estimate:
 
 
 def _warp_estimate(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int, sign: int) -> Estimate:
-    """Warps the (value, precision) estimates of the object pixels from frame `t - sign` to frame t, along the flow.
+    """Warps the Kalman filter's state of moving objects from frame `t - sign` to frame t, along the optical flow.
 
-    A pixel whose flow leaves its object copies the nearest successfully warped pixel, if that is on the same object.
+    The state is each object pixel's relative log depth and its precision (inverse variance).
     """
     is_body = ids[t] > 0
     if not len(previous) or not is_body.any():
@@ -110,6 +110,7 @@ def _warp_estimate(previous: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Fl
     stays = warping.nearest_values(previous_ids, at)[0] == current_ids[is_body]
     warped = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays), -1)
 
+    # A pixel whose flow leaves its object copies the nearest successfully warped pixel, if that is on the same object.
     lost, source = nearest(_to_image(stays, is_body), _to_image(~stays, is_body))
     index = _to_image(np.arange(len(warped), dtype=np.int32), is_body)
     warped[index[lost]] = warped[index[source]] * (current_ids[lost] == current_ids[source])[:, None]

@@ -33,11 +33,13 @@ def follow_to_roots(parent: np.ndarray) -> np.ndarray:
 
 
 def _min_rank_of_neighbors(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -> Int32[np.ndarray, " N"]:
-    """Returns, for each hash, the lowest `rank` of all hashes within the Hamming `distance`, including itself.
+    """Runs one step of clustering perceptual hashes: each takes the lowest cluster number (`rank`) of its neighbors.
 
-    To avoid comparing all pairs, it compares only hashes that agree in three whole blocks of bits, as near ones must.
+    Its neighbors are all hashes within the Hamming `distance`, including itself.
     """
     lowest = rank.copy()
+
+    # To avoid comparing all pairs, compare only hashes that agree in three whole blocks of bits, as near ones must.
     for key_bits in _key_masks(distance):
         keys = values & key_bits
         order = np.argsort(keys, kind="stable").astype(_INDEX)

@@ -81,10 +81,9 @@ class Footage:
 
 
 def _measure_detail(gray: UInt8[np.ndarray, "H W"]) -> Float64[np.ndarray, " 3"]:
-    """Measures a frame's sharpness from its Laplacian, normalized so that resized or brightened copies compare.
+    """Measures a frame's sharpness from its Laplacian, in a way that is comparable across resolutions and contrasts.
 
-    Returns three values: the fine detail raised to at least the level of compression noise, the fine detail itself, and
-    the strength of the edges.
+    Returns [max(detail, compression noise), detail, edge strength], where detail is the Laplacian's standard deviation.
     """
     laplacian = cv2.Laplacian(gray, cv2.CV_32F)
     fine = float(laplacian.std())
@@ -184,8 +183,8 @@ def _span(indices: np.ndarray, count: int) -> tuple[float, float]:
 def _frames_match(frames: Frames, other: Frames, inside: Mask, unsteady_share: float = 0.0) -> bool:
     """Returns whether two aligned clips show the same frames, apart from compression, color and timing differences.
 
-    A pixel differs if neither noise nor the motion around it explains its difference. No pixel `inside` may differ,
-    except for `unsteady_share` of the moving ones if the clips were sampled at slightly different moments.
+    Every pixel in the mask `inside` must match, within a tolerance for noise and nearby motion. If the clips were
+    sampled at slightly different moments, the fraction `unsteady_share` of the moving pixels may fail that test.
     """
     frames = _match_colors(frames, other, inside)
     difference = _local_difference(frames - other)

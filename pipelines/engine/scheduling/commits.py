@@ -18,9 +18,10 @@ class _PendingChanges:
 
 
 class Commits:
-    """Commits finished shards and batches to the dataset's record in the background, several in one write.
+    """Writes to a dataset's transaction log which shards and batches of videos are finished, without blocking.
 
-    Each method returns at once. Its callback `then` is called when the change is stored.
+    Each method returns at once, and its callback `then` runs when the change is stored. Changes that arrive during one
+    write are combined into the next.
     """
 
     def __init__(self, tars: Tars, background: Background) -> None:

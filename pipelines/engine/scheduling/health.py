@@ -68,11 +68,10 @@ class Health:
         return device in self._succeeded and not self._strikes[device]
 
     def may_retry(self, worker: int, device: Device, pending: PendingTask) -> bool:
-        """Returns whether this worker, which runs on the GPU or machine `device`, may retry a task that has failed.
+        """Returns whether a failed task may be retried on this worker, whose GPU or machine is `device`.
 
-        While the hardware may be at fault, the task must go to a device on which it has not failed, if there is one,
-        and preferably to another machine. Once the task itself is suspected, it goes to a worker that has succeeded
-        since, or else to the device with the latest success.
+        Retries are placed so as to tell faulty hardware from a faulty task. They first go to untried devices,
+        preferably on other machines. After failures in several places, they go to hardware that has recently worked.
         """
         if not self._is_suspect(pending):
             if self._has_failed_everywhere(pending):
@@ -82,6 +81,7 @@ class Health:
                 device.node not in failed_nodes or self._nodes.keys() <= failed_nodes
             )
 
+        # Use a worker that has succeeded since the task's last failure, or else the device with the latest success.
         if self._succeeded.get(worker, 0.0) > max(failed_at for failed_at, _ in pending.failed_on.values()):
             return True
         is_latest = device == next(reversed(self.workers))
@@ -99,14 +99,16 @@ class Health:
         self.running[device] -= 1
 
     def count_success(self, worker: int, device: Device, pending: PendingTask) -> dict[Device, Failure]:
-        """Records that a task succeeded on `device`, and blames the GPUs or machines on which it had failed before.
+        """Records that a task succeeded on `device`, and returns the GPUs or machines that this shows to be faulty.
 
-        Each of them gets a strike, unless it has finished a task since. Returns those with enough strikes to count as
-        faulty, each with the task's failure there.
+        The task itself is evidently fine, so its earlier failures count against the devices where they happened.
+        Several such failures in a row make a device faulty. The result maps each to the task's failure there.
         """
         self._succeeded[worker] = self._succeeded[device] = time.monotonic()
         self._strikes[device] = 0
         self.workers.move_to_end(device)
+
+        # A device that has finished any task since the failure is not blamed.
         for other, (failed_at, _) in pending.failed_on.items():
             self._strikes[other] += self._succeeded.get(other, 0.0) < failed_at
         return {other: failure for other, (_, failure) in pending.failed_on.items() if self.is_faulty(other)}

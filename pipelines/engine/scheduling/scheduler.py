@@ -60,7 +60,10 @@ _ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "labeling", "pac
 
 
 class Scheduler:
-    """Runs every task of one `annotate` command, in one thread that never waits for storage."""
+    """Distributes the work of `annotate` to workers: cutting videos into clips, labeling them, and packing shards.
+
+    It also retries failed tasks. Its event loop runs in one thread, and storage I/O happens in the background.
+    """
 
     def __init__(
         self,
@@ -228,7 +231,10 @@ class Scheduler:
         self.background.run(check_lock_and_read, queue_tasks)
 
     def _add_tasks(self, batch: OpenBatch, tasks: list[PendingTask]) -> None:
-        """Queues tasks for a batch of videos, and packs its next shard or closes the batch if that is possible."""
+        """Queues tasks for a batch of videos, plus a task to pack its next shard if that shard's clips are ready.
+
+        If the batch has no work left, it is recorded as finished.
+        """
         for pending in tasks:
             self._placement.add(pending)
         for pending in batch.pack_tasks(self._tars.has):
@@ -337,7 +343,11 @@ class Scheduler:
             self._placement.add(pending)
 
     def _handle_success(self, pending: PendingTask, outcome: Done) -> None:
-        """Logs a successful task, and starts the next step: labeling after cutting, then packing, then committing."""
+        """Logs a successful task, and schedules the work that follows from it.
+
+        A video's new clips get labeled, labeled clips get packed into a shard, and a packed shard is added to the
+        dataset.
+        """
         task = pending.task
         value = outcome.value
         batch = self._open[task.batch]
@@ -365,7 +375,10 @@ class Scheduler:
         self._add_tasks(batch, batch.finish_pack(damaged))
 
     def _use_up_attempt(self, pending: PendingTask, failure: Failure) -> None:
-        """Stores a failed attempt of a video or clip, and then retries it or gives up. Failed packing stops the job."""
+        """Counts a failure against a task's retry limit, saves it, and then retries the task or gives up on it.
+
+        If the task was to pack a shard, it raises InputError instead, which stops the job.
+        """
         self._storage_down_since = pending.waits_since = None
         if pending.task.kind == "pack":
             raise InputError(f"shard {pending.task.key} cannot be packed: {failure.message}")
@@ -403,9 +416,10 @@ class Scheduler:
             )
 
     def _retry_lost(self, pending: PendingTask, failure: Failure) -> None:
-        """Retries a task whose worker was killed or lost through no fault of the task.
+        """Retries a task after a delay, when its worker was killed or lost through no fault of the task.
 
-        If that keeps happening, it counts as a crash, or the task is postponed until the command is repeated.
+        If that keeps happening, the kind of failure decides: the task is either treated as having crashed, or left for
+        the next run of `annotate`.
         """
         retry_policy = RULES[failure.kind]
         task = pending.task
@@ -422,10 +436,10 @@ class Scheduler:
             self._set_aside.append(f"{failure.message}, {num_failures} times")
 
     def _wait_for_storage(self, pending: PendingTask, message: str) -> None:
-        """Retries a task with backoff after a storage error.
+        """Retries a task with backoff after a storage error, for up to `fleet.storage_patience_s` seconds.
 
-        After `storage_patience_s`, it stops `annotate`. If storage works for other tasks, it only postpones this one
-        until the command is repeated.
+        A longer outage raises StorageError. If storage keeps failing for this task alone, the task is left for the next
+        run of `annotate`.
         """
         self._check_patience(message)
         now = time.monotonic()
@@ -524,13 +538,12 @@ class Scheduler:
         self._call_later(wait_before(outcome.kind, num_failures), lambda: self._start_worker(worker))
 
     def _exclude_faulty_devices(self, worker: int, pending: PendingTask) -> None:
-        """Records a task's success, and excludes the machines or GPUs that keep failing tasks which succeed elsewhere.
-
-        The cause may have been temporary and common to all devices. So a device that is running a task again, or that
-        could not reach storage, is excluded only at its next failure.
-        """
+        """Records a task's success, and stops using devices that keep failing tasks which succeed elsewhere."""
         kind = pending.task.kind
         health = self._placement.health[kind]
+
+        # The cause may have been temporary and common to all devices. So a device that is running a task again, or that
+        # could not reach storage, is excluded only at its next failure.
         for other, failure in health.count_success(worker, self._placement.device_of(worker, kind), pending).items():
             if RULES[failure.kind].blames and not health.running[other]:
                 self._exclude_device(other, kind, failure)

@@ -75,9 +75,10 @@ def _count_assistants(workers: list[Worker], cpus: float, machines: list[Machine
 def _fit_unshared(
     worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool
 ) -> tuple[list[Worker], float, bool]:
-    """Chooses the number of workers if each loads its own copy of the networks.
+    """Chooses how many worker processes to start, for the case that each loads its own copy of the models.
 
     Returns the workers, the total number of cores that they reserve, and whether all of them fit on the machines now.
+    `grows` says that the cluster may add machines.
     """
     per_gpu = fleet.workers_per_gpu or _UNSHARED_WORKERS_PER_GPU
     worker = replace(worker, gpus=worker.gpus / per_gpu)

@@ -37,9 +37,9 @@ Reader = tuple[str, dict[str, Any], Callable[[], AnnotatedClip]]
 
 @dataclass(frozen=True, kw_only=True)
 class AuditPart:
-    """A group of clips that one worker task audits: one scene of a dataset, or some clips of one tar shard.
+    """The clips that one worker task checks for label errors: a scene of a dataset, or some clips of one tar shard.
 
-    The results go into one shard of the report, which a later audit reuses if `fingerprint` is unchanged.
+    `fingerprint` is a hash of the inputs. A later run reuses the saved results if it is unchanged.
     """
 
     source: str
@@ -75,10 +75,10 @@ class AuditPart:
 
 
 def divide_into_parts(source: str, sample: int | None) -> tuple[list[AuditPart], str]:
-    """Divides a dataset into the groups of clips that worker tasks audit, optionally only for a fixed sample.
+    """Divides a dataset into groups of clips, so that workers can check their labels for errors in parallel.
 
-    Returns the groups, and a phrase for the report such as "every frame of all 20 clips". Raises InputError if `source`
-    has no labels.
+    With `sample`, only that many clips or scenes are included. Returns the groups, and a phrase for the report such as
+    "every frame of all 20 clips". Raises InputError if `source` has no labels.
     """
     if (parsed_source := sources.parse_dataset(source)) is not None:
         if not isinstance(datasets.DATASETS[parsed_source[0]], Dataset):
@@ -125,10 +125,10 @@ def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str]]) -> Itera
 
 
 def _make_scene_readers(kind: str, uri: str) -> list[Reader]:
-    """Cuts a dataset's scene into overlapping clips for the audit, and returns a lazy reader for each.
+    """Splits a scene of a ground-truth dataset into overlapping clips, so that their labels can be checked for errors.
 
-    No clip spans a cut between shots or a gap in the frame numbers. A scene that cannot be opened gets a single reader,
-    which raises that error when it is called.
+    Returns (name, metadata, load function) for each clip. No clip spans a shot cut or a gap in the frame numbers. A
+    scene that cannot be opened gives a single entry, whose load function raises the error.
     """
     dataset = datasets.DATASETS[kind]
     assert isinstance(dataset, Dataset)

@@ -91,9 +91,10 @@ def _check_folders(source: str, to: str, repair: str | None) -> None:
 def _check_repaired_clips_stay(
     repair_output: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None, *, is_sample: bool
 ) -> None:
-    """Raises InputError if a partial audit would delete or degrade clips that an earlier `--repair` wrote.
+    """Raises InputError rather than overwrite a dataset of repaired clips with a less complete one.
 
-    An audit is partial if the source lacks a shard or an index, or if only a sample is examined.
+    That could happen when `audit --repair` runs again into the same folder, but on only a sample of the clips, or after
+    a shard or index file of the source dataset has gone missing.
     """
     unchanged_keys = {part.key for part in planned_parts if repair_output.is_up_to_date(part.key, part.fingerprint)}
     complete_keys = (
@@ -175,7 +176,10 @@ def _audit_parts(
 
 
 def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterator[engine_tasks.Task]:
-    """Yields the audit's worker tasks, after registering the files that they will write in each output folder."""
+    """Yields the tasks that check labels, after logging in each output folder which shard files they will write.
+
+    The log lets the files of a task that never finishes be cleaned up.
+    """
     for first in range(0, len(tasks), _PARTS_PER_RESERVATION):
         batch = tasks[first : first + _PARTS_PER_RESERVATION]
         for target in targets:

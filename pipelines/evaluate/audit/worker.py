@@ -68,7 +68,7 @@ class Auditor:
 
 
 def audit_part(task: Task) -> None:
-    """Audits a group of clips, and writes a shard of findings, a shard of repaired clips, or both.
+    """Checks a group of clips for label errors, and writes a shard of findings, a shard of repaired clips, or both.
 
     Repaired clips are written one at a time, so that they do not fill the memory.
     """
@@ -84,10 +84,10 @@ def audit_part(task: Task) -> None:
 
 
 def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_AuditedClip]:
-    """Loads and audits each clip of a group, and yields the readable clips with their results.
+    """Checks the labels of each clip in `part` against its frames, and yields the readable clips with their results.
 
-    For every clip, readable or not, it also appends to `report_items` what the report stores: the clip's ID, its
-    encoded files if it is to be shown, and a metadata row with the verdict.
+    It also appends (clip ID, encoded files, metadata with the verdict) to `report_items` for every clip, even an
+    unreadable one. The files are included only for clips that the report may display.
     """
     num_stored = 0
     for number, (name, columns, read) in enumerate(part.readers()):

@@ -12,7 +12,10 @@ from ...common.clip_filter import ClipFilter
 
 @dataclass(frozen=True, kw_only=True)
 class ClipGroup:
-    """One clip or one shot to export: the clips that pass the user's filters, and those needed to solve its cameras."""
+    """The clips that are exported together: a single clip, or the consecutive clips of one continuous shot.
+
+    It also lists clips of the shot that are not exported, but are needed to estimate its camera path.
+    """
 
     rows: list[IndexRow]
     """The index rows of the chosen clips, with the frames and pixels that `--kept` excludes."""
@@ -27,10 +30,10 @@ class ClipGroup:
 
 
 def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[str]) -> Iterator[ClipGroup]:
-    """Groups the clips that pass the filters by their shot. `left_out` counts the other clips by reason.
+    """Yields the clips to export, grouped by continuous shot. `left_out` counts the filtered clips by reason.
 
-    A clip that `curate` dropped still connects its neighbors, so it is used to solve the shot's cameras. A clip whose
-    licence fails `--commercial` is not used, because the result would be derived from it.
+    Clips that curation dropped stay in their group, only to help estimate the shot's camera path. Clips whose licence
+    fails `--commercial` do not, because nothing may be derived from them.
     """
     chosen_rows = filters.rows(dataset_folder, left_out)
     next_chosen = next(chosen_rows, None)
@@ -49,7 +52,10 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
 
 
 def group_consecutive_clips(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
-    """Groups the index rows of clips that follow each other without a gap. A video's rows must be adjacent."""
+    """Groups clips that follow each other in their source video without a gap, and yields each group's metadata rows.
+
+    `rows` must already be grouped by video.
+    """
     for video_rows in _group_by_video(rows):
         group: list[IndexRow] = []
         for row in sorted(video_rows, key=lambda row: row["first_frame"]):

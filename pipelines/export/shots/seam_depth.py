@@ -80,13 +80,13 @@ def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow)
 def blend_placement(
     placement: Placement, clip: AnnotatedClip, at_start: SeamCorrection | None, at_end: SeamCorrection | None
 ) -> Placement:
-    """Adjusts a clip's per-pixel depth factors, so that its depth continues smoothly into the adjacent clips.
+    """Rescales a clip's depth near its start and end, so that depth does not jump between consecutive clips.
 
-    The corrections are propagated by optical flow, so a clip without flow keeps its factors.
+    The corrections are propagated by optical flow, so nothing changes for a clip without flow.
 
     Args:
-        placement: The clip's poses and depth factors from the joint solve of its shot. A changed copy is returned.
-        clip: All frames of the stored clip, with `BLENDING_PARTS`.
+        placement: The poses and depth multipliers that align the clip with its shot. A changed copy is returned.
+        clip: All frames of the stored clip, with the labels in `BLENDING_PARTS`.
         at_start: The correction at the boundary with the previous clip, if there is one.
         at_end: The correction at the boundary with the next clip, if there is one.
     """
@@ -109,10 +109,13 @@ def _fade_into_clip(
     frames: range,
     flows_to_seam: Float32[np.ndarray, "T-1 H W 2"],
 ) -> None:
-    """Propagates a log-depth correction from one end of a clip along the optical flow, and fades it out.
+    """Spreads a depth correction from a clip's first or last frame into the nearby frames, fading it out.
 
-    The depth `factors` are multiplied in place. `frames` begins at that end, and `flows_to_seam` leads from each
-    further frame back to the one before it in `frames`.
+    Args:
+        factors: The per-pixel multipliers of the clip's depth, which are updated in place.
+        correction: The change of log depth at that frame.
+        frames: The frame numbers, in order of their distance from that frame.
+        flows_to_seam: The optical flow from `frames[i + 1]` to `frames[i]`, along which the correction is warped.
     """
     uv = camera.pixel_centers(*clip.shape[1:]).numpy().astype(np.float32)
     length = min(FADE_FRAMES, len(frames) - 1)  # the frame at the clip's other end must not change

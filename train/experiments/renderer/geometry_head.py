@@ -53,7 +53,10 @@ class Geometry:
 
 
 class GeometryHead(nn.Module):
-    """Refines the DPT's geometry for rendering, using the first frame and the latents. Its correction starts at 0."""
+    """A network that refines the depth, motion and cameras that the DPT decoder predicts from a video's latents.
+
+    It also sees the first frame, so its edges can be finer than the latents. It adds a zero-initialized residual.
+    """
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:
         """Builds the head for latents that are compressed `cell` times in space, and `frames` times in time."""
@@ -149,10 +152,10 @@ class _Estimates(NamedTuple):
 
 
 def _convert_dpt_output(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> _Estimates:
-    """Converts the DPT's output to the first frame's log depth and mask logits, and per-frame cameras and motion.
+    """Converts the DPT decoder's predictions into the initial estimates to which `GeometryHead` adds its residuals.
 
-    The geometry head adds its corrections to these. Objects keep the velocity of their first step. `like` gives the
-    shape of the motion field.
+    These are the first frame's log depth and motion mask logits, and each frame's camera and 3-D object motion. The
+    motion is extrapolated at constant velocity from the first scene flow, and has the shape of `like`.
     """
     frames = torch.arange(like.shape[1], device=like.device)
     rest = pose.row(like, *pose.REST)

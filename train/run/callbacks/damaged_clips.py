@@ -37,14 +37,15 @@ class DamagedClips(Callback):
             self._check_count(len(damaged), failure.reason)
 
     def _check_count(self, num_damaged: int, last_reason: str) -> None:
-        """Raises InputError if the share of unreadable clips exceeds `reading.max_corrupt`, unless they are few.
+        """Stops training with an InputError if too many clips are unreadable.
 
-        So many probably have a common cause. Their list is therefore cleared, and a resumed run tries them again.
+        The limit is the fraction `reading.max_corrupt` of the clips read so far, but a few clips are always tolerated.
         """
         num_clips = self.data.stream.num_clips
         num_read = min(sum(phase.num_samples_before(self.state.step) for phase in self.state.schedule), num_clips)
         max_corrupt = self.data.reading.max_corrupt
         if num_damaged > max(min(NUM_TOLERATED, num_clips // 2), max_corrupt * num_read):
+            # So many failures probably have a common cause, so let a resumed run try these clips again.
             self.state.record.damaged.clear()
             self.check_folders()
             raise InputError(

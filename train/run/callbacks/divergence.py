@@ -25,9 +25,10 @@ class LossLevel(Callback):
     measure_losses: MeasureLosses
 
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
-        """Resets the statistics for detecting divergence if the loss changes, and measures a reference loss.
+        """Measures the loss at the start of a training phase, as the baseline for detecting divergence later.
 
-        The measurement is skipped if there already is a reference, or if the training phase is short.
+        This is skipped if there already is a baseline, or if the phase is short. If the phase has another objective
+        than the previous one, the loss statistics are reset first.
         """
         history = self.state.record
         if self.state.is_at_end_of_phase:

@@ -107,10 +107,10 @@ class Checkpoints:
         """The step of the checkpoint that the run last started from or committed."""
 
     def start_at(self, step: int, *, goes_back: bool = False) -> None:
-        """Clears away the checkpoints that would be in the way when training continues from `step`.
+        """Prepares the checkpoint folder for resuming at `step`, so that old checkpoints do not collide with new ones.
 
-        With `goes_back`, the checkpoints of later steps are deleted, the newest first. Damaged later checkpoints are
-        only renamed, and so are those of steps that the run discarded earlier.
+        If the user rolls the run back (`goes_back`), intact later checkpoints are deleted, the newest first. Damaged
+        later checkpoints are renamed, as are those of steps that the run has discarded before.
         """
         self._newest_step = step
         if self.world.is_first:
@@ -238,7 +238,11 @@ class Checkpoints:
         self._pending = None
 
     def finish_or_keep(self) -> bool:
-        """Waits for the pending checkpoint. Returns False if its upload failed, but it is safe on the local disks."""
+        """Waits for the checkpoint that is being saved in the background, and returns whether that succeeded.
+
+        False means that the upload failed, but every rank still has a local copy. Without such copies, a failure raises
+        StorageError.
+        """
         try:
             self.finish()
         except StorageError:
@@ -646,14 +650,15 @@ def _move(path: AnyPath, to: AnyPath) -> None:
 def _prepare_folder(folder: AnyPath, registered_steps: set[int]) -> None:
     """Creates the checkpoint folder, and deletes the checkpoints that a killed process left half written.
 
-    In a bucket, those of `registered_steps` are spared, because they may once have been complete. The bucket also gets
-    a new random ID for this start, so that outdated local checkpoints are never uploaded.
+    `registered_steps` are the steps that the run has logged as saved. In a cloud bucket, their checkpoints are kept
+    even if incomplete, because they may once have been whole.
     """
     if isinstance(folder, Path):
         folder.mkdir(parents=True, exist_ok=True)
         for path in folder.glob(f"{'[0-9]' * 8}.partial"):
             files.remove_folder(path)
     else:
+        # A new random ID for each start of the run ensures that outdated local checkpoints are never uploaded.
         files.write_whole(folder / _START, uuid.uuid4().hex.encode())
         for path in set(_list_folders(folder)) - set(_list_complete(folder)):
             if int(path.name) not in registered_steps:

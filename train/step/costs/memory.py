@@ -33,7 +33,8 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
 def _costliest_phases(recipe: TrainRecipe) -> list[ScheduledPhase]:
     """Returns the training phases that may need the most memory, because estimating every phase would be slow.
 
-    A phase that trains only the transformer or the decoder is skipped if another trains both with no smaller batch.
+    Training the transformer or the geometry decoder alone takes less memory than training both. So such a phase is
+    included only if its batch is larger than that of every phase that trains both.
     """
     joint_batches = [
         phase.batch for phase in recipe.schedule if isinstance(phase.stage, Joint) and not phase.stage.freeze_backbone

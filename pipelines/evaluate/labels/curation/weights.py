@@ -29,9 +29,10 @@ class Verdict(NamedTuple):
 
 
 class SelectionLookup:
-    """Looks up by clip ID what `curate` decided: how often the clip is sampled, and which labels are excluded where.
+    """Maps a clip ID to the result of curation: its sampling weight, and the labels excluded in each frame range.
 
-    It reads the selection as a trainer with `partial_clips` does, but includes every split.
+    It covers all splits. Clips of which only some frames were kept count as usable, as with the training option
+    `partial_clips`.
     """
 
     def __init__(self, folder: str) -> None:
@@ -64,9 +65,10 @@ class SelectionLookup:
 def weigh_pixels(
     clip: AnnotatedClip, windows: Windows, measured: Mapping[str, PixelErrors]
 ) -> dict[str, Float[np.ndarray, " N"]]:
-    """Looks up the training loss weight at each pixel whose error was measured, by label.
+    """Returns, for each label, the loss weights that training would give the pixels listed in `measured`.
 
-    `windows` holds frame ranges with the labels that curation excluded there. The clip's sampling weight is left out.
+    This shows whether wrong labels get low weights. `windows` pairs frame ranges with the labels that curation excluded
+    there. The clip's sampling weight is not applied.
     """
     weights = {name: np.zeros(len(pixel_errors.errors)) for name, pixel_errors in measured.items()}
     for frames, exclusions in windows:
