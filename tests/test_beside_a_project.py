@@ -180,3 +180,9 @@ def test_pyright_resolves_worldreel_types_in_an_editable_install(python: Path, p
 def test_python_api_works_in_a_project_with_clashing_module_names(python: Path, project: Path, trained: Path) -> None:
     (project / "main.py").write_text(THEIRS + OURS + WHOLE_API + THEIRS)
     run(project, python, "main.py", trained / "data", trained / "run")
+
+
+@pytest.mark.parametrize("python", ["standard"], indirect=True)
+def test_page_templates_are_found_beside_a_users_curate_and_pipelines(python: Path, project: Path) -> None:
+    (project / "curate.py").touch()
+    run(project, python, "-c", "import worldreel.curate.report.clip_page, worldreel.pipelines.demo.page")

@@ -58,7 +58,7 @@ def camera_phrase(word: str) -> str:
 
 
 pages = jinja2.Environment(
-    loader=jinja2.PackageLoader("curate", "report"),
+    loader=jinja2.PackageLoader("worldreel.curate", "report"),
     autoescape=True,
     finalize=_strip_control_characters,
     trim_blocks=True,

@@ -22,7 +22,10 @@ PATHS = "paths.png"
 UPDATE = "update.js"
 """The page's newest content, as a script, because a page that was opened from disk cannot fetch other data."""
 
-_LOADERS = [jinja2.PackageLoader("pipelines", "demo"), jinja2.PackageLoader("curate", "report")]  # for the theme
+_LOADERS = [
+    jinja2.PackageLoader("worldreel.pipelines", "demo"),
+    jinja2.PackageLoader("worldreel.curate", "report"),  # for the theme
+]
 _pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))
 
 
