@@ -154,9 +154,11 @@ class Summary:
     @property
     def kept_duration(self) -> tuple[str, str]:
         """The duration of the kept clips, as a formatted number and its unit."""
+        if self.kept_hours >= 100:  # `.3g` would print 1,000 as 1e+03
+            return f"{self.kept_hours:,.0f}", "hours"
         for size, unit in ((1, "hours"), (1 / 60, "minutes")):
             if self.kept_hours >= size:
-                return f"{self.kept_hours / size:,.3g}", unit
+                return f"{self.kept_hours / size:.3g}", unit
         return f"{3600 * self.kept_hours:.3g}", "seconds"
 
     def to_dict(self) -> dict[str, Any]:

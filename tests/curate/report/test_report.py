@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+from collections import Counter
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 from tests.support import scene
 from worldreel.curate import measure
 from worldreel.curate.config import CurateRecipe
+from worldreel.curate.report.summary import Summary
 from worldreel.curate.select import curate as select
 from worldreel.curate.verdicts.explain import explain
 from worldreel.pipelines.curate import run as curation
@@ -182,3 +184,9 @@ def test_curate_fails_but_still_writes_the_report_if_no_clip_is_kept(out: str) -
         curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))
     assert "min_frames" in Path(out, "report", "index.html").read_text()
     assert curation.curate(out, curate_recipe(ALL, ["min_frames=1000"]), dry_run=True).kept == 0
+
+
+@pytest.mark.parametrize(("hours", "text"), [(1.25, "1.25"), (999.75, "1,000"), (12345, "12,345")])
+def test_kept_duration_has_no_exponent(hours: float, text: str) -> None:
+    summary = Summary(kept_frames=Counter({8.0: round(hours * 3600 * 8)}))
+    assert summary.kept_duration == (text, "hours")
