@@ -185,7 +185,8 @@ def is_given_up(failures: list[Failure], fleet: Fleet) -> bool:
 
 def wait_before(kind: FailureKind, times: int) -> float:
     """Returns the exponential backoff in seconds after this many failures of this kind."""
-    return min(RULES[kind].wait_s * 2.0 ** (times - 1), MAX_WAIT_S)
+    doublings = min(times - 1, 64)  # a float overflows after 1,023
+    return min(RULES[kind].wait_s * 2.0**doublings, MAX_WAIT_S)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -285,3 +285,7 @@ def test_annotate_compacts_its_commit_log_while_it_runs(calm: Path, tmp_path: Pa
     with living.before_each_change(lambda _: counts.append(len(list(tmp_path.glob(".worldreel/*/0*.json"))))):
         annotate(calm, tmp_path, Cluster(1, {}))
     assert 0 < max(counts) <= 5
+
+
+def test_backoff_stays_at_its_maximum_after_thousands_of_retries() -> None:
+    assert tasks.wait_before("storage", 5000) == tasks.MAX_WAIT_S
