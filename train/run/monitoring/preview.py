@@ -20,16 +20,21 @@ NUM_COLUMNS = 5
 
 def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = ()) -> None:
     """Writes an index.html that shows all preview videos, with a row for each step and a column for each prompt."""
-    rows = dict[str, list[str]]()
-    for path in sorted(folder.glob("*.mp4"), key=str, reverse=True):
-        if match := re.match(r"(\d+)", path.name):
+    rows = dict[int, dict[int, str]]()  # the table cells, by step and prompt number
+    for path in folder.glob("*.mp4"):
+        if match := re.fullmatch(r"(\d+)(?:-(\d+))?\.mp4", path.name):
+            step, prompt_number = int(match[1]), int(match[2] or 0)
             video = f"<video src='{path.name}' controls loop muted></video>"
             page = f"{path.name.removesuffix('.mp4')}/index.html"
             linked = f"<a href='{page}'>in 3-D</a>" if (folder / page).exists() else ""
-            rows.setdefault(match[1], []).insert(0, f"<td>{video}<br>{linked}</td>")
+            rows.setdefault(step, {})[prompt_number] = f"<td>{video}<br>{linked}</td>"
 
     head = "".join(f"<th>{html.escape(prompt)}</th>" for prompt in prompts)
-    body = "".join(f"<tr><th>{int(step)}</th>{''.join(cells)}</tr>" for step, cells in rows.items())
+    body = ""
+    for step in sorted(rows, reverse=True):
+        cells = "".join(cell for _, cell in sorted(rows[step].items()))
+        body += f"<tr><th>{step}</th>{cells}</tr>"
+
     style = "body { font-family: sans-serif } th { text-align: left; font-weight: normal } video { max-width: 40vw }"
     paragraphs = "".join(f"<p>{html.escape(note)}</p>" for note in notes)
     page = (

@@ -1,5 +1,6 @@
 """The folder of clips that are generated during training. `test_loop` generates some."""
 
+import re
 from pathlib import Path
 
 from worldreel.train.run.monitoring import preview
@@ -15,3 +16,13 @@ def test_rewinding_a_run_deletes_later_previews_but_keeps_user_files(tmp_path: P
     preview.abandon_after(tmp_path, 2)
 
     assert {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()} == kept
+
+
+def test_page_lists_the_newest_step_first_and_its_videos_in_the_order_of_the_prompts(tmp_path: Path) -> None:
+    videos = [f"{step:08d}-{number}.mp4" for step in (4, 2) for number in range(12)]
+    for name in (*videos, "00000004-1 copy.mp4"):
+        (tmp_path / name).touch()
+
+    preview.write_page(tmp_path, [f"prompt {number}" for number in range(12)])
+
+    assert re.findall(r"src='(.*?)'", (tmp_path / "index.html").read_text()) == videos
