@@ -181,7 +181,7 @@ def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
 
     pose_files = _list_files(folder, _TRAJECTORY)
     if not pose_files:
-        pose_files = [uri for uri in _list_files(folder, r"\.txt$") if "intrinsics" not in uri]
+        pose_files = [uri for uri in _list_files(folder, r"\.txt$") if "intrinsics" not in uri.rpartition("/")[2]]
     if len(pose_files) > 1:
         names = ", ".join(uri.rpartition("/")[2] for uri in pose_files)
         raise InputError(f"{folder}: holds {names}, expected one trajectory; move the others away")

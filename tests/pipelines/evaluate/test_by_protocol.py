@@ -10,6 +10,7 @@ import pytest
 
 from tests.support import scene
 from tests.support.wrong_labels import write_run
+from worldreel.pipelines.evaluate.ground_truth import sources
 from worldreel.pipelines.evaluate.labels import by_protocol
 from worldreel.pipelines.evaluate.labels.run import print_labels
 from worldreel.shared.clip import AnnotatedClip
@@ -125,3 +126,12 @@ def test_json_output_overwrites_earlier_results_but_not_a_users_file(tmp_path: P
 def test_an_unknown_protocol_is_refused() -> None:
     with pytest.raises(InputError, match="expected monst3r"):
         by_protocol.evaluate("a", "b", "monster")
+
+
+def test_trajectory_is_found_in_a_folder_with_intrinsics_in_its_name(tmp_path: Path) -> None:
+    folder = tmp_path / "known_intrinsics"
+    folder.mkdir()
+    (folder / "cameras.txt").write_text("0 0 0 0 0 0 0 1\n1 1 0 0 0 0 0 1\n")
+    (folder / "intrinsics.txt").write_text("50 50 32 24\n")
+
+    assert len(sources._read_label_folder(str(folder), values_per_unit=1).world_from_cam) == 2
