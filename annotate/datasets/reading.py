@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Int64, UInt8
 
-from ...shared import files
+from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.video import exr
 from .dataset import Facts
@@ -37,6 +37,14 @@ def expect(uri: str, content: str) -> Iterator[None]:
         if uri in message:
             raise InputError(message) from None
         raise InputError(f"{uri}: expected {content} ({type(error).__name__}: {message or 'truncated'})") from None
+
+
+def read_json_object(uri: str) -> dict[str, Any]:
+    """Reads a JSON file. Raises InputError if it holds anything but an object, such as a list."""
+    content = tables.read_json(uri)
+    if not isinstance(content, dict):
+        raise InputError(f"{uri}: expected a JSON object")
+    return content
 
 
 def read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:

@@ -80,7 +80,7 @@ class _SceneFolder:
         self.height, self.width = self.image(int(self.numbers[0])).shape[:2]
 
         self.name = files.join(uri, "metadata.json")
-        metadata = tables.read_json(self.name)
+        metadata = reading.read_json_object(self.name)
         ranges = files.join(uri, "data_ranges.json")
         self._ranges: dict[str, Any] = (
             tables.read_json(ranges) if files.exists(ranges) else metadata.get("metadata", metadata)

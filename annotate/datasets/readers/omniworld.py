@@ -155,7 +155,7 @@ class _OmniWorldScene(Scene):
         if not files.exists(uri):
             return
 
-        split = tables.read_json(uri)
+        split = reading.read_json_object(uri)
         max_error = self._config.max_reprojection_error
         with reading.expect(uri, f"focals, cx, cy, quats and trans of {len(numbers)} frames"):
             if max_error is not None and float(split.get("reproj_error_after_refine", 0)) > max_error:
@@ -182,7 +182,8 @@ class _OmniWorldScene(Scene):
             files.join(self._paths["subject_masks"], f"split_{k}.json") if "subject_masks" in self._paths else ""
         )
         if masks_uri and files.exists(masks_uri):
-            self._subjects |= {int(name.partition(".")[0]): mask for name, mask in tables.read_json(masks_uri).items()}
+            masks = reading.read_json_object(masks_uri)
+            self._subjects |= {int(name.partition(".")[0]): mask for name, mask in masks.items()}
 
     def frame(self, number: int) -> Frame:
         """Reads an OmniWorld frame, and decodes its nonlinear 16-bit depth, in meters if the scale is known."""
@@ -251,7 +252,7 @@ class _OmniWorldScene(Scene):
         if not best_name:
             return ""
 
-        text = tables.read_json(files.join(self._paths["text"], best_name))
+        text = reading.read_json_object(files.join(self._paths["text"], best_name))
         captions = text.get("captions", text)
         return str(captions.get("Video_Caption") or captions.get("Short_Caption") or "")
 

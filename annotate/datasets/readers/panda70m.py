@@ -7,7 +7,7 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
-from ....shared import files, tables
+from ....shared import files
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.video import Video
@@ -47,9 +47,8 @@ class Panda70M(Choice):
 
         Raises InputError if the download failed, or if the video's category, score or number of shots is filtered out.
         """
-        metadata = tables.read_json(uri[: -len(".mp4")] + ".json")
-        with reading.expect(uri, "a JSON object of metadata"):
-            fields = {name: value for name, value in metadata.items() if value is not None}
+        metadata = reading.read_json_object(uri[: -len(".mp4")] + ".json")
+        fields = {name: value for name, value in metadata.items() if value is not None}
         if (status := str(fields.get("status", "success"))) != "success":
             reason = fields.get("error_message") or "no reason given"
             raise InputError(f"{uri}: its download ended with {status} ({reason})")

@@ -201,3 +201,10 @@ def test_the_depth_of_spatialvid_may_be_corrected_only_on_request(tmp_path: Path
     clip = _import_clip(str(miniature.write(tmp_path)), 30.0, drawing.FRAMES, refine=refine)
 
     assert labels.extract_dataset_labels(clip).raw_depth.in_unit_of_cameras != refine
+
+
+def test_panda70m_rejects_metadata_that_is_not_a_json_object(tmp_path: Path) -> None:
+    (tmp_path / "0000001_00002.json").write_text("[]")
+
+    with pytest.raises(InputError, match="expected a JSON object"):
+        Panda70M().describe(f"{tmp_path}/0000001_00002.mp4")
