@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from ...shared.errors import InputError
 from .common import LOCAL, JudgeWith, Out, SetSweep, SetTrain, evaluate_app
 from .evaluate import I3D, Inception
 
@@ -39,13 +40,20 @@ def ablate(
         folder,
         recipes.train_recipe(recipe, set_),
         arms.split(","),
-        [int(seed) for seed in seeds.split(",")],
+        _parse_seeds(seeds),
         recipes.reference_recipe(annotators),
         clips=clips,
         steps=steps,
         at_once=at_once,
         options=MetricNetworkPaths(fid=fid, fvd=fvd),
     )
+
+
+def _parse_seeds(text: str) -> list[int]:
+    try:
+        return [int(seed) for seed in text.split(",")]
+    except ValueError:
+        raise InputError(f"--seeds {text}: expected integers separated by commas, such as 0,1,2") from None
 
 
 @evaluate_app.command(rich_help_panel="Experiments")

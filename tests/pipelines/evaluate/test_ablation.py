@@ -9,6 +9,7 @@ import pytest
 import torch
 
 from tests.support import scene
+from tests.support.command import refusal
 from tests.support.networks import scripted
 from tests.support.processes import forked
 from tests.support.training import corpus, examples
@@ -253,3 +254,8 @@ def test_the_equal_steps_variant_trains_each_network_as_long_as_the_full_variant
         apart = [(phase.steps, phase.learning_rate) for phase in control.phases if phase.stage.kind == kind]
         assert apart == [(p.steps, p.learning_rate) for p in full.phases if p.stage.kind in (kind, "joint")]
     assert control.phases[2].stage.image_dropout == full.phases[2].stage.image_dropout
+
+
+def test_ablate_refuses_seeds_that_are_not_integers(tmp_path: Path) -> None:
+    message = refusal("evaluate", "ablate", tmp_path, tmp_path / "ablation", "--seeds=0,a")
+    assert "--seeds 0,a: expected integers" in message
