@@ -151,11 +151,18 @@ def publish(
     if output.kind_of(out) is kinds.TRAINING or kinds.holds_model(out):
         if address is not None:
             raise InputError(f"{out}: holds a model, which is published from this machine; leave out --address")
+        dataset_options = {"--kept": kept, "--commercial": commercial, "--codec": codec != "compact", "--redo": redo}
+        for option, is_given in dataset_options.items():
+            if is_given:
+                messages.warning(f"{option} is ignored, because it applies only to datasets, and {out} holds a model.")
+
         from ..export.publish import model  # it imports torch
 
         card = model.publish(out, dest, step, private=private, dry_run=dry_run)
         _show_publication("the model", dest, card, dry_run=dry_run)
     else:
+        if step is not None:
+            messages.warning("--step is ignored, because it applies only to training runs.")
         clip_filter = ClipFilter(kept=kept, commercial=commercial)
         if dry_run:
             publication = clips.describe(out, dest, clip_filter, codec)

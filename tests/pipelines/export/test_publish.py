@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.support import living, published, scene
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.published import held_out_run, visible_files
 from worldreel.curate import measure
 from worldreel.curate.config import CurateRecipe
@@ -25,6 +25,7 @@ from worldreel.pipelines.export.run import export_all
 from worldreel.shared import read_member, shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs, members, selection
+from worldreel.train.config.model import SHIPPED
 
 
 @pytest.fixture(scope="module")
@@ -312,3 +313,16 @@ def test_publish_does_not_mistake_a_dataset_with_a_stray_model_file_for_a_model(
     (out / name).write_text("{}")
     worldreel("publish", out, tmp_path / "to")
     assert len(list(shards.read_clips(tmp_path / "to", ()))) == 4
+
+
+def test_publishing_a_model_warns_about_dataset_options(tmp_path: Path) -> None:
+    options = ("--kept", "--commercial", "--codec=plain")
+
+    printed = terminal_output("publish", SHIPPED / "model", tmp_path / "to", "--dry-run", *options)
+
+    for option in ("--kept", "--commercial", "--codec"):
+        assert f"{option} is ignored" in printed
+
+
+def test_publishing_a_dataset_warns_about_step(out: str, tmp_path: Path) -> None:
+    assert "--step is ignored" in terminal_output("publish", out, tmp_path / "to", "--dry-run", "--step=1")
