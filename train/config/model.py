@@ -69,7 +69,7 @@ class DecoderConfig(Config):
     num_heads: Count = 12
     """The number of attention heads in each of the decoder's transformer blocks. It must divide `width`."""
     taps: tuple[int, int, int, int] = (2, 5, 8, 11)
-    """The four transformer blocks, counted from 0, whose outputs feed the decoder's feature pyramid, from fine to
+    """Four different transformer blocks, counted from 0, whose outputs feed the decoder's feature pyramid, from fine to
     coarse."""
     features: Count = 256
     """The number of channels of the feature maps into which the decoder fuses its pyramid."""
@@ -101,6 +101,18 @@ class DecoderConfig(Config):
                 f"so the decoder's `depth` must be larger than that, not {self.depth}"
             )
         return self
+
+    def describe_invalid_taps(self) -> str:
+        """Returns an error message if `taps` has duplicate or negative blocks, or else an empty string.
+
+        Validation accepts such values, because a run that trains only the transformer never runs the decoder.
+        """
+        if min(self.taps) >= 0 and len(set(self.taps)) == len(self.taps):
+            return ""
+        return (
+            f"model.decoder.taps is {list(self.taps)}, "
+            f"but the decoder can run only with four different blocks from 0 to {self.depth - 1}."
+        )
 
 
 SIZES = {

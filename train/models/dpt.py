@@ -21,6 +21,8 @@ from torch.nn import functional as F
 from torch.utils.checkpoint import checkpoint
 
 from ...shared.clip import num_keys
+from ...shared.errors import InputError
+from ...shared.process import messages
 from ..config import SIZES, DecoderConfig, Size
 from ..data.sample import Predicted
 from . import pose
@@ -87,6 +89,9 @@ class Backbone(nn.Module):
 
     def __init__(self, config: DecoderConfig, in_channels: int) -> None:
         super().__init__()
+        if problem := config.describe_invalid_taps():
+            messages.warning(problem)
+
         self.config = config
         self.embed = nn.Conv2d(in_channels, config.width, config.patch, stride=config.patch)
         self.camera_token = nn.Parameter(torch.randn(2, config.width) * 0.02)
@@ -116,6 +121,8 @@ class Backbone(nn.Module):
             tokens = self._attend(block, tokens, within_frame=index % 2 == 0)
             if index in self.config.taps:
                 taps.append(tokens)
+        if len(taps) < len(self.config.taps):
+            raise InputError(self.config.describe_invalid_taps())
 
         maps = [tap[:, :, 1:].flatten(0, 1).transpose(1, 2).unflatten(2, (rows, columns)) for tap in taps]
         return self.pyramid(maps, batch), self.camera_norm(taps[-1][:, :, 0]) + to_head

@@ -3,6 +3,7 @@
 import pytest
 import torch
 
+from worldreel.shared.errors import InputError
 from worldreel.train.config import SIZES, DecoderConfig, Parallel
 from worldreel.train.models import dpt
 from worldreel.train.models.dpt import TemporalAttention, TemporalDPT, positions
@@ -173,3 +174,12 @@ def test_running_dense_heads_on_chunks_of_frames_keeps_outputs_and_gradients(mon
     monkeypatch.setattr(dpt, "MAX_HEAD_ELEMENTS", 2 * elements_per_frame)
 
     torch.testing.assert_close(_outputs_and_gradients(config), at_once, rtol=1e-3, atol=1e-6)
+
+
+@pytest.mark.parametrize("taps", [(0, 1, 1, 3), (0, 1, 2, -1)])
+def test_decoder_with_invalid_taps_warns_when_built_and_refuses_to_run(taps, caplog):
+    decoder = TemporalDPT(SIZES["tiny"].changed(taps=taps))
+
+    with pytest.raises(InputError, match="four different blocks from 0 to 3"):
+        decoder(torch.zeros(1, 3, 16, 4, 4))
+    assert "four different blocks" in caplog.text
