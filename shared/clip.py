@@ -440,7 +440,8 @@ class AnnotatedClip(Clip):
         """Returns the frames `first` to `last`, both included, as a clip with labels.
 
         The new clip shares this clip's arrays and its world frame. It has no scores, because they describe the whole
-        clip. It has `key_flow` and `key_scene_flow` only if `first` is a multiple of four.
+        clip. It has `key_flow` and `key_scene_flow` only if `first` is a multiple of four. If the range covers all
+        frames, this clip itself is returned, with its scores.
         """
         if not 0 <= first <= last < len(self.rgb):
             raise InputError(f"{self.id}: frames {first} to {last} were asked for, expected 0 to {len(self.rgb) - 1}")
