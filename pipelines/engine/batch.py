@@ -328,6 +328,14 @@ class OpenBatch:
         self._progress.annotated += 1
         self._progress.video_seconds += video_seconds
 
+    def _discard_clip(self, clip_id: str) -> None:
+        """Subtracts a damaged clip from the totals of labeled clips, so that relabeling does not count it twice."""
+        video, _, _ = self._clips[clip_id]
+        row = self._rows[video][clip_id]
+        self.waiting_bytes -= self._sizes.pop(f"{clip_id}.clip", 0)
+        self._progress.annotated -= 1
+        self._progress.video_seconds -= row["num_frames"] / row["fps"]
+
     # Packing
 
     @property
@@ -374,7 +382,8 @@ class OpenBatch:
         task = self._packing
         self._packing = None
         if damaged:
-            self._progress.annotated -= len(damaged)
+            for clip_id in damaged:
+                self._discard_clip(clip_id)
             return [pending for clip_id in damaged for pending in self._add_labeling_task(clip_id)]
 
         self._spent = []

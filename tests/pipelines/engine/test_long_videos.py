@@ -135,3 +135,16 @@ def test_storage_error_while_polling_for_newly_cut_clips_loses_and_duplicates_no
     first_clips = batch.find_first_clips([first, second])
     assert len(batch.add_first_clips(first_clips)) == 2
     assert not batch.add_first_clips(first_clips)  # two searches may find the same
+
+
+def test_damaged_clip_no_longer_counts_as_labeled(being_cut: tuple[OpenBatch, Progress]) -> None:
+    batch, progress = being_cut
+    for key, (clip,), _ in batch.find_first_clips(list(batch.entries)):
+        seconds = clip.row["num_frames"] / clip.row["fps"]
+        batch.add_clips(key, [clip])
+        batch.finish_clip(clip.clip_id, 100, seconds)
+    batch.pack_tasks(is_taken=lambda _: False)
+
+    batch.finish_pack(damaged=[clip.clip_id])
+
+    assert (progress.annotated, batch.waiting_bytes, progress.video_seconds) == (1, 100, seconds)
