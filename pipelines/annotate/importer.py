@@ -156,9 +156,9 @@ def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip)
 
 
 def _describe_partial_range(frames: np.ndarray, video: Video, entry: Entry) -> str:
-    """Returns a warning if imported camera poses do not cover their video from start to end, and otherwise "".
+    """Returns a warning if imported labels miss the start or the end of their video, and otherwise "".
 
-    There is no warning if the user asked for only a time range of the video.
+    There is no warning for a gap shorter than the labels' spacing, or if the user asked for only a range of the video.
     """
     step = np.median(np.diff(frames))
     unlabeled_at_an_end = max(frames[0], video.num_frames - 1 - frames[-1])

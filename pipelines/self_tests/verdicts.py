@@ -65,8 +65,8 @@ def is_switched_off() -> bool:
 def list_testable_networks(plan: Plan, motion: Motion) -> list[NetworkUnderTest]:
     """Lists the networks of a labeling plan that can be checked on a synthetic scene before their first use.
 
-    These are the networks for flow, monocular depth, segmentation and detection. Plug-ins without published weights
-    have no self-test.
+    These are the networks for flow, monocular depth and segmentation, and the default detector. Other detectors and
+    plug-ins without published weights have no self-test.
     """
     testable = [subject for stage in plan.stages if (subject := _find_testable_network(stage))]
     networks_by_source = {network.source: network for stage in plan.stages for network in stage.networks}

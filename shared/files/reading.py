@@ -39,7 +39,11 @@ def is_folder(uri: Uri) -> bool:
 
 
 def size(uri: Uri) -> int:
-    """Returns a file's size in bytes, or raises NotFound. For a file inside a tar, it is the size of the whole tar."""
+    """Returns a file's size in bytes, or raises NotFound.
+
+    For a file inside a tar, it is the size of the whole tar. If the tar is on a web server, it is the file's own size,
+    as its URI states it.
+    """
     if is_web(uri):
         return _RangeStream(uri).seek(0, os.SEEK_END)
     info = stat(uri)
@@ -63,7 +67,8 @@ def identity(uri: Uri) -> str:
 def open_input(uri: Uri) -> io.BufferedReader:
     """Opens a local file, an object in a bucket, a URL or a file inside a tar as a seekable binary stream.
 
-    All but local files are read in ranges that start at `READ_AHEAD_BYTES`, and grow while reads are sequential.
+    All but local files are read in ranges that start at `READ_AHEAD_BYTES`, and grow while reads are sequential. Within
+    `memo.remembered`, small S3 files are instead read whole and cached.
     """
     if has_path(uri):
         refuse_broken_link(split(uri)[1])

@@ -37,7 +37,7 @@ class Output:
         """Loads or creates the output folder's commit log (`state`), and cleans up after a command that was killed.
 
         `working` names the files and folders that the command changes in place, such as a log. Raises InputError if a
-        user's file has one of these names.
+        user's file has one of these names when it is first registered, except in a folder of an earlier release.
         """
         self.folder = state.folder
         self.lock = lock

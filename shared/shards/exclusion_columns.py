@@ -119,10 +119,10 @@ def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
 
 
 def fingerprints(batch: pa.RecordBatch) -> pa.Array:
-    """Returns a string per clip that encodes what curation excluded from it, to detect changed training data.
+    """Summarizes what curation excluded from each clip as one string, so that a changed selection can be detected.
 
-    Training checkpoints store a hash of these strings, so their format must never change. They cover excluded labels,
-    frame ranges, instances and pixels behind the background, but not the exclusion of low-confidence depth.
+    The string covers instances and `behind_scene`, but not `doubted_depth`. It covers labels and frame ranges only for
+    clips that are not kept. Training checkpoints store a hash of these strings, so their format must never change.
     """
     import pyarrow.compute as pc
 

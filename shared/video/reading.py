@@ -31,8 +31,8 @@ def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
 def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
     """Reads the frames with the `wanted` numbers as RGB, with the same pixels as if the whole file were decoded.
 
-    `fit` resizes each frame as soon as it is decoded. Raises InputError if a frame does not exist, is damaged, differs
-    from the video in size, or cannot be located reliably.
+    `fit` resizes each frame as soon as it is decoded. Raises InputError if a frame does not exist, is damaged or cannot
+    be located reliably. Unless decord decodes the video, a frame of another size is an error too.
     """
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"

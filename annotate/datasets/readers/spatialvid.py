@@ -234,7 +234,8 @@ def _read_depth_maps(
 ) -> Float32[np.ndarray, "T H W"] | None:
     """Reads SpatialVID's depth maps at `indices` from a video's zip file, and resizes them to the clip's resolution.
 
-    A damaged map is reported and becomes 0. Returns None if the zip is missing, or all of these maps are damaged.
+    A damaged EXR file is reported and becomes 0. Returns None if the zip is missing, or all of these maps are damaged.
+    Raises InputError if the zip cannot be decompressed, or does not hold `num_annotated` maps.
     """
     if not files.exists(paths.depth):
         _report_missing("depth", "videos without a zip in depths/", clip)

@@ -19,10 +19,11 @@ _FILES_EXAMINED = 8
 
 
 def add_label_file_metadata(entries: Iterator[Entry]) -> Iterator[Entry]:
-    """Yields all input videos, and adds metadata to those that come with precomputed labels, such as camera poses.
+    """Yields all videos, and adds metadata to those that come with a file of cameras or depth from another tool.
 
-    It records fingerprints of the label files, to detect later changes, and their signed URL if they have one. If
-    `worldreel export` wrote the files, a missing caption, licence or split is taken from that export.
+    Such a video gets fingerprints of those files, for detecting changes, and any signed URL. If the files come from
+    `worldreel export`, its `exported/` folder fills in a missing caption, licence and split. An `.npz` video is its own
+    label file, unless it names another.
     """
     stamper = LabelStamper()
     records = ExportRecords()
