@@ -144,10 +144,10 @@ def _find_stride(source_fps: float, fps: float) -> int | None:
 
 
 def _list_candidate_rates(source_fps: float, cut: Cut) -> list[float]:
-    """Lists the frame rates to which a video can be subsampled by taking every n-th frame, in ascending order.
+    """Lists the allowed frame rates of a clip that takes every n-th frame of a video, in ascending order.
 
-    For a 30 fps video and a target `cut.fps` of 12, they are 15 and 30. If all exceed `cut.max_fps`, the target itself
-    is returned, although its frames will be unevenly spaced.
+    For a 30 fps video and a target `cut.fps` of 12, they are 15 and 30, because 10 is below the target. If all exceed
+    `cut.max_fps`, the target itself is returned, although its frames will be unevenly spaced.
     """
     rates = [cut.fps] if _find_stride(source_fps, cut.fps) else []
     if source_fps < cut.fps:
@@ -254,10 +254,10 @@ def _merge_short_ranges(seconds: Seconds, short: list[Window], cut: Cut) -> Wind
 
 
 def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Window], cut: Cut) -> Windows:
-    """Adds statistics on used and unused footage to the scores of a shot's clips (`windows`).
+    """Adds statistics on used and unused footage to the scores of a shot's clips and rejected ranges (`windows`).
 
-    Each clip gets the seconds that it covers, and the seconds lost to leftover frames, timestamp gaps and `skipped`
-    clips. Over all clips, these add up to the shot's duration. Uneven frame spacing is recorded too.
+    Each gets the seconds that it covers, and the seconds lost to leftover frames, timestamp gaps and `skipped` clips.
+    Over all `windows`, these add up to the shot's duration. Uneven frame spacing is recorded too.
     """
     durations, gaps = frame_ranges.durations(seconds, 1 / cut.fps)
     by_frame = {

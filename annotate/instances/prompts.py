@@ -29,8 +29,8 @@ def suppress_border_regions(
 ) -> Float32[np.ndarray, "T h w"]:
     """Removes false motion detections that form a strip along the image border, by negating their motion logits.
 
-    Such strips are water or nearby ground, whose flow the camera motion explains badly. The pixels of detected objects
-    (`occupied`) are left unchanged.
+    Such strips are usually water or nearby ground, whose flow the camera motion explains badly. The pixels of detected
+    objects (`occupied`) are left unchanged.
     """
     logits = logits.copy()
     for frame_logits, is_instance in zip(logits, occupied):

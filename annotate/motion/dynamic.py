@@ -117,8 +117,8 @@ def _segment_motion_with_sam(
 ) -> tuple[Masks, Instances]:
     """Turns per-pixel motion logits into masks of whole moving objects, with the help of SAM.
 
-    SAM segments the objects that the detector missed, and each object is then classified as moving or static. Returns
-    the motion masks and the updated instance segmentation.
+    Where motion is likely, SAM segments objects that the detector missed. Each object is then classified as moving or
+    static in every frame. Returns the motion masks and the updated instance segmentation.
     """
     detected = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
     logits = prompts.suppress_border_regions(logits, warping.resized_mask(detected.ids, logits.shape[1:]) > 0)
@@ -232,7 +232,7 @@ def _build_motion_label(
 
 
 def _score_mask_stability(dynamic: Masks, logits: MotionLogits) -> dict[str, float]:
-    """Scores how well the final motion masks agree with the network's raw per-pixel predictions, similar to an IoU.
+    """Scores how well the final motion masks agree with the per-pixel motion logits, similar to an IoU.
 
     Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing.
     """

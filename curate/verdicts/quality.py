@@ -66,7 +66,7 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
 def _normalize_errors(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
     """Returns each clip's errors in a quality check, scaled so that 1 is the threshold at which the clip fails.
 
-    Where a higher score is better, the score is a fraction of good pixels, and 1 - score is taken as the error.
+    Where a higher score is better, as for a fraction of good pixels, 1 - score is taken as the error.
     """
     ratios = []
     for score, thresholds in thresholds_of(check).items():

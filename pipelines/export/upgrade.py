@@ -33,7 +33,7 @@ def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: st
 def read_provenances(target: Output, keys: set[str], origin: SourceDataset, request: ExportRequest) -> Provenances:
     """Looks up the source dataset and the export options of the clips or shots that are already in an export folder.
 
-    Earlier releases did not store these, so for their exports they are inferred from the clips' JSON metadata.
+    Earlier releases did not store these, so for their exports they are reconstructed as far as possible.
     """
     facts = {key: target.results[key].facts for key in keys}
     provenances = Provenances({key: facts[key] for key in keys if "dataset" in facts[key]})

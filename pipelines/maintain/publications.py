@@ -30,7 +30,7 @@ def clear_hub_copies(dataset_folder: str, removed_ids: set[str]) -> None:
 
 
 def discard_unfinished(folder: str, removed_ids: set[str]) -> None:
-    """Purges clips that the user has removed from the partial output of an interrupted `worldreel publish`.
+    """Deletes the files of an interrupted `worldreel publish` that may contain clips which the user has removed.
 
     The shards of the last completed `publish` are kept.
     """

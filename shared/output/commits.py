@@ -196,7 +196,7 @@ class Output:
             self._record.save()
 
     def close(self, *, is_refused: bool = False) -> None:
-        """Tidies the output folder when a command ends: deletes temporary and replaced files, and compacts its log.
+        """Tidies the output folder when a command ends: deletes uncommitted and replaced files, and compacts its log.
 
         Pass `is_refused` if the command failed on bad input. If it has created nothing but the folder's log of updates,
         that log is removed too, so that the folder is left as it was.
@@ -311,7 +311,7 @@ class Output:
     def _clean_up(self) -> None:
         """Brings the output folder into a clean state, for example after a crash.
 
-        It finishes an interrupted update, deletes temporary and replaced files, and compacts the folder's log of
+        It finishes an interrupted update, deletes uncommitted and replaced files, and compacts the folder's log of
         updates.
         """
         self._move_staged_files()

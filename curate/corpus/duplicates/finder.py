@@ -28,7 +28,7 @@ _BLURRED_DETAIL = 0.55
 
 
 class DuplicateFinder:
-    """Finds clips of different videos that show the same footage, and decides which of them to drop as duplicates."""
+    """Finds clips that show the same footage, and decides which of them to drop as duplicates."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class DuplicateFinder:
         Args:
             stored: Reads and compares the clips' frames.
             order_by: Takes the pixel count of each clip's video, and returns the clips to search, the best first.
-            source: Identifies each clip's video. Clips of the same video are not compared.
+            source: Usually identifies each clip's video. Clips with the same value are not compared.
             fps: The frame rates.
             withheld: A bit mask of why a clip must stay out of training, such as being in the test split.
             barred_by: A mask of the same bits. A clip is rejected if it shares footage with one that has such a bit.
@@ -92,7 +92,7 @@ class DuplicateFinder:
             clips = remaining[np.isin(remaining, self.overlaps)]
 
     def examine_withheld(self, clips: Indices, group: np.ndarray, *, may_be_cropped: bool = False) -> None:
-        """Searches for clips that would leak footage of a test clip, a validation clip, or one that the user dropped.
+        """Searches for clips that would leak footage that the user has dropped, or held out for evaluation.
 
         `clips` is sorted best first, and `group` has a cluster ID for each, which similar clips share. Only clips of
         the same cluster are compared.
@@ -166,7 +166,7 @@ class DuplicateFinder:
                 self.original[clip] = better[staying[np.diff(spans).argmax()]]
 
     def _mark_withheld_footage(self) -> None:
-        """Rejects the clips that would leak footage of a test clip, a validation clip, or one that the user dropped.
+        """Rejects the clips that would leak footage that the user has dropped, or held out for evaluation.
 
         For each of them, `original` is set to the highest-ranked clip whose footage it would leak.
         """
