@@ -129,7 +129,7 @@ def describe_leftover(time: SourceTime, cut: Cut) -> str:
 
 
 def suggest_rest_option(cut: Cut) -> str | None:
-    """Suggests an option that wastes less footage, such as "cut.keep_rest=true", or returns None if none would help.
+    """Suggests a setting of `cut.keep_rest` that wastes less footage, or returns None if no value of it would help.
 
     Cutting a shot into clips of a fixed length leaves frames over at its end. The option turns more of them into clips.
     """

@@ -14,7 +14,7 @@ from .request import NoClipPasses
 
 @contextlib.contextmanager
 def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> Iterator[None]:
-    """Wraps the update of an exported dataset, so that a failure does not leave removed clips in it unnoticed.
+    """Wraps the update of a published or repaired dataset, so that a failure leaves no removed clips in it unnoticed.
 
     If the `with` block raises InputError, a warning lists the tars that still hold removed or relicensed clips. If no
     clip may stay, the files are deleted instead, because no later update could replace them. The error is re-raised.
@@ -29,9 +29,9 @@ def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> 
 
 
 def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
-    """Warns if an exported copy of a dataset still holds clips that were since removed or given another licence.
+    """Warns if a published or repaired copy of a dataset still holds clips that were since removed or relicensed.
 
-    If the copy holds only removed clips, they are deleted instead. `no_clip_passes` means that the export's filters now
+    If the copy holds only removed clips, they are deleted instead. `no_clip_passes` means that the clip filters now
     reject every clip. Relicensed clips then count as removed too, provided that the copy came from `origin`.
     """
     # Another dataset may state other licences for the same clips, which is no reason to delete them.

@@ -38,7 +38,7 @@ def upgrade_dataset(target: Output) -> None:
 def _register_legacy_shards(target: Output) -> None:
     """Upgrades a dataset from an earlier release by recording its shards in the log that tells readers what to read.
 
-    It also removes obsolete files and two kinds of duplicates: the second list of videos that was kept during
+    It also removes obsolete files and two kinds of duplicates: one of the two lists of videos kept during
     relabeling, and the second entry of a changed video.
     """
     dataset_folder = target.folder

@@ -144,8 +144,8 @@ class Entry:
     def user_metadata(self) -> dict[str, Any]:
         """Returns the metadata that the user gave for this video: caption, licence, dataset name, scores and split.
 
-        It applies to all of the video's clips. An input from a built-in dataset, such as Virtual KITTI 2, gives only
-        the split, because the dataset provides the rest.
+        It applies to all of the video's clips. Any other input, such as a Virtual KITTI 2 scene or a COLMAP capture,
+        gives only the split, because its reader provides the rest.
         """
         split = {"split": self.split} if self.split else {}
         if self.dataset != "video":

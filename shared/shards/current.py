@@ -31,7 +31,7 @@ _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 
 
 class CurrentShard(NamedTuple):
-    """Says where to read the metadata of a shard's clips, and holds a version string that reveals changes to it."""
+    """Says where to read the metadata of a shard's clips, with a version that shows if curation is out of date."""
 
     index: str
     """The URI of the file that gives the shard's rows: its index, or else its tar."""
@@ -59,10 +59,10 @@ class ShardListing:
         return _stem(tar) in self.absent if self.has_record else _stem(tar) not in self.present
 
     def is_unchanged(self, tar: str, curated_version: str | None) -> bool:
-        """Checks that a shard exists and has not changed since it was curated.
+        """Checks that a shard exists, and has had no change that affects curation since it was curated.
 
-        `curated_version` is its version string at that time. If that is None, any shard whose metadata was never edited
-        passes. In a folder that does not track versions, every existing shard passes.
+        `curated_version` is its version string at that time. If that is None, any shard whose metadata never had such a
+        change passes. In a folder that does not track versions, every existing shard passes.
         """
         if (shard := self.present.get(_stem(tar))) is None:
             return False

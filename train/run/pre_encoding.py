@@ -146,7 +146,7 @@ class PreEncoder:
     ) -> list[tuple[int, int, int, str]]:
         """Finds which of one clip's training samples (`uses`) are missing from the cache of VAE latents.
 
-        Returns a tuple for each: (estimated bytes, index of its training phase, position in the training order, cache
+        Returns a tuple for each: (estimated bytes, index of its range of steps, position in the training order, cache
         key). The list is empty if the clip is unreadable.
         """
         try:

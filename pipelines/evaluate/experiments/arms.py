@@ -223,8 +223,8 @@ def _split_joint(phase: Phase) -> list[Phase]:
 def _make_stage_phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
     """Adapts the base recipe's schedule for one training stage, such as decoder training, to an ablation variant.
 
-    Returns the base's phases of that kind, overridden by the options that `stage` sets. If it has no self-supervised
-    phases, its decoder phases stand in for them. Raises InputError, which names the variant, if no phase is suitable.
+    Returns the base's phases of that kind, overridden by the options that `stage` sets. A self-supervised stage that
+    the base lacks gets the schedule of its decoder phases. Raises InputError if no phase is suitable.
     """
     phases = [phase for phase in base.phases if phase.stage.kind == stage.kind]
     if phases:

@@ -82,7 +82,7 @@ def _describe_partial_tracks(
 ) -> str:
     """Builds a warning that says how many point tracks are missing from `tracks_XYZ` in a TAPVid-3D export.
 
-    Tracking lost these points while they were still visible, which the format would mistake for occlusion.
+    Tracking lost these points while they were inside the image, which the format would mistake for occlusion.
     """
     text = f"{is_partial.sum()} of {len(is_partial)} tracks were left out of `tracks_XYZ`"
     if is_moving.any():

@@ -43,7 +43,7 @@ def check_same_clips(target: Output, origin: SourceDataset) -> None:
 
 
 def check_same_labels(target: Output, origin: SourceDataset) -> None:
-    """Raises InputError if publishing would overwrite different labels that another dataset has published in `target`.
+    """Raises InputError if publishing would change or delete labels that another dataset has published in `target`.
 
     Clips that the user has removed from `origin`, the dataset being published, are not compared.
     """
