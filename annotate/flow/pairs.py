@@ -216,8 +216,8 @@ class PairFlows:
     def at_most(self, long_side: int) -> "PairFlows":
         """Returns the optical flow cache of this clip downscaled to at most `long_side` pixels on its longer side.
 
-        It is used to estimate geometry. It refines other models' flow with OpenCV's DIS optical flow, which does not
-        affect the stored flow labels.
+        It is used to estimate geometry and motion masks. It refines other models' flow with OpenCV's DIS optical flow,
+        which does not affect the stored flow labels.
         """
         scale = min(1.0, long_side / max(self.size))
         small = (round(self.size[0] * scale), round(self.size[1] * scale))

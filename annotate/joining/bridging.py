@@ -17,8 +17,8 @@ from .seam_pose import Join
 def has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
     """Returns whether any two consecutive clips that failed to align have contradictory camera estimates.
 
-    Either their focal lengths differ, or the camera translates in only one of them. One whole clip is then probably
-    wrong, so a better relative pose would not help.
+    Either their focal lengths differ too much, or the camera translates in only one of them. One whole clip is then
+    probably wrong, so a better relative pose would not help.
     """
     for earlier, later in pairwise(links):
         if later.join is not None:

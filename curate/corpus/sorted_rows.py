@@ -107,8 +107,8 @@ class SortedRows:
 def _sort_and_deduplicate(hashes: Hashes, table: pa.Table) -> tuple[UInt64[np.ndarray, " M"], pa.Table]:
     """Sorts a table of clips by the hashes of their IDs, and keeps one row per clip.
 
-    If a clip is stored in several shards, the copy that did best in the quality checks stays. Ties go to the first
-    shard.
+    If a clip is stored in several shards, the copy with the best verdict (pass, flag or fail) stays. Ties go to the
+    first shard.
     """
     order = np.argsort(hashes, kind="stable")
     if (hashes[order[1:]] == hashes[order[:-1]]).any():

@@ -42,8 +42,8 @@ class Histogram:
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
     """Builds a histogram of each quality score over a sample of clips, for the curation report.
 
-    Each also says what share of the clips a stricter or looser threshold would keep. Scores that are constant or have
-    no thresholds are skipped.
+    If a score can reject clips, its histogram also says what share of them a stricter or looser threshold would keep.
+    Scores that are constant or have no thresholds are skipped.
     """
     num_rejecting = np.zeros(len(sample), int)
     for _, score, side, threshold in rejecting_thresholds(recipe.checks):

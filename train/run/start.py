@@ -63,7 +63,7 @@ def start_run(
 ) -> Iterator[Trainer | Outcome]:
     """Sets up a new or resumed training run, and yields its trainer, or only an `Outcome` if it is already finished.
 
-    Inside the context, the distributed ranks are connected, the run folder is locked, and termination signals set
+    While the trainer is in use, the ranks are connected, the run folder is locked, and termination signals set
     `stop`. See `loop.train` for the arguments. Raises InputError if the config, the data or the machine is unsuitable.
     """
     spawning.check_main_guard()

@@ -21,7 +21,7 @@ class Backlog:
 
     Packing labeled clips into shards comes first, because it frees disk space. Next come labeling the clips of short
     videos, splitting more videos into clips, and labeling the clips of long videos. If several long videos wait, the
-    last two take turns.
+    last two share the workers' time.
     """
 
     def __init__(self, max_short: int) -> None:

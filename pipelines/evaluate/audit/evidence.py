@@ -80,10 +80,10 @@ class FramePair:
         return cv2.blur(cv2.transform(cv2.absdiff(warped, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
     def disagreement(self, flow: Flow, *, of_sensor: bool = False) -> Map:
-        """Scores how clearly the optical flow label `flow` is wrong at each pixel, from 0 to 1.
+        """Scores how clearly `flow`, a flow label or the flow from depth and cameras, is wrong at each pixel (0 to 1).
 
-        A pixel scores high only if the label differs from the flow measured in the two images, and also aligns their
-        colors worse. Set `of_sensor` to tolerate the usual errors of depth and pose sensors.
+        A pixel scores high only if `flow` differs from the optical flow measured in the two images, and also aligns
+        their colors worse. Set `of_sensor` to tolerate the usual errors of depth and pose sensors.
         """
         error = _length(flow - self.flow)
         if of_sensor:

@@ -90,7 +90,8 @@ def _is_static(surfaces: Surfaces, followed: Tracks, p_world: Points, owners: Ow
     """Decides which tracked points stay at a fixed world position throughout the clip.
 
     There are two signs of motion: a motion mask covers the point, or optical flow carries it away from its start. One
-    sign is enough for a point on an object. A background point needs both, and must still have its color.
+    sign is enough for a point on an object. A background point needs both, and must still have its color. Points whose
+    object ID is `UNNAMED` are never static.
     """
     is_static = owners >= STATIC
     for t, visible in enumerate(followed.visible):

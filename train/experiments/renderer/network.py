@@ -51,8 +51,8 @@ for _returned in (Rendered, Geometry):  # FSDP and DDP look for tensors inside t
 class Renderer(nn.Module):
     """A network that sharpens a generated video, by warping the first frame into the others with predicted geometry.
 
-    At initialization, it uses the DPT decoder's geometry as it is, and copies the regions that the first frame does not
-    show from the generated video.
+    At initialization, it uses the DPT decoder's depth and cameras, moves objects at constant velocity, and fills the
+    regions outside the first frame's view from the generated video.
     """
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:
