@@ -191,8 +191,8 @@ def _make_keyframe(
 ) -> Keyframe:
     """Prepares frame `t` of a clip as a keyframe for bundle adjustment across clips.
 
-    Each of the grid `points` gets a depth and a weight. The weight is lower on moving objects, and 0 on overlays such
-    as logos. `offset` is the number of frames in the earlier clips.
+    The grid `points` get weights, and the static ones also depths. The weight is lower on moving objects, and 0 on
+    overlays such as logos. `offset` is the number of frames in the earlier clips.
     """
     weight = np.ones(flows.size, np.float32)
     margin = np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)

@@ -136,7 +136,7 @@ class Corpus:
         self._ids += table["clip_id"].chunks
 
     def decide(self) -> None:
-        """Rejects duplicates and the surplus clips of oversized groups, and computes the other clips' sampling weights.
+        """Rejects duplicates and clips beyond the size limit of a group or the dataset, and computes sampling weights.
 
         Raises InputError if the requested dataset mixture names a dataset of which no clip is kept.
         """
@@ -208,7 +208,7 @@ class Corpus:
     def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
         """Searches the dataset for duplicate clips, and sets the mask `kept` to False for all but the best copy.
 
-        Copies of held-out clips, and of clips that the user dropped, are rejected too. Candidates are found by
+        Copies of held-out clips, and of clips that the user dropped, may be rejected too. Candidates are found by
         perceptual hashes, thumbnails and embeddings, and verified on their frames where those are stored. The pairs of
         videos that share footage are saved in `self.duplicates`.
         """

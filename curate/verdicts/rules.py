@@ -162,8 +162,8 @@ class JudgedTable:
     def failed(self) -> Int32[np.ndarray, "N L"]:
         """Returns, for each clip and label, a bit mask of the time segments in which the label failed a check.
 
-        The value is `frame_ranges.ABSENT` if the clip lacks the label. If motion masks were derived from the cameras,
-        they also fail wherever the cameras do.
+        The value is `frame_ranges.ABSENT` if the clip lacks the label. Motion masks that were derived from the cameras
+        also fail wherever the cameras do, unless an object detector confirms them.
         """
         failed = self._failed.copy()
         failed[:, JUDGED.index("dynamic")] |= failed[:, JUDGED.index("cameras")] * _masks_need_cameras(self.table)

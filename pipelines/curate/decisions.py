@@ -96,7 +96,7 @@ def resolve(
 def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
     """Yields a note for each score on which the user may expect only a flag, but that also removes training labels.
 
-    This happens if they set the threshold `flag_above` and leave the default `exclude_above` active.
+    This happens if they set the threshold `flag_above` alone, which leaves `exclude_above` active.
     """
     for name, check in recipe.checks:
         for score, thresholds in thresholds_of(check).items():

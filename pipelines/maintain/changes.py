@@ -596,8 +596,8 @@ class _SourceComparison:
     def _mark_for_relabeling(self, video: StoredVideo, *, is_taken: bool) -> None:
         """Schedules a changed video to be labeled again, so that new clips will replace its old ones.
 
-        If it has no finished clips, the video is dropped from the dataset instead. The same happens with `is_taken`,
-        which means that its file was overwritten by another video that the dataset already knows.
+        If it has no finished clips, the video is dropped instead, so that its file is labeled as a new one. It is also
+        dropped with `is_taken`, which means that its file was overwritten by another video that the dataset knows.
         """
         self._changes.changed.append(video.entry.uri)
         new_entry = self._listed[video.entry.key]

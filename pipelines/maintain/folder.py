@@ -42,7 +42,7 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
 
 
 def _check_manifest(target: Output) -> None:
-    """Raises InputError if a dataset has shards, but files of its manifest (the list of its videos) are missing.
+    """Raises InputError if a dataset has shards, but its manifest (the list of its videos) is missing or has a gap.
 
     The manifest assigns videos to numbered batches. Without it, new videos would get the numbers of finished batches.
     """

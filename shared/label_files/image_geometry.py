@@ -24,7 +24,7 @@ def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: 
     """Infers the image size (height, width) for which another tool computed these intrinsics, given in pixels.
 
     That is normally `map_size`, the size of the tool's depth maps or masks. If those are missing or seem to have been
-    resized, the size is taken to be twice the principal point.
+    resized without the intrinsics, the size is taken to be twice the principal point.
     """
     check_positive(uri, intrinsics)
     cx, cy = np.median(intrinsics[:, 2:], axis=0).tolist()

@@ -68,7 +68,7 @@ def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) ->
     """Raises InputError if a command must not use `folder` for its output. Nothing is written.
 
     `kind` is what the command writes, such as a dataset or a training run. The folder is refused if it holds another
-    kind of output, belongs to another output folder, is one of the command's `inputs`, or is a file.
+    kind of output, is a reserved subfolder of another output, is one of the command's `inputs`, or is a file.
     """
     folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
     files.resolve(folder)  # refuses an address that cannot be written

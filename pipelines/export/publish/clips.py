@@ -141,10 +141,9 @@ def _start_grouping(origin: SourceDataset, which: ClipFilter, published: Publica
 
 
 def _check_update(target: Output, origin: SourceDataset, *, is_for_hub: bool, redo: bool) -> None:
-    """Raises InputError if publishing into the folder `target` would destroy something that is already there.
+    """Raises InputError if publishing into the folder `target` would overwrite a user's file or lose data by mistake.
 
-    The user's own files are always protected. Clips, labels and metadata that were published earlier are protected
-    unless `redo` is set.
+    For example, `target` may hold the clips of another dataset. With `redo`, only the user's files are protected.
     """
     upgrade.check_card(target, hub.CARD)
     target.check_names([hub.CARD, READER, PREVIEWS])

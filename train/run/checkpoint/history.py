@@ -20,7 +20,7 @@ from ....shared.output import Output, RecordEntry, checksums
 
 
 def register(locked_folder: Output, json_name: str, content: bytes, trained_steps: range = range(0)) -> None:
-    """Adds a new checkpoint or saved model to the training run's list of valid ones.
+    """Records a new checkpoint or saved model in the training run's history.
 
     Call this before writing its JSON file, whose name and `content` identify it. `trained_steps` are the steps since
     the previous checkpoint. Any older checkpoint within them is left from an earlier attempt, and is marked as
