@@ -65,8 +65,8 @@ class Plan:
     def needed(self, present: Collection[str]) -> list[Stage]:
         """Returns the labeling stages that must run on a clip that already has the labels named in `present`.
 
-        These are the stages with a missing output that is either stored in the dataset, or read by a later stage that
-        runs.
+        These are the stages with a missing main output (`provides`) that is either stored in the dataset, or read by a
+        later stage that runs.
         """
         read_later: set[str] = set()
         stages: list[Stage] = []

@@ -154,7 +154,7 @@ class Check(Config):
         """Keeps a quality check's related thresholds consistent when a config file sets only some of them.
 
         For example, if the file raises the threshold for flagging a clip (`flag_above`), the one for excluding its
-        faulty labels (`exclude_above`) rises too. `implied_by` does the same for the command line.
+        faulty labels (`exclude_above`) may rise too. `implied_by` does the same for the command line.
         """
         if not isinstance(options, dict):
             return options
@@ -170,7 +170,7 @@ class Check(Config):
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
         """Returns the related thresholds that must change too when the user overrides one with `--set path=value`.
 
-        For example, raising the threshold for flagging a clip also raises the one for excluding its faulty labels,
+        For example, raising the threshold for flagging a clip may also raise the one for excluding its faulty labels,
         unless the user has chosen that one.
         """
         score, _, threshold = path.partition(".")

@@ -159,8 +159,8 @@ def _sample_for_centered_camera(
 ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
     """Samples optical flow at `points`, as if the video had a centered principal point and a constant focal length.
 
-    Bundle adjustment assumes such a camera, whereas the real one has `intrinsics`. Returns each point's position in the
-    second frame of each pair, and the flow's confidence and uncertainty.
+    `intrinsics` are those of the real camera. Returns each point's position in the second frame of each pair, and the
+    flow's confidence and uncertainty.
     """
     real = points.new_tensor(np.broadcast_to(intrinsics, (len(pairs.rgb), 4)).copy())
     focal_px = float(np.median(intrinsics[..., 0]))

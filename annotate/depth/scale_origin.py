@@ -15,7 +15,7 @@ SCORE = "is_scale_guessed"
 
 
 def mark_scale_source(labels: Labels, stage: Stage) -> Labels:
-    """Tags the depth and cameras from a labeling stage with the origin of their scale: "measured" or "network"."""
+    """Tags a labeling stage's raw depth and cameras with the origin of any metric scale: "measured" or "network"."""
     source = "measured" if stage.measures_scale else "network"
     if labels.raw_depth is not None:
         labels = replace(labels, raw_depth=labels.raw_depth.with_scale_source(source))

@@ -184,8 +184,8 @@ class _DistributedRowSource:
     def set_epoch(self, epoch: int, *, has_epochs: bool) -> None:
         """Tells this rank's data loader workers to start their next iteration at `epoch`, as when training resumes.
 
-        If the call merely continues a running training, the workers read on from where they are, so that no clip is
-        repeated. `has_epochs` says whether webdataset's `with_epoch` has set an epoch length.
+        Where that could repeat clips that were just read, the workers read on from where they are instead. `has_epochs`
+        says whether webdataset's `with_epoch` has set an epoch length.
         """
         rank_info = detect_rank()
         is_next = has_epochs and self._epoch == epoch - 1  # a filter may have read further than the epoch's length

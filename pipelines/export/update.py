@@ -311,7 +311,7 @@ class ExportUpdate:
         return options
 
     def _refuse_if_blocked(self, rows: list[IndexRow], new: Provenance) -> bool:
-        """Returns True, and reports the clips as outdated, if exporting them again would overwrite better data.
+        """Returns True, and reports the clips as outdated, if exporting them again would lose existing data.
 
         For example, the existing frames may come from a source video that is now unreadable. In that case, only the
         JSON metadata is updated. `new` describes the planned export. With `--redo`, the result is always False.

@@ -169,8 +169,8 @@ class VideoList:
     def _locate_row(self, row: AnyRow) -> tuple[AnyRow, list[str]]:
         """Resolves the video path in a table row to an absolute URI, and returns `(row, [uri])`.
 
-        If the row could not be split into columns, the list has every fragment of it that might be the video's path. If
-        the path is invalid, the result is `(BadRow, [])`.
+        If the row is malformed, the list has every fragment of it that might be the video's path. If the path is
+        invalid, the result is `(BadRow, [])`.
         """
         if isinstance(row, tables.BadRow):
             candidates = []
@@ -192,7 +192,7 @@ class VideoList:
     def _read_row(self, row: tables.Row, video: str, left_out: LeftOut) -> list[Entry]:
         """Parses a table row into the video segments to label, one per time range. Errors are recorded in `left_out`.
 
-        If an older release has already labeled the video while ignoring these ranges, it warns and ignores them too.
+        If the video was already labeled without these ranges, it warns and ignores them.
         """
         parts = []
         entries = []
@@ -222,10 +222,10 @@ class VideoList:
         return entries
 
     def _find_labeled_without_range(self, row: tables.Row, video: str, parts: list[Entry]) -> Entry | None:
-        """Detects a video that an older release has already labeled while ignoring the time ranges in its table row.
+        """Detects a video that was already labeled without the time ranges in its table row, as older releases did.
 
-        Labeling those ranges (`parts`) now would label their frames twice. Returns the video's entry as that release
-        read it, to be used in their place, or None if the video was not labeled that way.
+        Labeling those ranges (`parts`) now would label their frames twice. Returns the video's entry without them, to
+        be used in their place, or None if the video was not labeled that way.
         """
         if not self._is_recorded(video.rpartition("/")[2]) or any(self._is_recorded(part.key) for part in parts):
             return None

@@ -108,8 +108,9 @@ class CameraWeights(NamedTuple):
 class LabelWeights:
     """Computes per-pixel loss weights from 0 to 1 for a clip's labels, so that unreliable labels count less.
 
-    Labels that are invalid or that curation excluded get 0, as do depth, cameras and motion that were not loaded. A
-    method's `stride` is 1 for all frames, or `KEY_STRIDE` for one frame per VAE latent frame.
+    The weights follow from the labels' validity and confidence, and from what curation excluded. Depth, cameras and
+    motion that were not loaded get 0. A method's `stride` is 1 for all frames, or `KEY_STRIDE` for one frame per VAE
+    latent frame.
     """
 
     def __init__(self, clip: AnnotatedClip, exclusions: WindowExclusions = NO_EXCLUSIONS) -> None:

@@ -149,7 +149,7 @@ def _build_geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int)
 
 
 def _is_rigid(weights: LabelWeights, frames: slice) -> Bool[np.ndarray, "P H W"]:
-    """Marks the pixels whose estimated optical flow should be replaced by the flow that camera motion induces.
+    """Marks the pixels whose estimated optical flow the option `rigid_flow` replaces by camera-induced flow.
 
     These are static pixels that have depth or show the sky, and pixels hidden by an overlay such as a logo. The mask is
     empty if the clip lacks depth or pinhole cameras.

@@ -104,7 +104,7 @@ def _trains_branch_alone(recipe: TrainRecipe) -> bool:
 def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
     """Treats the model options in `names` as not set by the user if they have their default values.
 
-    When fine-tuning, options that the user did not set are taken from the pretrained model.
+    When fine-tuning, they can then be taken from the pretrained model.
     """
     default = ModelConfig().model_dump(mode="json")
     changed_paths = [f"{path}." for path in config.differences(default, recipe.model.model_dump(mode="json"))]

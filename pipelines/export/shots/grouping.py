@@ -12,7 +12,7 @@ from ...common.clip_filter import ClipFilter
 
 @dataclass(frozen=True, kw_only=True)
 class ClipGroup:
-    """The clips that are exported together: a single clip, or the consecutive clips of one continuous shot.
+    """The clips that are exported together: a single clip, or consecutive clips of a video, normally one shot.
 
     It also lists clips of the shot that are not exported, but are needed to estimate its camera path.
     """
@@ -30,7 +30,7 @@ class ClipGroup:
 
 
 def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[str]) -> Iterator[ClipGroup]:
-    """Yields the clips to export, grouped by continuous shot. `left_out` counts the filtered clips by reason.
+    """Yields the clips to export, in groups of consecutive ones. `left_out` counts the filtered clips by reason.
 
     Clips that curation dropped stay in their group, only to help estimate the shot's camera path. Clips whose licence
     fails `--commercial` do not, because nothing may be derived from them.
