@@ -59,8 +59,8 @@ def read_stored(dataset_folder: str) -> dict[str, str] | None:
 def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) -> None:
     """Checks that the manual reviews imported from the file `uri` refer to clips of this dataset.
 
-    Unknown clip IDs cause a warning. If all IDs are unknown although the dataset is complete, the file must belong to
-    another dataset, and InputError is raised.
+    `marks` holds both the stored and the imported reviews. Unknown clip IDs cause a warning. If all IDs in `marks` are
+    unknown although the dataset is complete, the file must belong to another dataset, and InputError is raised.
     """
     stored = read_stored(dataset_folder) or {}
     if not uri or marks.keys() <= stored.keys():

@@ -175,8 +175,8 @@ def _average_earlier_cost(progress: Progress, dataset_folder: str) -> _ClipCost:
 def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _ClipCost:
     """Estimates the time and disk space to label a clip of `mean_frames` frames, by labeling one sample clip.
 
-    The sample is labeled with the built-in methods only, because a dry run loads no published network and calls no
-    server. If the recipe uses other methods, the estimate is marked as incomplete.
+    The sample is labeled with the methods of the built-in recipe `embedded`, because a dry run loads no published
+    network and calls no server. If `recipe` uses other methods, the estimate is marked as incomplete.
     """
     embedded = AnnotateRecipe(source=recipe.source, cut=recipe.cut, screen=recipe.screen, store=recipe.store)
     is_complete = _list_methods(recipe) == _list_methods(embedded)

@@ -175,9 +175,10 @@ class Manifest:
         return new_videos
 
     def _register_videos(self, videos: list[tuple[int, Entry]]) -> None:
-        """Adds (batch number, video) pairs to the in-memory set that keeps a video from being listed twice.
+        """Adds the videos' hashes to the in-memory set that keeps a video from being listed twice.
 
-        It also updates the counts of batches and of bytes left to label, for the progress report.
+        `videos` holds (batch number, video) pairs. The counts of batches and of bytes left to label are updated too,
+        for the progress report.
         """
         batch_numbers = {batch for batch, _ in videos}
         self.num_batches += len(batch_numbers)

@@ -76,10 +76,10 @@ def export(
 
 @contextmanager
 def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> Iterator[None]:
-    """Deletes an earlier export if the user has since removed all its clips from the dataset.
+    """Deletes an earlier export on entry, if the user has since removed all its clips from the dataset.
 
-    Use it as a context manager around writing the new export, which overwrites files that contain only some removed
-    clips. If that raises InputError, a warning names the removed clips that are still in the files.
+    If only some were removed, the `with` block is expected to overwrite the export. If the block raises InputError, a
+    warning names the removed clips that are still in the files.
     """
     shown_removed_ids = set()
     for key, result in list(target.results.items()):

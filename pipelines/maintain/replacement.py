@@ -63,10 +63,10 @@ def begin_retry(target: Output, retry: str) -> None:
 
 
 def begin_run(target: Output, run: LabelingSetup) -> None:
-    """Saves the recipe and the video source of a new labeling run in the dataset folder.
+    """Saves the settings of a labeling run, such as its recipe and stage versions, in the dataset folder.
 
-    If these settings have changed, all existing clips count as outdated. If a run with other settings was interrupted,
-    its pending shards are discarded, and their videos are queued for labeling again.
+    If the existing clips were labeled with other settings, they all count as outdated. If a run with other settings was
+    interrupted, its pending shards are discarded, and their videos are queued for labeling again.
     """
     stored = DatasetContents(target)
     results: dict[str, RecordEntry | None] = {tars.RUN: tars.run_result(run)}
@@ -82,7 +82,7 @@ def begin_run(target: Output, run: LabelingSetup) -> None:
 
 
 def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
-    """Checks that the source videos are still readable before `--redo` labels a dataset again.
+    """Checks that the source videos of a dataset's clips are still readable before `--redo` labels them again.
 
     Raises InputError otherwise, because the existing clips of an unreadable video would be lost.
     """

@@ -32,7 +32,7 @@ _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard", "work_key")
 
 
 class StoredRow(IndexRow):
-    """A clip's row of the dataset index, extended by where the clip is stored and whether it is being relabeled.
+    """The main columns of a clip's index row, plus where the clip is stored and whether it is being relabeled.
 
     A newly labeled clip is in a temporary file, and has the key `artifact`. Once it is in a shard, it has the other
     keys instead.

@@ -57,7 +57,7 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
 
 
 def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
-    """Yields every text prompt that training could use for the usable clips of all splits.
+    """Yields the text prompts that training can build for the usable clips of all splits.
 
     A clip's prompts are its caption, the caption with a description of the motion, and their rewordings by
     augmentations. A prompt that several clips share is yielded once for each of them.

@@ -49,8 +49,8 @@ def describe_files(model: Path) -> dict[str, Any]:
 def check(model: Path, entries: Collection[str] = LOADED) -> None:
     """Verifies a saved model before it is loaded, and raises InputError if a file is missing or damaged.
 
-    `entries` names the files and subfolders to check. A wrong checksum is an error for weights, except in models of
-    earlier releases. For other files it only causes a warning, because people edit them.
+    `entries` names the files and subfolders to check. A wrong checksum is an error for weights, if `training.json` is
+    marked `strict`. For other files it only causes a warning, because people edit them.
     """
     metadata = _read_json(model / TRAINING) if (model / TRAINING).exists() else {}
     for pattern in itertools.chain(metadata.get("files", ()), _list_required_files(model)):

@@ -290,9 +290,9 @@ class Request:
         return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 
     def _resolve_recipe(self, history: TrainingHistory) -> TrainRecipe:
-        """Returns the recipe for resuming a run, with unset model options filled in as when the run began.
+        """Returns the recipe for resuming a run, completed by the model options that the run has inherited.
 
-        A fine-tuning run inherits such options from its base model, for example those of the architecture.
+        A fine-tuning run inherits some unset options from its base model, for example those of the architecture.
         """
         recipe = self.recipe
         if recipe.model == history.recipe.model:

@@ -41,7 +41,7 @@ def write_shards(
 ) -> list[str]:
     """Writes the new and changed shards of a dataset that is being published, in parallel.
 
-    The new shards stay hidden from readers until the caller marks them as current.
+    The new shards replace the old ones only when the caller marks them as current.
 
     Args:
         target: The locked output folder.
@@ -252,7 +252,7 @@ class _JobRunner:
     def _commit(self, job: _ShardJob) -> None:
         """Records a finished shard, and the IDs of its failed clips, in the output folder's commit log.
 
-        A new shard stays hidden from readers until the whole dataset has been published.
+        A new shard is marked as current only later, when all shards have been written.
         """
         previous = self._target.results.get(job.key)
         is_current = previous is not None and previous.is_current

@@ -36,7 +36,8 @@ NO_BETTER = 0.95
 def measure(predicted: Predicted, batch: Batch, outputs: Collection[str]) -> dict[str, Tensor]:
     """Computes the per-sample errors of the geometry decoder and of a trivial baseline, such as a constant depth.
 
-    Each of the `outputs` gets two keys, such as `error.depth` for the decoder and `trivial.depth` for the baseline.
+    Each of the `outputs` that has a baseline gets two keys, such as `error.depth` for the decoder and `trivial.depth`
+    for the baseline.
     """
     with torch.autocast(predicted.depth.device.type, enabled=False):
         errors = {
