@@ -130,3 +130,12 @@ def test_coco_run_length_masks_of_any_density_round_trip() -> None:
 def test_coco_run_lengths_that_do_not_fill_the_mask_are_rejected() -> None:
     with pytest.raises(InputError, match="expected 4 x 4"):
         reading.decode_coco_mask([3, 4], 4, 4)
+
+
+@pytest.mark.parametrize("name", ["camera/split_0.json", "subject_masks/split_0.json", "text/000000_000080.json"])
+def test_omniworld_names_the_file_that_is_not_a_json_object(tmp_path: Path, name: str) -> None:
+    miniature.write(tmp_path)
+    next(tmp_path.rglob(name)).write_text("[]")
+
+    with pytest.raises(InputError, match=f"{name}: expected a JSON object"):
+        imported.clip(OmniWorld(), tmp_path, 24.0)

@@ -326,3 +326,7 @@ def test_publishing_a_model_warns_about_dataset_options(tmp_path: Path) -> None:
 
 def test_publishing_a_dataset_warns_about_step(out: str, tmp_path: Path) -> None:
     assert "--step is ignored" in terminal_output("publish", out, tmp_path / "to", "--dry-run", "--step=1")
+
+
+def test_publishing_a_model_does_not_warn_about_options_that_were_not_given(tmp_path: Path) -> None:
+    assert "is ignored" not in terminal_output("publish", SHIPPED / "model", tmp_path / "to", "--dry-run")

@@ -1,5 +1,6 @@
 """The code in the README beside saved adapters loads them."""
 
+import hashlib
 import re
 
 import diffusers
@@ -62,3 +63,15 @@ def test_lora_readme_pins_the_hub_revision_of_the_base_model(tmp_path, monkeypat
         tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base="maker/model"), "maker/model@abc"
     )
     assert "revision='abc'" in (tmp_path / "README.md").read_text()
+
+
+def test_lora_readme_lists_the_checksum_of_the_base_weights(tmp_path):
+    base = tmp_path / "base"
+    (base / "transformer").mkdir(parents=True)
+    (base / "transformer/config.json").write_text("{}")
+    (base / "transformer/model.safetensors").write_bytes(b"weights")
+
+    adapter_card.write(tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base=str(base)), str(base))
+
+    checksum = hashlib.sha256(b"weights").hexdigest()
+    assert f"{checksum}  transformer/model.safetensors" in (tmp_path / "README.md").read_text()

@@ -26,3 +26,11 @@ def test_page_lists_the_newest_step_first_and_its_videos_in_the_order_of_the_pro
     preview.write_page(tmp_path, [f"prompt {number}" for number in range(12)])
 
     assert re.findall(r"src='(.*?)'", (tmp_path / "index.html").read_text()) == videos
+
+
+def test_page_shows_the_default_preview_whose_name_has_no_prompt_number(tmp_path: Path) -> None:
+    (tmp_path / "00000004.mp4").touch()
+
+    preview.write_page(tmp_path, ["a red ball"])
+
+    assert "src='00000004.mp4'" in (tmp_path / "index.html").read_text()
