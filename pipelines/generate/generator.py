@@ -102,7 +102,7 @@ class ClipGenerator:
         # Rows of a list often share a file. The cache reads it, and prints its warnings, only once.
         self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
 
-        file_hashes = {path.relative_to(folder).as_posix(): files.hash_content(path) for path in model_files}
+        file_hashes = {path.relative_to(folder).as_posix(): files.hash_content(path.resolve()) for path in model_files}
         self.settings: dict[str, Any] = {
             "model": digest(file_hashes, 12),
             "step": training_metadata.get("step"),

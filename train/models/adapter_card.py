@@ -97,5 +97,5 @@ def _list_checksums(base: str) -> str:
         return ""
 
     weight_files = sorted(config_file.parent.glob("*.safetensors"))
-    lines = [f"    {files.hash_content(path)}  transformer/{path.name}" for path in weight_files]
+    lines = [f"    {files.hash_content(path.resolve())}  transformer/{path.name}" for path in weight_files]
     return "\n".join([" Its files have these SHA-256 sums:\n", *lines]) if lines else ""

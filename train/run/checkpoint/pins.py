@@ -205,5 +205,5 @@ def _hash_file_stats(model: Path, patterns: tuple[str, ...]) -> str:
 
 
 def _fingerprint(model: Path, patterns: tuple[str, ...]) -> str:
-    digests = {name: files.hash_content(path) for name, path in _list_files(model, patterns).items()}
+    digests = {name: files.hash_content(path.resolve()) for name, path in _list_files(model, patterns).items()}
     return config.digest(digests)
