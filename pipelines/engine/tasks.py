@@ -75,9 +75,10 @@ MAX_WAIT_S = 30.0
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """One unit of work: cut and screen a video, pack a shard, or annotate or describe (caption or embed) a clip.
+    """One unit of work that the scheduler sends to a worker process.
 
-    All tasks of `cpu_workers`, such as exporting a clip, have the kind `process`.
+    In `annotate`, a task cuts a video into clips, labels a clip, captions or embeds a clip, or packs a shard. Work that
+    other commands run through `cpu_workers`, such as exporting a clip, has the kind `process`.
     """
 
     kind: TaskKind

@@ -24,7 +24,11 @@ from .renderer.network import Renderer
 
 
 def register() -> None:
-    """Registers the experimental base models, the renderer and the post-processing of videos with the trainer."""
+    """Makes the experimental features available to the trainer, which never imports them itself.
+
+    These are small base models, the network that sharpens generated videos (the renderer) with its losses, and the
+    function that decodes and post-processes a generated clip.
+    """
     rooms = Rooms2(), Rooms()
     bases.VARIANTS.fill(rooms)
     bases.UNTRAINED.fill({**{base.name: base for base in rooms}, **dict.fromkeys(SHAPES, SmallCogVideoX())})

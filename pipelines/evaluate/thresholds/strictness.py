@@ -12,7 +12,7 @@ def tighten(checks: C, times: float) -> C:
     """Returns a copy of the quality checks whose thresholds on label errors are `times` as strict.
 
     2 allows half the error, 0.5 allows twice the error, and 0 turns these checks off. An upper threshold limits an
-    error, and is divided by `times`. A lower one limits a share of correct pixels, and its distance from 1 is divided.
+    error, and is divided by `times`. A lower one limits a score that is 1 at best, and its distance from 1 is divided.
     """
     if times == 1:  # in floating point, 1 - (1 - x) is not always x
         return checks

@@ -68,7 +68,7 @@ def test_a_cut_splits_the_shot_and_says_where(clips: list[AnnotatedClip]) -> Non
     assert "video.mp4: clips clip1 and clip2 are not joined at frame 10: " in second.split_reasons[0]
 
 
-def test_only_neighbors_in_one_source_are_consecutive() -> None:
+def test_clips_are_grouped_only_if_they_follow_each_other_in_one_video() -> None:
     spans = [("a", 9, 17), ("a", 0, 8), ("a", 20, 44), ("a", 47, 71), ("a", 72, 96), ("b", 97, 105)]
     rows = [
         {"source": source, "first_frame": first, "last_frame": last, "num_frames": 9} for source, first, last in spans
