@@ -184,7 +184,7 @@ def _table(results: Sequence[Scored]) -> str:
 def _summary_lines(summary: Mapping[str, int | float | None]) -> Iterator[str]:
     for name, value in summary.items():
         title = AGGREGATES[name][0] if name in AGGREGATES else name.replace("_", " ")
-        yield f"{title:<45}{_cell(value) if name in AGGREGATES else value}"
+        yield f"{title:<45} {_cell(value) if name in AGGREGATES else value}"
     if summary["worst_false_dynamic"] is None:
         yield "No sequence is known to be static; name those in which nothing moves with STATIC= or --static."
 
