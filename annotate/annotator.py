@@ -36,8 +36,9 @@ class PairFlow:
 class FlowModel(Protocol):
     """The interface of a loaded optical flow model: it takes a clip's frames and index pairs, and returns their flow.
 
-    A flow annotator gets all pairs of adjacent frames in one call, so that it can share work between them. Other
-    labeling stages receive a wrapper with this interface, which they may ask for any pair of frames.
+    A flow annotator gets all pairs of adjacent frames in one call if GPU memory allows, so that it can share work
+    between them. Other labeling stages receive a wrapper with this interface, which they may ask for distant frames
+    too.
     """
 
     source: str

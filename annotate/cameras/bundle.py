@@ -598,8 +598,8 @@ def _add_depth_prior(
 ) -> DepthBlocks:
     """Adds a robust term to the normal equations that pulls the inverse depths `d` towards a network's prediction.
 
-    The term's weight is constant, while that of the flow grows with the square of the parallax. So the prior fades
-    where it is not needed.
+    The prediction is first scaled to each keyframe. The flow's weight grows with the square of the parallax and this
+    term's does not, so the prior fades where it is not needed.
     """
     has_prior = prior > 0
     log_ratio = (d / prior.clamp(min=1e-6)).log()

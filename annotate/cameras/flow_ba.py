@@ -48,7 +48,7 @@ class _LoadedFlowBA:
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
         """Estimates the clip's camera poses up to scale, and its intrinsics unless they are known.
 
-        Regions that travel with the camera, such as a car's hood, are left out of the bundle adjustment.
+        Regions that clearly travel with the camera, such as a car's hood, are left out of the bundle adjustment.
         """
         from ...shared import camera
         from . import attached

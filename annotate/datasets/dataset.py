@@ -207,8 +207,9 @@ class Note:
 class Footage(Listed, Protocol):
     """The interface of a dataset of real videos, such as SpatialVID or Panda-70M.
 
-    Its videos are cut into clips and filtered like any other video, and the dataset's labels are added afterwards. The
-    videos are not cropped, because the labels cover whole frames, unless the class sets `labels_whole_frames = False`.
+    Its videos are cut into clips and filtered like any other video, and the dataset's labels are added afterwards.
+    Because the labels cover whole frames, black bars and lens distortion are kept, unless the class sets
+    `labels_whole_frames = False`.
     """
 
     def describe(self, uri: str) -> Note:

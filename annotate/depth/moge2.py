@@ -205,7 +205,8 @@ class FramePrediction:
 def _solve_depth_with_shared_focal(frames: list[FramePrediction]) -> tuple[Float32[np.ndarray, "K H W"], float | None]:
     """Converts MoGe-2's per-frame predictions to metric depth, with one focal length for all frames.
 
-    Returns the depth (0 where invalid) and that focal length: the median of the per-frame fits, or None if all failed.
+    Returns the depth (0 where invalid) and that focal length, in units of half the image diagonal. It is the median of
+    the per-frame fits, or None if all failed.
     """
     from ..networks.moge import solve_samples
 

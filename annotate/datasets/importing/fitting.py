@@ -58,7 +58,8 @@ class LabelResizer(Resize):
     def field(self, field: Field, z: Float32[np.ndarray, "H W"] | None, *, pixels: bool) -> Field:
         """Resizes optical flow or scene flow: bilinearly within a surface, and by nearest neighbor at the edges of `z`.
 
-        Set `pixels` for optical flow, whose vectors must be scaled with the image.
+        Without `z`, the nearest neighbor is used everywhere. Set `pixels` for optical flow, whose vectors must be
+        scaled with the image.
         """
         if self._unchanged:
             return field

@@ -187,8 +187,8 @@ Pixels = tuple[Int64[np.ndarray, " N"], Int64[np.ndarray, " N"]]
 def find_flow_targets(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
     """Returns the (rows, columns) of source pixels, and the (rows, columns) to which optical flow moves them.
 
-    Pixels that become occluded or leave the image are left out. The others are sorted from far to near, so that near
-    pixels overwrite far ones when they are splatted to the same target.
+    Pixels that leave the image, or that `flow` marks as invalid or occluded, are left out. The others are sorted from
+    far to near, so that near pixels overwrite far ones when they are splatted to the same target.
     """
     height, width = z.shape
     row, column = np.nonzero(flow.visible)

@@ -263,9 +263,10 @@ def _opposite(motion: str) -> str:
 
 
 def _sample_objects(rng: np.random.Generator) -> list[_Object]:
-    """Samples one to three balls or boxes of different colors, retrying until they stay in view and never collide.
+    """Samples one to three balls or boxes of different colors, with paths that do not collide.
 
-    The first object always moves, and avoids the others even if its motion is reversed.
+    The paths end within the first frame's view. The first object always moves, and avoids the others even if its motion
+    is reversed.
     """
     colors = [tuple(COLORS)[n] for n in rng.permutation(len(COLORS))[: rng.choice((1, 2, 3), p=(0.1, 0.6, 0.3))]]
     while True:

@@ -150,8 +150,8 @@ def _split_object_depths(
 ) -> tuple[Float32[np.ndarray, "T I"], Float32[np.ndarray, "K H W"]]:
     """Splits the network's log depth of every moving object into a distance (its median) and a shape (the remainder).
 
-    Returns the distances by frame and ID, at the cameras' scale, and the shape maps. Both are NaN where the network
-    gave no depth. `reliefs` limits each shape's depth range if the network is blurry.
+    Returns the distances by frame and ID, at the cameras' scale, and the shape maps of `evidence.frames`. Unknown
+    values are NaN. `reliefs` limits each shape's depth range if the network is blurry.
     """
     medians = np.full(reliefs.shape, np.nan, np.float32)
     shapes = np.full(evidence.network.shape, np.nan, np.float32)
