@@ -214,7 +214,8 @@ def load_frames(
     """Reads a clip's frames again from its source video, at `size` (height, width) or else at full resolution.
 
     The frames are cropped and undistorted exactly like `clip.rgb`, so labels only need resizing, and intrinsics only
-    need scaling. Raises InputError if the source is gone, has changed, or is a scene of a dataset.
+    need scaling. Raises InputError if the source is gone, is a scene of a dataset, or has another frame size or timing
+    than before. Its pixels are not compared.
     """
     mapping = clip.source_map
     if mapping is None and videos.is_frame_folder(clip.source):

@@ -26,7 +26,7 @@ def add_member(tar: tarfile.TarFile, name: str, data: bytes) -> int:
 def iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
     """Yields the header of every regular file in a tar, and raises InputError if the tar is damaged.
 
-    `tarfile` alone would end silently at a damaged header or a truncated last file.
+    `tarfile` alone would end silently at a damaged header.
     """
     length = file.seek(0, os.SEEK_END)
     file.seek(0)

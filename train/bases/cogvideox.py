@@ -130,8 +130,8 @@ def rotary(
 def _toggle_learned_positions(transformer: Any, frames: int, height: int, width: int) -> None:
     """Enables the transformer's learned position embeddings only if the latents have the size they were trained for.
 
-    At other sizes, the rotary embeddings suffice, because the learned table is nearly zero. diffusers would refuse
-    those sizes, or silently replace the table by sines. The exported pipeline does the same as this function.
+    At other sizes, the rotary embeddings suffice for the published model, whose learned table is nearly zero. diffusers
+    would refuse those sizes, or silently replace the table by sines. The exported pipeline does the same.
     """
     config = transformer.config
     if config.use_learned_positional_embeddings:

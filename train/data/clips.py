@@ -254,8 +254,9 @@ def load_clips(
     Args:
         splits: The splits to use, such as "train".
         partial_clips: Whether to also use clips of which `curate` excluded some labels.
-        min_frames: The number of consecutive usable frames that a clip needs, unless it was kept whole.
-        needs: The alternative sets of labels that make a frame usable.
+        min_frames: The shortest frame range of a partly usable clip that counts.
+        needs: The alternative sets of labels that make a frame usable. A clip without such frames stays in the index,
+            with a length of 0.
 
     Raises:
         InputError: If there is no such clip.

@@ -11,7 +11,7 @@ from ...shared.errors import InputError
 class ShardCache:
     """An LRU cache on a local disk for the clip data that training reads from shards, to save repeated downloads.
 
-    It may exceed `max_bytes` a little, because a process evicts files only after it has written a sixteenth of that.
+    It may exceed `max_bytes` by about a sixteenth for each process, which evicts files only after writing that much.
     """
 
     def __init__(self, folder: Path, max_bytes: int) -> None:

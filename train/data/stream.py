@@ -69,7 +69,7 @@ class SampledWindow(Window):
 
 
 class Stream:
-    """An endless, exactly repeatable sequence of training samples from the clips that `curate` kept.
+    """An endless, exactly repeatable sequence of training samples from the usable clips of a curated dataset.
 
     `stream[position]` says which clip and which of its frames are sampled at a position.
     """

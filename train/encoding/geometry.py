@@ -85,7 +85,7 @@ def depth_and_flow(
 ) -> tuple[Float[Tensor, "B T H W"], Float[Tensor, "B P H W 2"]]:
     """Unpacks a normalized three-channel video into depth and optical flow, as the inverse of `geometry_video`.
 
-    The sky gets the clip's largest depth.
+    Clipped values are not recovered, and the sky gets the far bound `ranges.depth_max`.
     """
     span = _per_pixel(ranges.depth_max - ranges.depth_min)
     depth = (video[..., 0] + 1) / 2 * span + _per_pixel(ranges.depth_min)
