@@ -154,6 +154,6 @@ def with_installed(
 def _drop_replaced(plugin: type[Config], value: Any) -> Any:
     """Replaces the options of a built-in class by None if a plug-in has taken over its field in the config.
 
-    Thus a built-in recipe never switches a plug-in on. Only the user does.
+    Thus a recipe that enables the built-in class does not switch on the plug-in of the same name.
     """
     return None if _is_built_in(type(value)) and not isinstance(value, plugin) else value

@@ -41,8 +41,8 @@ def local_path_of(path: AnyPath) -> Path:
 def fetch(folder: AnyPath, patterns: Sequence[str] = ("*",)) -> Path:
     """Mirrors the files of a bucket's folder that match `patterns` into the local cache, and returns the local folder.
 
-    Only changed files are downloaded, and matching local files that the bucket lacks are deleted. In a pattern, `*`
-    matches slashes too. A local folder is returned as it is.
+    Only changed files are downloaded, and matching local files that the bucket lacks are deleted. The patterns `*` and
+    `vae/*` include subfolders, but `*.json` does not. A local folder is returned as it is.
     """
     copy = local_path_of(folder)
     if isinstance(folder, BucketPath):

@@ -115,8 +115,8 @@ def pairwise_auc(
     """Computes the AUC of relative pose accuracy over all camera pairs, for thresholds of 1 to `limit_deg` degrees.
 
     A pair is accurate if both its rotation and its translation direction (of second_from_first, as in VGGT) are within
-    the threshold. With `fold`, opposite directions count as equal, also as in VGGT, so a mirrored path scores as well
-    as the true one.
+    the threshold. With `fold`, opposite directions count as equal, also as in VGGT, so negating all camera positions
+    does not change the score.
     """
     first, second = torch.triu_indices(len(ground_truth), len(ground_truth), offset=1)
     estimated, true = (torch.linalg.inv(poses[second]) @ poses[first] for poses in (predicted, ground_truth))

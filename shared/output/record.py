@@ -175,7 +175,7 @@ class FolderRecord:
         self.moves = commit.moves
 
     def forget(self, name: str) -> None:
-        """Stops tracking a deleted file, but keeps its checksum to recognize the file if a backup restores it.
+        """Stops tracking an obsolete file, but keeps its checksum to recognize the file if a backup restores it.
 
         Only a hash of the file's name is kept, because the name may identify a clip that was removed.
         """

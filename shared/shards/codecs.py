@@ -169,7 +169,7 @@ def decode_tracks(data: bytes) -> Float32[np.ndarray, "T N 3"]:
 
 
 def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
-    """Compresses flow uncertainty or depth confidence to within 0.5 %, or 2^-38 of the largest value.
+    """Compresses flow uncertainty or depth confidence to within 0.5 %, or 2^-34 of the largest value.
 
     These values are used as weights, so they need not be exact.
     """

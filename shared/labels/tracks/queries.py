@@ -21,8 +21,8 @@ _PIXELS_PER_QUERY = 16
 def choose_queries(clip: AnnotatedClip, scene: int = SCENE_QUERIES, moving: int = MOVING_QUERIES) -> Queries:
     """Picks reproducible random start points for tracks in every fourth frame, as rows of (frame, x, y).
 
-    Up to `scene` points lie anywhere, and up to `moving` more lie on dynamic objects. All have valid scene flow, so
-    none is on an overlay, or on an object whose motion `curate` has excluded.
+    Up to `scene` points lie anywhere, and up to `moving` more lie on dynamic objects. Overlays and pixels with invalid
+    depth or scene flow are left out.
     """
     assert clip.motion is not None
     usable = clip.motion.scene_flow_valid[::KEY_STRIDE]
