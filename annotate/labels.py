@@ -103,7 +103,7 @@ class Labels:
     def from_clip(cls, clip: AnnotatedClip) -> "Labels":
         """Extracts the labels and scores of an annotated clip, in the form in which labeling stages exchange them.
 
-        The clip's `motion` is split into masks and scene flow. This reverses `compose`, except that the cameras stay in
+        The clip's `motion` is split into masks and scene flow, which `compose` puts together again. The cameras stay in
         the unit of the depth.
         """
         values: dict[str, Any] = {name: getattr(clip, name) for name in _UNCHANGED}
@@ -229,8 +229,8 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
 def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
     """Returns the labels that a clip already has from its dataset or from imported files, before any stage runs.
 
-    Incomplete labels become inputs for the stages that complete them: depth without cameras becomes `raw_depth`, and
-    scene flow with gaps becomes `raw_scene_flow`.
+    Incomplete labels become inputs for the stages that complete them: depth that was imported or has no cameras becomes
+    `raw_depth`, and scene flow with gaps becomes `raw_scene_flow`.
     """
     labels = Labels.from_clip(clip)
     if IMPORTED in clip.scores:

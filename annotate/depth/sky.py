@@ -67,9 +67,10 @@ class _SkyCandidates:
 
 
 def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
-    """Returns the sky mask of each frame: the one that came with the instances, or else one from depth and color.
+    """Returns the sky mask of each frame.
 
-    Returns None if no mask was provided and the clip lacks network depth, flow or cameras.
+    The mask comes with the instances, or else from a depth network that marks the sky, or else from depth and color.
+    Returns None if the instances have none and the clip lacks network depth, flow or cameras.
     """
     raw = clip.raw_depth
     instances = clip.instances

@@ -235,7 +235,7 @@ class PairFlows:
 
         Returns their flow F, its confidence from 0 to 1, and the forward-backward error e in pixels. The confidence is
         exp(-(e / (0.5 + 0.02 |F|))²) times the photometric agreement, and 0 if the target is within a pixel of the
-        border. It ignores the model's uncertainty, whose scale differs between models.
+        border. The model's uncertainty only rules out missing flow, because its scale differs between models.
         """
         if not len(pairs):
             empty = points.new_zeros(0, len(points))

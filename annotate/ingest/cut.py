@@ -264,8 +264,8 @@ class _ShotLensEstimator:
 class _SegmentCutter:
     """Cuts a segment of a video into shots and clips while its frames are decoded.
 
-    A segment is a run of consecutive frames of one size. Most videos are one segment, and no shot spans two. The
-    segment's distinct frames are counted from 0; `_numbers` has their numbers in the source.
+    A segment ends where the frame size changes or the file is damaged. Most videos are one segment, and no shot spans
+    two. The segment's distinct frames are counted from 0; `_numbers` has their numbers in the source.
     """
 
     def __init__(
@@ -436,7 +436,7 @@ class _SegmentCutter:
 
 
 def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
-    """Decodes a clip's frames at the configured size, masks overlays such as logos, and removes fisheye distortion.
+    """Decodes a clip's frames at the configured size, finds overlays such as logos, and removes fisheye distortion.
 
     Without `undistort`, no distortion is estimated.
 

@@ -292,7 +292,7 @@ def motion2(steps: np.ndarray) -> float:
     """Computes VMAF's `motion2` score from `steps`, the mean luma changes between consecutive frames.
 
     Each frame counts with the smaller of the changes before and after it, and the first frame with 0. Unlike in
-    ffmpeg's `vmafmotion`, a cut or a flash therefore does not count as motion.
+    ffmpeg's `vmafmotion`, a cut therefore does not count as motion.
     """
     following = np.append(steps[1:], steps[-1])
     return float(np.minimum(steps, following).sum() / (len(steps) + 1))

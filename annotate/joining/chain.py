@@ -31,7 +31,7 @@ def chain_clips(links: Sequence[ChainLink]) -> list[Placement]:
     """Concatenates the camera paths of consecutive clips into one world, with one similarity transform per clip.
 
     Where the relative pose of two clips is unknown, the camera is assumed to keep its velocity and the scene its median
-    depth. That guess only serves to initialize bundle adjustment.
+    depth. That guess only serves to initialize bundle adjustment, and as the baseline for its result.
     """
     placements: list[Placement] = []
     scale = 1.0

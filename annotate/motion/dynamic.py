@@ -50,7 +50,8 @@ class FindDynamic:
         """Computes the clip's motion masks, which say whether each pixel is dynamic, static or unknown.
 
         A network gives per-pixel evidence of motion, which is pooled over the objects that the clip has or SAM finds.
-        The sky and overlays are never dynamic.
+        With ground-truth depth and cameras, a rigidity test replaces the network, and SAM is not used. The sky and
+        overlays are never dynamic.
         """
         sky = find_sky(clip)
         if len(clip.rgb) < 2:

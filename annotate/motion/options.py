@@ -161,7 +161,7 @@ class Motion(Annotator):
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
         """Loads the motion network, and returns the stage that computes motion masks.
 
-        The stage uses SAM if `segment` is given, except on clips whose instance masks were imported.
+        The stage uses SAM if `segment` is given, except on clips with imported instance masks or ground-truth geometry.
         """
         from . import evidence
         from .dynamic import FindDynamic

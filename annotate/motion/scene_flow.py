@@ -35,8 +35,8 @@ class Options(Protocol):
 def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     """Computes a clip's scene flow between adjacent frames, and between the VAE's latent frames (every fourth).
 
-    Scene flow that a dataset or a network has provided is kept. Between adjacent frames, its gaps are filled from
-    optical flow and depth.
+    A dataset's scene flow is kept, and a network's is used at the dynamic pixels. Between adjacent frames, the gaps are
+    filled from optical flow and depth.
     """
     assert clip.motion is not None
     assert clip.flow is not None
