@@ -65,7 +65,7 @@ def generate_long(
     last prompt holds for all that follow, and so does the last value of a condition.
 
     Returns the joined clip, and the drift between each pair of neighboring windows. Raises InputError for sizes that
-    are not the model's, and for overlaps that do not end at a latent frame.
+    the model cannot generate, and for overlaps that do not end at a latent frame.
     """
     models.check_size(frames, height, width)
     if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:

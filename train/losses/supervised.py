@@ -39,7 +39,7 @@ def diffusion(
     """Computes the diffusion loss of each sample, as the weighted mean squared error of the v-prediction.
 
     Latent pixels that touch an overlay, such as a logo, are ignored. The loss equals the published form,
-    mean (ẑ0 - z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
+    mean (ẑ0 - z0)² / (1 - alpha_bar), without computing that weight, which is very large at low noise.
     """
     weight = weight * (1 - _pool_mask(overlay, target_v))
     return weighted_mean((predicted_v - target_v).square(), weight.expand_as(target_v))

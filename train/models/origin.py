@@ -32,7 +32,8 @@ def find(base: str) -> tuple[Path, ModelConfig] | None:
 def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = None) -> TrainRecipe:
     """Completes a fine-tuning recipe with its base model's options for the architecture, the inputs and sampling.
 
-    Only options that the recipe leaves unset are filled, and only if worldreel trained that base.
+    Only options that the recipe leaves unset are filled, and only if worldreel trained that base. In a full dump of a
+    recipe, default values of the `INHERITED` options count as unset.
 
     Args:
         recipe: The training recipe.

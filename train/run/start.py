@@ -126,7 +126,7 @@ def _build_trainer(
     stop: threading.Event,
     show: previews.Show | None,
 ) -> Trainer:
-    """Builds the trainer with its networks, data loader and callbacks, and restores the checkpoint if there is one.
+    """Builds the trainer with its networks, data loader and callbacks, and loads the checkpoint's weights, if any.
 
     Checkpoints and logs in the run folder are changed only after the networks have loaded.
     """

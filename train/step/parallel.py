@@ -350,9 +350,12 @@ def _compile_blocks(transformer: nn.Module) -> None:
 def _shard(module: nn.Module, config: Parallel, world: World) -> None:
     """Shards a network with FSDP2, so that each block gathers its weights in the compute dtype just before it runs.
 
-    Blocks are moved to the device one at a time, so that it never holds the whole network. The root module is resharded
-    after its forward pass like all others. By default it would stay gathered until a backward pass, which validation
-    and previews do not have. `parameters()` would then give temporary copies to the next optimizer or checkpoint.
+    In the mode `ddp`, the weights are replicated instead. Each block is sharded before the next one moves to the
+    device, to save memory.
+
+    The root module is resharded after its forward pass like all others. By default it would stay gathered until a
+    backward pass, which validation and previews do not have. `parameters()` would then give temporary copies to the
+    next optimizer or checkpoint.
     """
     # The warning is about modifying outputs in place, which nothing here does.
     warnings.filterwarnings("ignore", message="FSDP2-wrapped module .* returned a view tensor")
@@ -462,7 +465,7 @@ def broadcast_weights(module: nn.Module, world: World) -> None:
 
 
 def freeze(module: nn.Module, config: Parallel, device: torch.device) -> None:
-    """Freezes a module and casts it to the precision of the arithmetic on `device`.
+    """Freezes a module, and casts it to bfloat16 if that is the compute dtype on `device`.
 
     `FLOAT32_PARTS` stay float32, and so do the parts that diffusers keeps in float32, such as rotary tables.
     """

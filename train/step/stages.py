@@ -66,7 +66,7 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
     """Runs the forward pass of a training stage, and returns each loss as a weighted mean over the batch.
 
     The entry `total` is the one to backpropagate. `total_weight` replaces the sum of the batch's sample weights as the
-    divisor. With W ranks, each passes the sum over all ranks divided by W.
+    divisor. Training passes the rank's number of samples in the whole step, so that its micro-batches add up to a mean.
     """
     match stage:
         case Autoencoder():
@@ -252,8 +252,8 @@ def _average_over_batch(
 ) -> Losses:
     """Reduces the per-sample losses and their `total` to weighted means over the batch.
 
-    A non-finite total becomes NaN in a way that also makes its gradients NaN, so that the optimizer step refuses them
-    and reports the loss. Checking the value here would synchronize the GPU in the middle of a step.
+    A non-finite total becomes NaN in a way that also makes its gradients NaN, so that the divergence check stops the
+    run before the update. Checking the value here would synchronize the GPU in the middle of a step.
     """
     losses = losses | {"total": total}
     per_sample = torch.stack([loss.float() for loss in losses.values()])

@@ -10,7 +10,7 @@ from . import Callback, MicroBatch, Optimizer, ScheduledPhase, Step
 
 @dataclass
 class CameraStatistics(Callback):
-    """Tracks how far the cameras move and turn in the samples that train the transformer.
+    """Tracks how far the cameras move and turn in the samples that train a camera-conditioned transformer.
 
     The range is saved with the model, so that `generate` can warn about a camera path that goes beyond it.
     """

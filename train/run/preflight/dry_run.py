@@ -57,7 +57,8 @@ def report(
 ) -> Forecast:
     """Forecasts the data, memory, disk space and time of a run, without starting it.
 
-    Raises InputError for options and data that the run would refuse. Memory and disk needs are only reported.
+    It makes some of the run's checks of options and data, which raise InputError. Memory and disk needs are only
+    reported.
 
     Args:
         root: The dataset folder or folders.
