@@ -64,7 +64,7 @@ class Loadable(Protocol):
 
 
 def folder() -> Path:
-    """Returns the folder for weights that a user provides, or that do not come from the hub.
+    """Returns the folder for weights that a user provides. Downloads from a URL go there too by default.
 
     It is WORLDREEL_WEIGHTS, by default ~/.cache/worldreel/weights.
     """

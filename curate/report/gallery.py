@@ -132,7 +132,7 @@ def _sample_clips(dataset_folder: str, number: int) -> list[SelectionRow]:
 def _choose_previews(rows: list[SelectionRow], number: int) -> list[SelectionRow]:
     """Chooses the clips that get a video preview in the report, alternating between kept and dropped clips.
 
-    The dropped clips cycle through the rejection reasons, so that each reason gets an example.
+    The dropped clips cycle through the rejection reasons, so that the previews show a variety of them.
     """
     kept = []
     dropped_by_reason = defaultdict(list)

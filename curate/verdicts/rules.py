@@ -233,7 +233,7 @@ def judge(
     Args:
         table: The clips' index rows.
         recipe: The thresholds and filters.
-        reviews: Manual verdicts by clip ID, such as `keep` or `drop`, which overrule the thresholds.
+        reviews: Manual verdicts by clip ID, such as `drop`. `keep` overrules the thresholds and `removed_originals`.
         lists: The user's lists of clips to keep or to drop.
         removed_originals: For each duplicate of a removed clip, that clip's ID. Such duplicates are rejected.
     """

@@ -141,7 +141,7 @@ def _create_pool(
 ) -> tuple[WorkerPool, Options]:
     """Chooses the captioning or embedding model, and returns a pool of workers for it and the final options.
 
-    The model is the one that the dataset already uses, or else the default, which runs on GPUs if there are any. The
+    The model is the one in the dataset's saved options, or else the default, which runs on GPUs if there are any. The
     user's `overrides` are applied to it.
     """
     from ..engine.ray_pool import RayPool

@@ -61,7 +61,7 @@ class LabelImporter:
         self._num_warnings = Counter[str]()
 
     def match(self, entry: Entry, video: Video) -> MatchedLabels:
-        """Validates a video's imported label file, and finds the video frame that belongs to each camera pose.
+        """Validates a video's imported label file, and matches the video's frames to its camera poses.
 
         Raises InputError if the label file is damaged, or does not fit the video.
         """

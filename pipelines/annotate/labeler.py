@@ -70,10 +70,10 @@ class Labeler:
         return self._runner.licences(clip)
 
     def trial(self) -> None:
-        """Smoke-tests all annotators on a small synthetic clip, so that setup errors appear before any real clip.
+        """Smoke-tests the loaded annotators on a small synthetic clip, so that setup errors appear early.
 
-        The test is skipped if the recipe needs no weights and no GPU, or has passed before. A failure raises InputError
-        with the stage's name.
+        The test is skipped if no annotator needs it (see `Annotator.skip_smoke_test`), or if an earlier pass is cached.
+        A failure raises InputError with the stage's name.
         """
         plan = self._recipe.plan.without(self._skipped)
         has_checkpoint_files = any(not network.is_pretrained for stage in plan.stages for network in stage.networks)

@@ -48,7 +48,7 @@ def make_pool_factory(
 
     Args:
         earlier: The recipe and cache keys of the labels that `--redo` replaces, so that unchanged ones are reused.
-        revisions: The hub revision of each network.
+        revisions: The hub revisions for networks that specify none.
         skipped_stages: The stages that workers do not load, because the videos come with their labels.
     """
     previous_cache_keys = {earlier.name: earlier.keys} if earlier else {}
@@ -177,7 +177,7 @@ def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Wo
 
 
 def _with_network_process(annotator: Worker, plan: Plan, share_networks: bool | None) -> Worker:
-    """Moves a worker's neural networks into a separate process that several workers can share.
+    """Moves the networks of a worker's shareable stages into a separate process that serves several workers.
 
     If `share_networks` is None, only networks on a GPU are moved. If there are none to move, the worker is unchanged.
     """

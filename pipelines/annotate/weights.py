@@ -43,10 +43,10 @@ def fetch(*recipes: Config) -> list[dict[str, Any]]:
 
 
 def check(recipe: Config, name: str) -> list[dict[str, Any]]:
-    """Checks that a recipe's weight files are on this machine and have the right tensor names and shapes.
+    """Checks that a recipe's weight files are on this machine, and returns a description of each network.
 
-    Returns a description of each network. Raises InputError with each wrong or missing file, and with the command that
-    downloads the weights of the recipe `name`.
+    Tensor names and shapes are checked for the networks that worldreel builds itself, and only the file format for the
+    others. Raises InputError if weights are wrong or missing. `name` is the recipe's name, for that message.
     """
     rows = []
     missing = []
@@ -74,9 +74,10 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
 
 
 def run_self_tests(recipe: AnnotateRecipe) -> None:
-    """Tests a recipe's networks on a synthetic scene, even if they have passed before, and prints each result.
+    """Tests the recipe's networks that have a self-test on a synthetic scene, and prints each result.
 
-    A network is skipped if it needs a GPU and this machine has none. Raises InputError for the first that fails.
+    Earlier passes are not reused. A network is skipped if it needs a GPU and this machine has none. Raises InputError
+    for the first that fails. Does nothing if self-tests are switched off.
     """
     if verdicts.is_switched_off():
         return

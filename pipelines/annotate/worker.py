@@ -194,7 +194,7 @@ class TaskRunner:
             source: The file or folder that the videos come from, in order to notice if its disk is unmounted.
             previous_cache_keys: With `--redo`, the cache keys of the existing labels, by the name of their setup.
             required_paths: The paths that every machine of the cluster must be able to read.
-            revisions: The hub revision of each network, so that all machines load the same weights.
+            revisions: The hub revisions for networks that specify none, so that all machines load the same weights.
             skipped_stages: The stages that are not loaded, because the videos bring their labels.
 
         Raises:

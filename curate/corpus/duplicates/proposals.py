@@ -45,10 +45,10 @@ def pair_with_group_leaders(group: np.ndarray, count: int) -> Pairs:
 
 
 def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.ndarray) -> Pairs:
-    """Proposes pairs of clips from different videos that may be duplicates, judging by tiny thumbnails (sketches).
+    """Proposes pairs of clips that may be duplicates, judging by tiny thumbnails (sketches).
 
     A pair needs a nearly identical frame, or similar frames and the same motion. `sketch_of` returns the thumbnails of
-    the clip with an index.
+    the clip with an index. Clips with the same value in `source`, which usually identifies the video, are not paired.
     """
     hits = _find_similar_frames(sketch_of, source)
     pairs = np.c_[hits["probe"] // _PROBES, hits["clip"]]
