@@ -344,7 +344,7 @@ class OpenBatch:
         return not (self.missing or self._packing or any(self._rows.values()))
 
     def pack_tasks(self, is_taken: Callable[[str], bool]) -> list[PendingTask]:
-        """Returns a list with the task that packs the batch's next shard, if all clips of that shard are finished.
+        """Returns a list with the task that packs the next shard, once its videos are cut and its clips are finished.
 
         A batch packs one shard at a time. `is_taken` says whether a shard name is already in use.
         """
@@ -419,9 +419,10 @@ class OpenBatch:
         return name, self._next_number[series]
 
     def _collect_shard_rows(self, keys: list[str], size: int) -> list[tuple[str, DraftRow]]:
-        """Collects the video key and index row of each clip for the next shard, or none if a clip is still unfinished.
+        """Collects the video key and index row of each clip for the next shard, or none if that shard is not ready.
 
-        The shard takes up to `size` clips of the videos `keys`, in order. Skipped clips do not count against that.
+        The shard takes up to `size` clips of the videos `keys`, in order. Skipped clips do not count against that. It
+        is ready once its videos are completely cut and its clips are finished.
         """
         rows: list[tuple[str, DraftRow]] = []
         for key in keys:

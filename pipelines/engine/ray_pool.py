@@ -89,8 +89,7 @@ class _Actor:
 class RayPool:
     """Runs workers on a Ray cluster. Each group of workers has one actor, which supervises their processes.
 
-    If the head is restarted, the cluster is a new one that knows nothing of these actors, and the pool starts them
-    there.
+    A restart of the head loses all actors. With a `ray://` address, the pool then reconnects and starts them again.
     """
 
     def __init__(self, address: str | None, workers: Sequence[Worker] = ()) -> None:

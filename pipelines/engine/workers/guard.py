@@ -312,7 +312,7 @@ class Guard:
         return None
 
     def _forward(self, call: Call, attempt: _Attempt) -> Failure | None:
-        """Passes a worker's inference request to the process with the shared networks, and sends the answer back.
+        """Has the process with the shared networks run an inference request, and tells the worker when it is done.
 
         If the request fails, the worker is killed, so that no labeling stage can ignore the failure.
         """

@@ -35,7 +35,7 @@ class RealWindows:
     """A test set for the geometry decoder, made of real videos that have ground truth.
 
     Their clips are cut into consecutive windows of the training length. The decoder's input is encoded from a window's
-    estimated labels, and its output is compared with the ground truth.
+    estimated labels or RGB frames, and its output is compared with the ground truth.
     """
 
     def __init__(self, dataset_folder: str, folder: str, patterns: Sequence[str], size: Size) -> None:

@@ -20,11 +20,11 @@ def frame_order(name: str) -> tuple[int, str]:
 
 
 def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
-    """Reads a camera trajectory from a TUM, KITTI or COLMAP text file, and returns every frame's world_from_cam.
+    """Reads a camera trajectory from a TUM, KITTI or COLMAP text file, and returns each pose as world_from_cam.
 
     TUM has lines of time, position and quaternion with the real part last. KITTI has the first three rows of
-    world_from_cam. COLMAP's `images.txt` has cam_from_world, which is sorted here by image name. Raises InputError for
-    other formats.
+    world_from_cam. COLMAP's `images.txt` has cam_from_world, which is sorted here by the last number in the image's
+    name. Raises InputError for other formats.
     """
     images = [match for line in tables.lines(uri) if (match := _COLMAP_IMAGE.match(line))]
     if images:

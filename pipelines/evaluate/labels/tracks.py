@@ -24,7 +24,7 @@ _MIN_SCALE_PIXELS = 100
 class GroundTruthTracks:
     """The ground-truth point tracks of a clip: 3-D positions, depths, pixel coordinates and visibility.
 
-    The world frame is that of the clip's first camera. Unknown values are NaN.
+    The world frame is that of the clip's first camera with a known pose. Unknown values are NaN.
     """
 
     p_world: Float64[np.ndarray, "T N 3"]

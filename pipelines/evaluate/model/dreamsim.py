@@ -74,7 +74,7 @@ class DreamSim(nn.Module):
     def __init__(self, folder: str | Path) -> None:
         """Loads DreamSim's three ViTs (DINO, CLIP and OpenCLIP), and merges its LoRA adapters into their weights.
 
-        Raises InputError if a ViT's weight file is missing or holds another network.
+        Raises InputError if a ViT's weight file is missing or unreadable.
         """
         super().__init__()
         folder = Path(folder)

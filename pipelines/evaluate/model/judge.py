@@ -31,7 +31,7 @@ _BACKBONES: dict[str, tuple[str, networks.View]] = {
 class MetricNetworkPaths:
     """The paths of the pretrained networks that the video metrics need: those of VBench, Inception (FID), I3D (FVD).
 
-    A metric is skipped if its path is None.
+    A metric is skipped if its path is still None after `with_fetched` has filled in the downloaded networks.
     """
 
     subject: str | None = None
