@@ -248,8 +248,9 @@ def choose_auto_recipe(
 def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
     """Downloads a network's weights if they are missing. Returns None on success, or why they are unavailable.
 
-    A temporary error is raised, because the dataset would otherwise keep a weaker recipe permanently. `dry_run` only
-    asks the hub whether it offers the weights.
+    They are unavailable if this machine is offline, or the download is denied. Other errors, such as a busy hub, are
+    raised, because the dataset would otherwise keep a weaker recipe permanently. `dry_run` only asks the hub whether it
+    offers the weights.
     """
     if weights.find(network) is not None:
         return None

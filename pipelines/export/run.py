@@ -145,7 +145,7 @@ def export_all(
         size: `source`, `stored`, or WIDTHxHEIGHT.
         motion: Whether `npz` files get flow, scene flow and tracks.
         redo: Whether to replace files that came from other options, another dataset, or an input that is now missing.
-        workers: The number of worker processes. The default is one per CPU core.
+        workers: The number of worker processes. The default is one per CPU core, as far as memory allows.
         address: The address of a Ray cluster. By default, the workers run on this machine.
 
     Raises:

@@ -154,7 +154,7 @@ class ExportUpdate:
     def _compare_with_existing(self, plan: _ExportPlan) -> None:
         """Finds out whether a clip's previously exported files can be reused, and stores the answer in `plan`.
 
-        It reads from storage, so several threads run it at once. An unreadable shard is reported in `plan.error`.
+        It reads from storage, so several threads may run it at once. An unreadable shard is reported in `plan.error`.
         """
         key = key_of(plan.first_id)
 

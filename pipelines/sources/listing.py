@@ -246,10 +246,10 @@ class Listing:
         *,
         import_labels: bool = True,
     ) -> None:
-        """Prepares a cached listing of the videos in `source`, which is not read until the first iteration.
+        """Prepares a cached listing of the videos in `source`, without reading it yet.
 
-        `recorded_keys` returns the keys of the videos that the dataset already has. The other arguments are passed on
-        to `entries`.
+        `recorded_keys` returns the `key`, `file_name` and `key_after_move` of each video that the dataset already has.
+        The other arguments are passed on to `entries`.
         """
         self._recorded = functools.cache(lambda: set(map(hash, recorded_keys())))
         self.source = source

@@ -120,7 +120,7 @@ def _find_texts(cell: Any, meaning: str, where: str) -> list[str | None]:
 def _parse_literal(text: str) -> Any:
     """Parses a table cell that holds a serialized list, dictionary or bytes, such as `['a', 'b']`.
 
-    Any other text is returned unchanged, and so is a structured JSON prompt.
+    Any other text is returned unchanged, and so are a list of numbers and a structured JSON prompt.
     """
     items = tables.parse_list(text)
     if items is not None and all(isinstance(item, str | list | dict | None) for item in items):

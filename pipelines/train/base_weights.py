@@ -27,7 +27,7 @@ def list_rows(recipe: TrainRecipe) -> list[dict[str, Any]]:
 def fetch(recipe: TrainRecipe) -> list[dict[str, Any]]:
     """Downloads the base model of a training recipe, and returns its row for the table of `tools weights`.
 
-    Raises InputError if the download fails or is incomplete.
+    A recipe that starts from random weights has no row. Raises InputError if the download fails or is incomplete.
     """
     base = recipe.model.base
     if not bases.is_published(base):

@@ -71,7 +71,7 @@ def publish(
         codec: How the labels are stored.
         private: Whether the repository on the hub must be private.
         redo: Whether to replace clips that came from another dataset, or from files that the dataset now lacks.
-        workers: The number of worker processes. The default is one per CPU core.
+        workers: The number of worker processes. The default is one per CPU core, as far as memory allows.
         address: The address of a Ray cluster, or None to work on this machine.
 
     Raises:

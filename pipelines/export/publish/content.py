@@ -44,7 +44,7 @@ def needs_conversion(row: IndexRow, codec: Codec) -> bool:
 
 
 def convert(folder: str, row: IndexRow, codec: Codec) -> Conversion:
-    """Re-encodes a stored clip for publishing, in `codec` and without the frames and labels that `curate` excluded.
+    """Re-encodes a stored clip for publishing, in `codec` and without the frames and labels that `--kept` excludes.
 
     Returns only the tar members and index columns that this changes.
     """

@@ -48,7 +48,7 @@ def write_shards(
         origin: The dataset to publish.
         planned: All output shards, including those that are up to date.
         published: The summary of the planned clips. Clips that fail are noted in it.
-        workers: The number of worker processes. The default is one per CPU core.
+        workers: The number of worker processes. The default is one per CPU core, as far as memory allows.
         address: The address of a Ray cluster, or None to work on this machine.
 
     Returns:

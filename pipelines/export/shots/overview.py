@@ -81,7 +81,7 @@ def make_overview(shot: Shot, max_frames: int) -> AnnotatedClip:
 def _collect_frame_arrays(clip: AnnotatedClip) -> dict[str, np.ndarray]:
     """Returns a clip's frames and labels by name, as arrays with one entry for each frame.
 
-    Missing labels, and the flow of the last frame, are filled with zeros.
+    The clip must have cameras and depth. Other missing labels, and the flow of the last frame, are filled with zeros.
     """
     assert clip.cameras and clip.depth  # noqa: PT018
     motion = clip.motion or Motion.of_masks(np.zeros(clip.shape, bool), "")

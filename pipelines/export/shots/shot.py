@@ -161,7 +161,7 @@ class Shot:
     def measure_seam(self, earlier: AnnotatedClip, later: AnnotatedClip) -> SeamMotion:
         """Computes the optical flow and scene flow from one clip's last frame to the next clip's first frame.
 
-        Both clips must come from `clips`, with at least the labels in `seam_motion.PARTS`.
+        Both clips must come from `clips`, undistorted and with at least the labels in `seam_motion.PARTS`.
         """
         index = [row["clip_id"] for row in self.world.rows].index(earlier.id)
         flow = self.world.flow_after(index)
