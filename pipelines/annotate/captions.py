@@ -177,7 +177,7 @@ def _create_pool(
 
 
 def _specify_worker(options: Options, label: Label, folder: str) -> Worker:
-    """Returns the specification of a worker process that loads its own copy of the captioning or embedding model."""
+    """Returns the specification of a worker process that captions or embeds clips, with the resources it needs."""
     model: Describer = getattr(options, label)
     return Worker(
         factory=f"{__name__}:ClipDescriber",

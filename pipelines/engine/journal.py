@@ -23,7 +23,10 @@ _MAX_LINES = 100_000
 
 
 class Journal:
-    """Buffers events, and appends them to a dataset's JSON Lines log. Storage errors delay the log, not the work."""
+    """Buffers events, and appends them to a dataset's JSON Lines log.
+
+    A storage error does not stop the work: up to `_MAX_LINES` events wait for the next flush, and later ones are lost.
+    """
 
     def __init__(self, out: str) -> None:
         self._out = out

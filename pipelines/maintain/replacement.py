@@ -66,7 +66,8 @@ def begin_run(target: Output, run: LabelingSetup) -> None:
     """Saves the settings of a labeling run, such as its recipe and stage versions, in the dataset folder.
 
     If the existing clips were labeled with other settings, they all count as outdated. If a run with other settings was
-    interrupted, its pending shards are discarded, and their videos are queued for labeling again.
+    interrupted, its pending shards are discarded. Their videos are labeled again, unless they are already finished
+    with the settings of `run`.
     """
     stored = DatasetContents(target)
     results: dict[str, RecordEntry | None] = {tars.RUN: tars.run_result(run)}

@@ -62,7 +62,7 @@ def _is_absent_from_disk(path: str) -> bool:
 
 
 def _list_names(folder: str) -> set[str] | None:
-    """Returns the names in a bucket folder (an empty set if it does not exist), or None if the listing fails."""
+    """Returns the non-hidden names in a bucket folder, or None if listing fails. A missing folder counts as empty."""
     try:
         return {name.rstrip("/") for name in files.list_folder(folder)}
     except files.NotFound:

@@ -86,7 +86,10 @@ def read_bytes(uri: Uri) -> bytes:
 
 
 def hash_content(uri: Uri) -> str:
-    """Returns a file's SHA-256 as hexadecimal digits. It reads in blocks, so the file can have any size."""
+    """Returns a file's SHA-256 as hexadecimal digits. It reads in blocks, so the file can have any size.
+
+    As everywhere in this package, `link/..` is shortened as text. Resolve a path first to follow such a symlink.
+    """
     with open_input(uri) as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 

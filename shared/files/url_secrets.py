@@ -37,7 +37,7 @@ _signed: dict[str, str] = {}
 
 
 def public(uri: str) -> str:
-    """Removes the login and any signature or token from a URL, so that it is safe to store and print.
+    """Removes a URL's login, signature and tokens before it is stored or printed. A secret in its path stays.
 
     Query parameters that are known to be harmless stay. Unknown ones are replaced by their hash, so that the URLs of
     different videos remain different.

@@ -89,7 +89,7 @@ class LabelFile:
         """Returns the region of the video's frames that the imported labels cover, as left, top, width and height.
 
         The unit is pixels of the video. The region is the whole frame, except that MegaSaM crops its right and bottom.
-        Raises InputError if the labeled images and the video differ in their aspect ratio.
+        Raises InputError if the labeled images have a known size, and clearly another aspect ratio than the video.
         """
         height, width = video_size
         if self.size and not image_geometry.can_be_resized(video_size, self.size, _ROUNDING_PX.get(self.format, 1)):

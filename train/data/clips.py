@@ -253,7 +253,7 @@ def load_clips(
 
     Args:
         splits: The splits to use, such as "train".
-        partial_clips: Whether to also use clips of which `curate` excluded some labels.
+        partial_clips: Whether to also use frames that `curate` rejected, if the needed labels are reliable there.
         min_frames: The shortest frame range of a partly usable clip that counts.
         needs: The alternative sets of labels that make a frame usable. A clip without such frames stays in the index,
             with a length of 0.

@@ -89,7 +89,8 @@ class Health(BaseModel):
     def is_spike(self, norm: float, factor: float | None) -> bool:
         """Returns whether a gradient norm exceeds `factor` times the recent median. Call it once for each step.
 
-        After `MAX_SPIKES` spikes in a row, the median is measured anew, unless the run has diverged.
+        There is no spike until `WINDOW` norms have been recorded. After `MAX_SPIKES` spikes in a row, the median is
+        measured anew, unless the run has diverged.
         """
         is_spike = factor is not None and len(self.norms) >= WINDOW and norm > factor * median_low(self.norms)
         self.num_spikes = self.num_spikes + 1 if is_spike else 0

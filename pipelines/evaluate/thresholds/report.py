@@ -97,7 +97,7 @@ def format_report(
     criteria = [] if reference.rule is None else reference.rule.criteria
     criteria = [criterion for criterion in criteria if any(criterion.metric in clip for clip in reference.errors)]
     if criteria:
-        labels = _count_labels(judged, reference, recipe)
+        labels = _count_labels(judged, reference)
         sections += [
             "## Each label",
             tables.markdown(("label", "passed that are right", "right that passed"), labels),
@@ -146,8 +146,8 @@ def _auc(right_scores: np.ndarray, wrong_scores: np.ndarray) -> float | None:
     return float(stats.mannwhitneyu(right_scores, wrong_scores, method="asymptotic")[0]) / pairs if pairs else None
 
 
-def _count_labels(judged: JudgedTable, reference: ReferenceVerdicts, recipe: CurateRecipe) -> Iterator[Sequence[str]]:
-    """Yields a table row for each kind of label, with the precision and recall of curation's decision to use it."""
+def _count_labels(judged: JudgedTable, reference: ReferenceVerdicts) -> Iterator[Sequence[str]]:
+    """Yields a table row for each measured label, with the precision and recall of curation's decision to use it."""
     assert reference.rule is not None
     clips = [reference.rule.labels(errors) for errors in reference.errors]
     for label, is_usable in zip(LABELS, judged.is_usable().T):

@@ -43,7 +43,7 @@ def write(samples: Iterable[Batch], config: LatentConfig, run_folder: AnyPath) -
 
 
 def _visualize_targets(batch: Batch, config: LatentConfig) -> Iterator[_Target]:
-    """Yields a color image and the loss weights of each training target, for the middle frame of one sample."""
+    """Yields a color image and the loss weights of the video and its dense labels, at one frame of one sample."""
     key = batch.key_depth.shape[1] // 2
     rgb = batch.rgb[:, key * KEY_STRIDE].numpy()
     depth = batch.key_depth[:, key].numpy()
