@@ -84,7 +84,7 @@ def read_index_rows(dataset_folder: str, wanted: Iterable[Mapping[str, Any]]) ->
     folder = shards.folder_of(dataset_folder)
     for shard, clip_ids in by_shard.items():
         if files.exists(files.join(folder, shard)):
-            (index,) = shards.iter_index(files.join(folder, shard))
+            index = shards.read_stored_index(files.join(folder, shard))
             for clip_id in clip_ids:
                 matches = _with_id(index, clip_id).to_pylist()
                 if matches:

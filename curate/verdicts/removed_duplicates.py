@@ -3,10 +3,12 @@
 The removed frames are gone, so only the selection remembers them.
 """
 
+import pyarrow as pa
 import pyarrow.compute as pc
 
 from ...shared import shards
-from ...shared.shards.selection import DUPLICATE_OF_REMOVED, has_selection, iter_row_groups
+from ...shared.shards import removals
+from ...shared.shards.selection import DUPLICATE_OF, DUPLICATE_OF_REMOVED, has_selection, iter_row_groups
 
 
 def read(dataset_folder: str) -> dict[str, str]:
@@ -17,13 +19,17 @@ def read(dataset_folder: str) -> dict[str, str]:
     if not has_selection(dataset_folder):
         return {}
 
+    # An interrupted `remove` may not have reworded the reasons of the duplicates.
+    unchanged_reasons = pa.array([DUPLICATE_OF + clip_id for clip_id in removals.clip_ids(dataset_folder)], pa.string())
+
     originals = {}
     for rows in iter_row_groups(dataset_folder, ["clip_id", "reasons"]):
         reasons = rows["reasons"].flatten()
-        is_duplicate = pc.starts_with(reasons, DUPLICATE_OF_REMOVED)  # pyright: ignore[reportAttributeAccessIssue]
+        is_reworded = pc.starts_with(reasons, DUPLICATE_OF_REMOVED)  # pyright: ignore[reportAttributeAccessIssue]
+        is_duplicate = pc.or_(is_reworded, pc.is_in(reasons, unchanged_reasons))  # pyright: ignore[reportAttributeAccessIssue]
         duplicates = rows["clip_id"].take(rows["reasons"].value_parent_indices().filter(is_duplicate))
         for duplicate, reason in zip(duplicates.to_pylist(), reasons.filter(is_duplicate).to_pylist()):
-            originals[duplicate] = reason.removeprefix(DUPLICATE_OF_REMOVED)
+            originals[duplicate] = reason.removeprefix(DUPLICATE_OF_REMOVED).removeprefix(DUPLICATE_OF)
     if not originals:
         return {}
 

@@ -261,7 +261,7 @@ class _IndexWriter:
 
     def _add_licence(self, folder: str, shard: str, changes: dict[str, dict[str, Any]]) -> None:
         """Adds the model's licence to the pending index update of each clip, besides the licences that the clip has."""
-        (index,) = shards.iter_index(files.join(folder, f"{shard}.tar"), ["clip_id", "annotator_licences"])
+        index = shards.read_stored_index(files.join(folder, f"{shard}.tar"), ["clip_id", "annotator_licences"])
         for row in index.to_pylist():
             if row["clip_id"] in changes:
                 licences = {*(row["annotator_licences"] or ()), self._model.terms()}

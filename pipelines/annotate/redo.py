@@ -63,7 +63,7 @@ def reuse(
         but the recipe now asks for lossless labels. The clip gets back a caption or embedding that was added
         after labeling, if that is still valid.
     """
-    index = shards.read_index(tar)
+    index = shards.read_stored_index(tar)
     (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
     is_too_lossy = recipe.store.codec == "plain" and any(part["name"].endswith(".wrz") for part in row["parts"])
     read_stored_labels = None if is_too_lossy else functools.partial(shards.read_clip, shards.folder_of(tar), row)

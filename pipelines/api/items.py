@@ -26,6 +26,7 @@ from ...shared.shards.kept import (
     read_weighted,
     sampling_weights,
 )
+from ...shared.shards.removals import removed_uri
 from ...shared.shards.row_types import ClipRow, with_columns
 from ...shared.shards.selection import check_current, in_shards, iter_row_groups, read_schema, selection_uri
 
@@ -80,7 +81,7 @@ class ItemReader:
         self._has_weights = weights
         self._pixels = PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
-        self._identity = files.identity(selection_uri(out))
+        self._identity = self._identify_selection()
 
         self.frames: int = frames or self._find_shortest_length()
         self.counts: list[int] = []
@@ -102,9 +103,9 @@ class ItemReader:
 
         `groups` chooses the row groups and their order, by default all. Raises InputError if the file has changed.
         """
-        if files.identity(selection_uri(self._dataset_folder)) != self._identity:
+        if self._identify_selection() != self._identity:
             raise InputError(
-                f"{self._dataset_folder}: was curated again after this dataset object was created. "
+                f"{self._dataset_folder}: was curated again after this dataset object was created, or lost clips. "
                 "Create the object again."
             )
         for kept in self._kept_rows(groups):
@@ -137,6 +138,11 @@ class ItemReader:
         if weights is not None:
             arrays.update(self._resize_loss_weights(weights))
         return item | {name: torch.tensor(array) for name, array in arrays.items()}
+
+    def _identify_selection(self) -> list[str]:
+        """Returns a value that changes when the dataset is curated again, or when a removal is logged."""
+        uris = (selection_uri(self._dataset_folder), removed_uri(self._dataset_folder))
+        return [files.identity(uri) for uri in uris if files.exists(uri)]
 
     def _find_shortest_length(self) -> int:
         """Returns the default number of frames per sample: the length of the shortest clip that `curate` kept in full.

@@ -20,6 +20,7 @@ from ...annotate.ingest import cut_list
 from ...shared import files
 from ...shared.config import digest
 from ...shared.files import local_copy
+from ...shared.shards import removals
 from ...shared.shards.index import SCORE
 from ...shared.shards.row_types import ColumnValues
 from ..sources import Entry
@@ -78,7 +79,9 @@ def find_waiting(dataset_folder: str, clip_id: str | None) -> str | None:
     """Finds the file of a labeled clip that is not yet in a shard. If `clip_id` is None, any such clip will do."""
     folders = filter(files.exists, artifacts_folders(dataset_folder))
     waiting = (uri for folder in folders for uri in files.list_files(folder, (".clip",)))
-    return next((uri for uri in waiting if clip_id is None or _file_name(uri) == f"{clip_id}.clip"), None)
+    removed_names = {f"{removed_id}.clip" for removed_id in removals.clip_ids(dataset_folder)}
+    wanted = (uri for uri in waiting if _file_name(uri) not in removed_names)
+    return next((uri for uri in wanted if clip_id is None or _file_name(uri) == f"{clip_id}.clip"), None)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -60,7 +60,7 @@ def summarize_rows(rows: Sequence[Mapping[str, Any]]) -> Sums:
 
 def read(tar: str) -> Sums:
     """Sums the index of the tar at this URI."""
-    (table,) = shards.iter_index(tar, COLUMNS)
+    table = shards.read_stored_index(tar, COLUMNS)
     return summarize_rows(table.to_pylist())
 
 

@@ -42,7 +42,7 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
     shards_folder = shards.folder_of(copy_folder)
     for name in current.list_current(shards_folder):
         tar = files.join(shards_folder, f"{name}.tar")
-        (index,) = shards.iter_index(tar, ["clip_id", "licence"])
+        index = shards.read_stored_index(tar, ["clip_id", "licence"])
         for row in index.to_pylist():
             is_removed = row["clip_id"] in origin.removed_ids
             is_relicensed = origin.licences.get(row["clip_id"], row["licence"]) != row["licence"]

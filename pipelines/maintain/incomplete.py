@@ -120,7 +120,7 @@ def _read_remaining_rows(index: str, tar: str) -> list[IndexRow]:
     """The rows of an incomplete shard, from whichever of its two files is left."""
     if not files.exists(index) and not files.exists(tar):
         return []
-    (table,) = shards.iter_index(tar, ["clip_id", "status", "source"])
+    table = shards.read_stored_index(tar, ["clip_id", "status", "source"])
     return table.to_pylist()
 
 
@@ -144,7 +144,7 @@ def _count_clips(stored: DatasetContents, key: str) -> int:
     tar = stored.target.uri(stored.target.results[key].files[1])
     with contextlib.suppress(InputError):  # a damaged tar holds nothing to keep
         if files.exists(tar):
-            return sum(map(len, shards.iter_index(tar, ["clip_id"])))
+            return len(shards.read_stored_index(tar, ["clip_id"]))
     return 0
 
 

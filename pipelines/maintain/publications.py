@@ -46,5 +46,5 @@ def discard_unfinished(folder: str, removed_ids: set[str]) -> None:
 def _holds_any(target: Output, key: str, clip_ids: set[str]) -> bool:
     """Returns whether the published shard `key` holds one of these clips. An entry without a tar holds none."""
     tars = [target.uri(name) for name in target.results[key].files if name.endswith(".tar")]
-    tables = (table for tar in tars for table in shards.iter_index(tar, ["clip_id"]))
+    tables = (shards.read_stored_index(tar, ["clip_id"]) for tar in tars)
     return any(clip_ids.intersection(table["clip_id"].to_pylist()) for table in tables)

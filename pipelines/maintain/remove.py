@@ -178,8 +178,8 @@ def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
 def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Matches) -> None:
     """Adds the deletion of the matched videos and clips to `edit`, a pending change of the dataset.
 
-    It also lists them in the blocklist `removed.jsonl` at once, before anything is deleted, so that they are never
-    labeled again.
+    It also lists them in the blocklist `removed.jsonl` at once, before anything is deleted, so that no reader
+    delivers them, and they are never labeled again.
     """
     hashes = VideoHashCache(stored.out)
     removals = list[Removal]()
@@ -226,17 +226,17 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
 def _updating_selection(dataset_folder: str, clip_ids: set[str]) -> Iterator[None]:
     """Keeps the curated training selection consistent while clips are deleted from the shards.
 
-    On entry, it drops the clips from the selection and the report, so that no training run samples them. On exit, it
-    points the remaining clips to their rewritten tars.
+    On entry, it drops the clips from the selection and the report. On exit, it points the remaining clips to their
+    rewritten tars.
     """
     if not selection.has_selection(dataset_folder):
         yield
         return
 
     with selection.write(dataset_folder) as target:
-        selected = selection.read_selection(dataset_folder, ["clip_id"])
+        selected = selection.iter_row_groups(dataset_folder, ["clip_id"], with_removed=True)
         stale_report_keys = gallery.keys_of(target, clip_ids)
-        if selected is not None and not clip_ids.isdisjoint(selected["clip_id"].to_pylist()):
+        if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
             stale_report_keys.append("report/index.html")
         target.commit(dict.fromkeys(stale_report_keys))
         selection.drop_clips(dataset_folder, clip_ids)

@@ -110,7 +110,7 @@ class ShardRewriter:
         """
         name = current.name_of(change.result) or ""
         index_file, tar_file = change.result.files
-        rows = shards.read_index(self._target.uri(tar_file)).to_pylist()
+        rows = shards.read_stored_index(self._target.uri(tar_file)).to_pylist()
         kept_rows = [row for row in rows if row["clip_id"] not in change.dropped]
         if not kept_rows:
             return None

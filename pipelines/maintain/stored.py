@@ -246,7 +246,7 @@ class DatasetContents(Tars):
         """
         keys = [key for key in self.by_batch.get(batch, ()) if self.target.is_whole(self.target.results[key])]
         uris = [self.target.uri(self.target.results[key].files[1]) for key in keys]
-        tables = files.for_each(lambda uri: next(shards.iter_index(uri, _COLUMNS)), uris)
+        tables = files.for_each(lambda uri: shards.read_stored_index(uri, _COLUMNS), uris)
 
         rows: list[StoredRow] = []
         for key, table in zip(keys, tables):

@@ -10,7 +10,7 @@ from .artifacts import read_artifact, read_artifact_row, write_artifact
 from .current import folder_of
 from .index import FORMAT, INDEX, SCORE
 from .members import Members, decode, encode, seal, unseal
-from .reading import iter_index, read_clip, read_clips, read_index, read_members, tar_sha256, verify
+from .reading import iter_index, read_clip, read_clips, read_index, read_members, read_stored_index, tar_sha256, verify
 from .rows import index_row, motion_columns
 from .tars import index_plain_tar
 from .writing import add_shard, amend, edit_index, update_index, write_shard
@@ -37,6 +37,7 @@ __all__ = [
     "read_clips",
     "read_index",
     "read_members",
+    "read_stored_index",
     "seal",
     "tar_sha256",
     "unseal",

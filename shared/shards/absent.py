@@ -22,10 +22,10 @@ def warn_of_missing_files(listing: ShardListing, selected: Mapping[str, int] | N
     if message := describe(listing, selected):
         if not listing.present:
             raise InputError(message)
-        _warn_once(message)
+        warn_once(message)
 
     if unindexed := [name for name, shard in listing.present.items() if not shard.has_index]:
-        _warn_once(
+        warn_once(
             f"{listing.folder}: lacks the index of {number(len(unindexed), 'tar')}, "
             f"such as {unindexed[0]}.parquet. Their clips can be "
             "read, but without embeddings or later changes to their captions and splits. "
@@ -83,6 +83,6 @@ def _count_clips(index: str) -> int:
 
 
 @functools.lru_cache(maxsize=16)
-def _warn_once(sentence: str) -> None:
+def warn_once(sentence: str) -> None:
     """Logs a warning only once, although a command lists its shards several times."""
     log.warning(terminal.plain(sentence))

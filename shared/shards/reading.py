@@ -10,7 +10,7 @@ import pyarrow as pa
 from .. import files, output
 from ..clip import AnnotatedClip
 from ..errors import InputError
-from . import absent, current, lone_tars
+from . import absent, current, lone_tars, removals
 from .current import CurrentShard, folder_of, split_uri, uris_of
 from .index import INDEX, VERSION, without_secrets
 from .index_file import SHA256_KEY, read_index_metadata, read_table
@@ -38,7 +38,8 @@ def read_index(shards_uri: files.Uri) -> pa.Table:
 def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) -> Iterator[pa.Table]:
     """Yields the index table of one shard after the other, so that the whole index need not fit into memory.
 
-    If some tars are missing, it warns and yields the other shards.
+    If some tars are missing, it warns and yields the other shards. It also leaves out, with a warning, the clips that
+    an unfinished `worldreel remove` has not deleted yet.
 
     Args:
         shards_uri: A folder of shards, a dataset folder, or one tar.
@@ -49,12 +50,38 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
             index has a newer format.
     """
     folder, name = split_uri(shards_uri)
-    if name is not None:
-        tar, index = uris_of(folder, name)
-        has_index = files.exists(index)
-        yield _read_rows(CurrentShard(index if has_index else tar, "", has_index), columns)
-        return
+    dataset_folder = current.locate(folder)[0]
+    removed_ids = removals.clip_ids(dataset_folder)
+    read_columns = [*columns, *removals.COLUMNS] if removed_ids and columns is not None else columns
+    if name is None:
+        tables = _iter_stored_indexes(shards_uri, folder, read_columns)
+    else:
+        tables = [read_stored_index(shards_uri, read_columns)]
 
+    for table in tables:
+        if removed_ids and (is_removed := removals.mark_rows(table, removed_ids)).any():
+            absent.warn_once(
+                f"{dataset_folder}: still stores removed clips, because `worldreel remove` has not finished. "
+                "They are left out. To delete them, repeat that command; removed.jsonl lists what it was given."
+            )
+            table = table.filter(~is_removed)
+        yield _select(table, columns)
+
+
+def read_stored_index(tar_uri: files.Uri, columns: Collection[str] | None = None) -> pa.Table:
+    """Reads the index of one tar as it is stored, including any clips that `worldreel remove` has yet to delete.
+
+    This is for code that maintains shards. Code that delivers clips must use `iter_index`.
+    """
+    folder, name = split_uri(tar_uri)
+    assert name is not None
+    tar, index = uris_of(folder, name)
+    has_index = files.exists(index)
+    return _read_rows(CurrentShard(index if has_index else tar, "", has_index), columns)
+
+
+def _iter_stored_indexes(shards_uri: files.Uri, folder: str, columns: Collection[str] | None) -> Iterator[pa.Table]:
+    """Yields the stored index of each current shard in `folder`. `shards_uri` is the path that the user gave."""
     listing = current.list_shards(folder)
     absent.warn_of_missing_files(listing)
     if not listing.present and output.kind_of(current.locate(folder)[0]) is None:
@@ -71,7 +98,10 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
 def _read_rows(shard: CurrentShard, columns: Collection[str] | None) -> pa.Table:
     if shard.has_index:
         return read_table(shard.index, columns)
-    table = without_secrets(lone_tars.rebuild_index(shard.index))
+    return _select(without_secrets(lone_tars.rebuild_index(shard.index)), columns)
+
+
+def _select(table: pa.Table, columns: Collection[str] | None) -> pa.Table:
     return table if columns is None else table.select([name for name in table.column_names if name in columns])
 
 

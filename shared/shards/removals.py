@@ -1,14 +1,25 @@
-"""Reads removed.jsonl, in which `worldreel remove` logs the videos and clips that it has deleted from a dataset."""
+"""Reads removed.jsonl, in which `worldreel remove` logs videos and clips before it deletes them from a dataset.
 
+Deleting can take hours, and may be interrupted. The readers of the index and of the selection therefore leave out the
+logged clips, so that a removal holds from the moment it is logged.
+"""
+
+import codecs
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, TypeVar
+
+import numpy as np
+import pyarrow as pa
+from jaxtyping import Bool
 
 from .. import files
 from ..errors import InputError
 from ..files import url_secrets
 
 T = TypeVar("T")
+COLUMNS = ("clip_id", "num_frames")
+"""The columns by which `mark_rows` recognizes a removed clip."""
 
 
 def removed_uri(dataset_folder: str) -> str:
@@ -21,7 +32,7 @@ def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
     Raises InputError for a line that cannot be parsed.
     """
     uri = removed_uri(dataset_folder)
-    lines = files.read_bytes(uri).splitlines() if files.exists(uri) else []
+    lines = files.read_bytes(uri).removeprefix(codecs.BOM_UTF8).splitlines() if files.exists(uri) else []
     removals = []
     for number, line in enumerate(lines, 1):
         try:
@@ -43,3 +54,19 @@ def clip_ids(dataset_folder: str) -> set[str]:
 def videos(dataset_folder: str) -> set[str]:
     """Returns the paths of the videos that were removed, or that a removed clip came from."""
     return set(read(dataset_folder, lambda removal: url_secrets.public(removal["video"])))
+
+
+def video_hashes(dataset_folder: str) -> set[str]:
+    """Returns the SHA-256 of each video that was removed as a whole, as far as it is known."""
+    hashes = read(dataset_folder, lambda removal: None if removal.get("clip") else removal.get("sha256"))
+    return set(filter(None, hashes))
+
+
+def mark_rows(rows: pa.Table | pa.RecordBatch, removed_ids: Container[str]) -> Bool[np.ndarray, " N"]:
+    """Marks the rows of removed clips in an index or a selection, which must have the `COLUMNS`.
+
+    A row without frames is never marked. It reports a video that could not be read, and its ID comes from the path
+    alone, where the user may since have put another file.
+    """
+    clips = zip(rows["clip_id"].to_pylist(), rows["num_frames"].to_pylist())
+    return np.array([clip_id in removed_ids and bool(num_frames) for clip_id, num_frames in clips], bool)

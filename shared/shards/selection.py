@@ -2,6 +2,8 @@
 
 The table says which clips are kept, how often they are sampled, and why the others are dropped. Parquet is imported
 where it is used, so that commands and workers that need no selection start faster.
+
+The readers leave out the clips that `worldreel remove` has logged, even if it did not get to rewrite the table.
 """
 
 import functools
@@ -27,7 +29,7 @@ from ..labels.exclusions import Frames as Frames
 from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
-from . import absent, current, exclusion_columns, memo
+from . import absent, current, exclusion_columns, memo, removals
 from .index import PARTS, VERSION, WORDS, distinct_texts, without_secrets
 from .row_types import SelectionRow
 
@@ -282,7 +284,10 @@ def read_selection(dataset_folder: str | Path, columns: list[str] | None = None)
     if not has_selection(dataset_folder):
         return None
     with _open_selection(dataset_folder) as selection:
-        return without_secrets(selection.read(columns or SELECTION.names))
+        table = selection.read(columns or SELECTION.names)
+        if removed_ids := removals.clip_ids(str(dataset_folder)):
+            table = table.filter(~removals.mark_rows(selection.read(removals.COLUMNS), removed_ids))
+    return without_secrets(table)
 
 
 def read_split_keys(dataset_folder: str) -> pa.Table:
@@ -294,25 +299,34 @@ def read_split_keys(dataset_folder: str) -> pa.Table:
 
 
 def iter_selection(dataset_folder: str, columns: Sequence[str]) -> Iterator[list[SelectionRow]]:
-    """Yields the rows of the selection, 1000 at a time, with those of these columns that it has."""
-    with _open_selection(dataset_folder) as selection:
-        for batch in selection.iter_batches(1000, columns=columns):
-            yield without_secrets(pa.Table.from_batches([batch])).to_pylist()
+    """Yields the rows of the selection, up to 1000 at a time, with those of these columns that it has."""
+    for rows in iter_row_groups(dataset_folder, columns):
+        for first in range(0, len(rows), 1000):
+            yield without_secrets(pa.Table.from_batches([rows.slice(first, 1000)])).to_pylist()
 
 
 def iter_row_groups(
-    dataset_folder: str, columns: Sequence[str] | None = None, groups: Iterable[int] | None = None
+    dataset_folder: str,
+    columns: Sequence[str] | None = None,
+    groups: Iterable[int] | None = None,
+    *,
+    with_removed: bool = False,
 ) -> Iterator[pa.RecordBatch]:
     """Yields the row groups of a dataset's selection.parquet one at a time.
 
-    `groups` and `columns` limit what is read (None: all). Columns that the file lacks are ignored.
+    `groups` and `columns` limit what is read (None: all). Columns that the file lacks are ignored. `with_removed`
+    includes the rows that `worldreel remove` has yet to delete.
     """
+    removed_ids = set() if with_removed else removals.clip_ids(dataset_folder)
     with _open_selection(dataset_folder) as selection:
         if groups is None:
             groups = range(selection.num_row_groups)
         for group in groups:
             # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
             table = selection.read_row_group(group, columns, use_threads=False)
+            if removed_ids:
+                clips = selection.read_row_group(group, removals.COLUMNS, use_threads=False)
+                table = table.filter(~removals.mark_rows(clips, removed_ids))
             yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
 
 
@@ -419,7 +433,7 @@ def update_clip_locations(dataset_folder: str) -> None:
 
     @functools.lru_cache(maxsize=64)  # the rows of a shard follow each other
     def read_parts(name: str) -> dict[str, Any]:
-        (index,) = shards.iter_index(files.join(folder, f"{name}.tar"), ("clip_id", "parts"))
+        index = shards.read_stored_index(files.join(folder, f"{name}.tar"), ("clip_id", "parts"))
         return dict(zip(index["clip_id"].to_pylist(), index["parts"].to_pylist()))
 
     def relocate(row: dict[str, Any]) -> dict[str, Any]:
@@ -442,6 +456,6 @@ def _rewrite(dataset_folder: str, change: Callable[[pa.Table], pa.Table]) -> Non
     """Rewrites a dataset's selection.parquet, if it has one, by applying `change` to each row group."""
     if not has_selection(dataset_folder):
         return
-    tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(dataset_folder))
+    tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(dataset_folder, with_removed=True))
     schema = read_schema(dataset_folder)
     write_selection(dataset_folder, filter(len, tables), schema, as_edited=is_edited(dataset_folder))

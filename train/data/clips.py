@@ -2,6 +2,7 @@
 
 import hashlib
 import logging
+import posixpath
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +18,7 @@ from ...shared import files
 from ...shared.errors import InputError, StorageError
 from ...shared.files import stamps
 from ...shared.process import terminal
+from ...shared.shards import current, removals
 from ...shared.shards import selection as selections
 from ...shared.shards.distinct_rows import map_rows
 from ...shared.shards.exclusion_columns import fingerprints, map_unusable_labels
@@ -91,6 +93,7 @@ class Selection:
                 `unlink_shared_file` once all ranks have opened the selection.
         """
         self._absent = absent
+        self._removed_ids: set[str] = set()
         self.uri = ""
         self._file = None
         self._elsewhere = shards_elsewhere
@@ -112,11 +115,21 @@ class Selection:
         self.metadata: Mapping[bytes, bytes] | None = schema.metadata
         self._schema = stored_schema(schema, self.uri)
         self.num_rows = self._parquet().metadata.num_rows
+        self._removed_ids = self._find_removed_ids()
 
         if is_shared and self.num_rows >= MIN_SHARED_ROWS:
             self._shared_table = self._map_shared_copy()
         if self._shared_table is None and self.num_rows <= MAX_ROWS_IN_MEMORY:
             self._own_table = self._parquet().read(self._schema.names).cast(self._schema)
+
+    def _find_removed_ids(self) -> set[str]:
+        """Returns the IDs that `worldreel remove` has logged in the datasets whose shards the selection names."""
+        folders = {posixpath.dirname(files.absolute(self.uri))}
+        if self._elsewhere:
+            tars = self._parquet().read(["shard"])["shard"].unique().drop_null().to_pylist()
+            other_folders = {posixpath.dirname(tar) for tar in tars if posixpath.isabs(tar) or "://" in tar}
+            folders |= {current.locate(folder)[0] for folder in other_folders}
+        return {clip_id for folder in folders for clip_id in removals.clip_ids(folder)}
 
     def unlink_shared_file(self) -> None:
         """Makes sure that no temporary file remains, however the run ends. The selection stays readable."""
@@ -153,10 +166,12 @@ class Selection:
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
         """Yields all rows of the clip table as Arrow batches, with `columns` and the columns for sampling weights.
 
-        Columns that the table lacks are left out. Clips in missing shards get the sampling weight 0. A shard path
-        outside the dataset folder raises InputError, unless `shards_elsewhere` allows it.
+        Columns that the table lacks are left out. Removed clips and those in missing shards get the sampling weight 0.
+        A shard path outside the dataset folder raises InputError, unless `shards_elsewhere` allows it.
         """
         required_columns = (*WEIGHTING, "shard") if self._absent else WEIGHTING
+        if self._removed_ids:
+            required_columns = (*required_columns, *removals.COLUMNS)
         columns = [name for name in dict.fromkeys((*columns, *required_columns)) if name in self._schema.names]
         if self._table is not None:
             batches = iter(self._table.select(columns).to_batches())
@@ -166,6 +181,8 @@ class Selection:
         for batch in batches:
             if self.uri and not self._elsewhere:
                 check_paths(pa.Table.from_batches([batch]), self.uri)
+            if self._removed_ids:
+                batch = _without_weight(batch, removals.mark_rows(batch, self._removed_ids))
             yield _without_weight(batch, selections.in_shards(batch, self._absent)) if self._absent else batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:

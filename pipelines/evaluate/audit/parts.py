@@ -68,7 +68,7 @@ class AuditPart:
             return
 
         folder = shards.folder_of(self.source)
-        for row in shards.read_index(files.join(folder, self.place)).to_pylist():
+        for row in shards.read_stored_index(files.join(folder, self.place)).to_pylist():
             if row["clip_id"] in self.clip_ids:
                 columns = {name: row[name] for name in ("dataset", "annotator_licences")}
                 yield f"{row['shard']}/{row['clip_id']}", columns, partial(shards.read_clip, folder, row)

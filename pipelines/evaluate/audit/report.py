@@ -71,7 +71,7 @@ def write(target: Output, audited: Sequence[AuditPart], extent: str) -> tuple[Su
     fingerprint = digest([extent, *(part.fingerprint for part in audited)])
 
     staging = target.staging()
-    indexes = (shards.read_index(target.uri(f"{part.key}.tar")) for part in audited)
+    indexes = (shards.read_stored_index(target.uri(f"{part.key}.tar")) for part in audited)
     selection.write_selection(staging, (_build_selection_rows(index, summary, verdicts) for index in indexes))
     target.put(selection.FILE_NAME, fingerprint, output.staged_files(staging))
 

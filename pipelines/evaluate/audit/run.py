@@ -114,7 +114,7 @@ def _check_repaired_clips_stay(
         sampled = {name for part in planned_parts for name in (part.place, *part.clip_ids)}
         if origin is not None:
             sampled |= origin.removed_ids  # these clips are meant to go
-        rows = (row for tar in replaced_tars for row in shards.read_index(tar).to_pylist())
+        rows = (row for tar in replaced_tars for row in shards.read_stored_index(tar).to_pylist())
         if any(sampled.isdisjoint((row["clip_id"], row["source"])) for row in rows):
             raise InputError(
                 f"{repair_output.folder}: holds clips outside this sample, which would be deleted. "

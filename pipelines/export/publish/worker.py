@@ -104,7 +104,7 @@ class Publisher:
         Its caption, licences and split are updated from its current index row, `row`. Raises InputError if the
         published labels are outdated.
         """
-        index = shards.read_index(tar)
+        index = shards.read_stored_index(tar)
         position = index["clip_id"].to_pylist().index(row["clip_id"])
         (published_row,) = index.slice(position, 1).to_pylist()
         if published_row["work_key"] != row["work_key"]:

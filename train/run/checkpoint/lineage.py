@@ -250,6 +250,6 @@ def _read_licences(folder: str) -> Iterator[tuple[str, Terms]]:
 
 
 def _read_shard_licences(tar: str) -> list[tuple[str, Terms]]:
-    (index,) = shards.iter_index(tar, _COLUMNS)
+    index = shards.read_stored_index(tar, _COLUMNS)
     rows = (row for row in index.to_pylist() if row["status"] == "annotated")
     return [(row["clip_id"], (row["licence"] or "", tuple(row["annotator_licences"] or ()))) for row in rows]
