@@ -27,6 +27,8 @@ from .stored import DatasetContents, StoredRow, StoredVideo
 
 _MAX_SHOWN = 20
 """The number of removed videos that the command lists."""
+_MIN_PREFIX_LENGTH = 8
+"""Among 400,000 clips, a mistyped name of so many hexadecimal digits begins an ID in one of 10,000 cases."""
 
 
 @dataclass(kw_only=True)
@@ -143,7 +145,7 @@ def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
 def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]:
     """Expands abbreviated clip IDs, as git does with short hashes, and returns {prefix: full ID}.
 
-    `names` may also contain file paths, which are skipped.
+    `names` may also contain file paths, which are skipped. Raises InputError for a prefix that could mean a video.
     """
     blocklist = Blocklist(stored.out)
     prefixes = [name for name in names if not os.path.lexists(name) and files.absolute(name) not in blocklist.places]
@@ -154,7 +156,21 @@ def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]
     clip_ids = read_removed_ids(stored.out)
     clip_ids.update(row["clip_id"] for video in stored.videos() for row in stored.rows(video))
     expanded = {prefix: expand_prefix(prefix, clip_ids) for prefix in sorted(prefixes) if prefix not in clip_ids}
-    return {prefix: clip_id for prefix, clip_id in expanded.items() if clip_id != prefix}
+    full_ids = {prefix: clip_id for prefix, clip_id in expanded.items() if clip_id != prefix}
+
+    known_paths = [*(video.entry.uri for video in stored.videos()), *blocklist.places, *os.listdir()]
+    for prefix in full_ids:
+        if _could_name_video(prefix, known_paths):
+            raise InputError(
+                f"{prefix}: could be the name of a video or the beginning of a clip's ID, so nothing was removed. "
+                f"Give the video's path or the whole ID, as {messages.command('clips', stored.out)} prints them."
+            )
+    return full_ids
+
+
+def _could_name_video(name: str, known_paths: list[str]) -> bool:
+    """Tells whether a name is short like `a001`, is a number like a stock video's, or is a part of a known path."""
+    return len(name) < _MIN_PREFIX_LENGTH or name.isdigit() or any(name in path.lower() for path in known_paths)
 
 
 def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
