@@ -257,7 +257,7 @@ def encode(run: LabelingSetup, videos: Iterable[tuple[int, Entry]]) -> bytes:
 def read_header(uri: str) -> LabelingSetup:
     """Reads the source, recipe and stage versions from the first line of a manifest file."""
     with files.open_input(uri) as file:
-        header = json.loads(file.readline())
+        header = _parse_line(uri, file.readline())
     if (version := header.pop("format")) != _FORMAT:
         raise InputError(f"{uri}: the manifest has format {version}, expected {_FORMAT}; update worldreel")
     header.pop("version", None)  # early releases had one for all stages
@@ -267,7 +267,7 @@ def read_header(uri: str) -> LabelingSetup:
 def read(uri: str) -> Iterator[tuple[int, Entry]]:
     """Yields the batch number and the description of each video in a manifest file."""
     for line in files.read_bytes(uri).splitlines()[1:]:
-        row = json.loads(line)
+        row = _parse_line(uri, line)
         address = url_secrets.public(row["uri"])
         if address != row["uri"]:  # an earlier release identified the video by its signed URL
             row |= {
@@ -276,6 +276,13 @@ def read(uri: str) -> Iterator[tuple[int, Entry]]:
                 "known_as": row.get("known_as") or row["uri"],
             }
         yield row.pop("shard"), Entry(**row)
+
+
+def _parse_line(uri: str, line: bytes) -> dict[str, Any]:
+    try:
+        return json.loads(line)
+    except ValueError:
+        raise InputError(f"{uri}: is truncated or damaged, expected lines of JSON; restore it from a backup") from None
 
 
 def hash_key(key: str) -> int:

@@ -1,6 +1,7 @@
 """Opens a dataset for the commands that change it: `annotate` and `remove`."""
 
 import contextlib
+from collections import Counter
 from collections.abc import Iterator
 
 from ...shared import output
@@ -8,8 +9,8 @@ from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ..engine import manifest
-from ..engine.tars import Tars
+from ..engine import manifest, shard_statistics
+from ..engine.tars import NAME, Tars
 from ..sources import left_out
 from . import rewriting, upgrade
 from .changes import MISSING
@@ -42,14 +43,33 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
 
 
 def _check_manifest(target: Output) -> None:
-    """Raises InputError if a dataset has shards, but its manifest (the list of its videos) is missing or has a gap.
+    """Raises InputError if a dataset has labeled videos that its manifest (the list of its videos) has lost.
 
     The manifest assigns videos to numbered batches. Without it, new videos would get the numbers of finished batches.
     """
     uris = manifest.list_files(target.folder)
-    is_whole = bool(uris) and uris[-1].endswith(f"-{len(uris) - 1:06d}.jsonl")
-    if Tars(target).by_batch and not is_whole:
+    has_gap = not uris or not uris[-1].endswith(f"-{len(uris) - 1:06d}.jsonl")
+    listed_counts = Counter(batch for uri in uris for batch, _ in manifest.read(uri))
+
+    tars = Tars(target)
+    lacks_videos = any(listed_counts[batch] < count for batch, count in _count_labeled_videos(tars).items())
+    if lacks_videos or (tars.by_batch and has_gap):
         raise InputError(
-            f"{target.uri('manifest')}: lacks files that say which videos are labeled; "
+            f"{target.uri('manifest')}: lacks files that say which videos are labeled, or one of them is truncated; "
             "restore them, or choose another folder"
         )
+
+
+def _count_labeled_videos(tars: Tars) -> Counter[int]:
+    """Returns the least number of videos that each batch must have, judging by its shards and whether it is finished.
+
+    Shards that were copied from another dataset do not count, because their batches have other names.
+    """
+    counts = Counter[int]()
+    for key, result in tars.target.results.items():
+        name = NAME.fullmatch(key.partition("/")[2])
+        if name and name[0].startswith(tuple(tars.names(int(name["batch"])))):
+            videos = result.facts.get(shard_statistics.FACT, {}).get("videos", "").split()
+            batch = int(name["batch"])
+            counts[batch] = max(counts[batch], len(videos), 1)
+    return counts
