@@ -85,11 +85,26 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
         for path, content in extra.items():
             api.upload_file(path_or_fileobj=content, path_in_repo=path, repo_id=name, repo_type=kind)
 
-        remote_files = api.list_repo_files(name, repo_type=kind)
-        remote_shards = [path for path in remote_files if path.startswith("shards/clips-")]
-        stale_shards = [path for path in remote_shards if not Path(folder, path).exists()]
+        stale_shards = [path for path in _list_shard_files(name, kind) if not Path(folder, path).exists()]
         if stale_shards:
             api.delete_files(name, stale_shards, repo_type=kind)
+
+
+def fetch_indexes(name: str, uploaded_folder: str) -> Iterator[str]:
+    """Yields a local path of each shard index in a dataset repository. Those in `uploaded_folder` need no download."""
+    from huggingface_hub import HfApi
+
+    with _explain_errors(name):
+        for path in _list_shard_files(name, "dataset"):
+            if path.endswith(".parquet"):
+                uploaded = Path(uploaded_folder, path)
+                yield str(uploaded) if uploaded.exists() else HfApi().hf_hub_download(name, path, repo_type="dataset")
+
+
+def _list_shard_files(name: str, kind: Kind) -> list[str]:
+    from huggingface_hub import HfApi
+
+    return [path for path in HfApi().list_repo_files(name, repo_type=kind) if path.startswith("shards/clips-")]
 
 
 def model_folder(run: str) -> paths.AnyPath:

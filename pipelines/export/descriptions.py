@@ -3,7 +3,9 @@
 import copy
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Annotated, Any
+
+from pydantic import BaseModel, Field
 
 from ...shared import config, files, scale
 from ...shared.errors import InputError, NotFound
@@ -15,6 +17,25 @@ _SUMMARY_OF_CLIP = ("clip_id", "licence", "annotator_licences")
 
 Description = dict[str, Any]
 """The content of the JSON file that lists the exported sequences of a clip or shot."""
+
+
+class _Clip(BaseModel):
+    clip_id: str
+    licence: str | None
+
+
+class _Sequence(BaseModel):
+    name: str
+    source: str
+    caption: str | None
+    notes: list[str]
+    clips: Annotated[list[_Clip], Field(min_length=1)]
+
+
+class _Outline(BaseModel):
+    """The entries of a description that a repeated export relies on."""
+
+    sequences: list[_Sequence]
 
 
 def key_of(clip_id: str) -> str:
@@ -29,16 +50,20 @@ def encode(description: Description) -> bytes:
 def read(uri: str) -> Description:
     """Reads the JSON metadata of an exported clip or shot. A missing file counts as an empty export.
 
-    Raises InputError if the file is not valid JSON.
+    Raises InputError if the file is not valid JSON, or lacks entries that every release has written.
     """
     try:
         content = files.read_bytes(uri)
     except NotFound:
         return {"sequences": []}
     try:
-        return json.loads(content)
+        description = json.loads(content)
+        _Outline.model_validate(description)
     except ValueError:
-        raise InputError(f"{uri}: is damaged, expected JSON. Delete it, and repeat the command.") from None
+        raise InputError(
+            f"{uri}: is damaged, expected JSON that lists sequences and their clips. Delete it, and repeat the command."
+        ) from None
+    return description
 
 
 def list_clips(description: Description) -> list[dict[str, Any]]:
@@ -130,7 +155,7 @@ def with_licences(description: Description, licences: Mapping[str, str | None]) 
     """Returns the description with these licences, which are given by clip ID."""
     corrected = copy.deepcopy(description)
     for clip in list_clips(corrected):
-        clip["licence"] = licences[clip["clip_id"]]
+        clip["licence"] = licences.get(clip["clip_id"], clip["licence"])
     return corrected
 
 

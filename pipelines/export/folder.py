@@ -7,12 +7,13 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, BinaryIO
 
 from ...shared import config, files
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, PackedFacts, RecordEntry, StagedFile
+from ...shared.process import messages
 from . import descriptions, upgrade
 from .commit_queue import CommitQueue
 from .descriptions import Description
@@ -29,35 +30,38 @@ _OUTDATED = "outdated"
 
 
 class ExportFolder:
-    """Reads and updates the output folder of `worldreel export --format`, which the caller has locked.
+    """Reads and updates the output folder of `worldreel export --format`, which the caller has locked."""
 
-    Raises InputError if the folder was exported with other settings and `redo` is not set, or if a list such as
-    `splits.json` would overwrite a file of the user's.
-    """
-
-    def __init__(self, target: Output, settings: dict[str, Any], format_: Format, *, redo: bool = False) -> None:
-        """Opens an export folder, and saves the export's settings in it if it is new.
-
-        Raises InputError if the folder was exported with other settings, unless `redo` is set.
-        """
+    def __init__(self, target: Output, settings: dict[str, Any], format_: Format) -> None:
         self.target = target
         self.settings = settings
         self.format = format_
         self.queue = CommitQueue(target)
+        self.has_other_settings = False
+        """Whether the user has asked to replace an export that has other settings."""
+        self._is_claimed = False
 
+    def claim(self, *, redo: bool = False) -> None:
+        """Prepares the folder for new clips and lists, and saves the export's settings in it if it is new.
+
+        Raises InputError if the folder was exported with other settings and `redo` is not set, or if a list such as
+        `splits.json` would overwrite a file of the user's. Clips can still be deleted then, but the lists stay.
+        """
+        target = self.target
         other_settings = self._describe_other_settings()
-        self.has_other_settings = other_settings is not None
-        if self.has_other_settings and not redo:
+        if other_settings is not None and not redo:
             raise InputError(
                 f"{target.folder}: holds an export with other options ({other_settings}). Use the same options again, "
                 "choose another folder with --to, or add --redo to replace the whole export."
             )
 
         target.check_names([SPLITS])
-        upgrade.adopt_exported(target, _LISTS, format_.lists, marker=SETTINGS)
-        target.check_names(format_.lists)
+        upgrade.adopt_exported(target, _LISTS, self.format.lists, marker=SETTINGS)
+        target.check_names(self.format.lists)
+        self.has_other_settings = other_settings is not None
         if not self.has_other_settings:
             self._commit_settings()
+        self._is_claimed = True
 
     def list_keys(self) -> set[str]:
         """Returns the key of each exported clip or shot in the folder's record."""
@@ -67,9 +71,10 @@ class ExportFolder:
         """Reads the JSON metadata of an exported clip or shot. An unknown key gives an empty list of sequences."""
         return descriptions.read(self.target.uri(key)) if key in self.target.results else {"sequences": []}
 
-    def read_listed_captions(self) -> dict[str, str]:
-        """Returns the caption of each sequence that the folder's lists name."""
-        return realestate10k.read_captions(self.target.folder) if self.format.lists else {}
+    @cached_property
+    def listed_captions(self) -> dict[str, str]:
+        """The caption of each sequence that the folder's lists named before this command."""
+        return realestate10k.read_captions(self.target.folder) if self.format.lists and self._is_claimed else {}
 
     def knows_files(self, key: str) -> bool:
         """Returns whether the files of an exported clip or shot were recorded. The first releases recorded none."""
@@ -131,12 +136,16 @@ class ExportFolder:
             fingerprint: A hash of all inputs, by which a later export sees whether the files are up to date.
             staged_files: The temporary files that a worker has written, by their final names.
             keeps_other_files: Whether its existing files stay too, because at most the metadata has changed.
+
+        Raises:
+            InputError: If one of the files would replace a file that the user has created or edited.
         """
         if keeps_other_files:
             names = self.target.results[key].files
         else:
             names = sorted(staged_files)
             upgrade.adopt_exported(self.target, key, names, marker=_LISTS)
+        self.target.check_contents(staged_files)
 
         facts = PackedFacts(_to_facts(provenance, description))
         self.queue.add(key, RecordEntry(fingerprint=fingerprint, files=names, facts=facts), staged_files)
@@ -157,6 +166,14 @@ class ExportFolder:
             is_complete: Whether no clip has failed. Changed export settings are saved only then, so that a folder
                 with a mix of old and new files still needs `--redo`.
         """
+        if not self._is_claimed:
+            self.target.commit(dict.fromkeys(dropped))
+            if dropped and self.target.results.get(_LISTS, RecordEntry()).files:
+                messages.warning(
+                    f"{self.target.folder}: its JSON lists name the deleted clips until an export succeeds."
+                )
+            return
+
         kept_results = (result for key, result in self.target.results.items() if key not in dropped)
         all_splits = (pair for result in kept_results for pair in result.facts.get("splits", {}).items())
         splits = dict(sorted((name, split) for name, split in all_splits if split))

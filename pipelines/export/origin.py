@@ -2,15 +2,18 @@
 
 import functools
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from typing import Any
 
 from ...shared import config, files, shards
+from ...shared.errors import InputError
 from ...shared.output import kinds, record
 from ...shared.shards import absent, current, lone_tars, removals, selection
 from ...shared.shards.members import unseal
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
 from ..engine import journal
+from ..engine.progress import Progress
 
 _LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")
 """The entries of a clip's JSON member that determine its frames and labels."""
@@ -52,12 +55,16 @@ class SourceDataset:
         return {row["clip_id"]: self.hash_labels(row) for row in rows}
 
     def has_identity(self, recorded_identity: Iterable[str]) -> bool:
-        """Returns whether this is the dataset whose `identity` an earlier command has recorded."""
+        """Returns whether this is the dataset whose `identity` a command has recorded, or lies at that one's path."""
         return not set(recorded_identity).isdisjoint(self.identity)
+
+    def has_history(self, recorded_identity: Collection[str]) -> bool:
+        """Returns whether this is the very dataset whose `identity` a command has recorded, or a copy of its folder."""
+        return self.identity[1] in recorded_identity
 
     def lacks_shard_of(self, clip_ids: Iterable[str]) -> bool:
         """Returns whether one of these clips may be in a shard that is missing from the folder."""
-        if not self._is_partial:
+        if not self.is_partial:
             return False
         return any(clip_id not in self.clip_ids and clip_id not in self.removed_ids for clip_id in clip_ids)
 
@@ -65,9 +72,9 @@ class SourceDataset:
     def identity(self) -> list[str]:
         """Two fingerprints of this dataset, saved with exported files to tell later whether they came from it.
 
-        Either one may match. The first hashes the folder's path, so it survives rebuilding the dataset in place. The
-        second hashes the first line of its log, or else its shards, so it survives a move. Nothing is written to the
-        dataset, which may be read-only.
+        The first hashes the folder's path, so it survives rebuilding the dataset in place, but it also matches an
+        unrelated dataset there. The second hashes the first line of its log, or else its shards, so it survives a move.
+        Nothing is written to the dataset, which may be read-only.
         """
         first_event = journal.read_first_line(self.folder)
         content_mark = first_event or [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]
@@ -87,14 +94,17 @@ class SourceDataset:
 
     @functools.cached_property
     def removed_ids(self) -> set[str]:
-        """The IDs of the clips that `worldreel remove` has deleted."""
+        """The IDs of the clips that `worldreel remove` has logged."""
         return removals.clip_ids(self.folder)
 
     @functools.cached_property
     def licences(self) -> dict[str, str | None]:
-        """The licence of each clip whose index is present, by its ID."""
-        tables = shards.iter_index(self.shards, ["clip_id", "licence", "annotator_licences"])
-        return {row["clip_id"]: row["licence"] for table in tables for row in table.to_pylist() if has_index(row)}
+        """The licence of each clip whose index is present, by its ID. It ends at an index that is damaged."""
+        licences = {}
+        with suppress(InputError):  # reading the clips reports this, and removals must still reach the copies
+            for table in shards.iter_index(self.shards, ["clip_id", "licence", "annotator_licences"]):
+                licences |= {row["clip_id"]: row["licence"] for row in table.to_pylist() if has_index(row)}
+        return licences
 
     @functools.cached_property
     def lacks_selection(self) -> bool:
@@ -102,8 +112,14 @@ class SourceDataset:
         return files.exists(record.place(self.folder, kinds.CURATION)) and not selection.has_selection(self.folder)
 
     @functools.cached_property
-    def _is_partial(self) -> bool:
+    def is_partial(self) -> bool:
+        """Whether the folder lacks the tar or the index of a shard."""
         return absent.is_partial(self.out)
+
+    @functools.cached_property
+    def is_unfinished(self) -> bool:
+        """Whether `annotate` is still at work on the dataset, or was interrupted."""
+        return files.exists(files.join(self.folder, "progress.json")) and not Progress.read(self.folder).complete
 
     @functools.cached_property
     def _splits(self) -> dict[str, str]:

@@ -10,6 +10,7 @@ from typing import Any
 
 from ...shared.output import PackedFacts
 from ...shared.shards.row_types import IndexRow
+from .deletion import ABSENT_SHARD, DeletionRule, VideoHashes
 from .origin import SourceDataset, has_index
 
 
@@ -24,6 +25,8 @@ class Provenance:
     """The `SourceDataset.identity` of the dataset."""
     licences: dict[str, str | None]
     """The licence of each clip, by its ID."""
+    video: list[str] = field(default_factory=list)
+    """The `VideoHashes` of the clips' video. Earlier releases did not record them."""
     label_hashes: dict[str, str] = field(default_factory=dict)
     """A hash of each clip's stored frames and labels, by its ID. Earlier releases did not record it.
 
@@ -54,6 +57,7 @@ class Provenance:
         return cls(
             dataset=origin.identity,
             licences={row["clip_id"]: row["licence"] for row in rows},
+            video=list(VideoHashes.of(rows[0])),
             label_hashes=label_hashes,
             splits={row["clip_id"]: row["split"] for row in rows},
             num_frames=sum(row["num_frames"] for row in rows),
@@ -86,16 +90,16 @@ class Provenances:
 
 
 OTHER_DATASET = "the folder has different labels from another dataset; choose another folder"
-ABSENT_SHARD = "a shard or its index is missing from the dataset; restore it"
 ABSENT_SELECTION = "the dataset's selection with the splits is missing; restore it or run `worldreel curate`"
 
 
-def find_obstacle(origin: SourceDataset, existing: Provenance, new: Provenance) -> str | None:
+def find_obstacle(rule: DeletionRule, existing: Provenance, new: Provenance) -> str | None:
     """Checks whether exporting a clip again would lose data that its existing export has.
 
     For example, the existing files may come from another dataset, or from a source video that is now missing. Returns a
     message with the reason and the remedy, or None if the files may be replaced.
     """
+    origin = rule.origin
     has_same_labels = existing.label_hashes and existing.label_hashes.items() <= new.label_hashes.items()
     if not origin.has_identity(existing.dataset) and not has_same_labels:
         return OTHER_DATASET
@@ -107,6 +111,12 @@ def find_obstacle(origin: SourceDataset, existing: Provenance, new: Provenance) 
         return ABSENT_SELECTION
     if existing.has_source_frames and not new.has_source_frames:
         return "the source video cannot be read, and the frames in the shards may be smaller; restore the video"
+
+    # A shot that is written again may have lost some of its clips.
+    has_same_history = origin.has_history(existing.dataset)
+    for clip_id in sorted(existing.clip_ids - new.clip_ids):
+        if obstacle := rule.find_obstacle(clip_id, VideoHashes(*new.video), has_same_history=has_same_history):
+            return obstacle
 
     if existing.has_motion and not new.has_motion:
         return "the folder was exported without --no-motion; use the same options again"

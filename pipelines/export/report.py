@@ -9,6 +9,7 @@ from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from . import descriptions
+from .deletion import show_deleted
 from .descriptions import DESCRIPTIONS, Description
 from .folder import SPLITS
 
@@ -28,7 +29,7 @@ class ExportReport:
     new: int = 0
     old: int = 0
     held_out: int = 0
-    deleted: int = 0
+    deleted_ids: set[str] = field(default_factory=set)
     remaining: int = 0
     notes: list[str] = field(default_factory=list)
     method_notes: dict[str, str] = field(default_factory=dict)
@@ -37,7 +38,7 @@ class ExportReport:
     outdated: dict[str, str] = field(default_factory=dict)
     """Why the existing files of each clip were not replaced, by its ID."""
     unwanted_files: list[str] = field(default_factory=list)
-    """The files that still show a removed or filtered clip, because they hold other clips too or were not recorded."""
+    """The files that still show a removed or filtered clip, because they are shared, edited or unrecorded."""
     unselected: dict[str, str] = field(default_factory=dict)
     """Why each clip of this dataset stays in the folder although the command does not select it, by its ID."""
     unsuitable: dict[str, str] = field(default_factory=dict)
@@ -100,9 +101,8 @@ class ExportReport:
         self._raise_if_incomplete(to)
 
     def show_deletions(self) -> None:
-        """Prints how many clips were deleted from the export, and warns about files that still show unwanted clips."""
-        if self.deleted:
-            messages.result(f"Deleted the files of {number(self.deleted, 'clip')} that this export no longer includes.")
+        """Prints which clips were deleted from the export, and warns about files that still show unwanted clips."""
+        show_deleted(self.deleted_ids, "this export")
         if self.unwanted_files:
             messages.warning("These files still show clips that were removed or filtered out:", *self.unwanted_files)
 

@@ -20,6 +20,7 @@ from ..common.clip_filter import ClipFilter
 from ..engine import journal
 from ..engine.cpu_workers import CpuWorkers
 from . import look, upgrade
+from .deletion import DeletionRule, VideoHashes, show_deleted
 from .folder import ExportFolder, splits_file
 from .formats import single
 from .origin import SourceDataset
@@ -65,9 +66,11 @@ def export(
         if not redo:
             _check_replacement(target, origin, options_hash, provenance)
         result = output.RecordEntry(fingerprint=options_hash, files=sorted(contents), facts=vars(provenance))
+        earlier = [upgrade.read_single_provenance(*entry, origin) for entry in target.results.items()]
         target.commit({**dict.fromkeys(target.results), key: result}, contents)
 
     messages.result_path(to, f"Exported {sequence.name} with all its labels to {to}.")
+    show_deleted({clip_id for export in earlier for clip_id in export.clip_ids} - provenance.clip_ids, "this export")
     for note in sequence.notes:
         messages.warning(f"{sequence.name}: {note}")
     show_units({sequence.shot.scale_source: len(rows)})
@@ -81,14 +84,19 @@ def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> It
     If only some were removed, the `with` block is expected to overwrite the export. If the block raises InputError, a
     warning names the removed clips that are still in the files.
     """
+    rule = DeletionRule(origin)
     shown_removed_ids = set()
     for key, result in list(target.results.items()):
-        clip_ids = upgrade.read_single_provenance(key, result, origin).clip_ids
-        if clip_ids <= origin.removed_ids:
+        existing = upgrade.read_single_provenance(key, result, origin)
+        removed_ids = {clip for clip in existing.clip_ids if rule.is_removed(clip, VideoHashes(*existing.video))}
+        if removed_ids == existing.clip_ids:
             target.commit({key: None})
             messages.note(f"Deleted the files of the removed clip {key} from {target.folder}.")
         else:
-            shown_removed_ids |= clip_ids & origin.removed_ids
+            shown_removed_ids |= removed_ids
+    if target.spared_files:
+        edited_uris = map(target.uri, sorted(target.spared_files))
+        messages.warning("These files of a removed clip were not deleted, because they have been edited:", *edited_uris)
 
     try:
         yield
@@ -111,7 +119,7 @@ def _check_replacement(target: Output, origin: SourceDataset, options_hash: str,
         elif result.fingerprint != options_hash:
             obstacle = "it holds an export with other options (--size or --shot); choose another folder"
         else:
-            obstacle = find_obstacle(origin, existing, new)
+            obstacle = find_obstacle(DeletionRule(origin), existing, new)
 
         if obstacle and any(files.exists(target.uri(name)) for name in result.files):
             raise InputError(f"{target.folder}: was not updated, because {obstacle}, {REDO_ADVICE}.")
@@ -169,30 +177,48 @@ def export_all(
     report = ExportReport(filtered=Counter())
     try:
         groups = request.choose_groups(dataset_folder, report.filtered, shot=shot)
+        with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
+            folder = ExportFolder(target, settings, format_)
+            folder.claim(redo=redo)
+            journal.record(dataset_folder, "exported", to=files.absolute(to), format=format_name)
+            update = ExportUpdate(origin, folder, request, report)
+            with CpuWorkers(
+                Exporter,
+                {
+                    "out": dataset_folder,
+                    "to": target.folder,
+                    "format_name": format_name,
+                    "size": size,
+                    "motion": motion,
+                },
+                activity="Exporting",
+                workers=workers if clip_id is None else 1,
+                address=address,
+                inputs=[origin.folder],
+                outputs=[target],
+            ) as cpu_workers:
+                update.write(groups, cpu_workers)
+            update.finish()
     except InputError as error:
-        # Even with nothing to export, an existing export must lose its removed clips and get the current licences.
         if output.kind_of(to) is kinds.EXPORT:
+            # A dataset without any labeled clip, as after a failed `annotate`, is no reason to empty the export.
+            is_all_filtered = isinstance(error, NoClipPasses) and bool(report.filtered)
             with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
-                folder = ExportFolder(target, settings, format_)
-                update = ExportUpdate(origin, folder, replace(request, redo=False), report)
-                # A dataset without any labeled clip, as after a failed `annotate`, is no reason to empty the export.
-                update.finish(knows_clips=isinstance(error, NoClipPasses) and bool(report.filtered))
-            report.show_deletions()
+                _withdraw_clips(origin, ExportFolder(target, settings, format_), request, is_all_filtered)
         raise
-
-    with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
-        folder = ExportFolder(target, settings, format_, redo=redo)
-        journal.record(dataset_folder, "exported", to=files.absolute(to), format=format_name)
-        update = ExportUpdate(origin, folder, request, report)
-        with CpuWorkers(
-            Exporter,
-            {"out": dataset_folder, "to": target.folder, "format_name": format_name, "size": size, "motion": motion},
-            activity="Exporting",
-            workers=workers if clip_id is None else 1,
-            address=address,
-            inputs=[origin.folder],
-            outputs=[target],
-        ) as cpu_workers:
-            update.write(groups, cpu_workers)
-        update.finish()
     report.show(to)
+
+
+def _withdraw_clips(origin: SourceDataset, folder: ExportFolder, request: ExportRequest, is_all_filtered: bool) -> None:
+    """Deletes the removed clips from an export whose update was refused, and corrects the licences of the others.
+
+    `is_all_filtered` means that the filters reject every clip, so that those which once passed them must go too.
+    """
+    try:
+        folder.claim()
+    except InputError:  # the folder has other settings or an edited list
+        is_all_filtered = False
+
+    report = ExportReport(filtered=Counter())
+    ExportUpdate(origin, folder, replace(request, redo=False), report).finish(knows_clips=is_all_filtered)
+    report.show_deletions()

@@ -7,6 +7,7 @@ Removals and changed licences also reach the clips that the command did not requ
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Any, cast
@@ -19,10 +20,11 @@ from ...shared.shards.row_types import IndexRow
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 from . import commit_queue, descriptions, shots, upgrade
+from .deletion import OTHER_VIDEO, DeletionRule, VideoHashes
 from .descriptions import Description, key_of
 from .folder import ExportFolder
 from .origin import SourceDataset
-from .provenance import ABSENT_SHARD, Provenance, find_obstacle
+from .provenance import Provenance, find_obstacle
 from .report import ExportReport
 from .request import ExportRequest
 from .source import SourceReader
@@ -68,6 +70,7 @@ class ExportUpdate:
         self._folder = folder
         self._request = request
         self._report = report
+        self._rule = DeletionRule(origin)
         self._sources = SourceReader(origin.out)
 
         self._existing = upgrade.read_provenances(folder.target, folder.list_keys(), origin, request)
@@ -98,34 +101,42 @@ class ExportUpdate:
     def finish(self, *, knows_clips: bool = True) -> None:
         """Ends an export: deletes obsolete clips of earlier exports, and writes the JSON lists of the exported videos.
 
-        A clip is obsolete if it was removed from the dataset, is now exported as part of another shot, or no longer
-        passes the filters that it was exported with. Pass `knows_clips=False` to skip that last test if the filters
-        could not be evaluated.
+        Pass `knows_clips=False` if the filters could not be evaluated. Only removed clips are deleted then.
         """
         report = self._report
         if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
-            report.captions = self._folder.read_listed_captions()
+            report.captions = dict(self._folder.listed_captions)
 
+        self._rule = DeletionRule(self._origin, failed_ids=report.failures.keys() | report.outdated.keys())
         dropped_keys = set()
-        for key in sorted(self._existing.keys - self._current_keys):
+        files_of_removed_clips = set()
+        for key in sorted(self._existing.keys):
             existing = self._existing[key]
-            unwanted_ids = existing.clip_ids & self._origin.removed_ids
-            if knows_clips and self._may_delete_unrequested(existing):
-                if self._origin.lacks_shard_of(existing.clip_ids) and not self._request.redo:
-                    report.outdated |= dict.fromkeys(sorted(existing.clip_ids - unwanted_ids), ABSENT_SHARD)
-                else:
-                    unwanted_ids = existing.clip_ids - self._requested_ids
+            if key in self._current_keys:
+                report.deleted_ids |= existing.clip_ids - self._requested_ids  # a shot has become shorter
+                continue
+
+            video = VideoHashes(*existing.video)
+            unrequested_ids = existing.clip_ids - self._requested_ids
+            unwanted_ids = {clip_id for clip_id in unrequested_ids if self._rule.is_removed(clip_id, video)}
+            if unwanted_ids:
+                files_of_removed_clips.update(self._folder.target.results[key].files)
+            if knows_clips:
+                unwanted_ids |= self._find_obsolete(key, unrequested_ids - unwanted_ids)
 
             has_failed = any(map(report.has_failed, existing.clip_ids))
-            is_superseded = existing.clip_ids - unwanted_ids <= self._requested_ids and not has_failed
-            if is_superseded and self._folder.knows_files(key):
+            if unwanted_ids == unrequested_ids and not has_failed and self._folder.knows_files(key):
                 dropped_keys.add(key)
-                report.deleted += len(unwanted_ids)
+                report.deleted_ids |= unwanted_ids | (existing.clip_ids & report.unsuitable.keys())
                 if not self._requested_ids:
                     report.unlist(existing.splits)
             else:
-                self._update_leftover(key, unwanted_ids, has_failed=has_failed)
+                with self._failing_alone(key, unwanted_ids):
+                    self._update_leftover(key, unwanted_ids, has_failed=has_failed)
+
         self._folder.commit_lists(report.captions, dropped_keys, is_complete=not report.failures)
+        target = self._folder.target
+        report.unwanted_files += map(target.uri, sorted(files_of_removed_clips & target.spared_files))
 
     def _make_tasks(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> Iterator[Task]:
         """Yields a worker task for each clip or shot whose files must be written, and counts the others as done."""
@@ -154,17 +165,17 @@ class ExportUpdate:
     def _compare_with_existing(self, plan: _ExportPlan) -> None:
         """Finds out whether a clip's previously exported files can be reused, and stores the answer in `plan`.
 
-        It reads from storage, so several threads may run it at once. An unreadable shard is reported in `plan.error`.
+        It reads from storage, so several threads may run it at once. An unreadable file is reported in `plan.error`.
         """
         key = key_of(plan.first_id)
 
         # The metadata file is read only if its hash differs from what the index predicts.
         plan.description = descriptions.predict_summary(plan.group.rows)
         recorded_hash = self._existing[key].summary_hash if key in self._existing.keys else None
-        if recorded_hash != descriptions.hash_summary(plan.description):
-            plan.description = self._folder.read_description(key)
-
         try:
+            if recorded_hash != descriptions.hash_summary(plan.description):
+                plan.description = self._folder.read_description(key)
+
             if key in self._existing.keys:
                 plan.provenance, plan.is_reusable = self._check_reusability(key, plan)
             else:
@@ -261,21 +272,26 @@ class ExportUpdate:
             self._queue_result(plan, description, answer["staged_files"])
 
     def _queue_result(self, plan: _ExportPlan, description: Description, staged_files: dict[str, StagedFile]) -> None:
-        """Counts a clip or shot as exported, and queues its temporary files to be moved into the export folder."""
-        self._report.add(description, is_new=bool(staged_files))
-        if not description["sequences"]:
-            return
+        """Queues the temporary files of a clip or shot to be moved into the export folder, and counts it as exported.
 
+        It counts as failed instead if the user has edited one of the files that it would replace.
+        """
         key = key_of(plan.first_id)
-        self._current_keys.add(key)
-        self._folder.queue_result(
-            key,
-            description,
-            replace(plan.provenance, has_source_frames=descriptions.has_source_frames(description)),
-            fingerprint=plan.fingerprint,
-            staged_files=staged_files,
-            keeps_other_files=plan.is_reusable,
-        )
+        if description["sequences"]:
+            try:
+                self._folder.queue_result(
+                    key,
+                    description,
+                    replace(plan.provenance, has_source_frames=descriptions.has_source_frames(description)),
+                    fingerprint=plan.fingerprint,
+                    staged_files=staged_files,
+                    keeps_other_files=plan.is_reusable,
+                )
+            except InputError as error:
+                self._fail(plan, str(error))
+                return
+            self._current_keys.add(key)
+        self._report.add(description, is_new=bool(staged_files))
 
     def _fail(self, plan: _ExportPlan, reason: str) -> None:
         """Reports the clips of a group as failed. Their existing files stay."""
@@ -321,32 +337,66 @@ class ExportUpdate:
 
         for key in sorted({key for clip_id in new.clip_ids for key in self._keys_by_clip.get(clip_id, ())}):
             existing = self._existing[key]
-            obstacle = find_obstacle(self._origin, existing, new)
+            obstacle = find_obstacle(self._rule, existing, new)
             if obstacle is None or not self._folder.has_files(key):
                 continue
 
             self._report.outdated |= {row["clip_id"]: obstacle for row in rows}
             if not new.has_source_frames and key not in self._current_keys:
                 # Splits need no video. Neither does a caption that only the description and the lists hold.
-                description = self._folder.read_description(key)
-                corrected = descriptions.refresh_metadata(
-                    description, rows, with_captions=not self._folder.format.recaption
-                )
-                self._folder.amend(key, corrected, existing)
+                with self._failing_alone(key, unwanted_ids=set()):
+                    description = self._folder.read_description(key)
+                    corrected = descriptions.refresh_metadata(
+                        description, rows, with_captions=not self._folder.format.recaption
+                    )
+                    self._folder.amend(key, corrected, existing)
             return True
         return False
 
-    def _may_delete_unrequested(self, existing: Provenance) -> bool:
-        """Returns whether clips of an earlier export may be deleted if the current export does not include them.
+    def _find_obsolete(self, key: str, unrequested_ids: set[str]) -> set[str]:
+        """Returns which clips of an exported clip or shot may be deleted, among those that this command leaves out.
 
-        They may if both exports have the same dataset and filters, or if the user replaces them with `--redo`.
+        Clips of other datasets and of other filters stay. A clip that ought to go, but whose deletion would lose data,
+        is reported as outdated unless the command has `--redo`.
         """
         request = self._request
+        existing = self._existing[key]
         if self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids):
-            return True
-        replaces_filters = request.redo and request.is_for_whole_dataset
-        is_same_dataset = self._origin.has_identity(existing.dataset)
-        return is_same_dataset and (replaces_filters or existing.request == request.hash_filters())
+            return unrequested_ids
+        has_same_filters = existing.request == request.hash_filters() or (request.redo and request.is_for_whole_dataset)
+        if not has_same_filters or not self._origin.has_identity(existing.dataset):
+            return set()
+
+        obsolete_ids = set()
+        video = VideoHashes(*existing.video) if existing.video else upgrade.read_video(self._folder.target.uri(key))
+        has_same_history = self._origin.has_history(existing.dataset)
+        for clip_id in sorted(unrequested_ids):
+            obstacle = self._rule.find_obstacle(clip_id, video, has_same_history=has_same_history)
+            if obstacle == OTHER_VIDEO:
+                continue
+            if obstacle is None or request.redo:
+                obsolete_ids.add(clip_id)
+            else:
+                self._report.outdated[clip_id] = obstacle
+        return obsolete_ids
+
+    @contextmanager
+    def _failing_alone(self, key: str, unwanted_ids: set[str]) -> Iterator[None]:
+        """Turns an edited or damaged description of an exported clip or shot into a failure of only its own clips.
+
+        Their videos stay in the export's lists, unless they may show one of the clips `unwanted_ids`.
+        """
+        try:
+            yield
+        except InputError as error:
+            existing = self._existing[key]
+            self._report.failures |= dict.fromkeys(sorted(existing.clip_ids), str(error))
+            for name in existing.splits:
+                if unwanted_ids:
+                    self._report.unlist([name])
+                    self._report.unwanted_files += self._folder.find_files(key, name)
+                elif name in self._folder.listed_captions:
+                    self._report.captions.setdefault(name, self._folder.listed_captions[name])
 
     def _update_leftover(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
         """Applies licence changes and clip removals to files of an earlier export that this run has not rewritten.
@@ -364,9 +414,15 @@ class ExportUpdate:
 
         if not has_failed and not unwanted_ids:
             self._report.remaining += len(existing.clip_ids)
-            if self._request.is_for_whole_dataset and self._origin.has_identity(existing.dataset):
-                unselected_ids = sorted(existing.clip_ids - self._requested_ids)
-                self._report.unselected |= dict.fromkeys(unselected_ids, "an earlier command exported it")
+            if (
+                self._requested_ids
+                and self._request.is_for_whole_dataset
+                and self._origin.has_identity(existing.dataset)
+            ):
+                unselected_ids = existing.clip_ids - self._requested_ids
+                if not self._origin.has_history(existing.dataset):
+                    unselected_ids &= self._origin.clip_ids  # the others came from another dataset at this path
+                self._report.unselected |= dict.fromkeys(sorted(unselected_ids), "an earlier command exported it")
             return
 
         for sequence in self._folder.read_description(key)["sequences"]:
@@ -375,7 +431,7 @@ class ExportUpdate:
             if clip_ids <= unwanted_ids and self._folder.knows_files(key):
                 self._report.unlist([name])
                 self._folder.delete_sequence(key, name, existing)
-                self._report.deleted += len(clip_ids)
+                self._report.deleted_ids |= clip_ids
             elif clip_ids & unwanted_ids:
                 self._report.unlist([name])
                 self._report.unwanted_files += self._folder.find_files(key, name)

@@ -4,15 +4,18 @@ import itertools
 import os
 import shutil
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from ...shared import config
+from ...shared.errors import InputError
 from ...shared.output import Output, RecordEntry
 from ..common.clip_filter import ClipFilter
 from ..engine import journal
 from . import descriptions
+from .deletion import VideoHashes
 from .origin import SourceDataset, has_index
 from .provenance import Provenance, Provenances
 from .request import ExportRequest
@@ -44,7 +47,9 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
     clips_by_choice: dict[str | None, set[str]] = {}
     foreign_choices: set[str | None] = set()
     for key in old_keys:
-        description = descriptions.read(target.uri(key))
+        description: descriptions.Description = {"sequences": []}
+        with suppress(InputError):  # the file is reported when its clip is updated
+            description = descriptions.read(target.uri(key))
         clips = descriptions.list_clips(description)
         first_id = key.partition("/")[2].removesuffix(".json")
         provenances[key] = Provenance(
@@ -61,12 +66,24 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
         if any(_is_foreign(sequence, origin) for sequence in description["sequences"]):
             foreign_choices.add(choice)
 
-    requests = _recover_filter_hashes(clips_by_choice, foreign_choices, target.folder, origin, request)
+    old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
+    folder_names = {os.path.basename(event["to"].rstrip("/")) for event in old_events}
+    was_exported_here = os.path.basename(target.folder) in folder_names
+    identity = origin.identity if was_exported_here else origin.identity[:1]  # otherwise, at most the path is the same
+
+    requests = _recover_filter_hashes(clips_by_choice, foreign_choices, origin, request, was_exported_here)
     for key in old_keys:
         choice = facts[key].get("choice")
         if choice in requests:
-            provenances[key] = replace(provenances[key], dataset=origin.identity, request=requests[choice])
+            provenances[key] = replace(provenances[key], dataset=identity, request=requests[choice])
     return provenances
+
+
+def read_video(description_uri: str) -> VideoHashes:
+    """Identifies the video of a clip or shot whose provenance lacks it. Its description has only the video's path."""
+    with suppress(InputError, IndexError):  # the description is damaged or missing
+        return VideoHashes.of(descriptions.read(description_uri)["sequences"][0])
+    return VideoHashes()
 
 
 def _is_foreign(sequence: dict[str, Any], origin: SourceDataset) -> bool:
@@ -80,9 +97,9 @@ def _is_foreign(sequence: dict[str, Any], origin: SourceDataset) -> bool:
 def _recover_filter_hashes(
     clips_by_choice: dict[str | None, set[str]],
     foreign_choices: set[str | None],
-    export_folder: str,
     origin: SourceDataset,
     request: ExportRequest,
+    was_exported_here: bool,
 ) -> dict[str | None, str]:
     """Works out with which filters, such as `--kept`, an earlier release exported clips from the dataset `origin`.
 
@@ -91,14 +108,11 @@ def _recover_filter_hashes(
     Args:
         clips_by_choice: The IDs of the exported clips, grouped by that old hash.
         foreign_choices: The old hashes of exports with videos that this dataset lacks.
+        was_exported_here: Whether the dataset's journal says that such a release exported it to this folder.
 
     Returns:
         {old hash: hash of the filters alone, or "" if they are unknown}, for the exports of this dataset only.
     """
-    old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
-    folder_names = {os.path.basename(event["to"].rstrip("/")) for event in old_events}
-    was_exported_here = os.path.basename(export_folder) in folder_names
-
     filter_hashes: dict[str | None, str] = {}
     for choice, clip_ids in clips_by_choice.items():
         # The hash cannot match if the dataset has moved. If its journal names this folder, assume the same filters.

@@ -41,6 +41,8 @@ class Output:
         """
         self.folder = state.folder
         self.lock = lock
+        self.spared_files: set[str] = set()
+        """The files that this command did not delete, although they are obsolete, because the user has edited them."""
         self._record = state
         self._listings = Listings(self.folder)
         self._superseded: list[str] = []
@@ -106,6 +108,10 @@ class Output:
                     f"{self.uri(name)}: {reason}, and would be replaced; move it away, or choose another folder"
                 )
 
+    def check_contents(self, contents: Mapping[str, Content]) -> None:
+        """Raises InputError if committing these files would overwrite one that the user created or edited."""
+        self.check_names(name for name, content in contents.items() if not self._was_checked(name, content))
+
     def has_written(self, name: str, content: bytes) -> bool:
         """Returns whether the record shows that a file was last written with this content. The file is not read."""
         return self._record.checksum(name) == checksums.of_bytes(content)
@@ -168,7 +174,7 @@ class Output:
         if not results and not contents:
             return False
 
-        self.check_names(name for name, content in contents.items() if not self._was_checked(name, content))
+        self.check_contents(contents)
         written = self._upload_to_final_names(results, contents)
         staged = {name: self.stage(content) for name, content in contents.items() if name not in written}
         moves = {name: uri.removeprefix(f"{self._record.place}/") for name, uri in staged.items()}
@@ -296,6 +302,7 @@ class Output:
         names_by_uri = {self.uri(name): name for name in unused}
         are_ours = files.for_each(lambda uri: self._is_ours(names_by_uri[uri]), names_by_uri)
         deletable = set(compress(names_by_uri.values(), are_ours))
+        self.spared_files |= unused - deletable
 
         # Indexes go first, so that none is left without its tar.
         indexes = {name for name in deletable if name.endswith(".parquet")}

@@ -13,13 +13,14 @@ from ....shared import files, output, shards
 from ....shared.errors import InputError
 from ....shared.output import Output, kinds
 from ....shared.process import messages
-from ....shared.shards import absent, current, selection
+from ....shared.shards import current, selection
 from ... import sources
 from ...engine import tasks as engine_tasks
 from ...engine.cpu_workers import CpuWorkers, make_task
+from ...export.deletion import show_deleted
 from ...export.origin import SourceDataset
 from ...export.withdrawal import withdraw_on_refusal
-from . import parts, report, worker
+from . import parts, repaired, report, worker
 from .parts import AuditPart
 from .worker import Task
 
@@ -63,8 +64,13 @@ def audit(
         report_output.check_names((selection.FILE_NAME, report.PAGE))
         repair_output = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
         if repair_output is not None:
-            _check_repaired_clips_stay(repair_output, planned_parts, origin, is_sample=sample is not None)
+            repaired.check_plan(repair_output, planned_parts, origin, is_sample=sample is not None)
         _audit_parts(source, planned_parts, report_output, repair_output, workers=workers, address=address)
+        if repair_output is not None:
+            deleted_ids = repaired.find_deleted(repair_output, report_output, planned_parts, origin)
+            _commit_parts(repair_output, planned_parts, origin)
+            show_deleted(deleted_ids, repair_output.folder)
+        _commit_parts(report_output, planned_parts, origin)
         summary, verdicts = report.write(report_output, planned_parts, extent)
 
     messages.result(*report.describe(summary, verdicts, extent))
@@ -88,40 +94,6 @@ def _check_folders(source: str, to: str, repair: str | None) -> None:
         output.check(repair, kinds.REPAIR, inputs=[*inputs, to])
 
 
-def _check_repaired_clips_stay(
-    repair_output: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None, *, is_sample: bool
-) -> None:
-    """Raises InputError rather than overwrite a dataset of repaired clips with a less complete one.
-
-    That could happen when `audit --repair` runs again into the same folder, but on only a sample of the clips, or after
-    a shard or index file of the source dataset has gone missing.
-    """
-    unchanged_keys = {part.key for part in planned_parts if repair_output.is_up_to_date(part.key, part.fingerprint)}
-    complete_keys = (
-        key
-        for key, result in repair_output.results.items()
-        if key.startswith("shards/") and repair_output.is_whole(result)
-    )
-    replaced_tars = [repair_output.uri(f"{key}.tar") for key in complete_keys if key not in unchanged_keys]
-
-    if replaced_tars and origin is not None and absent.is_partial(origin.out):
-        raise InputError(
-            f"{repair_output.folder}: was not updated, because a shard or its index is missing from {origin.out}. "
-            "Restore it, or choose another folder for --repair."
-        )
-
-    if is_sample:
-        sampled = {name for part in planned_parts for name in (part.place, *part.clip_ids)}
-        if origin is not None:
-            sampled |= origin.removed_ids  # these clips are meant to go
-        rows = (row for tar in replaced_tars for row in shards.read_stored_index(tar).to_pylist())
-        if any(sampled.isdisjoint((row["clip_id"], row["source"])) for row in rows):
-            raise InputError(
-                f"{repair_output.folder}: holds clips outside this sample, which would be deleted. "
-                "Leave out --sample, or choose another folder for --repair."
-            )
-
-
 def _audit_parts(
     source: str,
     planned_parts: Sequence[AuditPart],
@@ -133,7 +105,7 @@ def _audit_parts(
 ) -> None:
     """Audits groups of clips in worker processes, and skips the groups whose results are up to date.
 
-    The new shards replace those of an earlier audit only when all groups have finished. Raises InputError if one fails.
+    The new shards stay hidden from readers. Raises InputError if a group fails.
     """
     targets = [report_output] if repair_output is None else [report_output, repair_output]
     tasks = [
@@ -168,11 +140,13 @@ def _audit_parts(
     if failures:
         raise InputError(f"The audit is incomplete ({failures[0]}). Fix the cause, and repeat the command to resume.")
 
-    for target in targets:
-        dropped_results = dict.fromkeys(key for key in target.results if key.startswith("shards/"))
-        target.commit(
-            dropped_results | {part.key: current.result_of(part.name, part.fingerprint) for part in planned_parts}
-        )
+
+def _commit_parts(target: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None) -> None:
+    """Replaces the shards of an earlier audit with those of this one, and records which dataset they came from."""
+    facts = {"dataset": origin.identity} if origin else {}
+    dropped_results = dict.fromkeys(key for key in target.results if key.startswith("shards/"))
+    new_results = {part.key: current.result_of(part.name, part.fingerprint, facts=facts) for part in planned_parts}
+    target.commit(dropped_results | new_results)
 
 
 def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterator[engine_tasks.Task]:

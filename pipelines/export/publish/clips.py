@@ -24,6 +24,7 @@ from ...common import hub, upgrade
 from ...common.clip_filter import ALL_CLIPS, ClipFilter
 from ...engine import journal
 from ...maintain.publications import discard_unfinished
+from ..deletion import show_deleted
 from ..origin import SourceDataset
 from ..withdrawal import withdraw_on_refusal
 from . import existing, plan
@@ -70,7 +71,7 @@ def publish(
         which: The clips to publish.
         codec: How the labels are stored.
         private: Whether the repository on the hub must be private.
-        redo: Whether to replace clips that came from another dataset, or from files that the dataset now lacks.
+        redo: Whether to give up published clips that came from another dataset, or that this one cannot replace.
         workers: The number of worker processes. The default is one per CPU core, as far as memory allows.
         address: The address of a Ray cluster, or None to work on this machine.
 
@@ -88,17 +89,26 @@ def publish(
             hub.create(repository, "dataset", private=private)
 
         with output.write(folder, kinds.PUBLICATION, inputs=[origin.folder]) as target:
-            _check_update(target, origin, is_for_hub=bool(repository), redo=redo)
+            upgrade.check_card(target, hub.CARD)
+            target.check_names([hub.CARD, READER, PREVIEWS])
+            previous = existing.PublishedClips(target, origin, dest, redo=redo)
+            planned = _plan_shards(target, origin, groups, published)
+            if not redo:
+                previous.find_deleted(published)  # this refuses most losses before the long work
+                if not repository:  # an upload is prepared inside the dataset's own folder
+                    existing.check_same_labels(target, origin)
+                existing.check_inputs(target, origin)
             journal.record(files.absolute(dataset_folder), "published", to=files.absolute(dest))
 
-            planned = _plan_shards(target, origin, groups, published)
             shard_keys = write_shards(target, origin, planned, published, workers=workers, address=address)
             if not shard_keys:
                 raise_if_incomplete(published)
+            deleted_ids = _check_failed_clips(target, previous, published)
 
             _commit(target, origin, shard_keys, published, is_for_hub=bool(repository))
             if repository:
                 hub.upload(folder, repository, "dataset")
+    show_deleted(deleted_ids, dest)
     return published
 
 
@@ -107,17 +117,21 @@ def raise_if_incomplete(published: PublicationSummary) -> None:
     if not published.failures:
         return
 
-    lines = []
-    for clip_id, reason in published.failures.items():
-        remark = " (its copy in the publication was kept)" if clip_id in published.carried_over else ""
-        lines.append(f"{clip_id}: {reason}{remark}")
-    messages.warning("These clips failed:", *lines)
-
+    _show_failures(published)
     first_reason = next(iter(published.failures.values()))
     raise InputError(
-        f"{published.dest}: {number(len(lines), 'clip')} of the dataset could not be published ({first_reason}). "
-        "Fix the cause or delete such clips with `worldreel remove`, and repeat the command."
+        f"{published.dest}: {number(len(published.failures), 'clip')} of the dataset could not be published "
+        f"({first_reason}). Fix the cause or delete such clips with `worldreel remove`, and repeat the command."
     )
+
+
+def _show_failures(published: PublicationSummary) -> None:
+    lines = []
+    for clip_id, reason in published.failures.items():
+        is_kept = clip_id in published.carried_over
+        remark = " (its copy in the publication was kept, and may have earlier labels or filters)" if is_kept else ""
+        lines.append(f"{clip_id}: {reason}{remark}")
+    messages.warning("These clips failed:", *lines)
 
 
 @contextlib.contextmanager
@@ -140,21 +154,18 @@ def _start_grouping(origin: SourceDataset, which: ClipFilter, published: Publica
     return itertools.chain([next(groups)], groups)
 
 
-def _check_update(target: Output, origin: SourceDataset, *, is_for_hub: bool, redo: bool) -> None:
-    """Raises InputError if publishing into the folder `target` would overwrite a user's file or lose data by mistake.
+def _check_failed_clips(target: Output, previous: existing.PublishedClips, published: PublicationSummary) -> set[str]:
+    """Returns the IDs of the clips that committing the new shards will delete.
 
-    For example, `target` may hold the clips of another dataset. With `redo`, only the user's files are protected.
+    If a failure would cost a published clip, it raises InputError instead, and discards the new shards. Readers who
+    take all tars of the folder would otherwise get clips twice.
     """
-    upgrade.check_card(target, hub.CARD)
-    target.check_names([hub.CARD, READER, PREVIEWS])
-    if redo:
-        return
-
-    # Uploads to the Hub are prepared inside the dataset's own folder, so only other targets need these checks.
-    if not is_for_hub:
-        existing.check_same_clips(target, origin)
-        existing.check_same_labels(target, origin)
-    existing.check_inputs(target, origin)
+    try:
+        return previous.find_deleted(published)
+    except InputError:
+        target.keep_only([key for key, result in target.results.items() if result.is_current])
+        _show_failures(published)
+        raise
 
 
 def _plan_shards(

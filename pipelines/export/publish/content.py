@@ -4,11 +4,9 @@ Most clips are copied. A clip must be converted if `--kept` excludes a part of i
 """
 
 import json
-import re
-from collections.abc import Mapping
-from typing import Any, Literal, NamedTuple, cast
+from typing import Literal, NamedTuple, cast
 
-from ....shared import config, files, scale, shards
+from ....shared import files, scale, shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.labels.weights import NO_EXCLUSIONS
@@ -16,13 +14,10 @@ from ....shared.shards.index import INDEX, SCORE
 from ....shared.shards.kept import apply_kept, kept_exclusions, longest_kept_range
 from ....shared.shards.members import PUBLISHED_FACTS, find_unchanged, seal, unseal, verify_members
 from ....shared.shards.row_types import ColumnValues, IndexRow
+from ..local_paths import without_paths
 
 CORRECTABLE = ("source", "caption", "caption_source", "licence")
 """The facts of a clip that may have been corrected in the index since its tar was written."""
-_VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
-"""The fields of a clip that are published unchanged, even if they look like paths."""
-_FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?""")
-"""Matches the folders of an absolute path within a text, such as the name of a model that was loaded from a disk."""
 
 Codec = Literal["compact", "plain"]
 ShardItem = tuple[str, dict[str, bytes], ColumnValues]
@@ -85,32 +80,6 @@ def assemble(folder: str, row: IndexRow, conversion: Conversion | None) -> Shard
     index_names = set(INDEX.names)
     columns = {name: value for name, value in row.items() if name in index_names or name.startswith(SCORE)}
     return row["clip_id"], members, columns
-
-
-def without_paths(facts: Mapping[str, Any]) -> dict[str, Any]:
-    """Removes local folder names, which often hold the user's name, from a clip's metadata before it is published.
-
-    A hash replaces the source video's folder, so that videos of the same name stay apart. The caption and the other
-    fields in `_VERBATIM` are not changed.
-    """
-    source = public_source = facts["source"]
-    if _FOLDERS.search(source) and not files.is_remote(source):
-        folder, _, name = source.rstrip("/").rpartition("/")
-        public_source = f"{config.digest(folder, 4)}/{name}"
-
-    def strip_folders(value: Any) -> Any:
-        """Recursively strips the folders from absolute paths in strings, dictionaries, lists and tuples."""
-        if isinstance(value, float):  # first, because nearly all values are scores or coordinates
-            return value
-        if isinstance(value, str):
-            return public_source if value == source else _FOLDERS.sub("", value)
-        if isinstance(value, dict):
-            return {name: strip_folders(item) for name, item in value.items()}
-        if isinstance(value, (list, tuple)):
-            return type(value)(map(strip_folders, value))
-        return value
-
-    return dict(facts) | {name: strip_folders(value) for name, value in facts.items() if name not in _VERBATIM}
 
 
 def _has_exclusions(row: IndexRow) -> bool:

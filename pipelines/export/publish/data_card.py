@@ -41,6 +41,7 @@ class PublicationSummary:
     dest: str
     codec: Codec
     clips: int = 0
+    clip_ids: set[str] = field(default_factory=set)
     num_bytes: int = 0
     seconds: float = 0.0
     left_out: Counter[str] = field(default_factory=Counter)
@@ -64,12 +65,13 @@ class PublicationSummary:
 
         Returns the file name prefix of the shards that the clip belongs in, such as `clips-validation`.
         """
-        labels = _labels_of(row)
+        labels = labels_of(row)
         if {"depth", "motion.dynamic"} <= set(labels) and len(self.previewed) < _MAX_PREVIEWS:
             self.previewed.append(row)
 
         table_name = self.tables.setdefault(labels, f"clips-{len(self.tables) + 1}" if self.tables else "clips")
         self._count(row, table_name, 1)
+        self.clip_ids.add(row["clip_id"])
         return _prefix(table_name, row["split"] or "train")
 
     def remove(self, row: IndexRow) -> None:
@@ -77,8 +79,9 @@ class PublicationSummary:
 
         The card counts it as left out instead. Call this only after all clips were added.
         """
-        labels = _labels_of(row)
+        labels = labels_of(row)
         self._count(row, self.tables[labels], -1)
+        self.clip_ids.remove(row["clip_id"])
         self.left_out["could not be read or converted"] += 1
 
         if all(table_name != self.tables[labels] for table_name, _ in self.splits):
@@ -173,7 +176,8 @@ says where that unit comes from.
         return {"license": "other", "license_name": "see-the-card"}
 
 
-def _labels_of(row: IndexRow) -> tuple[str, ...]:
+def labels_of(row: IndexRow) -> tuple[str, ...]:
+    """Returns the names of a clip's stored labels, which decide the table that it is published in."""
     return tuple(sorted({part["name"].rpartition(".")[0] for part in row["parts"]} - {"", "facts"}))
 
 

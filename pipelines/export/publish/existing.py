@@ -1,45 +1,65 @@
 """Reads what a folder has already published, and refuses updates that would lose some of it by mistake."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import nullcontext, suppress
 
-from ....shared import shards
+from ....shared import files, shards
 from ....shared.errors import InputError
 from ....shared.output import Output, RecordEntry
-from ....shared.shards import absent, current
+from ....shared.process.terminal import number
+from ....shared.shards import current
+from ....shared.shards.index_file import read_table
 from ....shared.shards.read_ahead import map_ahead
 from ....shared.shards.row_types import IndexRow
+from ...common import hub
+from ...engine import journal
+from .. import deletion
+from ..deletion import ABSENT_SHARD, DeletionRule, VideoHashes
 from ..origin import SourceDataset, has_index
-from ..provenance import ABSENT_SELECTION, ABSENT_SHARD, OTHER_DATASET
+from ..provenance import ABSENT_SELECTION, OTHER_DATASET
 from ..report import REDO_ADVICE
-from .content import without_paths
+from .data_card import PublicationSummary
 
 
-def check_same_clips(target: Output, origin: SourceDataset) -> None:
-    """Raises InputError if publishing to `target` would delete clips there by mistake.
+class PublishedClips:
+    """The clips that a folder or a repository on the Hugging Face Hub offers before `publish` updates it."""
 
-    That is so if `target` holds an unrelated dataset, or if `origin` is an incomplete copy that lacks some of the
-    published clips. Datasets are related if they share any clip ID, video checksum or video path.
-    """
-    # One match is enough, because relabeling, editing and moving a video each change some of these.
-    columns = ["clip_id", "source", "source_sha256"]
+    def __init__(self, target: Output, origin: SourceDataset, dest: str, *, redo: bool) -> None:
+        """Reads the published indexes. With `redo`, every clip may be deleted, and an index may be damaged."""
+        self._origin = origin
+        self._redo = redo
 
-    def identify(rows: Iterable[IndexRow]) -> Iterator[str]:
-        return (value for row in rows for value in without_paths(row).values() if value)
+        repository = hub.parse_repository(dest, "dataset")
+        if repository:
+            indexes = hub.fetch_indexes(repository, target.folder)
+            rows = (row for index in indexes for row in read_table(index, deletion.COLUMNS).to_pylist())
+        else:
+            rows = _read_published_rows(target, deletion.COLUMNS, only_current=True)
+        self._videos: dict[str, VideoHashes] = {}
+        with suppress(InputError) if redo else nullcontext():
+            self._videos.update((row["clip_id"], VideoHashes.of(row)) for row in rows)
 
-    identifiers = set(identify(_read_published_rows(target, columns)))
-    if not identifiers:
-        return
+        # Neither the Hub nor the publications of earlier releases say which dataset they came from.
+        if publisher := _read_publisher(target):
+            self._has_same_history = origin.has_history(publisher)
+        else:
+            destinations = (event["to"] for event in journal.read(origin.folder, "published"))
+            self._has_same_history = files.absolute(dest) in destinations
 
-    if identifiers.isdisjoint(origin.removed_ids) and identifiers.isdisjoint(identify(_read_rows(origin.out, columns))):
-        raise InputError(
-            f"{target.folder}: holds other clips, which do not come from {origin.out}; "
-            f"choose another folder, {REDO_ADVICE}"
-        )
-    if absent.is_partial(origin.out) and not identifiers.issubset(identify(_read_rows(origin.out, columns))):
-        raise InputError(
-            f"{target.folder}: holds clips that the partial copy {origin.out} lacks, and publishing would delete them; "
-            "fetch its absent shards, or choose another folder"
-        )
+    def find_deleted(self, update: PublicationSummary) -> set[str]:
+        """Returns the IDs of the published clips that the update lacks. Raises InputError if one of them must stay."""
+        deleted_ids = self._videos.keys() - update.clip_ids
+        if self._redo:
+            return deleted_ids
+
+        rule = DeletionRule(self._origin, failed_ids=update.failures)
+        for clip_id in sorted(deleted_ids):
+            if obstacle := rule.find_obstacle(clip_id, self._videos[clip_id], has_same_history=self._has_same_history):
+                raise InputError(
+                    f"{update.dest}: was not updated, because {obstacle}, {REDO_ADVICE}. "
+                    f"The update lacks {number(len(deleted_ids), 'published clip')}, such as {clip_id}."
+                )
+        return deleted_ids
 
 
 def check_same_labels(target: Output, origin: SourceDataset) -> None:
@@ -47,7 +67,7 @@ def check_same_labels(target: Output, origin: SourceDataset) -> None:
 
     Clips that the user has removed from `origin`, the dataset being published, are not compared.
     """
-    publisher = target.results.get("card", RecordEntry()).facts.get("dataset")  # earlier releases did not record it
+    publisher = _read_publisher(target)
     if publisher is None or origin.has_identity(publisher):
         return
 
@@ -88,21 +108,27 @@ def find_tars_of_clips(target: Output) -> dict[str, str]:
     return {row["clip_id"]: target.uri("shards", row["shard"]) for row in rows}
 
 
+def _read_publisher(target: Output) -> list[str] | None:
+    """Returns the identity of the dataset that was last published here. Earlier releases did not record it."""
+    return target.results.get("card", RecordEntry()).facts.get("dataset")
+
+
 def _read_rows(shards_uri: str, columns: list[str]) -> Iterator[IndexRow]:
     for table in shards.iter_index(shards_uri, columns):
         yield from table.to_pylist()
 
 
-def _read_published_rows(target: Output, columns: list[str], *, only_current: bool = False) -> Iterator[IndexRow]:
-    """Yields the index rows of the published shards whose tar and index both exist.
+def _read_published_rows(target: Output, columns: Collection[str], *, only_current: bool = False) -> Iterator[IndexRow]:
+    """Yields the index rows of the published shards whose tar exists.
 
     This includes the shards that an interrupted `publish` has written, unless `only_current` is set.
     """
+    file_names = files.sizes(target.uri("shards"))
     tars = []
     for result in target.results.values():
         name = current.name_of(result)
-        if name and target.is_whole(result) and (result.is_current or not only_current):
+        if f"{name}.tar" in file_names and (result.is_current or not only_current):
             tars.append(target.uri("shards", f"{name}.tar"))
 
-    for rows in map_ahead(lambda tar: list(_read_rows(tar, columns)), tars, target.folder):
+    for rows in map_ahead(lambda tar: shards.read_stored_index(tar, columns).to_pylist(), tars, target.folder):
         yield from rows

@@ -9,9 +9,9 @@ from ....shared.output import Output
 from ....shared.shards import current
 from ....shared.shards.row_types import IndexRow
 from ...common.clip_filter import ClipFilter, describe_left_out
+from ..local_paths import without_paths
 from ..origin import SourceDataset
 from ..request import NoClipPasses
-from . import content
 from .content import Codec
 from .data_card import PublicationSummary
 from .staged_rows import PlannedClip, encode_rows
@@ -50,7 +50,7 @@ def group_rows(origin: SourceDataset, which: ClipFilter, published: PublicationS
     unfilled_shards = defaultdict[str, list[IndexRow]](list)
     clip_counts = Counter[str]()
     for stored_row in which.rows(origin.out, published.left_out):
-        row = cast(IndexRow, content.without_paths(origin.with_split(stored_row)))
+        row = cast(IndexRow, without_paths(origin.with_split(stored_row)))
         prefix = published.add(row)
         stem = f"{prefix}-{clip_counts[prefix] // CLIPS_PER_SHARD:06d}"
         clip_counts[prefix] += 1

@@ -2,7 +2,7 @@
 
 Converting a clip is slow, so each conversion is a task of its own. One further task then packs the shard. If packing
 fails, each clip is checked alone, and the shard is packed again without those that fail. A failed clip that is already
-published with the same labels is taken from the publication instead, which may hold its last intact copy.
+published is taken from the publication instead, which may hold its last intact copy.
 """
 
 import functools

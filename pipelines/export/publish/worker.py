@@ -8,11 +8,12 @@ from ....shared import files, shards
 from ....shared.errors import InputError
 from ....shared.process import heartbeat
 from ....shared.shards.members import PUBLISHED_NAMES
-from ....shared.shards.row_types import IndexRow
+from ....shared.shards.row_types import IndexRow, with_columns
 from ...engine.tasks import Task
 from ...maintain.publications import conversions_folder
 from . import content
 from .content import Codec, Conversion, ShardItem
+from .data_card import labels_of
 from .staged_rows import PlannedClip, read_rows
 
 
@@ -101,16 +102,25 @@ class Publisher:
     def _read_published_copy(self, row: IndexRow, tar: str) -> ShardItem:
         """Recovers a clip that is unusable in the source dataset from the tar in which it was published earlier.
 
-        Its caption, licences and split are updated from its current index row, `row`. Raises InputError if the
-        published labels are outdated.
+        Its caption, licence and split are updated from its current index row, `row`. So are the exclusions of `--kept`,
+        if the copy is complete and has the same labels. Raises InputError if the dataset card would misstate the copy's
+        kinds of labels or their licences.
         """
         index = shards.read_stored_index(tar)
         position = index["clip_id"].to_pylist().index(row["clip_id"])
         (published_row,) = index.slice(position, 1).to_pylist()
-        if published_row["work_key"] != row["work_key"]:
-            raise InputError(f"{tar}: has the clip {row['clip_id']} with other labels or exclusions")
 
-        published_row |= {name: row[name] for name in (*content.CORRECTABLE, "annotator_licences", "split")}
+        # `--kept` appends its exclusions to the key of the labels.
+        labels_key = str(row["work_key"]).partition(":")[0]
+        published_key, _, published_exclusions = str(published_row["work_key"]).partition(":")
+        has_same_licences = published_row["annotator_licences"] == row["annotator_licences"]
+        if published_key != labels_key and not (has_same_licences and labels_of(published_row) == labels_of(row)):
+            raise InputError(f"{tar}: has the clip {row['clip_id']} with other kinds of labels or other licences")
+
+        if published_key == labels_key and not published_exclusions:
+            published_row = with_columns(row, {name: published_row[name] for name in ("shard", "parts")})
+        else:
+            published_row |= {name: row[name] for name in (*content.CORRECTABLE, "annotator_licences", "split")}
         conversion = None
         if content.needs_conversion(published_row, self._codec):
             conversion = content.convert(self._published_shards, published_row, self._codec)

@@ -1,0 +1,87 @@
+"""Keeps `audit --repair` from deleting the clips that an earlier audit has written to the same folder."""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from ....shared import shards
+from ....shared.errors import InputError
+from ....shared.output import Output
+from ....shared.shards.row_types import IndexRow
+from ...export import deletion
+from ...export.deletion import DeletionRule, VideoHashes
+from ...export.origin import SourceDataset
+from .parts import AuditPart
+
+
+def check_plan(
+    repair_output: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None, *, is_sample: bool
+) -> None:
+    """Raises InputError rather than overwrite a dataset of repaired clips with a less complete one.
+
+    That could happen when `audit --repair` runs again into the same folder, but on only a sample of the clips, or after
+    a shard or index file of the source dataset has gone missing.
+    """
+    unchanged_keys = {part.key for part in planned_parts if repair_output.is_up_to_date(part.key, part.fingerprint)}
+    complete_keys = (
+        key
+        for key, result in repair_output.results.items()
+        if key.startswith("shards/") and repair_output.is_whole(result)
+    )
+    replaced_tars = [repair_output.uri(f"{key}.tar") for key in complete_keys if key not in unchanged_keys]
+
+    if replaced_tars and origin is not None and origin.is_partial:
+        raise InputError(
+            f"{repair_output.folder}: was not updated, because a shard or its index is missing from {origin.out}. "
+            "Restore it, or choose another folder for --repair."
+        )
+
+    if is_sample:
+        sampled = {name for part in planned_parts for name in (part.place, *part.clip_ids)}
+        if origin is not None:
+            sampled |= origin.removed_ids  # these clips are meant to go
+        rows = (row for tar in replaced_tars for row in shards.read_stored_index(tar).to_pylist())
+        if any(sampled.isdisjoint((row["clip_id"], row["source"])) for row in rows):
+            raise InputError(
+                f"{repair_output.folder}: holds clips outside this sample, which would be deleted. "
+                "Leave out --sample, or choose another folder for --repair."
+            )
+
+
+def find_deleted(
+    repair_output: Output, report_output: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None
+) -> set[str]:
+    """Returns the IDs of the repaired clips that the shards of a finished audit lack.
+
+    Such a clip may go if the audit has now judged it, or if the rule for all copies of a dataset allows it. Otherwise,
+    the new shards are discarded, and InputError is raised. `origin` is None for a source such as `sintel:FOLDER`.
+    """
+    new_keys = {part.key for part in planned_parts}
+    old_results = {key: result for key, result in repair_output.results.items() if result.is_current}
+    replaced_keys = [key for key in old_results.keys() - new_keys if repair_output.is_whole(old_results[key])]
+    if not replaced_keys:
+        return set()
+
+    judged_ids = {row["clip_id"] for row in _read_rows(report_output, new_keys) if row["status"] == "annotated"}
+    unreadable_ids = {clip_id for part in planned_parts for clip_id in part.clip_ids} - judged_ids
+    rule = DeletionRule(origin, unreadable_ids) if origin else None
+
+    old_ids = set()
+    for key in sorted(replaced_keys):
+        has_same_history = origin is not None and origin.has_history(old_results[key].facts.get("dataset", ()))
+        for row in _read_rows(repair_output, [key]):
+            clip_id = row["clip_id"]
+            old_ids.add(clip_id)
+            if clip_id in judged_ids:
+                continue
+            if rule is None or rule.find_obstacle(clip_id, VideoHashes.of(row), has_same_history=has_same_history):
+                repair_output.keep_only(old_results)
+                report_output.keep_only([key for key, result in report_output.results.items() if result.is_current])
+                raise InputError(
+                    f"{repair_output.folder}: was not updated, because it would lose the clip {clip_id}, which is "
+                    "unreadable or missing in the audited dataset. Restore it, or choose another folder for --repair."
+                )
+    return old_ids - {row["clip_id"] for row in _read_rows(repair_output, new_keys)}
+
+
+def _read_rows(target: Output, shard_keys: Iterable[str]) -> Iterator[IndexRow]:
+    for key in shard_keys:
+        yield from shards.read_stored_index(target.uri(f"{key}.tar"), [*deletion.COLUMNS, "status"]).to_pylist()
