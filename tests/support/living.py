@@ -12,10 +12,12 @@ from typing import Any
 from unittest.mock import patch
 
 import numpy as np
+import pytest
 
 from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.report import gallery
+from worldreel.pipelines.maintain.remove import remove
 from worldreel.shared import files, shards
 from worldreel.shared.shards import codecs, selection
 from worldreel.shared.shards.index import VERSION
@@ -117,6 +119,16 @@ def correct_index(out: Path, name: str, changes: dict[str, dict[str, Any]]) -> N
         shards.update_index(target, name, changes)
 
 
+def flip_bit(dataset: Path, clip_id: str, member: str = "depth.wrz") -> None:
+    """Damages a clip. A second call repairs it."""
+    (row,) = (row for row in shards.read_index(dataset).to_pylist() if row["clip_id"] == clip_id)
+    (part,) = (part for part in row["parts"] if part["name"] == member)
+    tar = dataset / "shards" / row["shard"]
+    data = bytearray(tar.read_bytes())
+    data[part["offset"] + part["size"] // 2] ^= 1
+    tar.write_bytes(data)
+
+
 def cards(out: Path | str, recipe: CurateRecipe) -> list[gallery.Card]:
     """Returns the cards of a curated dataset's gallery."""
     with selection.write(out) as target:
@@ -173,3 +185,14 @@ def killed_after(changes: int) -> Iterator[list[bool]]:
 
     with before_each_change(kill_if_due), contextlib.suppress(Killed):
         yield kills
+
+
+def remove_until_logged(out: Path, *names: Path | str) -> None:
+    """Runs the first `worldreel remove` on a dataset, and kills it as soon as it has written removed.jsonl."""
+
+    def kill_if_logged(_: str) -> None:
+        if (out / "removed.jsonl").exists():
+            raise Killed
+
+    with before_each_change(kill_if_logged), pytest.raises(Killed):
+        remove(str(out), list(map(str, names)))

@@ -1,4 +1,4 @@
-"""Two laws of every command that writes.
+"""Three laws of every command that writes.
 
 **After exit code 0, the results are current.** The command runs, its inputs change, and it runs again, also with an
 input moved away. If it succeeds, its results must equal those of a first run on the changed inputs, with all of them at
@@ -8,6 +8,9 @@ hand.
 repeated with one input moved away, or with one option added, changed or left out. It may succeed or refuse. The
 commands and their options come from the Typer app. A new switch, number or choice is therefore tried automatically, and
 a new command or text option fails a test here until it has an example.
+
+**An accident deletes nothing, and cancels no removal.** The command runs, something goes wrong with its input or its
+output, and it runs again. A clip may disappear only if the user has removed it, and the command must then say so.
 
 The results are read with `tarfile` and `pyarrow`, and not through the records that worldreel keeps.
 """
@@ -583,3 +586,122 @@ def test_successful_rerun_on_changed_inputs_gives_the_results_of_a_fresh_run(
             results = read_current(history)
             differences = expected - results if history.only_adds else expected ^ results
             assert not differences, f"after {change.__name__}, with {missing or 'nothing'} missing:\n{printed}"
+
+
+@dataclass
+class Model:
+    """What the user has done to the files, and so expects of the next command."""
+
+    dataset: Path
+    removed_ids: set[str] = field(default_factory=set)
+    edited_files: dict[Path, bytes] = field(default_factory=dict)
+    is_manifest_lost: bool = False
+
+
+def damage_clip(model: Model) -> None:
+    """Damages the last clip, and marks it as relabeled, so that no command can reuse what it has made of it."""
+    row = shards.read_index(model.dataset).to_pylist()[-1]
+    living.flip_bit(model.dataset, row["clip_id"], "rgb.mp4")
+    living.correct_index(model.dataset, row["shard"].removesuffix(".tar"), {row["clip_id"]: {"work_key": "new"}})
+
+
+def kill_removal(model: Model) -> None:
+    row = shards.read_index(model.dataset).to_pylist()[0]
+    if (model.dataset / "manifest").exists():
+        living.remove_until_logged(model.dataset, row["clip_id"])
+    else:  # `remove` accepts only folders that `annotate` wrote
+        (model.dataset / "removed.jsonl").write_text(json.dumps({"video": row["source"], "clip": row["clip_id"]}))
+    model.removed_ids.add(row["clip_id"])
+
+
+def swap_dataset(model: Model) -> None:
+    """Puts an unrelated dataset at the same path. Its video has the path of one of the earlier videos."""
+    shutil.rmtree(model.dataset)
+    shot.store([scene.tiny("dolly").with_(id="stranger", source="train.mp4", caption="a room")], model.dataset)
+    living.curate(model.dataset, min_frames=5)
+
+
+def edit_output(model: Model) -> None:
+    """Edits a file of the output, and corrects the dataset, so that the file would have to be written again."""
+    patterns = ("to/exported/clip0.json", "to/transforms.json", "to/README.md", "*/report/index.html")
+    path = next(path for pattern in patterns for path in sorted(Path().glob(pattern), reverse=True))
+    model.edited_files[path] = path.read_bytes() + b"\n"
+    path.write_bytes(model.edited_files[path])
+    correct_statements()
+
+
+def lose_manifest_file(model: Model) -> None:
+    living.put(Path("videos").absolute(), c=2)
+    succeed(ANNOTATE)
+    max(model.dataset.glob("manifest/*")).unlink()
+    living.put(Path("videos").absolute(), d=3)
+    model.is_manifest_lost = True
+
+
+OF_ANNOTATION = ([damage_clip], [kill_removal], [lose_manifest_file])
+OF_INDEX = ([damage_clip, kill_removal],)
+OF_COPY = ([damage_clip], [kill_removal], [swap_dataset], [edit_output, kill_removal])
+ACCIDENTS = {
+    **dict.fromkeys(["annotate", "remove", "caption"], OF_ANNOTATION),
+    **dict.fromkeys(["embed", "score"], OF_INDEX),
+    "curate": (*OF_INDEX, [edit_output]),
+    **dict.fromkeys(["export", "export shots", "export one clip", "publish", "audit"], OF_COPY),
+    **dict.fromkeys(["train", "cache text"], (*OF_INDEX, [swap_dataset])),
+}
+"""For each command, the sequences of events that happen between its two runs."""
+WITHOUT_COPIES = {"publish a model", "generate", "look", "labels", "calibrate", *LONG}
+"""The commands that read no dataset, or that only write a report about it."""
+
+
+def list_results(case: Case) -> set[tuple[str, str]]:
+    """Lists each clip in a tar or a selection by its ID, and any other result by its file name, with their folders."""
+    results = set()
+    for path in filter(Path.is_file, Path().rglob("*")):
+        if matches(path, f"{BOOKKEEPING} {case.reports} */shards/*.parquet"):
+            continue
+        if path.suffix in (".tar", ".parquet"):
+            results.update((piece[0], piece[1].partition(".")[0]) for piece in read_pieces(path, case.removes))
+        else:
+            results.add((str(path.parent), path.stem))
+    return results
+
+
+def test_every_command_that_keeps_results_has_accidents() -> None:
+    assert ACCIDENTS.keys() == CASES.keys() - WITHOUT_COPIES
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("case", "accidents"), ACCIDENTS.items(), ids=ACCIDENTS, indirect=["case"])
+def test_an_accident_deletes_no_result_and_cancels_no_removal(case: Case, accidents, tmp_path: Path) -> None:
+    if not case.first:
+        succeed(case.line)
+    saved = shutil.copytree(".", tmp_path / "saved", symlinks=True)
+    command = command_of(case)
+
+    for events in accidents:
+        restore(saved)
+        model = Model(Path("to" if accidents is OF_ANNOTATION else "out"))
+        for event in events:
+            event(model)
+        before = list_results(case)
+
+        status, printed = run(shlex.split(case.line))
+
+        story = f"after {[event.__name__ for event in events]}:\n{printed}"
+        after = list_results(case)
+        assert status in (0, 1), story
+        assert {name for _, name in before - after} <= model.removed_ids, story
+        assert all(path.read_bytes() == content for path, content in model.edited_files.items()), story
+        if model.is_manifest_lost and command in ("annotate", "remove"):
+            assert "manifest" in printed.splitlines()[-1], story
+
+        # The dataset may store a removed clip until `remove` is repeated. A copy must lose it.
+        assert model.removed_ids.isdisjoint(shards.read_index(model.dataset)["clip_id"].to_pylist()), story
+        for folder, name in before | after:
+            if name not in model.removed_ids or Path(folder).is_relative_to(model.dataset) or command == "train":
+                continue
+            if (folder, name) in after:  # tars cannot be updated without their edited card or report
+                assert model.edited_files, story
+                assert "still hold removed clips" in printed, story
+            else:
+                assert name in printed.partition("Deleted")[2].split(), story

@@ -14,7 +14,7 @@ import huggingface_hub
 import numpy as np
 import pytest
 
-from tests.support import scene
+from tests.support import living, scene, shot
 from tests.support.command import refusal, worldreel
 from tests.support.published import held_out_run
 from tests.support.servers import hub_server
@@ -213,3 +213,17 @@ def test_creating_a_private_hub_repository_fails_if_it_already_exists_as_public(
     create("me/open", kind, private=False)
     with pytest.raises(InputError, match="me/open: exists on the hub and is public, but --private was given"):
         create("me/open", kind, private=True)
+
+
+def test_another_dataset_replaces_the_clips_on_the_hub_only_with_redo(hub: hub_server.Hub, out: str) -> None:
+    repository = hub.folder / "datasets/someone/worlds"
+    worldreel("publish", out, "hf://datasets/someone/worlds")
+    before = living.ids_in_tars(repository)
+    shutil.rmtree(out)
+    shot.store([scene.tiny("lateral", frames=9).with_(id="other", source="other.mp4")], Path(out))
+
+    assert "--redo" in refusal("publish", out, "hf://datasets/someone/worlds")
+    assert living.ids_in_tars(repository) == before
+
+    worldreel("publish", out, "hf://datasets/someone/worlds", "--redo")
+    assert living.ids_in_tars(repository) == {"other"}

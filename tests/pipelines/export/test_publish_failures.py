@@ -10,8 +10,9 @@ import pyarrow.parquet as pq
 import pytest
 
 from tests.support import living, published, scene, shot
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.crashing_publisher import CrashingPublisher
+from tests.support.living import flip_bit
 from tests.support.published import visible_files
 from worldreel.pipelines.export.publish import content, plan, shard_jobs
 from worldreel.pipelines.export.publish.clips import publish
@@ -42,16 +43,6 @@ def dest(tmp_path: Path) -> Path:
 
 def rows_by_id(folder: Path) -> dict[str, dict[str, Any]]:
     return {row["clip_id"]: row for row in shards.read_index(folder).to_pylist()}
-
-
-def flip_bit(dataset: Path, clip_id: str, member: str = "depth.wrz") -> None:
-    """Damages a clip. A second call repairs it."""
-    row = rows_by_id(dataset)[clip_id]
-    (part,) = (part for part in row["parts"] if part["name"] == member)
-    tar = dataset / "shards" / row["shard"]
-    data = bytearray(tar.read_bytes())
-    data[part["offset"] + part["size"] // 2] ^= 1
-    tar.write_bytes(data)
 
 
 def edit_selection(dataset: Path, clip_id: str, **columns: Any) -> None:
@@ -147,14 +138,41 @@ def test_the_published_copy_of_a_damaged_clip_stays_and_gets_its_new_licence(dat
     assert [clip.licence for clip in shards.read_clips(dest)] == ["CC0", "MIT", "CC0"]
 
 
-def test_publish_does_not_fall_back_to_an_outdated_copy_of_a_damaged_clip(dataset: Path, dest: Path) -> None:
-    """The published copy is outdated because curation has since excluded one of the clip's instances."""
+def test_new_exclusions_of_a_damaged_clip_are_applied_to_its_published_copy(dataset: Path, dest: Path) -> None:
     worldreel("publish", dataset, dest)
-    flip_bit(dataset, "c1")
     edit_selection(dataset, "c1", doubted_instances=[1])
+    worldreel("publish", dataset, dest.with_name("expected"), "--kept")
+    flip_bit(dataset, "c1")
 
-    refusal("publish", dataset, dest, "--kept")
+    assert "clip c1" in refusal("publish", dataset, dest, "--kept")
 
+    assert living.contents(dest) == living.contents(dest.with_name("expected"))
+
+
+@pytest.mark.parametrize("new_columns", [{}, {"work_key": "relabeled"}])
+def test_published_copy_of_a_damaged_clip_stays_if_it_cannot_be_updated(dataset: Path, dest: Path, new_columns) -> None:
+    edit_selection(dataset, "c1", keep=False, partial_weight=1.0, kept_frames=[{"first": 0, "last": 4}])
+    worldreel("publish", dataset, dest, "--kept")
+    before = living.contents(dest)
+    living.correct_index(dataset, "a-00", {"c1": new_columns})
+    flip_bit(dataset, "c1")
+
+    assert "may have earlier labels or filters" in worldreel("publish", dataset, dest, code=1)
+
+    assert living.contents(dest) == before
+
+
+def test_dropping_the_published_copy_of_a_damaged_clip_needs_redo(dataset: Path, dest: Path) -> None:
+    """The copy cannot join the new shards, because the dataset card would give its labels the wrong licence."""
+    worldreel("publish", dataset, dest)
+    before = visible_files(dest)
+    living.correct_index(dataset, "a-00", {"c1": {"work_key": "relabeled", "annotator_licences": ["MIT"]}})
+    flip_bit(dataset, "c1")
+
+    assert "--redo" in refusal("publish", dataset, dest)
+    assert visible_files(dest) == before
+
+    assert "Deleted the files of 1 clip" in terminal_output("publish", dataset, dest, "--redo", code=1)
     assert list(rows_by_id(dest)) == ["c0", "c2"]
 
 

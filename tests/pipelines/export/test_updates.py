@@ -488,3 +488,12 @@ def test_reexport_fails_and_keeps_its_files_if_a_shard_of_the_dataset_is_missing
 
     assert "clip1: a shard or its index is missing" in export(code=1)
     assert exported_files() == before
+
+
+def test_exported_shot_is_not_shortened_because_labeling_its_last_clip_has_failed() -> None:
+    export(SHOTS)
+    before = exported_files()
+    correct("clip2", status="failed")
+
+    assert "its replacement has failed" in export(SHOTS, code=1)
+    assert exported_files() == before

@@ -115,11 +115,15 @@ def read_plainly(out: Path) -> list[str]:
 
 
 def decisive_points(changed: list[str]) -> Iterable[int]:
-    """Picks the writes at which to kill: midway, around the last commit, after the first tar, at the first move."""
+    """Picks the writes at which to kill: midway, around the last commit, after the first tar, at the first move.
+
+    A removal takes effect when it is logged, so that write is picked too.
+    """
     commit = max(changed.index(uri) for uri in changed if re.search(r"/annotation/\d+\.json$", uri))
     after_tars = [number + 1 for number, uri in enumerate(changed) if uri.endswith(".tar")]
     moves = [number for number, uri in enumerate(changed) if "/staged/" in uri and uri in changed[:number]]
-    return sorted({commit // 2, commit, commit + 1, *after_tars[:1], *moves[:1]})
+    removals = [number for number, uri in enumerate(changed) if uri.endswith("removed.jsonl")]
+    return sorted({*removals, commit // 2, commit, commit + 1, *after_tars[:1], *moves[:1]})
 
 
 def all_points(changed: list[str]) -> Iterable[int]:

@@ -1,5 +1,6 @@
 """`worldreel remove`."""
 
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from tests.support import living
 from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.annotate.ingest import cut
 from worldreel.pipelines.export.publish.clips import publish
 from worldreel.pipelines.export.run import export_all
 from worldreel.pipelines.maintain.remove import remove
@@ -136,8 +138,8 @@ def test_remove_accepts_an_abbreviated_clip_id_and_is_idempotent(out: Path) -> N
     clips = living.clips(out)
     clip_id = clips["a", 0][0]
 
-    assert f"is clip {clip_id}" in worldreel("remove", out, clip_id[:6])
-    assert "had already been removed" in worldreel("remove", out, clip_id[:6])
+    assert f"is clip {clip_id}" in worldreel("remove", out, clip_id[:20])
+    assert "had already been removed" in worldreel("remove", out, clip_id[:20])
     assert living.clips(out) == without(clips, ("a", 0))
 
 
@@ -146,10 +148,28 @@ def test_remove_does_not_expand_a_clip_id_prefix_from_a_list_file_or_an_existing
     out: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(out.parent)
-    prefix = living.clips(out)["a", 0][0][:6]
+    prefix = living.clips(out)["a", 0][0][:20]
 
     Path("list.txt").write_text(prefix)
     assert "nothing was removed" in worldreel("remove", out, "--list=list.txt", code=1)
 
     Path(prefix).mkdir()
     assert "nothing was removed" in worldreel("remove", out, prefix, code=1)
+
+
+def test_remove_does_not_expand_a_name_that_could_be_a_videos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each name begins a clip's ID. It is short, a number, a labeled video, or a video in the working directory."""
+    names = ["a001bcd", "20240501", "cafe0001", "beef0001"]
+    clip_ids = iter(name.ljust(32, "f") for name in names)
+    ids_by_clip = defaultdict(lambda: next(clip_ids))
+    monkeypatch.setattr(cut, "clip_id", lambda video, frames, *_: ids_by_clip[video.uri, frames[0]])
+    monkeypatch.chdir(tmp_path)
+    living.put("in", a=0, cafe0001=1)
+    living.put(".", beef0001=2)
+    run_annotate("in", "out")
+
+    for name in names:
+        assert "could be the name of a video" in refusal("remove", "out", name)
+    assert len(living.clips("out")) == 4
+
+    assert "1 clip removed" in worldreel("remove", "out", "a001bcdf")

@@ -96,10 +96,12 @@ def test_remove_fails_on_a_truncated_clip_in_the_same_tar_unless_it_is_removed_t
     clip_ids = one_clip_of_each_tar(out)
     truncated = next(shards.iter_index(out)).to_pylist()[-1]
     os.truncate(out / "shards" / truncated["shard"], truncated["parts"][-1]["offset"])
+    before = read_shard_files(out)
 
     with pytest.raises(InputError, match=f"clip {truncated['clip_id']}: .* No shard was replaced"):
         remove(str(out), clip_ids)
-    assert len(shards.read_index(out)) == 8
+    assert read_shard_files(out).items() >= before.items()
+    assert len(shards.read_index(out)) == 6
 
     remove(str(out), [*clip_ids, truncated["clip_id"]])
     assert len(list(shards.read_clips(out))) == 5

@@ -1,0 +1,223 @@
+"""A clip leaves an export or a publication only for a good reason, and a removed clip always leaves it."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support import living
+from tests.support.command import terminal_output
+from tests.support.workers import quick
+from tests.support.workers.threads import failing, run_annotate
+from worldreel.shared import shards
+
+EXPORT = "export out --to=to --format=realestate10k --size=stored --workers=1"
+PUBLISH = "publish out to"
+RECUT = quick.recipe().changed(cut=quick.recipe().cut.changed(height=32))
+
+both_commands = pytest.mark.parametrize("command", [EXPORT, PUBLISH], ids=["export", "publish"])
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    root = tmp_path_factory.mktemp("deletion")
+    living.put(root / "work/in", a=0, b=1)
+    run_annotate(root / "work/in", root / "work/out")
+    shutil.copytree(root / "work", root / "saved")
+    return root
+
+
+@pytest.fixture(autouse=True)
+def work(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Enters a folder with the videos `a` and `b` in `in`, and their four clips in the dataset `out`."""
+    shutil.rmtree(root / "work")
+    monkeypatch.chdir(shutil.copytree(root / "saved", root / "work"))
+
+
+def run(line: str, code: int = 0) -> str:
+    return terminal_output(*line.split(), code=code)
+
+
+def labeled_ids(video: str = "") -> set[str]:
+    rows = shards.read_index("out").to_pylist()
+    return {row["clip_id"] for row in rows if row["status"] == "annotated" and row["source"].endswith(f"{video}.mp4")}
+
+
+def copied_ids() -> set[str]:
+    return living.ids_in_tars(Path("to")) | {path.stem for path in Path("to").glob("video_clips/*")}
+
+
+def listed_ids() -> set[str]:
+    return {entry["clip_name"] for entry in json.loads(Path("to/annotations.json").read_text())}
+
+
+def rebuild(*recipe, **options) -> None:
+    shutil.rmtree("out")
+    run_annotate("in", "out", *recipe, **options)
+
+
+@pytest.mark.parametrize("seeds", [{"a": 2, "b": 3}, {"a": 2}], ids=["unrelated", "one video in common"])
+def test_batches_that_are_labeled_in_one_scratch_folder_all_stay_in_the_export(seeds: dict[str, int]) -> None:
+    """The videos of the second batch even have the paths of the first."""
+    run(EXPORT)
+    first_batch = labeled_ids()
+    living.put("in", **seeds)
+    rebuild()
+
+    assert "--redo" not in run(EXPORT)
+    run(f"{EXPORT} --redo")
+
+    assert copied_ids() == first_batch | labeled_ids()
+
+
+def test_export_that_recorded_no_video_hashes_asks_for_redo_if_only_the_paths_match() -> None:
+    run(EXPORT)
+    first_batch = labeled_ids()
+    record_file = Path("to/.worldreel/export/record.json")
+    record = json.loads(record_file.read_text())
+    for result in record["results"].values():
+        result["facts"].pop("video", None)
+    record_file.write_text(json.dumps(record))
+    rebuild(RECUT)
+
+    assert "--redo" in run(EXPORT, code=1)
+    assert copied_ids() == first_batch | labeled_ids()
+
+    run(f"{EXPORT} --redo")
+    assert copied_ids() == labeled_ids()
+
+
+def test_publishing_another_batch_from_the_same_path_needs_redo() -> None:
+    run(PUBLISH)
+    first_batch = labeled_ids()
+    living.put("in", a=2)
+    rebuild()
+
+    assert "--redo" in run(PUBLISH, code=1)
+    assert copied_ids() == first_batch
+
+    assert "Deleted the files of 2 clips" in run(f"{PUBLISH} --redo")
+    assert copied_ids() == labeled_ids()
+
+
+@both_commands
+def test_dataset_that_was_rebuilt_with_other_cuts_replaces_its_clips_and_names_them(command: str) -> None:
+    run(command)
+    old_ids = labeled_ids()
+    rebuild(RECUT)
+
+    printed = run(command)
+
+    assert copied_ids() == labeled_ids()
+    assert old_ids <= set(printed.split())
+
+
+@both_commands
+def test_clips_of_a_changed_video_replace_its_earlier_clips(command: str) -> None:
+    run(command)
+    living.put("in", a=2)
+    run_annotate("in", "out")
+
+    run(command)
+
+    assert copied_ids() == labeled_ids()
+
+
+@both_commands
+@pytest.mark.parametrize("recipe", [quick.recipe(), RECUT], ids=["same cuts", "other cuts"])
+def test_clip_stays_if_labeling_it_has_failed_in_a_rebuilt_dataset(command: str, recipe) -> None:
+    run(command)
+    old_ids = labeled_ids("a")
+    rebuild(recipe, start_pool=failing(recipe, "annotate", 1))
+
+    assert "its replacement has failed" in run(command, code=1)
+    assert old_ids <= copied_ids()
+
+
+@both_commands
+def test_clip_stays_if_its_replacement_is_damaged(command: str) -> None:
+    run(command)
+    old_ids = labeled_ids("a")
+    run_annotate("in", "out", RECUT, redo=True)
+    living.flip_bit(Path("out"), min(labeled_ids("a")), "rgb.mp4")
+
+    run(command, code=1)
+
+    assert old_ids <= copied_ids()
+    assert command == EXPORT or copied_ids().isdisjoint(labeled_ids())
+
+
+@both_commands
+def test_older_backup_of_the_dataset_does_not_delete_the_clips_of_later_videos(command: str, root: Path) -> None:
+    living.put("in", c=2)
+    run_annotate("in", "out")
+    run(command)
+    all_ids = labeled_ids()
+    shutil.rmtree("out")
+    shutil.copytree(root / "saved/out", "out")
+
+    assert "--redo" in run(command, code=1)
+    assert copied_ids() == all_ids
+
+
+@both_commands
+def test_lost_index_is_not_taken_for_a_licence_that_fails_the_filter(command: str) -> None:
+    (index,) = Path("out/shards").glob("*.parquet")
+    living.correct_index(Path("out"), index.stem, {clip_id: {"licence": "CC0-1.0"} for clip_id in labeled_ids()})
+    run(f"{command} --commercial")
+    index.unlink()
+
+    run(f"{command} --commercial", code=1)
+
+    assert copied_ids() == labeled_ids()
+
+
+def test_removed_video_leaves_the_export_although_it_was_cut_again_in_between() -> None:
+    run(EXPORT)
+    other_ids = labeled_ids("b")
+    run_annotate("in", "out", RECUT, redo=True)
+    run("remove out in/a.mp4")
+    requested_id = min(labeled_ids())
+
+    run(f"{EXPORT} {requested_id}")
+
+    assert copied_ids() == {*other_ids, requested_id}
+
+
+@pytest.mark.parametrize("edit", ["{}\n", "{} my note", "[]"], ids=["line added", "no JSON", "other JSON"])
+def test_edited_description_costs_only_its_own_clip(edit: str) -> None:
+    run(EXPORT)
+    edited_id, removed_id, *other_ids = sorted(labeled_ids())
+    description = Path(f"to/exported/{edited_id}.json")
+    edited_text = edit.format(description.read_text())
+    description.write_text(edited_text)
+    run(f"remove out {removed_id}")
+    living.curate("out")  # the new splits change every description
+
+    assert "1 clip could not be exported" in run(EXPORT, code=1)
+
+    assert copied_ids() == listed_ids() == {edited_id, *other_ids}
+    assert json.loads(Path("to/splits.json").read_text()).keys() == set(other_ids)
+    assert description.read_text() == edited_text
+
+
+@pytest.mark.parametrize("damaged_file", ["to/annotations.json", "to/export.json", "out/shards/*.parquet"])
+def test_removed_clip_leaves_an_export_whose_update_is_refused(damaged_file: str) -> None:
+    run(EXPORT)
+    run("remove out in/a.mp4")
+    remaining_ids = labeled_ids()
+    next(Path().glob(damaged_file)).write_text("damaged")
+
+    assert "Deleted the files of 2 clips" in run(EXPORT, code=1)
+    assert copied_ids() == remaining_ids
+
+
+def test_edited_file_of_a_removed_clip_is_reported_instead_of_being_deleted() -> None:
+    run(EXPORT)
+    video = Path(f"to/video_clips/{min(labeled_ids())}.mp4")
+    video.write_bytes(video.read_bytes() + b"edit")
+    run(f"remove out {video.stem}")
+
+    assert str(video) in run(EXPORT, code=1)
+    assert video.exists()
