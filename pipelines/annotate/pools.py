@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...annotate.plan import Plan
 from ...shared import files
@@ -15,9 +15,7 @@ from ..engine.manifest import LabelingSetup
 from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, count_gpus, fit_workers
-
-if TYPE_CHECKING:
-    from ..recipes import AnnotateRecipe
+from ..recipes import AnnotateRecipe
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
@@ -34,7 +32,7 @@ _NETWORKS = "worldreel.pipelines.annotate.worker:load_networks"
 
 
 def make_pool_factory(
-    recipe: "AnnotateRecipe",
+    recipe: AnnotateRecipe,
     source: str,
     folders: Folders,
     earlier: LabelingSetup | None,
@@ -81,7 +79,7 @@ def make_pool_factory(
     return start
 
 
-def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
+def workers(recipe: AnnotateRecipe, cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
     """Decides how many worker processes an annotation run uses, and returns the specification of each.
 
     If `cluster` is None, they run on this machine, and InputError is raised if it is too small for them. `arguments`
@@ -95,9 +93,7 @@ def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments
     return fitted
 
 
-def _fit_to_machines(
-    recipe: "AnnotateRecipe", machines: list[Machine], *, grows: bool, **arguments: Any
-) -> list[Worker]:
+def _fit_to_machines(recipe: AnnotateRecipe, machines: list[Machine], *, grows: bool, **arguments: Any) -> list[Worker]:
     """Returns the specifications of a recipe's workers: as many as it asks for, or else as fit on these machines.
 
     `grows` says that the cluster may add machines later.
@@ -117,7 +113,7 @@ def _fit_to_machines(
     return fit_workers(annotator, assistant, recipe.fleet, machines, grows=grows)
 
 
-def _warn_of_unused_gpus(recipe: "AnnotateRecipe", fitted: list[Worker], machines: list[Machine]) -> None:
+def _warn_of_unused_gpus(recipe: AnnotateRecipe, fitted: list[Worker], machines: list[Machine]) -> None:
     """Warns if the user's options leave GPUs without workers, or give each GPU at most half the workers it needs."""
     user_options = [name for name in _SIZING_OPTIONS if getattr(recipe.fleet, name) is not None]
     if not user_options:
@@ -154,7 +150,7 @@ def _count_annotators(workers: list[Worker]) -> int:
     return sum("annotate" in worker.kinds for worker in workers)
 
 
-def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Worker:
+def worker(recipe: AnnotateRecipe, *, annotates: bool, **arguments: Any) -> Worker:
     """Returns the specification of one worker process for a recipe: its arguments, cores, GPUs and memory.
 
     With `annotates=False`, the worker only cuts videos into clips and writes shards. The thread count comes from the
@@ -199,6 +195,6 @@ def _with_network_process(annotator: Worker, plan: Plan, share_networks: bool | 
     return replace(annotator, networks=networks, gpus=max(stage.gpus for stage in stages if stage not in shared_stages))
 
 
-def clip_bytes(recipe: "AnnotateRecipe") -> int:
+def clip_bytes(recipe: AnnotateRecipe) -> int:
     """Estimates the memory for labeling one clip, in bytes."""
     return recipe.cut.frames * recipe.cut.height * recipe.cut.width * _BYTES_PER_PIXEL

@@ -4,7 +4,6 @@ import logging
 import os
 import shutil
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -13,9 +12,7 @@ from ...annotate.networks import weights
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import device
-
-if TYPE_CHECKING:
-    from ..recipes import AnnotateRecipe
+from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
 
@@ -24,18 +21,18 @@ _DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
 _MIN_FREE_GIB = 1.0
 
 
-def used_annotators(recipe: "AnnotateRecipe", skipped_stages: Collection[str]) -> list[Annotator]:
+def used_annotators(recipe: AnnotateRecipe, skipped_stages: Collection[str]) -> list[Annotator]:
     """Returns the recipe's annotators, except those that are skipped because the source brings their labels."""
     return [value for key, value in recipe if isinstance(value, Annotator) and key not in skipped_stages]
 
 
-def check_annotators(recipe: "AnnotateRecipe", skipped_stages: Collection[str]) -> None:
+def check_annotators(recipe: AnnotateRecipe, skipped_stages: Collection[str]) -> None:
     """Raises InputError if the licence terms of an annotator that will run are not accepted."""
     for annotator in used_annotators(recipe, skipped_stages):
         annotator.check()
 
 
-def check_device(recipe: "AnnotateRecipe", skipped_stages: Collection[str] = (), *, on_cluster: bool = False) -> None:
+def check_device(recipe: AnnotateRecipe, skipped_stages: Collection[str] = (), *, on_cluster: bool = False) -> None:
     """Checks before labeling that the recipe suits the hardware, and warns if it leaves the GPUs idle.
 
     Raises InputError if the recipe needs a local GPU that is present, but that torch cannot use.
@@ -49,7 +46,7 @@ def check_device(recipe: "AnnotateRecipe", skipped_stages: Collection[str] = (),
         _warn_of_idle_gpu(recipe, f"this machine's {cards[0].name}")
 
 
-def _warn_of_idle_gpu(recipe: "AnnotateRecipe", gpu: str) -> None:
+def _warn_of_idle_gpu(recipe: AnnotateRecipe, gpu: str) -> None:
     text = f"This recipe uses only CPUs, so {gpu} stays idle; --recipe open labels a new dataset folder on GPUs."
     if options := " ".join(dict.fromkeys(f"--set {option}.gpus=1" for option, _, _ in weights.needed(recipe))):
         text += f" To move the networks of this dataset to the GPU, add `--redo {options}`."

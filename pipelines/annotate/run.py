@@ -7,7 +7,6 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import nullcontext
-from typing import TYPE_CHECKING
 
 from ...annotate.networks import weights
 from ...shared import config, files, output
@@ -29,15 +28,13 @@ from ..engine.workers.pool import WorkerPool
 from ..maintain import changes, folder, replacement
 from ..maintain.options import label_options, stored_options
 from ..maintain.stored import DatasetContents
+from ..recipes import AnnotateRecipe
 from ..sources import left_out
 from . import given_labels, pools, preflight
 from .batches import OpenBatches
 from .formats import FormatReport
 from .redo import find_conflicts, label_keys
 from .summary import RETRY_ADVICE, Summary, describe_leftover
-
-if TYPE_CHECKING:
-    from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +45,7 @@ _REVISIONS = "revisions"
 def annotate(
     source: str,
     out: str,
-    recipe: "AnnotateRecipe",
+    recipe: AnnotateRecipe,
     *,
     inline: bool = False,
     address: str | None = None,
@@ -164,11 +161,11 @@ def annotate(
     )
 
 
-def _without_secrets(recipe: "AnnotateRecipe") -> "AnnotateRecipe":
+def _without_secrets(recipe: AnnotateRecipe) -> AnnotateRecipe:
     return config.load(type(recipe), config.without_secrets(recipe.model_dump(mode="json")))
 
 
-def _check_source(listing: sources.Listing, dataset_folder: str, recipe: "AnnotateRecipe") -> None:
+def _check_source(listing: sources.Listing, dataset_folder: str, recipe: AnnotateRecipe) -> None:
     """Raises InputError if the source of videos cannot be used. It may be missing if the dataset already exists."""
     try:
         is_bucket_folder = listing.source.startswith("s3://") and files.is_folder(listing.source)
@@ -179,7 +176,7 @@ def _check_source(listing: sources.Listing, dataset_folder: str, recipe: "Annota
             raise
 
 
-def _refuse_other_recipe(dataset_folder: str, recipe: "AnnotateRecipe") -> None:
+def _refuse_other_recipe(dataset_folder: str, recipe: AnnotateRecipe) -> None:
     """Raises InputError if the dataset was labeled with another recipe, and names the first option that differs."""
     if not (manifest.list_files(dataset_folder) and (saved := manifest.saved_recipe(dataset_folder))):
         return
@@ -194,7 +191,7 @@ def _refuse_other_recipe(dataset_folder: str, recipe: "AnnotateRecipe") -> None:
 
 
 def _choose_setup(
-    target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool
+    target: Output, source: str, recipe: AnnotateRecipe, *, redo: bool
 ) -> tuple[LabelingSetup, LabelingSetup | None]:
     """Decides whether to resume labeling a dataset with its saved settings, or to start anew with those of `recipe`.
 
@@ -223,7 +220,7 @@ def _choose_setup(
 
 
 def _pin_revisions(
-    target: Output, recipe: "AnnotateRecipe", skipped_stages: tuple[str, ...], *, on_cluster: bool, redo: bool
+    target: Output, recipe: AnnotateRecipe, skipped_stages: tuple[str, ...], *, on_cluster: bool, redo: bool
 ) -> dict[str, str]:
     """Fixes the hub revision of each network that specifies none, so that all clips get the same weights.
 
@@ -255,7 +252,7 @@ def _pin_revisions(
 
 def _label_batches(
     batches: OpenBatches,
-    recipe: "AnnotateRecipe",
+    recipe: AnnotateRecipe,
     folders: Folders,
     start_pool: Callable[[], WorkerPool],
     display: Display,
