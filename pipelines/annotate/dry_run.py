@@ -22,13 +22,11 @@ def show(
 ) -> None:
     """Prints the output of `annotate --dry-run`: the labeling stages, and a forecast of time, disk and downloads.
 
-    The stages are printed at once, even if the source is unreadable. The forecast takes some seconds.
+    `recipe` comes from `options.resolve_recipe`. The stages are printed at once, even if the source is unreadable.
+    The forecast takes some seconds.
     """
     source = sources.canonical(source)
-    recipe = recipes.with_source_defaults(recipe, source)
-    source_labels = given_labels.predict(
-        source, recipes.with_saved_cut_options(recipe, files.absolute(out)), video_folder
-    )
+    source_labels = given_labels.predict(source, recipe, video_folder)
     skipped_stages = recipe.plan.replaced_by(source_labels)
     plan = recipe.plan.without(skipped_stages)
     messages.result(*_format_stage_table(plan))

@@ -26,7 +26,7 @@ from ..engine.progress import Progress
 from ..engine.task_arguments import AnnotateArguments, CutArguments
 from ..engine.tasks import Task
 from ..engine.workers import pool
-from ..recipes import AnnotateRecipe, with_saved_cut_options
+from ..recipes import AnnotateRecipe
 from ..sources import Entry
 from . import pools, redo
 from .overview import size
@@ -69,7 +69,6 @@ def estimate(
     Returns the estimates as rows of a table, and sentences that explain how they were made. Raises InputError if the
     source has no usable videos.
     """
-    recipe = with_saved_cut_options(recipe, dataset_folder)
     import_labels = recipe.cut.import_labels is not False
     entries = sources.entries(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
     num_videos, sample = _count_and_sample(itertools.islice(entries, limit))

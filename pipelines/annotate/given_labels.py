@@ -5,14 +5,11 @@ worker is started again with that stage.
 """
 
 import logging
-from collections.abc import Sequence
 
 from ...annotate.datasets.readers.capture import Capture
 from ...annotate.datasets.readers.spatialvid import SpatialVID
-from ...shared import files
 from ...shared.errors import InputError
 from .. import recipes, sources
-from ..engine import manifest
 
 log = logging.getLogger(__name__)
 
@@ -30,35 +27,15 @@ def choose_skipped_stages(listing: sources.Listing, recipe: recipes.AnnotateReci
 
 
 def predict(source: str, recipe: recipes.AnnotateRecipe, video_folder: str | None) -> frozenset[str]:
-    """Predicts which of the labels `cameras`, `raw_depth` and `instances` already come with a source's videos."""
-    source = sources.canonical(source)
-    recipe = recipes.with_source_defaults(recipe, source)
+    """Predicts which of the labels `cameras`, `raw_depth` and `instances` already come with a source's videos.
+
+    The recipe must already have the source's dataset reader, as those of `options.resolve_recipe` do.
+    """
     import_labels = recipe.cut.import_labels is not False
-    listing = sources.Listing(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
+    listing = sources.Listing(
+        sources.canonical(source), recipe.source, video_folder=video_folder, import_labels=import_labels
+    )
     return _predict(listing, recipe)
-
-
-def predict_for_auto(source: str, out: str, overrides: Sequence[str], video_folder: str | None) -> frozenset[str]:
-    """Guesses which labels, such as cameras, the input videos already have, so that `--recipe auto` can pick a recipe.
-
-    Returns an empty set if the output dataset `out` has a saved recipe, because there is then nothing to pick.
-    """
-    if manifest.saved_recipe(out):
-        return frozenset()
-    reading_options = [option for option in overrides if option.startswith(("source.", "cut."))]
-    return predict(source, recipes.annotate_recipe("embedded", reading_options, source), video_folder)
-
-
-def predict_for_overview(
-    source: str, out: str, recipe: recipes.AnnotateRecipe, video_folder: str | None
-) -> frozenset[str]:
-    """Guesses which labels, such as cameras, the input videos already have, for the start-up summary of `annotate`.
-
-    The summary omits the networks that would estimate those labels. A recipe without networks gives an empty set.
-    """
-    if not any(stage.networks for stage in recipe.plan.stages):
-        return frozenset()
-    return predict(source, recipes.with_saved_cut_options(recipe, files.absolute(out)), video_folder)
 
 
 def _predict(listing: sources.Listing, recipe: recipes.AnnotateRecipe) -> frozenset[str]:

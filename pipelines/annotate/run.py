@@ -33,6 +33,7 @@ from ..sources import left_out
 from . import given_labels, pools, preflight
 from .batches import OpenBatches
 from .formats import FormatReport
+from .options import complete_recipe
 from .redo import find_conflicts, label_keys
 from .summary import RETRY_ADVICE, Summary, describe_leftover
 
@@ -70,8 +71,6 @@ def annotate(
         InputError: If annotation cannot start or continue, has labeled no clip, or could not replace a finished one.
         StorageError: If storage stays unavailable.
     """
-    from ..recipes import with_saved_cut_options, with_source_defaults
-
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")
 
@@ -79,9 +78,8 @@ def annotate(
     started_at = time.monotonic()
     out_as_given = out
     out = files.absolute(out)
-    recipe = with_source_defaults(recipe, source)
     output.check(out, kinds.ANNOTATION)
-    recipe = with_saved_cut_options(recipe, out)
+    recipe = complete_recipe(recipe, source, out)
     import_labels = recipe.cut.import_labels is not False
     listing = sources.Listing(
         source, recipe.source, lambda: manifest.recorded_keys(out), video_folder, import_labels=import_labels

@@ -72,28 +72,22 @@ def annotate(
     from ...shared import output
     from ...shared.files import url_secrets
     from ...shared.output import kinds
-    from .. import recipes
-    from ..annotate import captions, given_labels, overview, run
+    from ..annotate import captions, options, run
     from ..engine import manifest
 
     source = url_secrets.remember(source)
     with manifest.remembered(out):
         output.check(out, kinds.ANNOTATION)  # before weights are downloaded
-
-        base = recipe
-        network_warning = ""
-        if recipe == "auto":
-            source_labels = given_labels.predict_for_auto(source, out, set_, video_folder)
-            base, network_warning = recipes.choose_auto_recipe(out, fetch=not dry_run, given_labels=source_labels)
-        with messages.warnings_last():
-            cpu_options = recipes.cpu_fallback_overrides(recipe, out, on_cluster=address is not None)
-            config = recipes.annotate_recipe(base, [*cpu_options, *set_], source)
-            if not redo:
-                config = recipes.with_saved_options(config, out)
-            source_labels = given_labels.predict_for_overview(source, out, config, video_folder)
-            overview.announce(config, recipe, out, on_cluster=address is not None, given_labels=source_labels)
-        if network_warning:
-            messages.warning(network_warning)
+        config = options.resolve_recipe(
+            recipe,
+            set_,
+            source,
+            out,
+            redo=redo,
+            on_cluster=address is not None,
+            fetch=not dry_run,
+            video_folder=video_folder,
+        )
 
         if dry_run:
             from ..annotate.dry_run import show
