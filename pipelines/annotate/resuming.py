@@ -1,0 +1,124 @@
+"""Compares an `annotate` command with what its dataset folder has recorded, and records the run that begins."""
+
+import logging
+
+from ...annotate.networks import weights
+from ...shared import config, files
+from ...shared.errors import InputError
+from ...shared.output import Output, RecordEntry
+from .. import sources, upgrade
+from ..engine import manifest
+from ..engine.manifest import LabelingSetup
+from ..engine.tars import Tars
+from ..maintain import changes, replacement
+from ..maintain.options import label_options, stored_options
+from ..recipes import AnnotateRecipe
+from .redo import find_conflicts, label_keys
+
+log = logging.getLogger(__name__)
+
+_REVISIONS = "revisions"
+
+
+def refuse_other_recipe(dataset_folder: str, recipe: AnnotateRecipe) -> None:
+    """Raises InputError if the dataset was labeled with another recipe, and names the first option that differs."""
+    if not (manifest.list_files(dataset_folder) and (saved := manifest.saved_recipe(dataset_folder))):
+        return
+    options = config.load(type(recipe), saved).model_dump(mode="json")
+    options["cut"] |= upgrade.cut_options(saved)
+
+    changed_options = find_conflicts(options, recipe)
+    if changed_options:
+        path, (old, new) = next(iter(changed_options.items()))
+        advice = "choose another folder, or add --redo to relabel it"
+        raise InputError(f"{dataset_folder}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
+
+
+def begin_run(
+    target: Output, listing: sources.Listing, recipe: AnnotateRecipe, *, redo: bool, retry: str | None
+) -> tuple[LabelingSetup | None, changes.SourceChanges]:
+    """Updates the dataset's records of its videos, and saves the recipe and the clips to retry.
+
+    Returns the settings of the labels that will be replaced (None if they stay), and how the source has changed since
+    the last run. Raises InputError if labels would be replaced without `redo`, or if relabeling would lose clips.
+    """
+    files.check_writable(target.folder)
+    setup, previous_setup = _choose_setup(target, listing.source, recipe, redo=redo)
+    if previous_setup is not None and not redo and not manifest.saved_recipe(target.folder):
+        advice = "restore it, repeat the options of the first command, or add --redo to relabel the folder"
+        raise InputError(
+            f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
+        )
+
+    source_changes = changes.sync_with_source(listing, target)
+    if previous_setup is not None:
+        replacement.refuse_losing_clips(target, setup)
+    replacement.begin_run(target, setup)
+    files.write_whole(target.uri("recipe.yaml"), config.save(without_secrets(recipe)))
+    if retry is not None:
+        replacement.begin_retry(target, retry)
+    return previous_setup, source_changes
+
+
+def pin_revisions(
+    target: Output, recipe: AnnotateRecipe, skipped_stages: tuple[str, ...], *, on_cluster: bool, redo: bool
+) -> dict[str, str]:
+    """Fixes the hub revision of each network that specifies none, so that all clips get the same weights.
+
+    The first revision that is found is stored with the dataset and reused later. Returns the revisions by hub ID.
+    """
+    revisions = dict(target.results.get(_REVISIONS, RecordEntry()).facts)
+    for option, annotator, network in weights.needed(recipe):
+        if redo and network.is_unpinned and (pinned_revision := revisions.get(network.source)):
+            advice = f"To use other weights, give their file in the options of `{option}`."
+            if hasattr(annotator, "revision"):
+                advice = f"To use another revision, add `--set {option}.revision=COMMIT`."
+            log.warning(
+                f"{network.name} keeps the revision {pinned_revision}, "
+                f"because {target.folder} was first labeled with those weights. {advice}"
+            )
+
+        if not network.is_unpinned or network.source in revisions:
+            continue
+        if revision := weights.find_revision(network):
+            revisions[network.source] = revision
+            target.commit({_REVISIONS: RecordEntry(facts=dict(revisions))})
+        elif on_cluster and option not in skipped_stages:
+            log.warning(
+                f"Could not look up the revision of {network.name}, so the machines may use different weights. "
+                "To prevent that, run `worldreel tools weights fetch` with your recipe on this machine."
+            )
+    return revisions
+
+
+def _choose_setup(
+    target: Output, source: str, recipe: AnnotateRecipe, *, redo: bool
+) -> tuple[LabelingSetup, LabelingSetup | None]:
+    """Decides whether to resume labeling a dataset with its saved settings, or to start anew with those of `recipe`.
+
+    Returns (settings to use, old settings). The second is None unless existing labels will be replaced. Warns if a
+    resumed dataset was labeled by other versions of the labeling stages.
+    """
+    tars = Tars(target)
+    options = label_options(recipe)
+    versions = recipe.plan.versions()
+    current = tars.current_run
+    if current is None:
+        return LabelingSetup.of(source, options, versions, label_keys(recipe)), None
+
+    # Without `--redo`, a setup is also resumed if only its stage versions or tuning options differ.
+    existing = [setup for setup in (tars.run, current) if setup is not None]
+    resumable = [setup for setup in existing if stored_options(setup.recipe) == options and setup.versions == versions]
+    if not resumable and not redo:
+        resumable = [setup for setup in existing if not find_conflicts(setup.recipe, recipe)]
+    setup = resumable[0] if resumable else LabelingSetup.of(existing[0].source, options, versions, label_keys(recipe))
+
+    changed_stages = ", ".join(name for name, version in versions.items() if setup.versions.get(name) != version)
+    if changed_stages:
+        advice = "Finished clips keep their labels. To update them, add `--redo`."
+        log.warning(f"{target.folder} was labeled with other versions of these stages: {changed_stages}. {advice}")
+    return setup, None if current.name == setup.name else current
+
+
+def without_secrets(recipe: AnnotateRecipe) -> AnnotateRecipe:
+    return config.load(type(recipe), config.without_secrets(recipe.model_dump(mode="json")))
