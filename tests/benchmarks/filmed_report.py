@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 
 from tests.benchmarks import filmed_sheet
+from tests.benchmarks.track_errors import compare_tracks
 from worldreel.curate.verdicts import explain
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed
@@ -17,7 +18,6 @@ from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
 from worldreel.pipelines.evaluate.labels.compare import compare
 from worldreel.pipelines.evaluate.labels.criteria import REAL
-from worldreel.pipelines.evaluate.labels.tracks import compare_tracks
 from worldreel.shared import files
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards.selection import read_selection

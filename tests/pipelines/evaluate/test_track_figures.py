@@ -5,10 +5,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from tests.benchmarks.track_errors import compare_tracks
 from tests.pipelines.evaluate.test_filmed import track_of
 from tests.support import scene
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
-from worldreel.pipelines.evaluate.labels.tracks import compare_tracks
 
 
 @pytest.mark.slow
