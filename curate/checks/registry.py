@@ -42,7 +42,8 @@ _FIRST = (
 def _discover_checks() -> dict[str, type[Config]]:
     """Imports this folder's modules, and returns their check classes by option name, in the order of `_FIRST`.
 
-    A check is any class with a `measure` method. For example, `FlowCycle` gets the name `flow_cycle`.
+    A check is any class with a `measure` method. For example, `FlowCycle` gets the name `flow_cycle`. The result
+    also has `Sampson` of `curate/upgrade.py`, whose options the recipes of earlier releases may set.
     """
     classes: dict[str, type[Config]] = {"sampson": Sampson}
     for file in iter_modules([str(Path(__file__).parent)], f"{__package__}."):

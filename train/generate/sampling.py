@@ -113,7 +113,10 @@ def generate(
 def decode(
     models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
 ) -> AnnotatedClip:
-    """Decodes denoised latents into a labeled clip: frames and flow with the VAE, and the other labels with the DPT.
+    """Decodes denoised latents into a labeled clip.
+
+    The VAE gives the frames and the flow, and the DPT the other labels. If the model has a renderer, that makes the
+    labels instead.
 
     The clip also stores the input image `first`, the sampling options, and the post-processing that was applied.
     """

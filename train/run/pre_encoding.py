@@ -129,7 +129,10 @@ class PreEncoder:
         return np.sort(missing[first_of_each_name], order=["num_bytes", "range_index", "position"])
 
     def _look_up_clips(self, used: UsedWindows, indices: range) -> np.ndarray:
-        """Looks up several clips in the cache of VAE latents, in parallel, and returns their uncached samples."""
+        """Looks up several clips in the cache of VAE latents, in parallel.
+
+        Returns one record of type `_MISSING_WINDOW` for each of their windows that the cache lacks.
+        """
         fetcher = reader.Fetcher(self.data.folders[0], Reading(), frozenset())
         pool = ThreadPoolExecutor(_LOOKUP_THREADS, thread_name_prefix="lookup")
         try:
