@@ -1,4 +1,7 @@
-"""Supports annotators written for earlier releases, which return the whole clip and may declare no labels."""
+"""Supports the lists of clips that earlier releases stored, and the annotators that were written for them.
+
+Those annotators return the whole clip, and may declare no labels.
+"""
 
 import logging
 from dataclasses import fields, replace
@@ -9,6 +12,18 @@ from .labels import LABELS, Labels, RawSceneFlow, fields_of
 from .stage import Stage
 
 log = logging.getLogger(__name__)
+
+
+def upgrade_cut_list(content: dict[str, Any]) -> dict[str, Any]:
+    """Converts the JSON content of a video's list of clips to the current format, in place, and returns it.
+
+    Earlier releases wrote one file for each video, with one frame size for all its clips.
+    """
+    content.setdefault("first_clip", 0)
+    content["video"].pop("note", None)
+    for span in content["spans"]:
+        span.setdefault("size", (content["video"]["height"], content["video"]["width"]))
+    return content
 
 
 def extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:

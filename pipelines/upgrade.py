@@ -10,7 +10,8 @@ from typing import Any
 
 from ..shared import files, shards
 from ..shared.old_names import OldOptions
-from .engine import journal, shard_statistics
+from ..shared.shards.clip_formats import ClipFormats
+from .engine import journal, shard_statistics, source_time
 from .engine.progress import Progress
 
 ANNOTATE_OPTIONS: OldOptions = {
@@ -95,6 +96,18 @@ def count_progress(dataset_folder: str) -> Progress | None:
     progress.shards = len(set(blocks))
     progress.complete = progress.shards_committed == progress.shards
     return progress
+
+
+def sum_indexes(dataset_folder: str) -> tuple[source_time.SourceTime, ClipFormats]:
+    """Adds up the video time and the clip formats of a dataset from its indexes. The first releases kept no sums."""
+    time = source_time.SourceTime()
+    formats = ClipFormats()
+    if files.exists(files.join(dataset_folder, "shards")):
+        for table in shards.iter_index(dataset_folder, shard_statistics.COLUMNS):
+            shard_sums = shard_statistics.summarize_rows(table.to_pylist())
+            time.add(shard_sums["time"])
+            formats.merge(shard_sums["formats"])
+    return time, formats
 
 
 def plan_files(dataset_folder: str) -> Iterator[str]:

@@ -17,6 +17,7 @@ from ...shared import files
 from ...shared.shards.index import SCORE
 from ...shared.source_map import SourceMap
 from ...shared.video import Video
+from .. import upgrade
 from .cut import Span
 from .wide_lens import Fisheye
 
@@ -155,11 +156,7 @@ def _next_file_start(first_clip: int) -> int:
 
 
 def _load(uri: str) -> dict[str, Any]:
-    content = json.loads(files.read_bytes(uri))
-    content.setdefault("first_clip", 0)  # earlier releases wrote one file, with one frame size for all its clips
-    for span in content["spans"]:
-        span.setdefault("size", (content["video"]["height"], content["video"]["width"]))
-    return content
+    return upgrade.upgrade_cut_list(json.loads(files.read_bytes(uri)))
 
 
 def _video_from_json(content: dict[str, Any], span: dict[str, Any]) -> Video:
@@ -169,7 +166,6 @@ def _video_from_json(content: dict[str, Any], span: dict[str, Any]) -> Video:
     """
     video_fields = content["video"]
     video_fields["height"], video_fields["width"] = span["size"]
-    video_fields.pop("note", None)  # an earlier release wrote it
 
     pts = np.array(video_fields["pts"], np.int64)
     if "first_pts" in content:  # an earlier release wrote the times of all frames

@@ -6,13 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 
 from ...annotate.ingest.options import Cut
-from ...shared import config, files, output, shards
+from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current
-from ...shared.shards.clip_formats import ClipFormats
 from .. import upgrade
 from ..engine import manifest, shard_statistics, source_time, tars
 from ..engine.progress import Progress, describe_left_out
@@ -88,17 +87,10 @@ def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, FormatRepo
     if record is not None and tars.RUN in record.results:
         time = shard_statistics.count_source_time(dataset_folder, record.results)
         formats, is_sample = shard_statistics.count_formats(dataset_folder, record.results)
-        return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(dataset_folder))
-
-    # The first releases kept no record, so every index must be read.
-    time = source_time.SourceTime()
-    formats = ClipFormats()
-    if files.exists(files.join(dataset_folder, "shards")):
-        for table in shards.iter_index(dataset_folder, shard_statistics.COLUMNS):
-            shard_sums = shard_statistics.summarize_rows(table.to_pylist())
-            time.add(shard_sums["time"])
-            formats.merge(shard_sums["formats"])
-    return time, FormatReport(formats=formats, is_sample=False, cut=_read_cut_options(dataset_folder))
+    else:
+        time, formats = upgrade.sum_indexes(dataset_folder)
+        is_sample = False
+    return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(dataset_folder))
 
 
 def _read_cut_options(dataset_folder: str) -> Cut | None:

@@ -5,11 +5,10 @@ from pathlib import Path
 from ...shared import config as configs
 from ...shared import files
 from ...shared.errors import InputError
-from .. import bases
 from ..config import ModelConfig
 from ..config.model import TextConfig
 from ..encoding.text_encoders import T5, CachedText, is_same_embedding
-from . import origin
+from . import upgrade
 
 _ENCODER = "encoder.yaml"
 
@@ -50,22 +49,9 @@ def without_cache(model: ModelConfig) -> ModelConfig:
     if model.text.kind != "cached":
         return model
     recorded = _read(Path(model.text.folder))
-    text = recorded.text if recorded else _infer_options(model)
+    text = recorded.text if recorded else upgrade.infer_text_options(model)
     return model.changed(text=text.changed(**model.text.model_dump(exclude={"kind", "folder"}, exclude_defaults=True)))
 
 
 def _read(folder: Path) -> Encoder | None:
     return configs.load(Encoder, folder / _ENCODER) if (folder / _ENCODER).exists() else None
-
-
-def _infer_options(model: ModelConfig) -> TextConfig:
-    """Infers which text encoder wrote an embedding cache. Releases up to 30c196c did not record that."""
-    embedding = CachedText(Path(model.text.folder))([""])[0]
-    trained = origin.find(model.base)
-    if trained and trained[1].text.kind != "cached":
-        text = trained[1].text
-    elif bases.is_published(model.base):
-        text = TextConfig()
-    else:
-        text = TextConfig(kind="t5" if model.base.startswith("rooms") else "bytes", width=embedding.shape[1])
-    return text.changed(length=len(embedding), dtype="bfloat16" if embedding.element_size() == 2 else "float32")

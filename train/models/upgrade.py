@@ -1,4 +1,4 @@
-"""Converts the decoders and renderers that earlier releases saved to the current format."""
+"""Converts the decoders, renderers and text caches that earlier releases saved to the current format."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -6,8 +6,11 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
-from ..config import DecoderConfig
-from . import pose
+from .. import bases
+from ..config import DecoderConfig, ModelConfig
+from ..config.model import TextConfig
+from ..encoding.text_encoders import CachedText
+from . import origin, pose
 from .dpt import TemporalDPT, build_sky_head
 
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
@@ -71,3 +74,16 @@ def has_old_layout(folder: Path) -> bool:
     """Checks whether a saved model is from release b531e8c or lacks its text encoder, and so must be saved anew."""
     options = (folder / "model.yaml").read_text()
     return "learned_positions" in options or "kind: cached" in options
+
+
+def infer_text_options(model: ModelConfig) -> TextConfig:
+    """Infers which text encoder wrote an embedding cache. Releases up to 30c196c did not record that."""
+    embedding = CachedText(Path(model.text.folder))([""])[0]
+    trained = origin.find(model.base)
+    if trained and trained[1].text.kind != "cached":
+        text = trained[1].text
+    elif bases.is_published(model.base):
+        text = TextConfig()
+    else:
+        text = TextConfig(kind="t5" if model.base.startswith("rooms") else "bytes", width=embedding.shape[1])
+    return text.changed(length=len(embedding), dtype="bfloat16" if embedding.element_size() == 2 else "float32")
