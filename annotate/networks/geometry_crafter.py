@@ -30,8 +30,6 @@ MIN_Z = 1e-3
 QUANTILE = 0.01
 
 Points = tuple[Float[Tensor, "T H W 3"], Bool[Tensor, "T H W"]]
-Prior = Callable[[Float[Tensor, "T 3 H W"]], Points]
-"""Gives camera-frame points and their validity for frames in 0..1, each frame on its own."""
 
 
 class PriorMaps(NamedTuple):

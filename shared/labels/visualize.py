@@ -62,12 +62,9 @@ def instance_color(number: int) -> UInt8[np.ndarray, " 3"]:
     return cv2.cvtColor(np.array([[[hue, 170, 255]]], np.uint8), cv2.COLOR_HSV2RGB)[0, 0]
 
 
-def heat(
-    value: Float32[np.ndarray, "T H W"], largest: float, known: Bool[np.ndarray, "T H W"] | None = None
-) -> UInt8[np.ndarray, "T H W 3"]:
-    """Renders a heat map from 0 (blue) to `largest` (red). Pixels outside the mask `known` are gray."""
-    colors = _turbo(np.clip(value / largest, 0, 1))
-    return colors if known is None else np.where(known[..., None], colors, UNKNOWN)
+def heat(value: Float32[np.ndarray, "T H W"], largest: float) -> UInt8[np.ndarray, "T H W 3"]:
+    """Renders a heat map from 0 (blue) to `largest` (red)."""
+    return _turbo(np.clip(value / largest, 0, 1))
 
 
 def _turbo(shade: np.ndarray) -> UInt8[np.ndarray, "T H W 3"]:
