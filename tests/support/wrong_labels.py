@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from tests.support import scene
+from worldreel.annotate.datasets.importing import conventions
 from worldreel.pipelines.evaluate.thresholds import edits
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
@@ -30,8 +31,8 @@ def mirrored_mask(clip: AnnotatedClip) -> AnnotatedClip:
 
 ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
     "focal length": lambda clip: edits.scale_focal(clip, 1.25),
-    "inverted poses": edits.invert_poses,
-    "OpenGL axes": edits.flip_axes,
+    "inverted poses": lambda clip: edits.apply_correction(clip, conventions.invert_poses),
+    "OpenGL axes": lambda clip: edits.apply_correction(clip, conventions.flip_axes),
     "depth scale": lambda clip: edits.scale_depth(clip, np.where(np.arange(clip.shape[0]) >= 6, 1.1, 1.0)),
     "shifted frames": lambda clip: edits.shift_labels(clip, -1),
     "flow length": lambda clip: edits.scale_flow(clip, 0.5),

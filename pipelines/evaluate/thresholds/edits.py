@@ -43,10 +43,6 @@ def with_poses(clip: AnnotatedClip, world_from_cam: Float64[np.ndarray, "T 4 4"]
     return apply_correction(clip, partial(replace, world_from_cam=world_from_cam))
 
 
-invert_poses = partial(apply_correction, correct=conventions.invert_poses)
-flip_axes = partial(apply_correction, correct=conventions.flip_axes)
-
-
 def shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
     """Gives each frame the labels of the one before it (`by` 1) or after it (-1). One frame at an end is lost."""
     earlier = clip.cut(0, clip.shape[0] - 2)
