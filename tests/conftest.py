@@ -16,6 +16,7 @@ import torch
 
 from tests.support import ray_home, type_checks
 from tests.support.servers import minio
+from tests.support.time_budget import TimeBudget
 
 torch.set_num_threads(1)
 cv2.setNumThreads(1)
@@ -31,6 +32,9 @@ os.environ["RAY_raylet_start_wait_time_s"] = "300"  # noqa: SIM112
 # a developer's own cache must not decide which recipe a test takes, nor a test wait for the hub
 os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": "/nowhere", "WORLDREEL_WEIGHTS": "/nowhere"}
 os.environ["HF_ENDPOINT"] = "http://127.0.0.1:9"  # nobody there: whatever a test does, the real hub is never asked
+# nor is a real bucket, not even by a test that forgets its fixture
+os.environ |= dict.fromkeys(("AWS_ENDPOINT_URL", "STORAGE_EMULATOR_HOST"), "http://127.0.0.1:9")
+os.environ.pop("AWS_ENDPOINT_URL_S3", None)  # a developer's own value would take precedence
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # without a key, the clients of S3 would ask a metadata address
 os.environ["WORLDREEL_SKIP_PROOFS"] = "1"  # the networks of tests have random weights
 STARTUP = str(Path(__file__).parent / "support" / "processes" / "startup")
@@ -56,6 +60,10 @@ LONGEST = (
     "histories",
 )
 """Test files that take half a minute or wait for processes. They start early, so that none runs alone at the end."""
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(TimeBudget())
 
 
 @pytest.hookimpl(wrapper=True)
