@@ -39,10 +39,10 @@ def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
 
     raw_depth = instances = None
     if files.exists(paths.depth):
-        z = _read_maps(paths.depth, DepthZip(paths.depth, is_strict=True), clip)
+        z = _read_maps(DepthZip(paths.depth, is_strict=True), clip)
         raw_depth = RawDepth(z=z, valid=z > 0, metric=False, in_unit_of_cameras=True, source=source)
     if files.exists(paths.masks):
-        masks = _read_maps(paths.masks, MaskZip(paths.masks), clip)
+        masks = _read_maps(MaskZip(paths.masks), clip)
         instances = to_instances(masks, vipe.read_phrases(paths), source)
     return Labels(cameras=cameras, raw_depth=raw_depth, instances=instances, scores=scores)
 
@@ -75,11 +75,11 @@ def _read_intrinsics(paths: vipe.VipeFiles, clip: Clip) -> tuple[Float64[np.ndar
     return intrinsics, scores
 
 
-def _read_maps(uri: str, maps: FrameMaps, clip: Clip) -> np.ndarray:
+def _read_maps(maps: FrameMaps, clip: Clip) -> np.ndarray:
     """Reads ViPE's depth maps or masks. Raises InputError unless they match the clip's frames and resolution."""
-    _check_frames(uri, maps.numbers, clip)
+    _check_frames(maps.uri, maps.numbers, clip)
     if maps.size != clip.shape[1:]:
-        raise InputError(f"{uri}: has frames of the shape {maps.size}, expected {clip.shape[1:]}")
+        raise InputError(f"{maps.uri}: has frames of the shape {maps.size}, expected {clip.shape[1:]}")
     return np.stack(list(maps.read(range(clip.shape[0]))))
 
 

@@ -10,8 +10,10 @@ import math
 import struct
 import tokenize
 import zipfile
+import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 
@@ -21,6 +23,7 @@ from . import zips
 
 _MAX_HEADER_BYTES = 4096
 _MAX_AXIS_LENGTH = 10_000_000
+_MAX_TEXT_BYTES = 16 << 20
 _BLOCK_BYTES = 1 << 20
 _LOCAL_HEADER = struct.Struct("<26xHH")
 """A zip member's local header. It ends with the lengths of the name and the extra field, which precede the data."""
@@ -83,6 +86,21 @@ class NpzFile:
             values = np.frombuffer(member.read(header.num_bytes), header.dtype)
             return values.reshape(header.shape, order="F" if header.is_fortran_order else "C")
 
+    def read_scalar(self, name: str) -> Any:
+        """Returns the one number or text in an array, or None if the file lacks the array."""
+        if name not in self.names:
+            return None
+        shape = self.read_header(name, allows_text=True).shape
+        if math.prod(shape) != 1:
+            raise InputError(f"{self.uri}: `{name}` has the shape {shape}, expected one value")
+        array = self.read(name, allows_text=True, max_bytes=_MAX_TEXT_BYTES)
+        if array.dtype.kind != "U":
+            return array.item()
+
+        # NumPy does not check that the characters are Unicode.
+        encoding = "utf-32-be" if array.dtype.str.startswith(">") else "utf-32-le"
+        return array.tobytes().decode(encoding, errors="replace").rstrip("\0")
+
     def read_frames(self, name: str, indices: Iterable[int]) -> Iterator[np.ndarray]:
         """Yields single frames of an array in the npz file, by their indices along its first axis. Do not modify them.
 
@@ -119,6 +137,15 @@ class NpzFile:
         """Returns the CRC-32 that the file states for an array."""
         return self._members[name].CRC
 
+    def has_only_zeros(self, name: str) -> bool:
+        """Tells from its first bytes and its checksum whether all bytes of an array are 0, without reading the rest."""
+        header = self.read_header(name)
+        with self._open(name) as member:
+            header_crc = zlib.crc32(member.read(header.offset))
+            if any(member.read(_MAX_HEADER_BYTES)):
+                return False
+        return self.checksum(name) == zips.crc32_after_zeros(header_crc, header.num_bytes)
+
     def _read_ranges(self, name: str, offsets: list[int], length: int) -> Iterator[bytes]:
         """Yields `length` bytes at each offset of an uncompressed array, by seeking directly in the zip file."""
         stream = self._archive.fp
@@ -132,18 +159,20 @@ class NpzFile:
 
     def _read_in_order(self, name: str, offsets: list[int], length: int) -> Iterator[bytes]:
         """Yields `length` bytes at each offset of an array, by reading through its zip member from the start."""
-        with self._open(name) as member:
+        with contextlib.ExitStack() as stack:
+            member = stack.enter_context(self._open(name))
+            position = 0
             for offset in offsets:
-                if offset < member.tell():
-                    member.seek(0)
-                _skip(member, offset - member.tell())
+                if offset < position:
+                    stack.close()
+                    member = stack.enter_context(self._open(name))
+                    position = 0
+                _skip(member, offset - position)
                 yield member.read(length)
+                position = offset + length
 
-    @contextlib.contextmanager
-    def _open(self, name: str) -> Iterator[io.BufferedIOBase]:
-        with zips.refusing_damage(self.uri), self._archive.open(self._members[name]) as member:
-            assert isinstance(member, zipfile.ZipExtFile)
-            yield member
+    def _open(self, name: str) -> contextlib.AbstractContextManager[io.BufferedIOBase]:
+        return zips.open_member(self.uri, self._archive, self._members[name].filename)
 
     def _check_size(self, name: str, header: ArrayHeader, num_bytes: int, max_bytes: int) -> None:
         if num_bytes > max_bytes:

@@ -1,15 +1,21 @@
 """Opens zip files on disks and in buckets, so that only the members that are read are fetched."""
 
+import bz2
 import contextlib
+import copy
+import errno
 import io
 import lzma
 import struct
 import zipfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
+from typing import Any
 
-from ..errors import InputError
-from .buckets import explain_errors
+from ..errors import InputError, report_unread
+from ..process import heartbeat
+from .buckets import explain, explain_errors
+from .read_errors import blaming
 from .reading import open_input
 
 MAX_BYTES = 512 << 20
@@ -20,6 +26,9 @@ _SIGNS_OF_DAMAGE = (
     *(zipfile.BadZipFile, zlib.error, lzma.LZMAError, struct.error),
     *(EOFError, OSError, OverflowError, RuntimeError, ValueError),
 )
+_DIRECTORY_ENTRY = b"PK\x01\x02"
+_LZMA_HEADER = struct.Struct("<4xBI")
+"""Precedes the data of an LZMA member. It ends with three parameters in one byte, and the size of the dictionary."""
 
 
 class _Stream(io.BufferedReader):
@@ -33,6 +42,14 @@ class _Stream(io.BufferedReader):
         with explain_errors(self._uri, "read"):
             return super().read(size)
 
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        try:
+            return super().seek(offset, whence)
+        except OSError as error:
+            if error.errno in (errno.EINVAL, errno.EOVERFLOW):  # a damaged file has stated an impossible offset
+                raise
+            raise explain(self._uri, "read", error) from None
+
 
 def is_zip(uri: str) -> bool:
     """Tells whether a file begins like a zip or an npz."""
@@ -41,33 +58,117 @@ def is_zip(uri: str) -> bool:
 
 
 @contextlib.contextmanager
-def open_zip(uri: str) -> Iterator[zipfile.ZipFile]:
-    """Opens a zip file for reading. Raises InputError if its directory is damaged."""
-    with _Stream(uri) as stream:
+def open_zip(uri: str, earlier: zipfile.ZipFile | None = None) -> Iterator[zipfile.ZipFile]:
+    """Opens a zip file for reading. A damaged directory, or an unexpected error in the block, raises InputError.
+
+    `earlier` is the result of an earlier call for the same file. It saves reading the directory again.
+    """
+    with blaming(uri), _Stream(uri) as stream:
         with refusing_damage(uri):
-            archive = zipfile.ZipFile(stream)
-        with archive:
+            archive = copy.copy(earlier) if earlier else zipfile.ZipFile(stream)
+        archive.fp = stream
+        try:
             yield archive
+        finally:
+            archive.fp = None
 
 
-def verify_directory(uri: str) -> None:
-    """Raises InputError if damage to a zip's central directory, which has no checksum, has renamed or hidden files."""
+def verify_directory(uri: str, trusted_names: Container[str] = ()) -> None:
+    """Raises InputError if damage to a zip's central directory, which has no checksum, has renamed or hidden files.
+
+    Checking a name can take a request to a bucket, which is saved for the `trusted_names`.
+    """
     with open_zip(uri) as archive, refusing_damage(uri):
-        for member in archive.infolist():
-            archive.open(member).close()  # compares the name with its copy in front of the data
-            if member.comment.startswith(b"PK\x01\x02"):
+        members = archive.infolist()
+        repeated_names = {member.filename for member in members if archive.getinfo(member.filename) is not member}
+        for member in members:
+            if _DIRECTORY_ENTRY in member.extra + member.comment:
                 raise zipfile.BadZipFile("an entry of its directory overlaps the next")
+            if repeated_names or member.orig_filename not in trusted_names:
+                archive.open(member).close()  # compares the name with its copy in front of the data
+                heartbeat.report_progress()
+    if repeated_names:
+        report_unread(f"{uri}: holds several versions of {min(repeated_names)}, of which only the last is used")
 
 
-def read_member(uri: str, archive: zipfile.ZipFile, name: str) -> bytes:
+def read_member(uri: str, archive: zipfile.ZipFile, name: str, max_bytes: int) -> bytes:
     """Reads one file of an open zip. Raises InputError, naming `uri`, if it is missing, too large or damaged."""
     if name not in archive.NameToInfo:
         raise InputError(f"{uri}: lacks the member {name}")
     size = archive.getinfo(name).file_size
-    if size > MAX_BYTES:
-        raise InputError(f"{uri}: {name} announces {size >> 20:,} MiB, expected {MAX_BYTES >> 20} MiB at most")
-    with refusing_damage(uri), archive.open(name) as member:
-        return member.read(size)
+    if size > max_bytes:
+        raise InputError(f"{uri}: {name} announces {size:,} bytes, expected {max_bytes:,} at most")
+    with open_member(uri, archive, name) as member:
+        return member.read(size + 1)  # reading 0 bytes would not verify the checksum
+
+
+@contextlib.contextmanager
+def open_member(uri: str, archive: zipfile.ZipFile, name: str) -> Iterator[io.BufferedIOBase]:
+    """Opens one file of a zip for reading forward with bounded memory. Damage raises an InputError that names `uri`."""
+    member = archive.getinfo(name)
+    if member.compress_type not in (zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA):
+        with refusing_damage(uri), archive.open(member) as stream:
+            assert isinstance(stream, zipfile.ZipExtFile)
+            yield stream
+        return
+
+    # With these methods, one read of `zipfile` can inflate gigabytes. It therefore only fetches the compressed bytes,
+    # and verifies the checksum of the result.
+    compressed_member = _as_stored(member, member.compress_size)
+    del compressed_member.CRC
+    with (
+        refusing_damage(uri),
+        archive.open(compressed_member) as compressed,
+        _decompress(compressed, member) as decompressed,
+        zipfile.ZipExtFile(decompressed, "r", _as_stored(member, member.file_size)) as stream,
+    ):
+        yield stream
+
+
+def _as_stored(member: zipfile.ZipInfo, size: int) -> zipfile.ZipInfo:
+    """Returns a copy of a directory entry that describes `size` bytes without compression."""
+    stored = copy.copy(member)
+    stored.compress_type = zipfile.ZIP_STORED
+    stored.compress_size = stored.file_size = size
+    return stored
+
+
+def _decompress(compressed: Any, member: zipfile.ZipInfo) -> bz2.BZ2File | lzma.LZMAFile:
+    if member.compress_type == zipfile.ZIP_BZIP2:
+        return bz2.BZ2File(compressed)
+    parameters, dictionary_bytes = _LZMA_HEADER.unpack(compressed.read(_LZMA_HEADER.size))
+    lzma_filter = {
+        "id": lzma.FILTER_LZMA1,
+        "lc": parameters % 9,
+        "lp": parameters // 9 % 5,
+        "pb": parameters // 45,
+        "dict_size": min(dictionary_bytes, member.file_size, MAX_BYTES),
+    }
+    return lzma.LZMAFile(compressed, format=lzma.FORMAT_RAW, filters=[lzma_filter])
+
+
+def crc32_after_zeros(crc: int, num_zeros: int) -> int:
+    """Returns `zlib.crc32(bytes(num_zeros), crc)` in logarithmic time.
+
+    A CRC is a polynomial, which each zero byte multiplies by x⁸. The power is computed by repeated squaring.
+    """
+    remainder = crc ^ 0xFFFFFFFF
+    factor = 1 << (31 - 8)
+    for bit in range(num_zeros.bit_length()):
+        if num_zeros >> bit & 1:
+            remainder = _multiply_polynomials(remainder, factor)
+        factor = _multiply_polynomials(factor, factor)
+    return remainder ^ 0xFFFFFFFF
+
+
+def _multiply_polynomials(first: int, second: int) -> int:
+    """Multiplies two binary polynomials modulo that of CRC-32. Bit 31 holds the constant term."""
+    product = 0
+    for bit in reversed(range(32)):
+        if first >> bit & 1:
+            product ^= second
+        second = (second >> 1) ^ (0xEDB88320 if second & 1 else 0)
+    return product
 
 
 @contextlib.contextmanager

@@ -10,6 +10,9 @@ from ..errors import InputError
 
 BLENDER_FROM_OPENCV = np.diag([1.0, -1.0, -1.0, 1.0])
 """Converts camera axes from OpenCV's to those of OpenGL and Blender, which look along -z with y up."""
+MAX_LENGTH = 1e12
+"""The largest plausible coordinate or depth in any unit. The radius of the Earth is 6.4e9 millimeters."""
+_POSES_AT_ONCE = 10_000
 
 
 def rotation(quaternion_wxyz: Float64[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 3 3"]:
@@ -43,6 +46,7 @@ def from_quaternions(
     """Builds poses from quaternions and positions. Raises InputError if a quaternion is far from unit length."""
     if (np.abs(np.linalg.norm(quaternion_wxyz, axis=-1) - 1) > 0.01).any():
         raise InputError(f"{uri}: a quaternion is not of unit length")
+    check_positions(uri, translation)
     return pose(rotation(quaternion_wxyz), translation)
 
 
@@ -63,13 +67,34 @@ def relative_to_first(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[n
 def validate(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
     """Validates 3x4 or 4x4 poses from the file `uri`, and returns them as 4x4 with exactly orthogonal rotations.
 
-    Raises InputError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not
-    (0, 0, 0, 1).
+    Raises InputError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, if a last row is not
+    (0, 0, 0, 1), or if a position is absurd.
     """
-    poses = np.asarray(poses, np.float64)
+    poses = np.asarray(poses)
+    matrices = poses.reshape(-1, *poses.shape[-2:])
+    blocks = np.array_split(matrices, len(matrices) // _POSES_AT_ONCE + 1)
+    rigid = np.concatenate([_make_rigid(uri, block.astype(np.float64)) for block in blocks])
+    check_positions(uri, rigid[:, :3, 3])
+    return rigid.reshape(*poses.shape[:-2], 4, 4)
+
+
+def check_positions(uri: str, positions: Float64[np.ndarray, "*batch 3"]) -> None:
+    """Raises InputError if a camera is so far from the origin that later computations would overflow."""
+    distances = np.abs(positions).reshape(-1, 3).max(axis=1)
+    too_far = np.flatnonzero(distances > MAX_LENGTH)
+    if len(too_far):
+        index = too_far[0]
+        raise InputError(
+            f"{uri}: pose {index + 1} of {len(distances)} (index {index}) has a position {distances[index]:.3g} units "
+            f"from the origin, expected {MAX_LENGTH:g} at most. Correct the pose, or estimate the cameras again."
+        )
+
+
+def _make_rigid(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "N 4 4"]:
+    """Returns the nearest rigid transforms. Raises InputError unless the matrices are nearly rigid already."""
     if not np.isfinite(poses).all():
         raise InputError(f"{uri}: a pose is not finite")
-    rotations = poses[..., :3, :3]
+    rotations = poses[..., :3, :3].clip(-MAX_LENGTH, MAX_LENGTH)  # an overflow could give NaN, which passes the test
     error = np.abs(rotations @ np.swapaxes(rotations, -1, -2) - np.eye(3)).max(initial=0)
     if error > 1e-3 or (np.linalg.det(rotations) < 0).any():
         raise InputError(

@@ -11,6 +11,7 @@ Size = tuple[int, int]
 """Height and width in pixels."""
 
 _MAX_MAP_SIDE = 8192
+_MAX_INTRINSICS_PX = 1e7
 _MIN_FOV_DEG, _MAX_FOV_DEG = 0.5, 170.0
 MAX_OFF_CENTER = 0.15
 """The largest usual distance of a principal point from the image's center, as a share of half a side."""
@@ -38,16 +39,19 @@ def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: 
     return centered_size if were_maps_resized else map_size
 
 
-def to_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"], size: Size) -> Float64[np.ndarray, "N 4"]:
+def to_fractions(
+    uri: str, intrinsics: Float64[np.ndarray, "N 4"], size: Size, images: str = "the images"
+) -> Float64[np.ndarray, "N 4"]:
     """Normalizes pixel intrinsics by dividing fx and cx by the image's width, and fy and cy by its height.
 
     Raises InputError, naming the file `uri`, if the principal point or the field of view is implausible.
+    `images` is what the message calls the images that have this `size`.
     """
     height, width = size
     fractions = intrinsics / np.array((width, height, width, height), np.float64)
     if (fractions[:, 2:] > 1).any():
         raise InputError(
-            f"{uri}: the principal point lies outside the images of {width} x {height} pixels. "
+            f"{uri}: the principal point lies outside {images} of {width} x {height} pixels. "
             "Give the intrinsics in pixels of the depth maps."
         )
     check_plausible(uri, fractions)
@@ -68,9 +72,14 @@ def check_plausible(uri: str, fractions: Float64[np.ndarray, "N 4"]) -> None:
 
 
 def check_positive(uri: str, intrinsics: np.ndarray) -> None:
-    """Raises InputError unless fx, fy, cx and cy are all finite and positive."""
+    """Raises InputError unless fx, fy, cx and cy are all positive, and none is absurdly large."""
     if not np.isfinite(intrinsics).all() or (intrinsics <= 0).any():
         raise InputError(f"{uri}: has intrinsics that are not positive numbers, expected fx, fy, cx and cy")
+    if (intrinsics > _MAX_INTRINSICS_PX).any():
+        raise InputError(
+            f"{uri}: has intrinsics of up to {intrinsics.max():.3g}, expected fx, fy, cx and cy of "
+            f"{_MAX_INTRINSICS_PX:,.0f} pixels at most"
+        )
 
 
 def check_map_size(where: str, size: Size) -> None:

@@ -10,6 +10,7 @@ from jaxtyping import Bool, Float32, Float64, Int64
 from ..clip import Instances
 from ..errors import InputError
 from ..files import zips
+from ..files.read_errors import blaming
 from ..geometry import poses
 from ..scale import ScaleSource
 from . import image_geometry
@@ -45,6 +46,8 @@ class LabelFile:
     """fx, fy, cx, cy as fractions of the width and height of the labeled images, if the format has them."""
     size: Size | None = None
     """The height and width of the labeled images, if the file reveals them."""
+    intrinsics_uri: str = ""
+    """The file that holds the intrinsics, if that is not `uri`."""
     depth: FrameMaps | None = None
     masks: FrameMaps | None = None
     phrases: Mapping[int, str] = field(default_factory=dict)
@@ -66,12 +69,15 @@ class LabelFile:
     def has_masks(self) -> bool:
         return self.masks is not None
 
+    @property
+    def all_maps(self) -> list[FrameMaps]:
+        return [maps for maps in (self.depth, self.masks) if maps is not None]
+
     def find_complete_poses(self) -> Bool[np.ndarray, " N"]:
         """Marks the poses whose frames have every kind of map that the file provides: depth, masks, or both."""
         is_complete = np.ones(len(self.numbers), bool)
-        for maps in (self.depth, self.masks):
-            if maps is not None:
-                is_complete &= np.isin(self.numbers, maps.numbers)
+        for maps in self.all_maps:
+            is_complete &= np.isin(self.numbers, maps.numbers)
         return is_complete
 
     def verify(self) -> None:
@@ -81,23 +87,23 @@ class LabelFile:
         """
         if zips.is_zip(self.uri):
             zips.verify_directory(self.uri)
-        for maps in (self.depth, self.masks):
-            if maps is not None:
-                maps.verify()
+        for maps in self.all_maps:
+            maps.verify()
 
     def window(self, video_size: Size) -> tuple[float, float, float, float]:
         """Returns the region of the video's frames that the imported labels cover, as left, top, width and height.
 
         The unit is pixels of the video. The region is the whole frame, except that MegaSaM crops its right and bottom.
-        Raises InputError if the labeled images have a known size, and clearly another aspect ratio than the video.
+        Raises InputError if the depth, the masks or the intrinsics clearly have another aspect ratio than the video.
         """
+        if self.depth:
+            self._check_aspect_ratio(f"{self.depth.uri}: has depth maps", self.depth.size, video_size)
+        if self.masks:
+            self._check_aspect_ratio(f"{self.masks.uri}: has masks", self.masks.size, video_size)
+        if self.size:
+            self._check_aspect_ratio(f"{self.intrinsics_uri or self.uri}: labels images", self.size, video_size)
+
         height, width = video_size
-        if self.size and not image_geometry.can_be_resized(video_size, self.size, _ROUNDING_PX.get(self.format, 1)):
-            raise InputError(
-                f"{self.uri}: labels images of {self.size[1]} x {self.size[0]} pixels, "
-                "but the video has another aspect "
-                f"ratio, {width} x {height}. Use the video that was labeled, without cropping or rotating it."
-            )
         if self.size and self.format == "megasam":
             full_height, full_width = image_geometry.find_size_before_megasam_crop(video_size, self.size)
             return 0.0, 0.0, width * self.size[1] / full_width, height * self.size[0] / full_height
@@ -127,8 +133,8 @@ class LabelFile:
         if self.intrinsics is None:
             return None
         positions = self._check_positions(positions)
-        indices = np.arange(len(self.intrinsics))
-        fractions = np.stack([np.interp(positions, indices, column) for column in self.intrinsics.T], axis=1)
+        indices = np.union1d(np.floor(positions), np.ceil(positions)).astype(np.int64)
+        fractions = np.stack([np.interp(positions, indices, column) for column in self.intrinsics[indices].T], axis=1)
         left, top, width, height = self.window(video_size)
         return fractions * (width, height, width, height) + (0, 0, left, top)
 
@@ -145,10 +151,19 @@ class LabelFile:
         assert self.masks is not None
         return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, source or self.format)
 
+    def _check_aspect_ratio(self, subject: str, size: Size, video_size: Size) -> None:
+        if not image_geometry.can_be_resized(video_size, size, _ROUNDING_PX.get(self.format, 1)):
+            raise InputError(
+                f"{subject} of {size[1]} x {size[0]} pixels, but the video has another aspect ratio, "
+                f"{video_size[1]} x {video_size[0]}. Use the video that was labeled, and do not crop or rotate it or "
+                "its labels."
+            )
+
     def _read_maps(self, maps: FrameMaps, positions: Positions, fit: FitMap | None) -> np.ndarray:
         indices = np.rint(self._check_positions(positions)).astype(np.int64)
         numbers, order = np.unique(self.numbers[indices], return_inverse=True)
-        fitted_maps = [fit(frame_map) if fit else frame_map for frame_map in maps.read(numbers.tolist())]
+        with blaming(maps.uri):
+            fitted_maps = [fit(frame_map) if fit else frame_map for frame_map in maps.read(numbers.tolist())]
         return np.stack([fitted_maps[index] for index in order])
 
     def _check_positions(self, positions: Positions) -> Float64[np.ndarray, " T"]:

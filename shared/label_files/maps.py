@@ -7,6 +7,7 @@ import numpy as np
 from jaxtyping import Float32, Int32, Int64
 
 from ..clip import Instances
+from ..geometry.poses import MAX_LENGTH
 
 SKY = "sky"
 """The class name that marks an instance as sky."""
@@ -15,6 +16,8 @@ SKY = "sky"
 class FrameMaps(ABC):
     """Reads the depth maps (float32, 0 if unknown) or the instance masks (int32) of a label file, frame by frame."""
 
+    uri: str
+    """The file that holds the maps."""
     numbers: Int64[np.ndarray, " N"]
     """The numbers of the frames that have a map."""
     size: tuple[int, int]
@@ -30,7 +33,14 @@ class FrameMaps(ABC):
 
 
 def clear_unknown_depth(depth: np.ndarray, near: float = 0.0, far: float = np.inf) -> Float32[np.ndarray, "H W"]:
-    """Returns the depth with 0 wherever it does not lie strictly between `near` and `far`."""
+    """Returns the depth with 0 wherever it does not lie strictly between `near` and `far`.
+
+    Absurdly small and large values become 0 too, and so does the one by which `numpy.nan_to_num` replaces infinity.
+    """
+    near = max(near, 1 / MAX_LENGTH)
+    far = min(far, MAX_LENGTH)
+    if depth.dtype.kind == "f":
+        far = min(far, float(np.finfo(depth.dtype).max))
     with np.errstate(over="ignore", invalid="ignore"):
         depth = depth.astype(np.float32)
         return np.where((depth > near) & (depth < far), depth, np.float32(0))

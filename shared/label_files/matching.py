@@ -59,7 +59,7 @@ def match_frames(
         is_complete = labels.find_complete_poses()
         is_labeled = np.isin(positions, np.flatnonzero(is_complete))
         if not is_complete.all():
-            notes.append(f"lacks the depth or the mask of {(~is_complete).sum()} of its frames, which are left out")
+            notes.append(_describe_missing_maps(labels, is_complete))
 
     frames = np.flatnonzero(is_labeled)
     if len(frames) < 2:
@@ -68,6 +68,17 @@ def match_frames(
             f"least 2. {_ADVICE}"
         )
     return FrameMatch(frames=frames, positions=positions[frames], note="; ".join(notes))
+
+
+def _describe_missing_maps(labels: LabelFile, is_complete: np.ndarray) -> str:
+    """Returns a note on the poses that lack a depth map or a mask. Raises InputError if too few are left for a clip."""
+    uris = " and ".join(maps.uri for maps in labels.all_maps if not np.isin(labels.numbers, maps.numbers).all())
+    if is_complete.sum() < 2:
+        raise InputError(
+            f"{uris}: the images cover only {is_complete.sum()} of the {len(is_complete)} poses, expected at least 2. "
+            "Check that they are complete, and numbered like the poses."
+        )
+    return f"lacks the depth or the mask of {(~is_complete).sum()} of its frames in {uris}, so these are left out"
 
 
 def _place_poses(

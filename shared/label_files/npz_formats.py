@@ -3,7 +3,6 @@
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any
 
 import numpy as np
 from jaxtyping import Float64
@@ -14,12 +13,15 @@ from ..geometry import poses
 from ..scale import SCALE_SOURCES
 from ..video import npz_frames
 from . import image_geometry
+from .captions import clean_caption
 from .image_geometry import Size
 from .label_file import LabelFile, LabelFormat
 from .maps import SKY, FrameMaps, clear_unknown_depth
 
 _MEGASAM_DEPTH_RANGE = (float(np.float16(0.001)), 100.0)
 """MegaSaM clamps its depth to this range, so both ends mean that the depth is unknown."""
+_MAX_POSES = 1_000_000
+"""That is nine hours at 30 fps. Without a limit, a small compressed file could take gigabytes of memory."""
 _MASK_ARRAYS = ("instances", "masks", "sky")
 _MAX_INSTANCE_ID = 1 << 20
 _OTHER_DYNAMIC_ID = _MAX_INSTANCE_ID + 1
@@ -35,17 +37,17 @@ class _DepthArray(FrameMaps):
         """Checks that the npz array `name` holds `count` depth maps, without reading them yet."""
         self.numbers = np.arange(count)
         self.size = read_map_size(arrays, name, count)
-        self._uri = arrays.uri
+        self.uri = arrays.uri
         self._name = name
         self._known_range = known_range
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        with open_npz(self._uri) as arrays:
+        with open_npz(self.uri) as arrays:
             for depth in arrays.read_frames(self._name, numbers):
                 yield clear_unknown_depth(depth, *self._known_range)
 
     def verify(self) -> None:
-        with open_npz(self._uri) as arrays:
+        with open_npz(self.uri) as arrays:
             arrays.verify(self._name)
 
 
@@ -54,30 +56,30 @@ class _ExportedMasks(FrameMaps):
 
     def __init__(self, arrays: NpzFile, count: int) -> None:
         """Finds the mask arrays of the npz file, and checks that each holds `count` masks of the same size."""
-        self._uri = arrays.uri
+        self.uri = arrays.uri
         self._names = [name for name in _MASK_ARRAYS if name in arrays.names]
         sizes = {read_map_size(arrays, name, count) for name in self._names}
         if len(sizes) > 1:
-            raise InputError(f"{self._uri}: the arrays {', '.join(self._names)} differ in their shape")
+            raise InputError(f"{self.uri}: the arrays {', '.join(self._names)} differ in their shape")
         self.numbers = np.arange(count)
         self.size = sizes.pop()
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
         with contextlib.ExitStack() as stack:
             # Each array gets its own stream, because alternating between them would discard what was read ahead.
-            readers = [stack.enter_context(open_npz(self._uri)).read_frames(name, numbers) for name in self._names]
+            readers = [stack.enter_context(open_npz(self.uri)).read_frames(name, numbers) for name in self._names]
             for maps in zip(*readers, strict=True):
                 yield self._merge(dict(zip(self._names, maps)))
 
     def verify(self) -> None:
-        with open_npz(self._uri) as arrays:
+        with open_npz(self.uri) as arrays:
             for name in self._names:
                 arrays.verify(name)
 
     def _merge(self, maps: dict[str, np.ndarray]) -> np.ndarray:
         instances, dynamic, sky = (maps.get(name, np.zeros(self.size, bool)) for name in _MASK_ARRAYS)
         if not 0 <= instances.min().item() <= instances.max().item() <= _MAX_INSTANCE_ID:
-            raise InputError(f"{self._uri}: `instances` has IDs outside of the range from 0 to {_MAX_INSTANCE_ID:,}")
+            raise InputError(f"{self.uri}: `instances` has IDs outside of the range from 0 to {_MAX_INSTANCE_ID:,}")
         ids = instances.astype(np.int32)
         return np.select((ids > 0, dynamic > 0, sky > 0), (ids, _OTHER_DYNAMIC_ID, _SKY_ID)).astype(np.int32)
 
@@ -111,10 +113,10 @@ def open_export(arrays: NpzFile) -> LabelFile:
     labels = _to_label_file(arrays, "worldreel", world_from_cam, intrinsics, depth)
 
     # A clip without depth is exported with zeros.
-    if depth is not None and not any(frame.any() for frame in arrays.read_frames("depth", range(count))):
+    if depth is not None and arrays.has_only_zeros("depth"):
         depth = None
 
-    scale_source = _read_scalar(arrays, "scale_source")
+    scale_source = arrays.read_scalar("scale_source")
     if scale_source is not None and scale_source not in SCALE_SOURCES:
         raise InputError(f"{arrays.uri}: `scale_source` is not one of {', '.join(SCALE_SOURCES)}")
     return replace(
@@ -123,10 +125,14 @@ def open_export(arrays: NpzFile) -> LabelFile:
         masks=_ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None,
         phrases={_SKY_ID: SKY},
         fps=npz_frames.read_fps(arrays),
-        caption=str(_read_scalar(arrays, "prompt") or ""),
-        metric=bool(_read_scalar(arrays, "metric")),
+        caption=read_export_caption(arrays),
+        metric=bool(arrays.read_scalar("metric")),
         scale_source=scale_source,
     )
+
+
+def read_export_caption(arrays: NpzFile) -> str:
+    return clean_caption(arrays.uri, str(arrays.read_scalar("prompt") or ""))
 
 
 def read_export_cameras(arrays: NpzFile) -> tuple[Float64[np.ndarray, "N 4 4"], Float64[np.ndarray, "N 4"]]:
@@ -146,22 +152,34 @@ def _read_cameras(
 
     The file may store the intrinsics as 3x3 matrices, and may have a single set of them for all poses.
     """
-    matrices = arrays.read(poses_name)
-    if matrices.shape[1:] not in ((4, 4), (3, 4)) or not matrices.size:
+    poses_shape = arrays.read_header(poses_name).shape
+    if poses_shape[1:] not in ((4, 4), (3, 4)) or 0 in poses_shape:
         raise InputError(
-            f"{arrays.uri}: `{poses_name}` has the shape {matrices.shape}, expected a 4x4 or 3x4 matrix for each frame"
+            f"{arrays.uri}: `{poses_name}` has the shape {poses_shape}, expected a 4x4 or 3x4 matrix for each frame"
         )
-    count = len(matrices)
+    count = poses_shape[0]
+    check_camera_count(arrays.uri, count)
 
-    intrinsics = arrays.read(intrinsics_name)
-    if intrinsics.shape in ((3, 3), (1, 3, 3), (count, 3, 3)):
-        intrinsics = intrinsics[..., (0, 1, 0, 1), (0, 1, 2, 2)]
-    if intrinsics.shape not in ((4,), (1, 4), (count, 4)):
+    intrinsics_shape = arrays.read_header(intrinsics_name).shape
+    are_matrices = intrinsics_shape in ((3, 3), (1, 3, 3), (count, 3, 3))
+    if not are_matrices and intrinsics_shape not in ((4,), (1, 4), (count, 4)):
         raise InputError(
-            f"{arrays.uri}: `{intrinsics_name}` has the shape {intrinsics.shape}, "
+            f"{arrays.uri}: `{intrinsics_name}` has the shape {intrinsics_shape}, "
             f"expected fx, fy, cx, cy or a 3x3 matrix for {count} poses"
         )
-    return poses.validate(arrays.uri, matrices), np.broadcast_to(intrinsics.astype(np.float64), (count, 4))
+    intrinsics = arrays.read(intrinsics_name)
+    if are_matrices:
+        intrinsics = intrinsics[..., (0, 1, 0, 1), (0, 1, 2, 2)]
+    matrices = poses.validate(arrays.uri, arrays.read(poses_name))
+    return matrices, np.broadcast_to(intrinsics.astype(np.float64), (count, 4))
+
+
+def check_camera_count(uri: str, count: int) -> None:
+    """Raises InputError if the header of an array announces more poses or intrinsics than are read into memory."""
+    if count > _MAX_POSES:
+        raise InputError(
+            f"{uri}: has cameras for {count:,} frames, expected {_MAX_POSES:,} at most. Split the video and its labels."
+        )
 
 
 def read_map_size(arrays: NpzFile, name: str, count: int) -> Size:
@@ -203,13 +221,3 @@ def _read_frame_size(arrays: NpzFile) -> Size | None:
         return None
     _, height, width, _ = arrays.read_header(npz_frames.find_frames(arrays)).shape
     return height, width
-
-
-def _read_scalar(arrays: NpzFile, name: str) -> Any:
-    """Returns the one number or text in an array, or None if the file lacks the array."""
-    if name not in arrays.names:
-        return None
-    array = arrays.read(name, allows_text=True)
-    if array.size != 1:
-        raise InputError(f"{arrays.uri}: `{name}` has the shape {array.shape}, expected one value")
-    return array.item()

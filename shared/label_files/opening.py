@@ -2,9 +2,12 @@
 
 from dataclasses import replace
 
+import numpy as np
+
 from ..errors import InputError
 from ..files import zips
 from ..files.npz import open_npz
+from ..files.read_errors import blaming
 from . import npz_formats, text_formats, vipe
 from .label_file import LabelFile, LabelFormat
 
@@ -29,6 +32,11 @@ def open_labels(uri: str, with_depth: bool = True) -> LabelFile:
     Without `with_depth`, the result has no depth even if the file does.
     Raises InputError if the file is missing, damaged or in none of the known formats.
     """
+    with blaming(uri), np.errstate(over="ignore"):  # the parsers refuse the numbers that overflow
+        return _parse(uri, with_depth)
+
+
+def _parse(uri: str, with_depth: bool) -> LabelFile:
     # An npz whose first bytes are damaged must not be reported as bad text.
     if not uri.lower().endswith(".npz") and not zips.is_zip(uri):
         return text_formats.open_text(uri)
@@ -55,7 +63,10 @@ def open_labels(uri: str, with_depth: bool = True) -> LabelFile:
 def npz_format(uri: str) -> LabelFormat | None:
     """Recognizes an npz file by the names of its arrays, without reading them. Returns None if it is no label file."""
     with open_npz(uri) as arrays:
-        return _recognize_npz_format(arrays.names)
+        label_format = _recognize_npz_format(arrays.names)
+    if label_format is None:
+        zips.verify_directory(uri)  # damage may have renamed or hidden an array
+    return label_format
 
 
 def files_of(uri: str) -> list[str]:

@@ -3,6 +3,7 @@
 The files in its subfolder `vipe/` are pickles and previews, and are never read.
 """
 
+import math
 import re
 from dataclasses import dataclass, replace
 
@@ -12,11 +13,13 @@ from jaxtyping import Float64, Int64
 from .. import files, tables
 from ..errors import InputError
 from ..files.npz import NpzFile, open_npz
+from ..files.read_errors import blaming
 from ..files.reading import refuse_broken_link
 from ..geometry import poses
 from . import image_geometry
 from .image_geometry import Size
 from .label_file import LabelFile
+from .npz_formats import check_camera_count
 from .vipe_zips import DepthZip, MaskZip
 
 _POSE_PATH = re.compile(r"(?P<folder>.*/)?pose/(?P<name>[^/]+)\.npz", re.DOTALL)
@@ -83,11 +86,15 @@ def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
     masks = MaskZip(paths.masks) if _exists(paths.masks) else None
 
     maps = depth or masks
-    size = image_geometry.find_image_size(paths.intrinsics, intrinsics[:, :4], maps.size if maps else None)
-    intrinsics, scores = to_pinhole(intrinsics, size)
+    with blaming(paths.intrinsics):
+        size = image_geometry.find_image_size(paths.intrinsics, intrinsics[:, :4], maps.size if maps else None)
+        intrinsics, scores = to_pinhole(intrinsics, size)
+        images = f"the images in {maps.uri}" if maps else "the images"
+        fractions = image_geometry.to_fractions(paths.intrinsics, intrinsics, size, images)
     return replace(
         labels,
-        intrinsics=image_geometry.to_fractions(paths.intrinsics, intrinsics, size),
+        intrinsics=fractions,
+        intrinsics_uri=paths.intrinsics,
         size=size,
         depth=depth,
         masks=masks,
@@ -158,13 +165,17 @@ def _read_by_frame(arrays: NpzFile, entry_shape: tuple[int, ...], expected: str)
 
     Each entry must have the shape `entry_shape`, which `expected` describes for the error message.
     """
+    numbers_shape = arrays.read_header("inds").shape
+    shape = arrays.read_header("data").shape
+    if len(numbers_shape) != 1 or shape != (*numbers_shape, *entry_shape) or 0 in shape:
+        raise InputError(
+            f"{arrays.uri}: `data` has the shape {shape}, expected {expected} for each of the "
+            f"{math.prod(numbers_shape)} frames in `inds`"
+        )
+    check_camera_count(arrays.uri, shape[0])
+
     numbers = arrays.read("inds")
     entries = arrays.read("data")
-    if numbers.ndim != 1 or entries.shape != (numbers.size, *entry_shape) or not entries.size:
-        raise InputError(
-            f"{arrays.uri}: `data` has the shape {entries.shape}, expected {expected} for each of the {numbers.size} "
-            "frames in `inds`"
-        )
     if not np.isfinite(entries).all():
         raise InputError(f"{arrays.uri}: holds values that are not finite")
 
@@ -180,11 +191,15 @@ def _read_numbered_lines(uri: str) -> dict[int, str]:
     if not _exists(uri):
         return {}
     texts = {}
-    for where, line in tables.names(uri):
-        match = _NUMBERED_LINE.fullmatch(line)
-        if match is None:
-            raise InputError(f"{where}: holds {line[:60]!r}, expected a number, a colon and a name")
-        texts[int(match["number"])] = match["text"].partition(" #")[0].strip()
+    with blaming(uri):
+        for where, line in tables.names(uri):
+            match = _NUMBERED_LINE.fullmatch(line)
+            if match is None:
+                raise InputError(f"{where}: holds {line[:60]!r}, expected a number, a colon and a name")
+            number = int(match["number"])
+            text = match["text"].partition(" #")[0].strip()
+            if texts.setdefault(number, text).lower() != text.lower():
+                raise InputError(f"{where}: gives {number} another name than an earlier line. Remove one of the two.")
     return texts
 
 

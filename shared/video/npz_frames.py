@@ -56,12 +56,12 @@ def read(uri: str, numbers: Iterable[int]) -> Iterator[UInt8[np.ndarray, "H W 3"
 
 def read_fps(arrays: NpzFile) -> float | None:
     """Reads the frame rate from the array `fps` of an npz file. Returns None if there is no such array."""
-    if "fps" not in arrays.names:
+    fps = arrays.read_scalar("fps")
+    if fps is None:
         return None
-    fps = arrays.read("fps")
-    if fps.size != 1 or not _MIN_FPS <= fps.item() <= _MAX_FPS:
+    if isinstance(fps, str) or not _MIN_FPS <= fps <= _MAX_FPS:
         raise InputError(f"{arrays.uri}: `fps` is not a frame rate, expected one positive number")
-    return float(fps.item())
+    return float(fps)
 
 
 def find_frames(arrays: NpzFile) -> str:

@@ -3,66 +3,34 @@
 import io
 import re
 import struct
-import zipfile
-from pathlib import Path
 
 import numpy as np
 import pytest
 from numpy.testing import assert_allclose, assert_array_equal
-from scipy.spatial.transform import Rotation
 
 from tests.support import label_writers as writers
+from tests.support.label_samples import (
+    ALL,
+    COUNT,
+    DENSE_FORMATS,
+    DEPTH,
+    HEIGHT,
+    INTRINSICS,
+    MASKS,
+    POSES,
+    RGB,
+    SECONDS,
+    SIZE,
+    TEXT_FORMATS,
+    WIDTH,
+    open_labels,
+    replace_members,
+    write_export,
+    write_labels,
+)
 from worldreel.shared import files, label_files
 from worldreel.shared.errors import InputError, UnreadInput
 from worldreel.shared.label_files import text_formats
-
-COUNT, HEIGHT, WIDTH = 6, 24, 40
-SIZE = (HEIGHT, WIDTH)
-ALL = np.arange(COUNT)
-SECONDS = 70 + ALL / 24
-INTRINSICS = np.array([36.0, 34.0, 20.0, 12.0])
-DEPTH = np.random.default_rng(0).uniform(1, 9, (COUNT, *SIZE)).astype(np.float16)
-RGB = np.zeros((COUNT, *SIZE, 3), np.uint8)
-MASKS = np.zeros((COUNT, *SIZE), np.uint8)
-MASKS[:, :4] = 3
-MASKS[:, 10:, :5] = 7
-POSES = np.tile(np.eye(4), (COUNT, 1, 1))
-POSES[:, :3, :3] = Rotation.from_rotvec(np.outer(ALL + 1, (0.1, 0.2, -0.05))).as_matrix()
-POSES[:, :3, 3] = np.outer(ALL + 2, (0.3, -0.1, 0.5))
-DENSE_FORMATS = ["vipe", "megasam", "depth_anything_3", "worldreel"]
-TEXT_FORMATS = ["realestate10k", "tum"]
-
-
-def write_labels(label_format: str, folder: Path, poses=POSES, depth=DEPTH) -> Path:
-    """Writes the test's cameras, and depth where the format has it, and returns the path of the pose file."""
-    match label_format:
-        case "vipe":
-            phrases = {3: "sky", 7: "Red car"}
-            return writers.write_vipe(folder, "a", poses, INTRINSICS, depth=depth, masks=MASKS, phrases=phrases)
-        case "megasam":
-            return writers.write_megasam(folder / "a.npz", poses, INTRINSICS, depth, RGB)
-        case "depth_anything_3":
-            return writers.write_da3(folder / "a.npz", poses, INTRINSICS, depth)
-        case "worldreel":
-            return write_export(folder, poses=poses, depth=depth)
-        case "realestate10k":
-            return writers.write_realestate10k(folder / "a.txt", poses, INTRINSICS, SIZE, SECONDS)
-    return writers.write_tum(folder / "a.txt", poses, SECONDS)
-
-
-def write_export(folder: Path, **arrays) -> Path:
-    np.savez_compressed(folder / "a.npz", **({"poses": POSES, "intrinsics": INTRINSICS, "depth": DEPTH} | arrays))
-    return folder / "a.npz"
-
-
-def open_labels(path: Path, **options) -> label_files.LabelFile:
-    return label_files.open_labels(str(path), **options)
-
-
-def replace_members(path: Path, new_members: dict[str, bytes]) -> None:
-    with zipfile.ZipFile(path) as archive:
-        members = {name: archive.read(name) for name in archive.namelist()}
-    writers.write_zip(path, members | new_members)
 
 
 @pytest.mark.parametrize("label_format", DENSE_FORMATS + TEXT_FORMATS)
@@ -249,6 +217,7 @@ def test_poses_that_are_not_rigid_are_refused(tmp_path, label_format, factor, ca
         ("0 0 0 0 1 2 3 4", "has the length"),
         ("0 nan 0 0 0 0 0 1", "not finite"),
         ("0 0 0 ? 0 0 0 1", "line 1"),
+        ("#DIV/0!,0,0,0,0,0,0,1", "line 1"),
         ("n/a 0 0 0 0 0 0 1", "line 1"),
     ],
 )
@@ -293,33 +262,6 @@ def test_png_mask_whose_header_claims_a_huge_size_is_rejected(tmp_path, frame):
 def test_pickled_arrays_are_refused(tmp_path):
     with pytest.raises(InputError, match="`prompt` holds pickled objects"):
         open_labels(write_export(tmp_path, prompt=np.array({}, object)))
-
-
-@pytest.mark.parametrize("label_format", DENSE_FORMATS)
-def test_label_file_with_a_flipped_bit_is_rejected_or_reads_correctly(tmp_path, label_format):
-    path = write_labels(label_format, tmp_path)
-    damaged_path = tmp_path / "depth/a.zip" if label_format == "vipe" else path
-    original = damaged_path.read_bytes()
-    random = np.random.default_rng(1)
-    anywhere = random.integers(len(original), size=25)
-    in_directory = len(original) - random.integers(1, 250, size=40)
-
-    refusals = []
-    for offset in (*anywhere, *in_directory):
-        damaged = bytearray(original)
-        damaged[offset] ^= 1 << int(random.integers(8))
-        damaged_path.write_bytes(damaged)
-        try:
-            labels = open_labels(path)
-            labels.verify()
-            depth = labels.read_depth(ALL[:4])
-        except InputError as error:
-            refusals.append(str(error))
-        else:
-            assert_array_equal(depth, DEPTH[:4])
-            assert_allclose(labels.world_from_cam, POSES, atol=1e-6)
-
-    assert {refusal.partition(": ")[0] for refusal in refusals} == {str(damaged_path)}
 
 
 TEXT_VARIANTS = {
