@@ -19,6 +19,7 @@ from ...shared.clip import AnnotatedClip
 from ...shared.config import Config
 from ...shared.errors import InputError
 from ...shared.geometry import poses
+from ...shared.label_files.captions import clean_caption
 from ...shared.video import Video
 
 
@@ -201,6 +202,10 @@ class Note:
 
     caption: str = ""
     scores: Mapping[str, float] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        # A plug-in may not have checked its caption.
+        object.__setattr__(self, "caption", clean_caption("the video's metadata", self.caption or ""))
 
 
 @runtime_checkable

@@ -11,6 +11,7 @@ from jaxtyping import Bool, Float32, Float64, Int32, Int64
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
+from ....shared.label_files.captions import clean_caption
 from ....shared.video import Video
 from ...ingest import sampling
 from ...ingest.cut import Cut, Span, build_spans, clip_size
@@ -107,7 +108,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         fps=span.fps,
         source=facts.uri,
         frames=span.frames,
-        caption=scene.caption(span.frames),
+        caption=clean_caption(facts.uri, scene.caption(span.frames) or ""),
         licence=facts.licence,
         scores=span.scores,
     )

@@ -14,6 +14,8 @@ from pydantic import Field as Option
 
 from ....shared import files, tables, video
 from ....shared.errors import InputError
+from ....shared.label_files.captions import clean_caption
+from ....shared.label_files.maps import clear_unknown_depth
 from ....shared.source_map import Size, SourceMap
 from ....shared.video import frame_folder
 from ...ingest.options import Cut
@@ -126,9 +128,9 @@ class _CaptureScene(Scene):
         self._has_depth = config.depth and any(view.depth for view in self._views.values())
         self._get_undistorter = functools.lru_cache(maxsize=4)(_Undistorter.for_camera)
         caption_file = f"{uri}.txt"
-        self._caption = (
-            tables.read_text(caption_file).strip() if files.exists(caption_file) else exported.get("caption", "")
-        )
+        self._caption = exported.get("caption", "")
+        if files.exists(caption_file):
+            self._caption = clean_caption(caption_file, tables.read_text(caption_file).strip())
 
         typical_rgb, self._usual_orientation = self._read_image(self._choose_typical_view())
         height, width = self._usual_orientation.turn_size((typical_rgb.shape[0], typical_rgb.shape[1]))
@@ -227,10 +229,8 @@ class _CaptureScene(Scene):
         _check_shape(view.depth, (values.shape[0], values.shape[1]), view.camera)
 
         unit = self._config.depth_unit or view.depth_unit or (1.0 if values.dtype.kind == "f" else _MILLIMETER)
-        is_known = np.isfinite(values) & (values > 0)
-        if values.dtype == np.uint16:
-            is_known &= values < np.iinfo(np.uint16).max  # some sensors write 65535 for missing depth
-        return np.where(is_known, values.astype(np.float32) * unit, 0).astype(np.float32)
+        far = np.iinfo(np.uint16).max if values.dtype == np.uint16 else np.inf  # some sensors write it for no depth
+        return (clear_unknown_depth(values, far=float(far)) * unit).astype(np.float32)
 
 
 _DEPTH_READERS: dict[str, Callable[[str], np.ndarray]] = {

@@ -10,6 +10,7 @@ from pydantic import Field
 from ....shared import files
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
+from ....shared.label_files.captions import clean_caption
 from ....shared.video import Video
 from .. import reading
 from ..dataset import About, Choice, Note
@@ -47,7 +48,8 @@ class Panda70M(Choice):
 
         Raises InputError if the download failed, or if the video's category, score or number of shots is filtered out.
         """
-        metadata = reading.read_json_object(uri[: -len(".mp4")] + ".json")
+        metadata_uri = uri[: -len(".mp4")] + ".json"
+        metadata = reading.read_json_object(metadata_uri)
         fields = {name: value for name, value in metadata.items() if value is not None}
         if (status := str(fields.get("status", "success"))) != "success":
             reason = fields.get("error_message") or "no reason given"
@@ -70,7 +72,8 @@ class Panda70M(Choice):
             )
         if num_shots > self.max_shots:
             raise InputError(f"{uri}: holds {num_shots} shots, expected {self.max_shots} at most (source.max_shots)")
-        return Note(caption=str(_first(fields.get("caption")) or ""), scores={"panda_matching": score})
+        caption = clean_caption(metadata_uri, str(_first(fields.get("caption")) or ""))
+        return Note(caption=caption, scores={"panda_matching": score})
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
         return clip

@@ -18,6 +18,7 @@ from ....shared import files, tables
 from ....shared.clip import AnnotatedClip, Cameras, Motion
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
+from ....shared.label_files.captions import clean_caption
 from ....shared.video import Video, exr
 from ...ingest.options import Cut
 from .. import reading
@@ -83,7 +84,7 @@ class SpatialVID(Choice):
         paths = _AnnotationPaths.for_video(uri)
         caption = files.join(paths.annotations, "caption.json")
         text = _select_caption(tables.read_json(caption)) if files.exists(caption) else ""
-        return Note(caption=text, scores=_read_scores(paths))
+        return Note(caption=clean_caption(caption, text), scores=_read_scores(paths))
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
         """Returns the clip with SpatialVID's cameras, interpolated between the frames that the dataset annotates.

@@ -7,6 +7,7 @@ from typing import Any
 
 from ....shared import files, label_files, tables
 from ....shared.errors import InputError
+from ....shared.files.read_errors import blaming, left_to_worker
 from .. import rows
 from ..columns import read_number
 
@@ -103,15 +104,14 @@ class PoseColumns:
         if name.endswith(_TEXT_SUFFIXES):
             return True
 
-        try:
+        with left_to_worker():
             uri = self._locate(path)
-            with files.open_input(uri) as file:
+            with blaming(uri), files.open_input(uri) as file:
                 start = file.read(_START_BYTES)
             if start.startswith(b"PK") or name.endswith(".npz"):
                 return label_files.npz_format(uri) is not None
             return label_files.is_pose_text(start.decode(errors="ignore").replace("\0", ""))
-        except InputError:
-            return name.endswith(".npz")
+        return name.endswith(".npz")
 
 
 def _read_frame_count(row: tables.Row, column: str, minimum: int) -> int | None:

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from ....shared import files, label_files
-from ....shared.errors import InputError
 from ....shared.files import url_secrets
+from ....shared.files.read_errors import left_to_worker
 from .. import rows
 from ..entry import Entry
 from .exports import ExportRecords
@@ -83,12 +83,10 @@ def predict_given_labels(entries: Iterable[Entry], *, with_depth: bool) -> froze
     for entry in itertools.islice(entries, _FILES_EXAMINED):
         if not entry.label_file:
             return frozenset()
-        try:
+        with left_to_worker():
             labels = label_files.open_labels(entry.label_file, with_depth=with_depth)
-        except InputError:
-            continue
-        if not labels.has_depth:
-            names.discard("raw_depth")
-        if not labels.has_masks:
-            names.discard("instances")
+            if not labels.has_depth:
+                names.discard("raw_depth")
+            if not labels.has_masks:
+                names.discard("instances")
     return frozenset(names)

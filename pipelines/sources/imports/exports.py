@@ -7,7 +7,9 @@ from dataclasses import dataclass, replace
 from ....annotate.datasets import reading
 from ....shared import files, tables
 from ....shared.errors import InputError
-from ....shared.scale import ScaleSource
+from ....shared.files.read_errors import blaming, left_to_worker
+from ....shared.label_files.captions import clean_caption, repair_unicode
+from ....shared.scale import SCALE_SOURCES, ScaleSource
 from ..entry import Entry
 
 _POSE_FOLDERS = ("pose", "pose_files")
@@ -48,10 +50,9 @@ class ExportRecords:
 
     def describe(self, entry: Entry) -> Entry:
         """Fills in a video's missing caption, licence and split from the metadata that `worldreel export` saved."""
-        try:
+        sequence = None
+        with left_to_worker():
             sequence = self.find(entry.label_file) if entry.label_file else None
-        except InputError:  # the worker reads the description again, and fails the video
-            return entry
         if sequence is None:
             return entry
         return replace(
@@ -83,17 +84,25 @@ def _read_all(folder: str) -> dict[str, ExportedSequence]:
 def _read_export_metadata(uri: str) -> dict[str, ExportedSequence]:
     """Parses a JSON file of `worldreel export`, and returns the metadata of each exported sequence by its name."""
     sequences = {}
-    with reading.expect(uri, "a record of `worldreel export`"):
+    with blaming(uri), reading.expect(uri, "a record of `worldreel export`"):
         for sequence in tables.read_json(uri)["sequences"]:
             clips = sequence["clips"]
             footage_licences = {clip["licence"] for clip in clips if clip.get("licence")}
             label_licences = {licence for clip in clips for licence in clip.get("annotator_licences") or ()}
             assumed_scale_source = "network" if sequence["metric"] else "arbitrary"  # early releases recorded none
+            scale_source = sequence.get("scale_source") or assumed_scale_source
+            if scale_source not in SCALE_SOURCES:
+                raise InputError(f"{uri}: `scale_source` is not one of {', '.join(SCALE_SOURCES)}")
+            split = sequence.get("split") or ""
+            for text in (split, *footage_licences, *label_licences):
+                if not isinstance(text, str) or text != repair_unicode(text):
+                    raise InputError(f"{uri}: has the licence or split {text!r:.80}, expected a text in valid Unicode")
+
             sequences[sequence["name"]] = ExportedSequence(
-                caption=sequence["caption"] or "",
-                split=sequence.get("split") or "",
+                caption=clean_caption(uri, sequence["caption"] or ""),
+                split=split,
                 footage_licence=" AND ".join(sorted(footage_licences)),
                 label_licences=sorted(label_licences),
-                scale_source=sequence.get("scale_source") or assumed_scale_source,
+                scale_source=scale_source,
             )
     return sequences

@@ -5,8 +5,11 @@ import os
 from collections.abc import Collection, Iterator
 
 from ....shared import files, label_files
-from ....shared.errors import InputError, NotFound
+from ....shared.errors import NotFound
 from ....shared.files import stamps
+from ....shared.files.npz import open_npz
+from ....shared.files.read_errors import left_to_worker
+from ....shared.label_files.npz_formats import read_export_caption
 from ....shared.output import record
 from ....shared.video import SUFFIXES as VIDEO_SUFFIXES
 from .. import sidecars
@@ -120,10 +123,10 @@ def _superseding_uris(uri: str) -> list[str]:
 
 def _inspect_npz(uri: str) -> tuple[str, str]:
     """Identifies the format of an npz file, and returns `(caption, reason to skip it)`. Both may be empty."""
-    try:
+    with left_to_worker():
         file_format = label_files.npz_format(uri)
-        if file_format == "worldreel":
-            return label_files.open_labels(uri).caption, ""
-    except InputError:  # a damaged file is listed, so that it fails with its cause
-        return "", ""
-    return "", {None: _OTHER_NPZ, "vipe": _VIPE_NPZ}.get(file_format, "")
+        if file_format != "worldreel":
+            return "", {None: _OTHER_NPZ, "vipe": _VIPE_NPZ}.get(file_format, "")
+        with open_npz(uri) as arrays:
+            return read_export_caption(arrays), ""
+    return "", ""
