@@ -2,8 +2,12 @@
 
 The file is checked and matched to the video's frames once, before the video is cut. The result is stored beside the
 list of clips, so that a worker that labels a clip only has to read that clip's depth and masks.
+Each worker keeps the cameras and the matches of its last few videos, because reading them takes longer the longer a
+video is.
 """
 
+import bisect
+import functools
 import json
 from collections import Counter
 from dataclasses import asdict, dataclass
@@ -14,6 +18,8 @@ from ...annotate.cameras.vipe import Vipe
 from ...shared import files, label_files
 from ...shared.clip import AnnotatedClip, Cameras
 from ...shared.errors import InputError, report_unread
+from ...shared.files import stamps
+from ...shared.files.read_errors import blaming
 from ...shared.label_files import LabelFile
 from ...shared.scale import ScaleSource
 from ...shared.video import Video
@@ -23,6 +29,9 @@ from ..sources.imports.options import ImportOptions
 from ..sources.imports.resampling import LabelResampler
 
 _FORMATS_WITH_ESTIMATED_FOCAL = ("vipe", "megasam", "depth_anything_3")
+_MAX_TRAVEL_PER_DEPTH = 1e12
+"""Depth counts as unknown if the camera travels this many times as far, because its parallax could overflow."""
+_VIDEOS_KEPT = 8
 _MAX_WARNINGS = 5
 """A worker names this many files with the same problem. In a large dataset, most files may have it."""
 
@@ -45,11 +54,19 @@ class MatchedLabels:
 
     def write(self, cut_uri: str) -> None:
         files.write_whole(_uri_beside(cut_uri), json.dumps(asdict(self)).encode())
+        _read_matched.cache_clear()  # the stamps of a bucket change only once a second
 
     @classmethod
     def read(cls, cut_uri: str) -> "MatchedLabels":
         """Reads the frame matching that is stored beside a video's clip list. `cut_uri` is any file of that list."""
-        return cls(**json.loads(files.read_bytes(_uri_beside(cut_uri))))
+        uri = _uri_beside(cut_uri)
+        return _read_matched(uri, stamps.read(uri))
+
+
+@functools.lru_cache(maxsize=_VIDEOS_KEPT)
+def _read_matched(uri: str, stamp: str) -> MatchedLabels:
+    """`stamp` is only a cache key, so that a changed file is read again."""
+    return MatchedLabels(**json.loads(files.read_bytes(uri)))
 
 
 class LabelImporter:
@@ -59,6 +76,7 @@ class LabelImporter:
         self._options = source_options if isinstance(source_options, ImportOptions) else ImportOptions()
         self._exports = ExportRecords()
         self._num_warnings = Counter[str]()
+        self._open_cached = functools.lru_cache(maxsize=_VIDEOS_KEPT)(self._open_version)
 
     def match(self, entry: Entry, video: Video) -> MatchedLabels:
         """Validates a video's imported label file, and matches the video's frames to its camera poses.
@@ -75,7 +93,8 @@ class LabelImporter:
                 "A calibration in the list is not used for videos whose label files have their own intrinsics."
             )
 
-        match = label_files.match_frames(labels, video.seconds, start=entry.poses_start, step=entry.poses_step)
+        with blaming(labels.uri):
+            match = label_files.match_frames(labels, video.seconds, start=entry.poses_start, step=entry.poses_step)
         if note := match.note or _describe_partial_range(match.frames, video, entry):
             self._warn(
                 f"{labels.uri}: {note}", summary="More label files do not cover exactly the frames of their videos."
@@ -101,23 +120,27 @@ class LabelImporter:
 
         assert clip.source_map is not None
         labels = self._open(entry)
-        positions = np.array(matched.positions)[np.searchsorted(matched.frames, clip.frames)]
+        positions = np.array([matched.positions[bisect.bisect_left(matched.frames, frame)] for frame in clip.frames])
         resampler = LabelResampler(clip.source_map, clip.shape[1:], labels.window(clip.source_map.source_size))
+        cameras = _read_cameras(labels, positions, clip)
 
         z = instances = None
-        if labels.has_depth:
+        if labels.depth:
             z = labels.read_depth(positions, fit=resampler.depth)
+            travel = np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).max()
+            z[z < travel / _MAX_TRAVEL_PER_DEPTH] = 0
             if not z.any():
                 self._warn(
-                    f"{labels.uri}: has no valid depth for frames {clip.frames[0]} to {clip.frames[-1]}, so their clip "
-                    "gets none. To estimate the depth of all videos instead, add `--redo --set source.depth=false`.",
+                    f"{labels.depth.uri}: has no valid depth for frames {clip.frames[0]} to {clip.frames[-1]}, "
+                    "so their clip gets none. "
+                    "To estimate the depth of all videos instead, add `--redo --set source.depth=false`.",
                     summary="More label files have no valid depth for a clip.",
                 )
         if labels.has_masks:
             instances = labels.read_instances(positions, fit=resampler.mask, source=labels.format)
         return estimates.attach(
             clip.with_(scores={**clip.scores, **labels.scores}),
-            _read_cameras(labels, positions, clip),
+            cameras,
             origin=entry.label_file,
             z=z,
             instances=instances,
@@ -126,7 +149,12 @@ class LabelImporter:
         )
 
     def _open(self, entry: Entry) -> LabelFile:
-        return label_files.open_labels(entry.label_file, with_depth=self._options.depth)
+        uris = label_files.files_of(entry.label_file)
+        return self._open_cached(entry.label_file, tuple(map(stamps.read, uris)))
+
+    def _open_version(self, uri: str, file_stamps: tuple[str, ...]) -> LabelFile:
+        """`file_stamps` is only a cache key, so that changed files are opened again."""
+        return label_files.open_labels(uri, with_depth=self._options.depth)
 
     def _warn(self, message: str, *, summary: str) -> None:
         """Reports a problem of one file. Once several files have had that problem, it reports only the `summary`."""
