@@ -4,8 +4,8 @@ import contextlib
 import gzip
 import io
 import json
-import math
 import re
+import sys
 import zipfile
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -16,6 +16,7 @@ from jaxtyping import Bool, Int64, UInt8
 
 from ...shared import files, tables
 from ...shared.errors import InputError
+from ...shared.files.npz import open_npz
 from ...shared.video import exr
 from .dataset import Facts
 
@@ -186,62 +187,16 @@ def read_array(uri: str) -> np.ndarray:
         return loaded[names[0]]
 
 
-def npz_names(uri: str) -> list[str]:
-    """Lists the names of the arrays in an .npz file."""
-    with expect(uri, "an npz archive"), files.open_input(uri) as file, zipfile.ZipFile(file) as archive:
-        return [name.removesuffix(".npy") for name in archive.namelist()]
-
-
-def npz_shape(uri: str, name: str) -> tuple[int, ...] | None:
-    """Reads the shape of an array in an .npz file. Returns None for an object array, which is never unpickled."""
-    with expect(uri, f"an array {name}"), _open_npz_member(uri, name) as stream:
-        shape, _, dtype = _read_npy_header(stream)
-        return None if dtype.hasobject else shape
-
-
 def read_npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
     """Reads `array[rows]` from the array `name` of an .npz file. The rows may be in any order.
 
     Only the requested rows are held in memory, unless the array is stored column-major.
     """
-    with expect(uri, f"an array {name} with row {int(rows.max(initial=0))}"), _open_npz_member(uri, name) as stream:
-        shape, is_column_major, dtype = _read_npy_header(stream)
-        if dtype.hasobject:
-            raise InputError(f"{uri}: array {name} holds Python objects, expected numbers")
-        if rows.min(initial=0) < 0 or rows.max(initial=-1) >= shape[0]:
-            raise InputError(
-                f"{uri}: array {name} has {shape[0]} rows, so the row of frame {int(rows.max())} is missing"
-            )
-
-        row_bytes = math.prod(shape[1:]) * dtype.itemsize
-        if is_column_major:
-            data = read_exactly(stream, shape[0] * row_bytes)
-            return np.frombuffer(data, dtype).reshape(shape, order="F")[rows]
-
-        # Read in ascending order, because seeking backward in a zip decompresses it again.
-        sorted_rows, indices = np.unique(rows, return_inverse=True)
-        values = np.empty((len(sorted_rows), *shape[1:]), dtype)
-        next_row = 0
-        for i, row in enumerate(sorted_rows.tolist()):
-            stream.seek((row - next_row) * row_bytes, io.SEEK_CUR)
-            values[i] = np.frombuffer(read_exactly(stream, row_bytes), dtype).reshape(shape[1:])
-            next_row = row + 1
-        return values[indices]
-
-
-@contextlib.contextmanager
-def _open_npz_member(uri: str, name: str) -> Iterator[Any]:
-    with files.open_input(uri) as file, zipfile.ZipFile(file) as archive, archive.open(f"{name}.npy") as stream:
-        yield stream
-
-
-def _read_npy_header(stream: Any) -> tuple[tuple[int, ...], bool, np.dtype]:
-    """Reads the header of an .npy stream, and returns the shape, whether the order is column-major, and the dtype."""
-    read = {
-        (1, 0): np.lib.format.read_array_header_1_0,
-        (2, 0): np.lib.format.read_array_header_2_0,
-    }[np.lib.format.read_magic(stream)]
-    return read(stream)
+    # Read in ascending order, because going backward in a zip decompresses it again.
+    sorted_rows, indices = np.unique(rows, return_inverse=True)
+    with open_npz(uri) as arrays, expect(uri, f"an array {name} with a row for each frame"):
+        frames = arrays.read_frames(name, sorted_rows.tolist(), max_bytes=sys.maxsize)
+        return np.stack(list(frames))[indices]
 
 
 def read_exactly(stream: Any, num_bytes: int) -> bytes:

@@ -58,11 +58,7 @@ class NpzFile:
 
         The array must hold booleans or real numbers. `allows_text` also accepts strings.
         """
-        if name not in self.names:
-            raise InputError(f"{self.uri}: lacks the array `{name}`")
-        with self._open(name) as member:
-            header = _parse_header(member.read(_MAX_HEADER_BYTES))
-
+        header = self._read_unchecked_header(name)
         if header.dtype.kind not in ("biufU" if allows_text else "biuf"):
             content = (
                 "pickled objects, which are never loaded" if header.dtype.hasobject else f"values of {header.dtype}"
@@ -76,6 +72,11 @@ class NpzFile:
                 f"{stored_bytes:,} bytes. Copy or write the file again."
             )
         return header
+
+    def read_shape(self, name: str) -> tuple[int, ...] | None:
+        """Reads the shape of an array. Returns None for an array of objects, which is never unpickled."""
+        header = self._read_unchecked_header(name)
+        return None if header.dtype.hasobject else header.shape
 
     def read(self, name: str, *, allows_text: bool = False, max_bytes: int = zips.MAX_BYTES) -> np.ndarray:
         """Reads a whole array of the npz file as read-only. Raises InputError if it is larger than `max_bytes`."""
@@ -101,22 +102,24 @@ class NpzFile:
         encoding = "utf-32-be" if array.dtype.str.startswith(">") else "utf-32-le"
         return array.tobytes().decode(encoding, errors="replace").rstrip("\0")
 
-    def read_frames(self, name: str, indices: Iterable[int]) -> Iterator[np.ndarray]:
+    def read_frames(
+        self, name: str, indices: Iterable[int], *, max_bytes: int = zips.MAX_BYTES
+    ) -> Iterator[np.ndarray]:
         """Yields single frames of an array in the npz file, by their indices along its first axis. Do not modify them.
 
         An uncompressed array is read by byte ranges. A compressed one is decompressed up to the last index, so the
-        indices should ascend. Only an array in Fortran order is loaded whole.
+        indices should ascend. Only an array in Fortran order is loaded whole. `max_bytes` limits each read.
         """
         header = self.read_header(name)
         indices = list(indices)
         if indices and max(indices) >= header.shape[0]:
             raise InputError(f"{self.uri}: `{name}` ends before frame {max(indices)}")
         if header.is_fortran_order:  # the values of a frame are spread over the whole array
-            yield from np.ascontiguousarray(self.read(name)[indices])
+            yield from np.ascontiguousarray(self.read(name, max_bytes=max_bytes)[indices])
             return
 
         frame_bytes = math.prod(header.shape[1:]) * header.dtype.itemsize
-        self._check_size(name, header, frame_bytes, zips.MAX_BYTES)
+        self._check_size(name, header, frame_bytes, max_bytes)
         offsets = [header.offset + index * frame_bytes for index in indices]
 
         # Reading all frames in order also verifies the checksum, which byte ranges cannot.
@@ -145,6 +148,12 @@ class NpzFile:
             if any(member.read(_MAX_HEADER_BYTES)):
                 return False
         return self.checksum(name) == zips.crc32_after_zeros(header_crc, header.num_bytes)
+
+    def _read_unchecked_header(self, name: str) -> ArrayHeader:
+        if name not in self.names:
+            raise InputError(f"{self.uri}: lacks the array `{name}`")
+        with self._open(name) as member:
+            return _parse_header(member.read(_MAX_HEADER_BYTES))
 
     def _read_ranges(self, name: str, offsets: list[int], length: int) -> Iterator[bytes]:
         """Yields `length` bytes at each offset of an uncompressed array, by seeking directly in the zip file."""

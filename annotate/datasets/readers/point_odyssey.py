@@ -14,6 +14,7 @@ from pydantic import Field
 
 from ....shared import files
 from ....shared.errors import InputError
+from ....shared.files.npz import open_npz
 from ....shared.geometry import poses
 from .. import reading
 from ..dataset import About, Choice, Exclusion, Frame, Scene, Tracks
@@ -70,13 +71,15 @@ class _PointOdysseyScene(Scene):
             problem = f"only {old_files[0]}, a file of v1.0 whose axes are flipped" if old_files else "no anno.npz"
             raise InputError(f"{uri}: has {problem}; expected v1.2")
 
-        self._names = reading.npz_names(self._anno)
+        with open_npz(self._anno) as arrays:
+            self._names = arrays.names
+            tracks_shape = arrays.read_shape("trajs_3d") if "trajs_3d" in arrays.names else None
+            has_shared_intrinsics = "intrinsics" in arrays.names and arrays.read_shape("intrinsics") == (3, 3)
         if "visibilities" in self._names:
             raise InputError(
                 f"{self._anno}: is from v1.0 of PointOdyssey, whose axes are flipped; expected v1.2. Download that "
                 "version."
             )
-        tracks_shape = reading.npz_shape(self._anno, "trajs_3d") if "trajs_3d" in self._names else None
         if tracks_shape is None or len(tracks_shape) != 3 or 0 in tracks_shape:
             raise InputError(
                 f"{self._anno}: trajs_3d is empty or holds Python objects, expected tracks to verify the depth with"
@@ -95,7 +98,6 @@ class _PointOdysseyScene(Scene):
         rows = np.arange(numbers[-1] + 1)
         cam_from_world = poses.validate(self._anno, reading.read_npz_rows(self._anno, "extrinsics", rows))
         self._world_from_cam = poses.inverse(cam_from_world)
-        has_shared_intrinsics = reading.npz_shape(self._anno, "intrinsics") == (3, 3)
         intrinsics_rows = np.arange(3) if has_shared_intrinsics else rows
         k = reading.read_npz_rows(self._anno, "intrinsics", intrinsics_rows).astype(np.float64)
         if k.shape[-2:] != (3, 3):

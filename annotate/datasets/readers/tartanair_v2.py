@@ -1,6 +1,5 @@
 """TartanAir-V2: like TartanAir, with square images. Depth is a float32 stored in the four bytes of a PNG pixel."""
 
-import io
 from collections.abc import Iterator
 from typing import Annotated, ClassVar, Literal
 
@@ -10,6 +9,7 @@ from pydantic import Field as Option
 
 from ....shared import files
 from ....shared.errors import InputError
+from ....shared.files.npz import open_npz
 from .. import reading
 from ..dataset import About, Choice, Field, Scene
 from . import tartanair
@@ -74,9 +74,9 @@ class _TrajectoryV2(tartanair.TartanAirTrajectory):
 
 
 def _read_npz_flow(uri: str, name: str) -> Field | None:
-    if name not in reading.npz_names(uri):
-        return None
-    with reading.expect(uri, f"{name} of shape 1, 2, H, W"):
-        flow = np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False)[name]
+    with open_npz(uri) as arrays, reading.expect(uri, f"{name} of shape 1, 2, H, W"):
+        if name not in arrays.names:
+            return None
+        flow = arrays.read(name)
         values = flow.reshape(2, *flow.shape[-2:]).transpose(1, 2, 0).astype(np.float32)
     return Field.masked(values, np.all(np.isfinite(values), axis=-1))
