@@ -29,11 +29,6 @@ class FrameMatch:
     note: str = ""
     """What the user should know about the match, as words that can follow the name of the label file."""
 
-    def positions_of(self, frames: np.ndarray) -> Float64[np.ndarray, " T"]:
-        """Returns the index of each frame's pose in the label file. A fractional index lies between two poses."""
-        assert np.isin(frames, self.frames).all(), "a clip has frames without labels"
-        return self.positions[np.searchsorted(self.frames, frames)]
-
 
 def match_frames(
     labels: LabelFile, video_seconds: Float64[np.ndarray, " F"], start: int | None = None, step: int | None = None

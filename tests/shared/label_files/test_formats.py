@@ -121,7 +121,7 @@ def test_vipe_frames_without_a_pose_or_without_depth_are_left_out(tmp_path):
 
     assert match.frames.tolist() == [0, 1, 4, 5, 7]
     assert "lacks the depth or the mask of 1 of its frames" in match.note
-    assert_array_equal(labels.read_depth(match.positions_of(np.array([4, 7]))), DEPTH[[2, 4]])
+    assert_array_equal(labels.read_depth(match.positions[np.isin(match.frames, (4, 7))]), DEPTH[[2, 4]])
 
 
 def test_vipe_wide_angle_cameras_become_pinholes_with_a_score(tmp_path):
