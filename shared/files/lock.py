@@ -30,6 +30,8 @@ LATE_SECONDS = 30.0
 STALE_SECONDS = 60.0
 """The time without a heartbeat, in seconds, after which other writers consider a writer dead."""
 _POLL_SECONDS = 1.0
+_MAX_FLOCK_RETRIES = 200
+_FLOCK_RETRY_SECONDS = 0.01
 _OBJECT_BYTES = 1000
 """The fixed size of a heartbeat file. A reader may fetch the size before an update, and the content after it."""
 
@@ -66,14 +68,19 @@ def is_locked(place: files.Uri) -> bool:
 
     A process on another machine counts while its heartbeat is recent.
     """
-    if not files.is_remote(place):
-        try:
-            with open(files.join(place, "lock")) as file:
-                system.try_lock(file.fileno(), shared=True)
-        except OSError as error:
-            if isinstance(error, BlockingIOError):
-                return True
+    if not files.is_remote(place) and _has_writer(files.join(place, "lock")):
+        return True
     return any(map(_is_alive, _list_locks(place)))
+
+
+def _has_writer(path: str) -> bool:
+    """Tells whether a process has an exclusive `flock` on a file, by taking a shared one for a moment."""
+    try:
+        with open(path) as file:
+            system.try_lock(file.fileno(), shared=True)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def _is_alive(uri: str) -> bool:
@@ -92,9 +99,8 @@ def _is_alive(uri: str) -> bool:
 
 def _make_locked_error(folder: str, holder: dict[str, Any]) -> InputError:
     where = "" if holder.get("host") == socket.gethostname() else f" on {holder.get('host')}"
-    return InputError(
-        f"{folder}: another command is at work here (process {holder.get('pid')}{where}); wait for it, or end it"
-    )
+    process = f" (process {holder.get('pid')}{where})" if holder else ""  # a new holder has not named itself yet
+    return InputError(f"{folder}: another command is at work here{process}; wait for it, or end it")
 
 
 class _DiskLock:
@@ -105,7 +111,7 @@ class _DiskLock:
         self._path = files.join(files.split(place)[1], "lock")
 
     def acquire(self) -> bool:
-        """Takes the `flock` without waiting, and writes this process's identity into the lock file.
+        """Takes the `flock` without waiting for a writer, and writes this process's identity into the lock file.
 
         Returns False if the file system has no `flock`. Raises InputError if another process holds the lock.
         """
@@ -114,7 +120,7 @@ class _DiskLock:
             self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)
             _lock_files.add(self._file)
             try:
-                system.try_lock(self._file, shared=False)
+                self._take_flock()
             except BlockingIOError:
                 holder = os.read(self._file, 1000)
                 self._close()
@@ -129,6 +135,17 @@ class _DiskLock:
             os.ftruncate(self._file, 0)
             os.pwrite(self._file, json.dumps(_this_process()).encode(), 0)
         return True
+
+    def _take_flock(self) -> None:
+        """Takes the `flock`, or raises BlockingIOError. It retries while only a call of `is_locked` is in its way."""
+        for _ in range(_MAX_FLOCK_RETRIES):
+            with contextlib.suppress(BlockingIOError):
+                system.try_lock(self._file, shared=False)
+                return
+            if _has_writer(self._path):
+                break
+            time.sleep(_FLOCK_RETRY_SECONDS)
+        system.try_lock(self._file, shared=False)
 
     def check(self) -> None:
         pass

@@ -155,3 +155,26 @@ def test_at_most_one_of_several_simultaneous_writers_gets_the_lock(
         thread.join()
 
     assert len(holders) <= 1
+
+
+def test_writer_waits_for_a_process_that_only_looks_at_the_lock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (tmp_path / "lock").open("w") as leftover:
+        fcntl.flock(leftover, fcntl.LOCK_SH)  # as `is_locked` does
+        monkeypatch.setattr(lock.time, "sleep", lambda seconds: leftover.close())
+
+        with Lock(tmp_path):
+            assert is_locked(tmp_path)
+
+
+@pytest.mark.parametrize("kind", [fcntl.LOCK_SH, fcntl.LOCK_EX])
+def test_refusal_names_no_process_if_the_holder_is_unknown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: int
+) -> None:
+    monkeypatch.setattr(lock.time, "sleep", lambda seconds: None)
+    with (tmp_path / "lock").open("w") as held:
+        fcntl.flock(held, kind)
+
+        with pytest.raises(InputError, match="another command is at work here; wait"):
+            Lock(tmp_path).__enter__()
