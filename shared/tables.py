@@ -492,13 +492,14 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
 
 
 def _without_thousands_separators(text: str) -> str:
-    """Removes unambiguous thousands separators from a number, as in `1 300`, `1'300` or `1,300.5`, but not `1,300`."""
+    """Removes clear thousands separators, as in `1 300`, `1'300`, `1,300.5` or `1,300,000`, but not `1,300`."""
     grouped = _GROUPED_NUMBER.fullmatch(text)
     if grouped is None:
         return text
     separator = grouped["separator"]
-    has_other_decimal_mark = grouped["decimals"] is not None and grouped["decimals"][0] != separator
-    return text.replace(separator, "") if has_other_decimal_mark or separator in " '" else text
+    decimals = grouped["decimals"]
+    cannot_mark_decimals = decimals[0] != separator if decimals else text.count(separator) > 1
+    return text.replace(separator, "") if cannot_mark_decimals or separator in " '" else text
 
 
 def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:

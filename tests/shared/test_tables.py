@@ -168,3 +168,15 @@ def test_number_file_rejects_a_row_with_a_word_or_too_few_values(tmp_path: Path)
 @pytest.mark.parametrize(("decimal_comma", "expected"), [(False, [0.0, 1.0]), (True, [0.1])])
 def test_a_single_comma_separates_numbers_unless_the_table_has_decimal_commas(decimal_comma, expected):
     assert tables.parse_numbers("0,1", decimal_comma) == expected
+
+
+@pytest.mark.parametrize("decimal_comma", [False, True])
+@pytest.mark.parametrize("text", ["1,300,000", "1.300.000", "+1,300,000"])
+def test_two_equal_separators_in_a_number_separate_thousands(text: str, decimal_comma: bool) -> None:
+    assert tables.parse_number(text, decimal_comma) == 1_300_000
+
+
+@pytest.mark.parametrize("text", ["1,300,00", "1,300,000,5", "0,300,000"])
+def test_number_with_irregular_groups_of_digits_is_refused(text: str) -> None:
+    with pytest.raises(InputError, match="expected a number"):
+        tables.parse_number(text)
