@@ -9,9 +9,11 @@ from ...annotate.datasets.readers import capture
 from ...annotate.ingest import video_options
 from ...shared import files, label_files
 from ...shared.config import digest
+from ...shared.errors import InputError
 from ...shared.files import stamps
 from ...shared.shards.index import SCORE
 from ...shared.video import Video, hash_content
+from .ranges import advise_renaming
 
 IsRecorded = Callable[[str], bool]
 """Tells whether the dataset folder already has an entry with this `key`, `file_name` or `key_after_move`."""
@@ -45,6 +47,8 @@ class Entry:
     start_frame: int = 0
     end_frame: int | None = None
     """The used range, if a list gives it in frames instead of seconds. `end_frame` is the first frame after it."""
+    range_column: str = field(default="", compare=False)
+    """The list's column from which the range was read, for error messages."""
     fps: float | None = None
     """The rate of a folder of frames; None: the recipe's."""
     camera: Mapping[str, Any] = field(default_factory=dict)
@@ -121,9 +125,18 @@ class Entry:
         return self.start_frame > 0 or self.end_frame is not None
 
     def time_range(self, video: Video) -> tuple[float, float | None]:
-        """Returns the start and the end of the used range in seconds, once the video has been opened."""
-        if self.has_frame_range:
-            return video_options.frames_to_seconds(video, self.start_frame, self.end_frame)
+        """Returns the start and the end of the used range in seconds, once the video has been opened.
+
+        Raises InputError if the video has no frame in that range.
+        """
+        try:
+            if self.has_frame_range:
+                return video_options.frames_to_seconds(video, self.start_frame, self.end_frame)
+            video_options.frames_between(video, self.start, self.end)
+        except InputError as error:
+            if not self.range_column:
+                raise
+            raise InputError(f"{str(error).removesuffix('.')}. {advise_renaming(self.range_column)}") from None
         return self.start, self.end
 
     @property

@@ -18,7 +18,7 @@ from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.process.terminal import number
-from . import own_output, ranges, row_parts, rows, upgrade
+from . import own_output, ranges, row_parts, rows, times_of_day, upgrade
 from .columns import MEANINGS, TIMES, meaning_of
 from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
@@ -62,6 +62,7 @@ class VideoList:
         expected = f"a column that names the video: {_VIDEO_COLUMNS}"
         self._table = tables.Table(uri, lambda column: meaning_of(column) != "", expected)
         self._was_ignored = False
+        self._holds_times_of_day: dict[str, bool] = {}
         locate_label_file = functools.partial(_locate_path, _folder_of(uri))
         self._pose_columns = PoseColumns(uri, copy.deepcopy(self._table).with_bad_rows, locate_label_file)
 
@@ -83,6 +84,7 @@ class VideoList:
             # A row still corrects the clips of a video that was deleted after it was labeled.
             (video,) = videos
             is_wanted = not is_absent or self._is_recorded(video.rpartition("/")[2])
+            row = self._without_times_of_day(row) if is_wanted else row
             entries = self._read_row(row, video, left_out) if is_wanted else []
             entries = [entry for entry in entries if not is_absent or self._is_recorded(entry.key)]
             if entries and import_labels:
@@ -109,6 +111,23 @@ class VideoList:
         if import_labels:
             other_columns = itertools.filterfalse(self._pose_columns.was_read, other_columns)
         left_out.unread_columns = [name for name in other_columns if meaning_of(name) in unread_meanings]
+
+    def _without_times_of_day(self, row: tables.Row) -> tables.Row:
+        """Removes the cells that say when a row's video was recorded, so that they are not taken for a time range."""
+        column = times_of_day.find_start_column(row)
+        if column is None:
+            return row
+
+        if column not in self._holds_times_of_day:
+            present_rows = (
+                (other, videos[0])
+                for other, videos, is_absent in self._look_for_videos()
+                if isinstance(other, tables.Row) and not is_absent
+            )
+            self._holds_times_of_day[column] = times_of_day.holds_times_of_day(column, present_rows)
+        if not self._holds_times_of_day[column]:
+            return row
+        return self._without_times_of_day(times_of_day.without_column(row, column))
 
     def _add_label_file(self, row: tables.Row, entries: list[Entry], left_out: LeftOut) -> list[Entry]:
         """Attaches the camera pose file that a table row names to the row's video entries.
@@ -217,9 +236,14 @@ class VideoList:
                 "annotate into a new folder.",
             )
             return [labeled_entry]
+
+        range_column = next(iter(ranges.find_columns(row).values()), "")
         if errors:
-            left_out.add_bad_row(row.where, str(errors[0]), [video])
-        return entries
+            problem = str(errors[0])
+            if isinstance(errors[0], ranges.RangeError):
+                problem = f"{problem.removesuffix('.')}. {ranges.advise_renaming(range_column)}"
+            left_out.add_bad_row(row.where, problem, [video])
+        return [replace(entry, range_column=range_column) if entry.tag else entry for entry in entries]
 
     def _find_labeled_without_range(self, row: tables.Row, video: str, parts: list[Entry]) -> Entry | None:
         """Detects a video that was already labeled without the time ranges in its table row, as older releases did.

@@ -26,17 +26,20 @@ class MissingFileFinder:
         Web URLs and files inside tars are not checked, and a broken symlink counts as existing.
         """
         absent = set()
+        unlisted = []
         bucket_folders = defaultdict(list)
         for uri in set(uris):
             if files.is_web(uri) or files.split_member(uri):
                 continue
-            if "://" in uri:
-                bucket_folders[uri.rpartition("/")[0]].append(uri)
+            folder, _, name = uri.rpartition("/")
+            if "://" in uri and name.startswith("."):  # a listing leaves out hidden names
+                unlisted.append(uri)
+            elif "://" in uri:
+                bucket_folders[folder].append(uri)
             elif _is_absent_from_disk(uri):
                 absent.add(uri)
 
         # For many files in one folder, a listing is cheaper than a request for each.
-        unlisted = []
         for folder, wanted in bucket_folders.items():
             names = self._list_names(folder) if len(wanted) >= _WORTH_A_LISTING else None
             if names is None:

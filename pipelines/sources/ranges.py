@@ -20,8 +20,24 @@ _OTHER_CONTENT = re.compile(
     r"\.[A-Za-z]{3,4}$|://|\d{4}[-/]\d\d(?!\d)|\d{8}-\d{6}|\d\d[-/.]\d\d[-/.]\d{4}|(?<![\d.,])1\d{9,18}(?!\d)"
 )
 """Finds a file name, a date or a Unix time, as in a column `first_frame` with images."""
+_MONTH_AND_DAY = r"(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])"
+_COMPACT_DATE = re.compile(rf"(19|20)\d\d{_MONTH_AND_DAY}|\d\d{_MONTH_AND_DAY}[-_T ]?[0-2]\d[0-5]\d")
+"""Matches the start of `20240501` or `240501-1200`. No video has that many seconds, but it may have as many frames."""
+_WRITTEN_TIME = re.compile(
+    r"^0?[1-9]\d{0,3}([-/.])\d\d?\1\d|^\d{4}:\d\d:\d\d |^\d{8}[-T ]\d{4}"
+    r"|\b(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*[-., ]+\d"
+    r"|\d ?[ap]\.?m\b|:\d\d(\.\d+)? ?(z|utc|gmt|[a-z]{1,2}[sde]t|\+\d\d:?\d\d)$",
+    re.IGNORECASE,
+)
+"""Finds a date as people and cameras write it, or a time with AM, PM or a time zone."""
+_MAY_BE_RECORDING_TIMES = ("start_s", "end_s", "time_pairs")
+"""The kinds of columns whose names also suit the time at which a video was recorded, such as `time_start`."""
 _MAX_POSITION = 1e15
 """Larger seconds and frame numbers would overflow in later calculations."""
+
+
+class RangeError(InputError):
+    """A table row has a malformed time range."""
 
 
 class Range(TypedDict, total=False):
@@ -43,6 +59,8 @@ def find_columns(row: tables.Row) -> dict[str, str]:
         for meaning, name in columns_of(row).items()
         if meaning in ("start", "end") or (meaning in TIMES and not _has_other_content(name, row.cells[name]))
     }
+    for meaning in _find_dates(row, columns):
+        del columns[meaning]
     start = next((meaning for meaning in (*_STARTS, "start_frame") if meaning in columns), None)
 
     # A length only selects a part together with a start. Alone, it describes the whole video.
@@ -67,6 +85,21 @@ def _has_other_content(column: str, cell: Any) -> bool:
     if begins_with_word and tables.column_name(column) in _MAY_HOLD_WORDS:
         return not parse_pairs(cell)
     return isinstance(cell, dict | bytes) or _OTHER_CONTENT.search(str(cell)) is not None
+
+
+def _find_dates(row: tables.Row, columns: dict[str, str]) -> list[str]:
+    """Returns the standard names of the columns that should hold seconds, but hold a date or a time of day."""
+    cells = {meaning: str(row.cells[columns[meaning]]) for meaning in _MAY_BE_RECORDING_TIMES if meaning in columns}
+    dates = [meaning for meaning, cell in cells.items() if _WRITTEN_TIME.search(cell)]
+    compact_dates = [meaning for meaning, cell in cells.items() if _COMPACT_DATE.match(cell) and meaning not in dates]
+
+    # A huge number is a valid end, which selects the rest of the video.
+    return dates if compact_dates == ["end_s"] else dates + compact_dates
+
+
+def advise_renaming(column: str) -> str:
+    """Returns the sentence that ends the error message of a time range, which was read from `column`."""
+    return f"If the column {column} does not select a part of the video, rename it."
 
 
 def _is_meant_as_pairs(cell: Any) -> bool:
@@ -98,13 +131,26 @@ def _is_pair(pair: Any) -> bool:
 def read_range(row: tables.Row) -> Range:
     """Reads the start and end of a video segment from a table row, in seconds or in frames.
 
-    A row without them selects the whole video. Raises InputError if the range is malformed or has no length.
+    A row without them selects the whole video. Raises RangeError if the range is malformed or has no length.
     """
-    columns = find_columns(row)
+    try:
+        return _parse_range(row, find_columns(row))
+    except InputError as error:
+        raise RangeError(str(error)) from None
+
+
+def _parse_range(row: tables.Row, columns: dict[str, str]) -> Range:
+    """Parses and validates the cells of a time range. `columns` is the result of `find_columns`."""
     in_frames = ["frame" in meaning for meaning in columns]
     if any(in_frames) and not all(in_frames):
         names = " and ".join(columns.values())
         raise InputError(f"{row.where}: the columns {names} mix seconds and frames, expected one unit for both")
+
+    dotted = [
+        cell for name in columns.values() if re.fullmatch(r"[1-9]\d{0,2}(\.\d{3})+", cell := str(row.cells[name]))
+    ]
+    if len({cell.count(".") > 1 for cell in dotted}) > 1:  # beside 1.300.000, the number 5.000 is hardly five
+        raise InputError(f"{row.where}: the range {' to '.join(dotted)} is ambiguous; write it without separators")
 
     start = 0.0
     end = None
@@ -160,9 +206,15 @@ def _read_seconds(row: tables.Row, column: str) -> float | None:
     value = row.cells[column]
     if isinstance(value, datetime.timedelta):
         return value.total_seconds()
-    if clock := _CLOCK.fullmatch(str(value).strip()):
-        return round(int(clock[1] or 0) * 3600 + int(clock[2]) * 60 + float(clock[3].replace(",", ".")), 6)
+    if _CLOCK.fullmatch(str(value).strip()):
+        return parse_clock(str(value))
     try:
         return read_number(row, column, "s|sec")
     except InputError as error:
         raise InputError(str(error).replace("expected a number", "expected seconds or h:mm:ss")) from None
+
+
+def parse_clock(text: str) -> float:
+    """Converts a valid time of the form m:ss or h:mm:ss to seconds."""
+    hours, minutes, seconds = f"0:{text}".split(":")[-3:]
+    return round(int(hours) * 3600 + int(minutes) * 60 + float(seconds.replace(",", ".")), 6)

@@ -65,7 +65,7 @@ def _read_ranges(row: tables.Row) -> list[dict[str, Any]]:
         if meaning in columns:
             pairs = ranges.parse_pairs(row.cells[columns[meaning]])
             if not pairs or not all(isinstance(pair, list | tuple) and len(pair) == 2 for pair in pairs):
-                raise InputError(
+                raise ranges.RangeError(
                     f"{row.where}: column {columns[meaning]} is malformed, expected pairs such as [[0, 2], [5, 9]]"
                 )
             return [dict(zip(names, pair)) for pair in pairs]

@@ -43,6 +43,7 @@ def read_source(source: Path | str) -> tuple[dict[str, str], str]:
         {"start": "soon"},
         {"start_frame": 1.5},
         {"start_frame": "1.000"},
+        {"start_ms": "5.000", "end_ms": "1.300.000"},
         {"start": 1, "end_frame": 9},
         {"timestamp": "[0, 1"},
         {"timestamps": [[0, 1], [1]]},
@@ -147,6 +148,14 @@ def test_absent_videos_in_a_bucket_are_left_out(bucket: str, tmp_path: Path, num
     (tmp_path / "list.txt").write_text("".join(f"{bucket}/in/{number}.mp4\n" for number in range(num_rows)))
 
     assert list(read_source(tmp_path / "list.txt")[0]) == ["2"]
+
+
+def test_long_list_finds_a_dot_file_in_a_bucket(bucket: str, tmp_path: Path) -> None:
+    files.write_whole(f"{bucket}/in/.here.mp4", b"x")
+    names = [".here", ".absent", *range(100)]
+    (tmp_path / "list.txt").write_text("".join(f"{bucket}/in/{name}.mp4\n" for name in names))
+
+    assert list(read_source(tmp_path / "list.txt")[0]) == [".here"]
 
 
 def test_list_with_only_missing_videos_suggests_the_video_folder_option(folder: Path) -> None:
