@@ -5,12 +5,16 @@ when a built-in score can be expected. Any other score is expected of every clip
 """
 
 import contextlib
+import functools
 import inspect
+import math
 from dataclasses import dataclass
 
+from ..shared.clip import AnnotatedClip
 from ..shared.config import Config, digest
 from ..shared.shards.index import SCORE
 from ..shared.shards.row_types import IndexRow
+from . import measure
 from .check import Check, Thresholds
 from .checks import Checks
 from .checks.degenerate import Degenerate
@@ -55,7 +59,7 @@ class MissingScores:
     names: list[str]
     """The missing scores and motion columns."""
     checks: list[str]
-    """The checks to run. Plug-ins that do not declare their scores are always among them."""
+    """The checks to run. All plug-ins are among them, because they need not declare their scores."""
     plug_ins: list[str]
     """The plug-in checks that name a missing score."""
     is_outdated: bool
@@ -68,6 +72,7 @@ class InstalledChecks:
     def __init__(self) -> None:
         """Lists the scores to expect from the built-in and plug-in quality checks, and hashes each check's code."""
         checks = {name: check for name, check in Checks() if check.measure is not Check.measure}
+        self._checks = checks
         self.versions = {name: _hash_code(check) for name, check in checks.items()}
         """A hash of each check's code, by the check's name."""
 
@@ -93,10 +98,25 @@ class InstalledChecks:
                 plug_ins.append(check)
                 names += absent_scores
 
-        # A check without thresholds does not say what it measures, so it always runs.
-        undeclared = [check for check, scores in self._plug_in_scores.items() if not scores]
-        checks = list(self.versions) if is_outdated else plug_ins + undeclared
+        checks = list(self.versions if is_outdated else self._plug_in_scores)
         return MissingScores(names, checks, plug_ins, is_outdated)
+
+    def run(self, clip: AnnotatedClip, row: IndexRow, checks: list[str]) -> tuple[dict[str, float], list[str]]:
+        """Runs checks on a clip. Returns their scores, and the plug-ins that had no value for one that `row` lacks."""
+        from .label_grid import View  # it imports torch
+
+        built_in_checks = [name for name in checks if name not in self._plug_in_scores]
+        scores = measure.scores(clip, built_in_checks) if built_in_checks else {}
+
+        plug_ins_without_value = set()
+        view = functools.cache(lambda: View(clip))
+        for name in self._plug_in_scores:
+            for score, value in dict(self._checks[name].measure(view())).items():
+                if value is not None and math.isfinite(value):
+                    scores[score] = value
+                elif row.get(SCORE + score) is None:
+                    plug_ins_without_value.add(name)
+        return scores, sorted(plug_ins_without_value)
 
 
 def _is_expected(score: str, row: IndexRow) -> bool:

@@ -55,11 +55,18 @@ def embed(
 
 
 @tools_app.command(rich_help_panel=_ADD)
-def score(out: Out, workers: Workers = None, address: Address = None) -> None:
+def score(
+    out: Out,
+    workers: Workers = None,
+    address: Address = None,
+    retry: Annotated[
+        bool, typer.Option("--retry", help="Try again to measure the scores that a check could not measure earlier.")
+    ] = False,
+) -> None:
     """Add the quality scores of checks that were installed after the clips were labeled. Existing scores stay."""
     from ..curate.score import add_scores
 
-    add_scores(out, workers=workers, address=address)
+    add_scores(out, workers=workers, address=address, retry=retry)
 
 
 @tools_app.command(rich_help_panel=_PREPARE)

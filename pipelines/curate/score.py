@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, TypedDict, cast
 
-from ...curate import measure
 from ...curate.missing_scores import InstalledChecks, MissingScores
 from ...shared import files, shards
 from ...shared.config import digest
@@ -28,7 +27,12 @@ from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 
 _ATTEMPTS = "score_attempts"
-"""The key in a shard's metadata that lists a hash for each clip that still lacked a score after it was measured."""
+"""The key in a shard's metadata that lists a hash for each clip whose checks need not run again.
+
+After each hash come the plug-ins that returned no value for a score, as in `HASH,exposure`.
+"""
+_WITHOUT_VALUE = "plug_ins_without_value"
+"""The key under which a worker names those plug-ins, beside the new values of a clip's index row."""
 _MAX_SHARDS_PER_COMMIT = 64
 _TINY_DATASET_BYTES = 10 << 20
 _MAX_INLINE_CLIPS = 32
@@ -47,7 +51,7 @@ class ScoreArguments(TypedDict):
     """Whether the columns that describe the clip's motion must be computed too."""
 
 
-def add_scores(out: str, *, workers: int | None = None, address: str | None = None) -> int:
+def add_scores(out: str, *, workers: int | None = None, address: str | None = None, retry: bool = False) -> int:
     """Adds missing quality scores and motion tags to a dataset's index, and returns the number of annotated clips.
 
     Existing scores stay, because they were measured before the labels were compressed.
@@ -56,6 +60,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
         out: The dataset folder.
         workers: The number of worker processes. The default is one per core.
         address: The address of a Ray cluster. By default, the workers run on this machine.
+        retry: Whether to run the checks again on clips that they have already been tried on.
 
     Raises:
         InputError: If some clips could not be measured. The scores of all others are stored first.
@@ -75,11 +80,14 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
             inputs=[folder],
             max_inline_clips=_MAX_INLINE_CLIPS if is_tiny else 1,
         ) as cpu_workers:
-            counts = _Scoring(indexes, checks, cpu_workers).run()
+            scoring = _Scoring(indexes, checks, cpu_workers, retry=retry)
+            counts = scoring.run()
 
-    messages.result(
-        f"Added scores to {number(counts['scored'], 'clip')}. {number(counts['complete'], 'clip')} needed none."
-    )
+    summary = f"Added scores to {number(counts['scored'], 'clip')}. {number(counts['complete'], 'clip')} needed none."
+    if counts["unmeasured"]:
+        summary += f" A score could not be measured for {number(counts['unmeasured'], 'clip')}."
+    messages.result(summary)
+    scoring.report_plug_ins(out)
     if counts["scored"]:
         messages.next_step(f"{messages.command('curate', out)} to apply the thresholds to the new scores")
     if counts["failed"]:
@@ -87,7 +95,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
             f"{out}: {number(counts['failed'], 'clip')} could not be scored, for the reasons above. "
             "Restore or remove damaged clips, or fix the check that failed. Then repeat the command."
         )
-    return counts.total()
+    return counts["all"]
 
 
 class Scorer:
@@ -102,9 +110,9 @@ class Scorer:
 
         torch.set_num_threads(1)  # otherwise, sums would depend on the number of cores
         self._folder = folder
-        own_versions = InstalledChecks().versions
+        self._checks = InstalledChecks()
         for name, version in versions.items():
-            if own_versions.get(name) != version:
+            if self._checks.versions.get(name) != version:
                 raise InputError(
                     f"The check {name} is missing or different on the machine {socket.gethostname()}. "
                     "Install the same versions of worldreel and of its plug-ins on all machines."
@@ -115,9 +123,10 @@ class Scorer:
         arguments = cast(ScoreArguments, task.arguments)
         row = arguments["row"]
         clip = shards.read_clip(self._folder, row)
-        scores = measure.scores(clip, arguments["checks"])
+        scores, plug_ins_without_value = self._checks.run(clip, row, arguments["checks"])
 
         values: dict[str, Any] = {SCORE + name: float(score) for name, score in scores.items()}
+        values[_WITHOUT_VALUE] = plug_ins_without_value
         if arguments["is_outdated"]:
             values |= shards.motion_columns(clip)
         return {column: value for column, value in values.items() if row.get(column) is None and value is not None}
@@ -131,8 +140,8 @@ class _ShardUpdate:
     num_waiting_clips: int = 0
     values: dict[str, ColumnValues] = field(default_factory=dict)
     """The new values of the index, by clip ID."""
-    attempts: set[str] = field(default_factory=set)
-    """A hash for each clip that still lacks a score after it was measured, so that it is not tried again."""
+    attempts: dict[str, list[str]] = field(default_factory=dict)
+    """A hash for each clip whose checks need not run again, with the plug-ins that had no value for a score."""
 
 
 class _Indexes:
@@ -155,17 +164,18 @@ class _Indexes:
             return None
         return sum(of_shard[shard_statistics.FACT].get("annotated", 0) for of_shard in facts)
 
-    def read(self) -> Iterator[tuple[str, list[IndexRow], set[str]]]:
-        """Yields each shard's name, the rows of its annotated clips, and the hashes of earlier fruitless attempts."""
+    def read(self) -> Iterator[tuple[str, list[IndexRow], dict[str, list[str]]]]:
+        """Yields each shard's name, the rows of its annotated clips, and the earlier attempts to score them."""
         tables = map_ahead(shards.read_index, map(self._tar_uri, self._names), self._folder)
         for name, table in zip(self._names, tables, strict=True):
             rows = [row for row in table.to_pylist() if row["status"] == "annotated"]
-            yield name, rows, set(self._result(name).facts.get(_ATTEMPTS, "").split())
+            attempts = (text.split(",") for text in self._result(name).facts.get(_ATTEMPTS, "").split())
+            yield name, rows, {attempt: plug_ins for attempt, *plug_ins in attempts}
 
     def commit(self, updates: list[_ShardUpdate]) -> None:
         """Writes newly measured scores into the indexes of several shards, in one atomic step.
 
-        It also stores which clips still lack a score, so that the next run does not measure them again.
+        It also stores which clips were tried, so that the next run does not measure them again.
         """
         # A shard that was copied into the folder must be in the record before its index may be replaced.
         self._target.commit({self._key(update.name): self._result(update.name) for update in updates})
@@ -176,7 +186,8 @@ class _Indexes:
             result = current.with_corrections(self._result(update.name), dict(sorted(update.values.items())))
             facts = {name: fact for name, fact in result.facts.items() if name != _ATTEMPTS}
             if update.attempts:
-                facts[_ATTEMPTS] = " ".join(sorted(update.attempts))
+                texts = (",".join([attempt, *plug_ins]) for attempt, plug_ins in update.attempts.items())
+                facts[_ATTEMPTS] = " ".join(sorted(texts))
             results[self._key(update.name)] = replace(result, facts=facts)
 
         changed = {self._tar_uri(update.name): update for update in updates if update.values}
@@ -201,18 +212,21 @@ class _Indexes:
 class _Scoring:
     """Has workers measure the quality scores that clips lack, and stores the results shard by shard."""
 
-    def __init__(self, indexes: _Indexes, checks: InstalledChecks, cpu_workers: CpuWorkers) -> None:
+    def __init__(self, indexes: _Indexes, checks: InstalledChecks, cpu_workers: CpuWorkers, *, retry: bool) -> None:
+        self._retry = retry
         self._indexes = indexes
         self._checks = checks
         self._cpu_workers = cpu_workers
         self._updates_by_task: dict[str, _ShardUpdate] = {}
         self._counts = Counter[str]()
         self._skipped_clips_by_plug_in = Counter[str]()
+        self._unmeasured_clips_by_plug_in = Counter[str]()
 
     def run(self) -> Counter[str]:
         """Measures the clips' missing quality scores on the workers, and saves them a few shards at a time.
 
-        Returns how many clips were `scored`, gained no new score (`complete`), or `failed`.
+        Returns how many of `all` clips were `scored`, needed no score (`complete`), or `failed`. Clips that still lack
+        a score are `unmeasured`, even if they have gained another.
         """
         finished_updates = []
         next_commit_time = 0.0
@@ -236,20 +250,23 @@ class _Scoring:
                 next_commit_time = now + (time.monotonic() - now) / _MAX_COMMIT_SHARE
 
         self._indexes.commit(finished_updates)
-        self._report_skipped_plug_ins()
         return self._counts
 
-    def _report_skipped_plug_ins(self) -> None:
+    def report_plug_ins(self, out: str) -> None:
+        """Names the plug-in checks that have left clips without a score, and says how to try them again."""
+        advice = f"To try again, run {messages.command('tools', 'score', out, '--retry')}."
+        for check, num_clips in self._unmeasured_clips_by_plug_in.items():
+            messages.note(f"The check {check} could not measure a score for {number(num_clips, 'clip')}. {advice}")
         for check, num_clips in self._skipped_clips_by_plug_in.items():
             messages.note(
                 f"The check {check} was skipped for {number(num_clips, 'clip')}, where it could not measure a score "
-                "earlier. To try again, make any change to the file that defines the check."
+                f"earlier. {advice}"
             )
 
     def _make_tasks(self) -> Iterator[Task]:
-        """Yields a worker task for each clip that lacks a quality score.
+        """Yields a worker task for each clip that may lack a quality score.
 
-        A clip is skipped if an earlier run got no value for its missing scores, with the same inputs and checks.
+        Without `retry`, a clip is skipped if an earlier run has measured it with the same inputs and checks.
         """
         for name, rows, earlier_attempts in self._indexes.read():
             update = _ShardUpdate(name)
@@ -257,32 +274,42 @@ class _Scoring:
             for row in rows:
                 missing = self._checks.find_missing(row)
                 if not missing.checks:
+                    self._counts["complete"] += 1
                     continue
                 attempt = self._hash_attempt(row, missing)
-                if attempt in earlier_attempts:
-                    update.attempts.add(attempt)
-                    self._skipped_clips_by_plug_in.update(missing.plug_ins)
+                if attempt in earlier_attempts and not self._retry:
+                    update.attempts[attempt] = earlier_attempts[attempt]
+                    plug_ins = sorted({*missing.plug_ins, *earlier_attempts[attempt]})
+                    self._skipped_clips_by_plug_in.update(plug_ins)
+                    self._counts["unmeasured" if plug_ins or missing.names else "complete"] += 1
                 else:
                     arguments = ScoreArguments(row=row, checks=missing.checks, is_outdated=missing.is_outdated)
                     tasks.append(make_task(f"{name}/{row['clip_id']}", arguments))
 
-            num_complete = len(rows) - len(tasks)
-            self._counts["complete"] += num_complete
-            self._cpu_workers.advance(num_complete)
+            self._counts["all"] += len(rows)
+            self._cpu_workers.advance(len(rows) - len(tasks))
             update.num_waiting_clips = len(tasks)
             self._updates_by_task |= {task.key: update for task in tasks}
             yield from tasks
 
-    def _add_values(self, update: _ShardUpdate, row: IndexRow, values: ColumnValues) -> None:
+    def _add_values(self, update: _ShardUpdate, row: IndexRow, result: ColumnValues) -> None:
         """Adds a clip's newly measured scores to the pending update of its shard's index."""
-        self._counts["scored" if values else "complete"] += 1
+        values = dict(result)
+        plug_ins_without_value = values.pop(_WITHOUT_VALUE, [])
         if values:
+            self._counts["scored"] += 1
             update.values[row["clip_id"]] = values
 
         # What is still missing cannot be measured on this clip, so it is not tried again with the same inputs.
         missing = self._checks.find_missing(with_columns(row, values))
         if missing.checks:
-            update.attempts.add(self._hash_attempt(row, missing))
+            update.attempts[self._hash_attempt(row, missing)] = plug_ins_without_value
+
+        if missing.names or plug_ins_without_value:
+            self._counts["unmeasured"] += 1
+            self._unmeasured_clips_by_plug_in.update(sorted({*missing.plug_ins, *plug_ins_without_value}))
+        elif not values:
+            self._counts["complete"] += 1
 
     def _hash_attempt(self, row: IndexRow, missing: MissingScores) -> str:
         """Hashes what decides whether the missing scores can be measured. Captions and embeddings may come later."""

@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import json
 import os
 import shutil
 import subprocess
@@ -170,6 +171,61 @@ def test_scoring_retries_an_unmeasurable_score_after_the_caption_changes(
     score.add_scores(str(tmp_path))
 
     assert len(read_ids) == 2
+
+
+class FromFile(Check):
+    """Reads its scores from a JSON file, as another check would ask a service."""
+
+    redness: Thresholds | None = None
+
+    @staticmethod
+    def measure(view):
+        return json.loads(Path("scores.json").read_text())
+
+
+@pytest.fixture
+def with_plug_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A dataset whose clip already has the only score that the installed plug-in declares."""
+    clip = scored("orbit")
+    write_shard(tmp_path / "out", "a", clip.with_(scores={**clip.scores, "redness": 0.25}))
+    install(FromFile(), monkeypatch)
+    monkeypatch.chdir(tmp_path)
+    return tmp_path / "out"
+
+
+def test_scoring_adds_an_undeclared_score_of_a_plug_in_once(with_plug_in: Path, read_ids: list[str]) -> None:
+    Path("scores.json").write_text('{"redness": 1, "blueness": 0.5}')
+
+    assert "Added scores to 1 clip." in worldreel("tools", "score", with_plug_in)
+    assert "1 clip needed none." in worldreel("tools", "score", with_plug_in)
+
+    (row,) = shards.read_index(with_plug_in).to_pylist()
+    assert (row["score.redness"], row["score.blueness"]) == (0.25, 0.5)
+    assert len(read_ids) == 1
+
+
+@pytest.mark.parametrize("check", [FromFile(), Unmeasurable()], ids=["undeclared", "declared"])
+def test_scoring_counts_the_clips_that_could_not_be_measured(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, check: Check
+) -> None:
+    write_shard(tmp_path / "out", "a", scored("orbit"))
+    install(check, monkeypatch)
+    monkeypatch.chdir(tmp_path)
+    Path("scores.json").write_text('{"redness": 1, "blueness": null}')
+
+    for _ in range(2):
+        assert "0 clips needed none. A score could not be measured for 1 clip." in worldreel("tools", "score", "out")
+
+
+def test_retry_measures_a_score_that_could_not_be_measured_earlier(with_plug_in: Path) -> None:
+    Path("scores.json").write_text('{"blueness": null}')
+    assert "--retry" in terminal_output("tools", "score", with_plug_in)
+    Path("scores.json").write_text('{"blueness": 0.5}')
+
+    worldreel("tools", "score", with_plug_in, "--retry")
+
+    assert shards.read_index(with_plug_in)["score.blueness"].to_pylist() == [0.5]
+    assert "--retry" not in terminal_output("tools", "score", with_plug_in)
 
 
 def test_a_worker_refuses_to_start_without_a_plug_in_of_the_main_process(tmp_path: Path) -> None:
