@@ -123,6 +123,7 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
 
     The string covers instances and `behind_scene`, but not `doubted_depth`. It covers labels and frame ranges only for
     clips that are not kept. Training checkpoints store a hash of these strings, so their format must never change.
+    `further_fingerprints` covers the rest.
     """
     import pyarrow.compute as pc
 
@@ -139,6 +140,22 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
         instance_ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
     label_texts = pa.array(texts, pa.string())
     return pc.binary_join_element_wise(label_texts, instance_ids, "", null_handling="replace")  # pyright: ignore
+
+
+def further_fingerprints(batch: pa.RecordBatch, *, soft_weights: bool, partial_clips: bool) -> list[str]:
+    """Summarizes for each clip the exclusions that affect training, but that `fingerprints` leaves out.
+
+    These are the labels of kept clips, unsure depth unless training has `soft_weights`, and the frames that passed
+    curation unless it has `partial_clips`. Checkpoints store a hash of these strings too.
+    """
+
+    def fingerprint(row: ColumnValues) -> str:
+        depth = "doubted_depth" if row.get("doubted_depth") and not soft_weights else ""
+        if row["keep"]:
+            return f"{depth} {_fingerprint_labels(row) if unusable_labels(row) else ''}"
+        return f"{depth} {'' if partial_clips else row.get('kept_frames')}"
+
+    return map_rows(batch, ("keep", "kept_frames", "doubted_depth", *OF_LABELS.names), fingerprint)
 
 
 def _fingerprint_labels(row: ColumnValues) -> str:

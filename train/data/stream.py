@@ -26,7 +26,7 @@ from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
 from ...shared.shards.enlarged import UpscalingCounter
-from ...shared.shards.exclusion_columns import excludes_behind_scene, unusable_labels
+from ...shared.shards.exclusion_columns import excludes_behind_scene, further_fingerprints, unusable_labels
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import Frames
@@ -107,6 +107,7 @@ class Stream:
         clips = load_clips(self._selection, splits, partial_clips, self._min_frames)
         self._by_needs: dict[Needs, Stream | None] = {}
         self._lacks_labels = clips.lacks_labels
+        self._usable_rows = clips.row
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
 
         self.seed = seed
@@ -133,6 +134,20 @@ class Stream:
         filter_key = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
         self.hash = hashlib.blake2b(clips.digest + filter_key, digest_size=16).hexdigest()
         """A hash of the clips, their weights, their labels and the pixel filter."""
+
+    def hash_exclusions(self) -> str:
+        """Hashes the exclusions that `hash` leaves out. That one cannot cover them, because checkpoints store it."""
+        digest = hashlib.blake2b(digest_size=16)
+        first_row = 0
+        for batch in self._selection.batches():
+            start, stop = np.searchsorted(self._usable_rows, (first_row, first_row + len(batch)))
+            clips = batch.take(self._usable_rows[start:stop] - first_row)
+            texts = further_fingerprints(
+                clips, soft_weights=self.pixel_filter.soft_weights, partial_clips=self._partial_clips
+            )
+            digest.update("".join(f"{text}\n" for text in texts).encode())
+            first_row += len(batch)
+        return digest.hexdigest()
 
     def _schedule(
         self,

@@ -124,6 +124,8 @@ class Request:
     outs: tuple[str, ...]
     selection: str
     """The hash of the data in `outs`."""
+    exclusions: str | None = None
+    """The hash of that data's further exclusions; see `Stream.hash_exclusions`."""
     run: AnyPath
     back_to: int | None = None
     typed: Command | None = None
@@ -181,6 +183,7 @@ class Request:
             new_history = TrainingHistory(
                 recipe=self._first_recipe(),
                 selection=self.selection,
+                exclusions=self.exclusions,
                 pins=pins.read(self.run),
                 base_replaces_defaults=False,
                 encodes_whole_batches=False,
@@ -197,6 +200,7 @@ class Request:
         updates: dict[str, Any] = {
             "recipe": self._resolve_recipe(history),
             "selection": self.selection,
+            "exclusions": self.exclusions,
             "back_to": None,
         }
         if "the selection" in amendments:  # a clip that was labeled again is worth another try
@@ -316,6 +320,8 @@ class Request:
         changes = config.differences(_recipe_to_dict(history.recipe), _recipe_to_dict(self._resolve_recipe(history)))
         if history.selection not in (None, self.selection):
             changes["the selection"] = (history.selection[:8], self.selection[:8])
+        elif history.exclusions and self.exclusions and history.exclusions != self.exclusions:
+            changes["the selection"] = (history.exclusions[:8], self.exclusions[:8])
         return changes
 
     def _find_amendments(self, history: TrainingHistory) -> dict[str, tuple[Any, Any]]:
