@@ -22,13 +22,14 @@ from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
 from ..engine.batch import video_key
-from ..sources import Entry, Listing, place, sidecars, splits
+from ..sources import Entry, Listing, origins
 from ..sources.lists import with_stamps
 from . import incomplete, label_changes, moves
 from .edit import DatasetEdit
 from .hashes import READERS, VideoHashCache
 from .removed import Blocklist
 from .stored import DatasetContents, StoredVideo
+from .unread_metadata import UnreadMetadata
 
 MISSING = "missing.txt"
 """This file in the dataset names the videos that the last listing lacked."""
@@ -192,7 +193,7 @@ class _SourceComparison:
     def __init__(self, stored: DatasetContents, listing: Listing) -> None:
         """Prepares to compare the videos that a dataset has recorded (`stored`) with those now in its source."""
         self._left_out = listing.left_out
-        self._source_root = place(listing.source)
+        self._unread = UnreadMetadata(listing)
         self._stored = stored
         self._edit = DatasetEdit(stored)
         self._changes = SourceChanges()
@@ -320,34 +321,19 @@ class _SourceComparison:
 
         Without the table, the whole video would be labeled as if it were new.
         """
-        unread_tables = {self._left_out.list_uri, *self._left_out.better_reasons}
         table_by_video = {}
         for video in gone:
-            unread_file = self._left_out.unread_metadata.get(video.entry.uri)
-            if video.entry.tag and unread_file and unread_file in unread_tables:
+            if unread_file := self._unread.find_origin(video.entry, origins.RANGE, video.entry.uri):
                 table_by_video[video.entry.uri] = unread_file
         if table_by_video:
             raise InputError(_describe_unread_metadata(table_by_video))
 
     def _restore_unread_values(self, old_entry: Entry, new_entry: Entry) -> Entry:
-        """Keeps a video's earlier caption, licence and other metadata if its metadata file has become unreadable.
-
-        Returns `new_entry` with its empty fields filled in from `old_entry`.
-        """
-        unread_file = self._left_out.unread_metadata.get(new_entry.uri)
-        if unread_file is None:
-            return new_entry
-
-        values = {name: getattr(new_entry, name) or getattr(old_entry, name) for name in sidecars.FIELDS}
-        values["split"] = self._split_from_file(new_entry) or self._split_from_file(old_entry) or new_entry.split
-        restored = replace(new_entry, **values)
-        if restored != new_entry:
+        """Returns `new_entry` with the values that came from a file which has become unreadable, and reports them."""
+        restored, unread_file = self._unread.restore(old_entry, new_entry)
+        if unread_file:
             self._changes.with_unread_metadata[new_entry.uri] = unread_file
         return restored
-
-    def _split_from_file(self, entry: Entry) -> str:
-        """Returns the split of an entry, or "" if it merely follows from the name of a folder."""
-        return "" if entry.split == splits.infer_from_path(self._source_root, entry.uri) else entry.split
 
     def _is_gone(self, video: StoredVideo) -> bool:
         new_entry = self._listed.get(video.entry.key)
@@ -564,9 +550,10 @@ class _SourceComparison:
                 self._mark_for_relabeling(video, is_taken=False)
 
     def _find_lost_labels(self, video: StoredVideo, new_entry: Entry) -> str | None:
-        if video.entry.label_file and not new_entry.label_file and new_entry.uri in self._left_out.unread_metadata:
-            return self._left_out.unread_metadata[new_entry.uri]
-        return label_changes.find_lost_file(video.entry, new_entry)
+        unread_file = (
+            None if new_entry.label_file else self._unread.find_origin(video.entry, "label_file", new_entry.uri)
+        )
+        return unread_file or label_changes.find_lost_file(video.entry, new_entry)
 
     def _update_metadata(self, video: StoredVideo, new_entry: Entry) -> None:
         """Updates the stored path and metadata of a video that keeps its clips, and notes changes for the report.
@@ -590,7 +577,9 @@ class _SourceComparison:
             camera=old_entry.camera,
             fps=old_entry.fps,
         )
-        if new_entry != old_entry or _version(new_entry) != _version(old_entry):
+        # New origins alone are no reason to refuse a dataset that lacks a shard's file.
+        has_new_origins = new_entry.origins != old_entry.origins and not self._stored.find_incomplete(video.batch)
+        if new_entry != old_entry or _version(new_entry) != _version(old_entry) or has_new_origins:
             self._edit.update(video, new_entry)
 
     def _mark_for_relabeling(self, video: StoredVideo, *, is_taken: bool) -> None:
@@ -666,9 +655,8 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
 
 def _fingerprint(entry: Entry) -> int:
     """Hashes a video's size, change time and metadata, to find the videos that need a closer look."""
-    return hash(
-        (_version(entry), entry.signed, entry.signed_label_file, repr(entry.user_metadata), _reading_options(entry))
-    )
+    metadata = repr(entry.user_metadata), frozenset(entry.origins.items())
+    return hash((_version(entry), entry.signed, entry.signed_label_file, metadata, _reading_options(entry)))
 
 
 def _version(entry: Entry) -> str:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from ...shared.errors import InputError
 from ...shared.files import stamps
-from ..sources import Entry
+from ..sources import Entry, origins
 from ..sources.imports import stamping
 from .stored import DatasetContents, StoredVideo
 
@@ -59,5 +59,6 @@ def find_lost_file(old_entry: Entry, new_entry: Entry) -> str | None:
 
 def with_labels_of(entry: Entry, other: Entry) -> Entry:
     """Returns the entry with the label files of another one."""
-    names = ("label_file", "poses_start", "poses_step", "label_stamps", "signed_label_file")
+    entry = origins.copy_value(other, entry, "label_file")
+    names = ("poses_start", "poses_step", "label_stamps", "signed_label_file")
     return replace(entry, **{name: getattr(other, name) for name in names})

@@ -66,6 +66,8 @@ class Entry:
     """A stamp for each of `label_uris`, from when they were last listed."""
     signed_label_file: str = field(default="", repr=False)
     """The counterpart of `signed` for the label file."""
+    origins: Mapping[str, str] = field(default_factory=dict, compare=False)
+    """The file in the source folder that gave each value, as in `{"caption": "*.txt"}`. See the module `origins`."""
 
     @property
     def is_change_tracked(self) -> bool:

@@ -42,8 +42,8 @@ class LeftOut:
         self.unread_columns: list[str] = []
         """The source's list, if it has one, and the columns that none of its rows has used."""
         self.videos_of_bad_rows: set[str] = set()
-        self.unread_metadata: dict[str, str] = {}
-        """Maps a video to a sidecar file or table that may describe it, but could not be read."""
+        self.unread_metadata: dict[str, dict[str, str]] = {}
+        """Maps a video to the sidecar files and tables that may describe it but could not be read, by their origin."""
         self.num_bad_rows = 0
         self.main_problem = ""
         """The command's error if no row can be used: the first bad row, or the absent videos if they are more."""
@@ -56,6 +56,12 @@ class LeftOut:
     def add_unnamed(self, count: int, reason: str) -> None:
         """Counts further paths for a reason without naming them."""
         self.add(f"({count} more)", reason)
+
+    def add_unread_metadata(self, video: str, uri_by_origin: dict[str, str]) -> None:
+        """Notes files that may describe a video, but could not be read. Many videos can share one dictionary."""
+        if uri_by_origin:
+            earlier = self.unread_metadata.get(video)
+            self.unread_metadata[video] = earlier | uri_by_origin if earlier else uri_by_origin
 
     def add_bad_row(self, where: str, problem: str, videos: Iterable[str]) -> None:
         """Reports a row that cannot be used. Its videos are neither labeled without it nor taken for missing."""

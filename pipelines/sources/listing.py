@@ -25,7 +25,7 @@ from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, is_frame_folder
-from . import datasets, folders, label_videos, lists, own_output, sidecars, splits, tars
+from . import datasets, folders, label_videos, lists, origins, own_output, sidecars, splits, tars
 from .columns import meaning_of
 from .entry import Entry, IsRecorded
 from .imports import entries as imported_entries
@@ -154,6 +154,7 @@ def _list_footage(
     list_uri = video_list.uri if video_list else None
     listed_uris: set[str] = set()
     still_folders: set[str] = set()
+    unread_tables = {uri.rpartition("/")[2]: uri for uri in left_out.better_reasons}
     if video_list:
         for entry in _read_list(video_list, source, left_out, import_labels):
             if entry.uri.lower().endswith(frame_folder.SUFFIXES):
@@ -163,6 +164,7 @@ def _list_footage(
             if list_uri != source:
                 listed_uris.add(entry.uri)
                 left_out.used.update(entry.label_uris)
+                left_out.add_unread_metadata(entry.uri, unread_tables)
             yield entry
     if list_uri == source:
         return
@@ -173,7 +175,8 @@ def _list_footage(
     keep_footage = functools.partial(
         label_videos.keep_footage, root=place(source), left_out=left_out, is_recorded=is_recorded
     )
-    unread_table = list_uri if left_out.num_bad_rows else next(iter(left_out.better_reasons), None)
+    if list_uri and left_out.num_bad_rows:  # such a row may be that of any video which the list seems to lack
+        unread_tables = unread_tables | {list_uri.rpartition("/")[2]: list_uri}
     for entry in keep_footage(_find_videos(source, left_out)):
         has_videos |= entry.stamp != files.NO_TARGET
         if entry.uri in listed_uris or entry.uri in left_out.videos_of_bad_rows:
@@ -184,8 +187,7 @@ def _list_footage(
             continue
         if entry.dataset == "video" and not files.is_web(entry.uri) and is_frame_folder(entry.uri):
             frame_folders.append(entry.uri)
-        if unread_table:
-            left_out.unread_metadata[entry.uri] = unread_table
+        left_out.add_unread_metadata(entry.uri, unread_tables)
         yield entry
 
     _announce_frame_folders(frame_folders, left_out.captioned_frames)
@@ -208,9 +210,13 @@ def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut, impo
     if video_list.uri == source:
         return listed
 
+    def with_origins(entry: Entry) -> Entry:
+        names = (name for name in (*sidecars.FIELDS, "label_file", origins.RANGE) if getattr(entry, name))
+        return replace(entry, origins=dict.fromkeys(names, video_list.uri.rpartition("/")[2]))
+
     choose = functools.partial(own_output.choose_footage, source)
     sidecar_index = sidecars.index(uri for uri, _ in files.list_stamped(source, sidecars.SUFFIXES, choose))
-    videos = ((entry, sidecars.find(entry.uri, sidecar_index)) for entry in listed)
+    videos = ((with_origins(entry), sidecars.find(entry.uri, sidecar_index)) for entry in listed)
     return sidecars.apply(videos, source, left_out, prefers_text_files=video_list.uri.endswith(".json"))
 
 

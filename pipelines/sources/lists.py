@@ -18,7 +18,7 @@ from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.process.terminal import number
-from . import own_output, ranges, row_parts, rows, times_of_day, upgrade
+from . import origins, own_output, ranges, row_parts, rows, times_of_day, upgrade
 from .columns import MEANINGS, TIMES, meaning_of
 from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
@@ -29,7 +29,6 @@ from .presence import MissingFileFinder
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
 """Suffixes of lists. Those of spreadsheet programs are included, so that they are refused with advice."""
 
-_METADATA = tuple(f"metadata{suffix}" for suffix in (".csv", ".tsv", ".jsonl", ".parquet", ".json"))
 _PROMPTS = ("prompts.txt", "prompt.txt", "captions.txt")
 _VIDEO_COLUMNS = ", ".join(MEANINGS["uri"])
 _READ_AT_ONCE = 64
@@ -281,7 +280,7 @@ def find_video_list(
     videos_txt = files.join(source, "videos.txt")
     if files.exists(videos_txt) and _find_prompts(source):
         return open_list(videos_txt)
-    for uri in filter(files.exists, (files.join(source, name) for name in _METADATA)):
+    for uri in filter(files.exists, (files.join(source, name) for name in origins.METADATA_TABLES)):
         metadata = open_list(uri)
         mismatch = metadata.find_mismatch()
         if not mismatch:

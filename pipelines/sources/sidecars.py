@@ -15,19 +15,18 @@ from dataclasses import replace
 from ...shared import files, label_files, tables
 from ...shared.errors import InputError
 from ...shared.video import frame_folder
-from . import rows
+from . import origins, rows
 from .columns import meaning_of
 from .entry import Entry
 from .left_out import LeftOut
 
-SUFFIXES = (".txt", ".caption", ".json", ".info.json")
+SUFFIXES = origins.SIDECAR_SUFFIXES
 """If several files of a video give the same value, the first in this order counts."""
 
 WithSidecars = tuple[Entry, list[str]]
 """An entry, and the URIs of the sidecar files beside it."""
 
 _IN_VIDEO_FOLDER = re.compile(r"(?P<parent>.*)/(videos?|clips)/(?P<path>.+)")
-_CAPTION_FOLDERS = ("metas", "captions", "caption", "prompts", "texts")
 FIELDS = ("caption", "licence", "split", "dataset_name", "scores", "camera", "fps")
 """The fields of an entry that a sidecar file can give."""
 _START_BYTES = 4096
@@ -71,42 +70,53 @@ def apply(
     """
     index_caption_folders = functools.lru_cache(maxsize=16)(_index_caption_folders)
 
-    def find_in_caption_folders(video: str) -> list[str]:
+    def find_in_caption_folders(video: str) -> dict[str, str]:
         match = None if files.is_web(video) else _IN_VIDEO_FOLDER.fullmatch(video)
         if match is None or ("://" in video and not match["parent"].startswith(root)):
-            return []
+            return {}
         indexes = index_caption_folders(match["parent"]).items()
-        uris = [uri for folder, folder_index in indexes for uri in find(f"{folder}/{match['path']}", folder_index)]
-        left_out.used.update(uris)
-        return uris
+        origin_by_uri = {
+            uri: origins.of_sidecar(uri, folder.rpartition("/")[2])
+            for folder, folder_index in indexes
+            for uri in find(f"{folder}/{match['path']}", folder_index)
+        }
+        left_out.used.update(origin_by_uri)
+        return origin_by_uri
 
     videos = iter(videos)
     with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
         while group := list(itertools.islice(videos, 16 * _READ_AT_ONCE)):
-            futures_by_video = [
-                {
-                    uri: readers.submit(_read_sidecar, uri, entry.uri)
-                    for uri in adjacent_uris + find_in_caption_folders(entry.uri)
-                }
-                for entry, adjacent_uris in group
-            ]
-            for (entry, adjacent_uris), future_by_uri in zip(group, futures_by_video):
-                for uri, future in future_by_uri.items():
+            pending = []
+            for entry, adjacent_uris in group:
+                origin_by_uri = {uri: origins.of_sidecar(uri) for uri in adjacent_uris}
+                origin_by_uri |= find_in_caption_folders(entry.uri)
+                futures = [readers.submit(_read_sidecar, uri, entry.uri) for uri in origin_by_uri]
+                pending.append((entry, origin_by_uri, futures))
+
+            for entry, origin_by_uri, futures in pending:
+                for (uri, origin), future in zip(origin_by_uri.items(), futures):
                     sidecar = future.result()
                     if sidecar is None:
-                        left_out.unread_metadata[entry.uri] = uri
-                        continue
-                    values = {name: getattr(entry, name) or getattr(sidecar, name) for name in (*FIELDS, "label_file")}
-                    if prefers_text_files and not entry.tag and uri in adjacent_uris and uri.lower().endswith(".txt"):
-                        values["caption"] = sidecar.caption or entry.caption
-                    entry = replace(entry, **values)
+                        left_out.add_unread_metadata(entry.uri, {origin: uri})
+                    else:
+                        replaces_caption = prefers_text_files and not entry.tag and origin == "*.txt"
+                        entry = _fill_in(entry, sidecar, origin, replaces_caption=replaces_caption)
                 yield entry
+
+
+def _fill_in(entry: Entry, sidecar: Entry, origin: str, *, replaces_caption: bool) -> Entry:
+    """Gives an entry the values of a sidecar file that it lacks, and notes their origin."""
+    wanted = [name for name in (*FIELDS, "label_file") if not getattr(entry, name)]
+    if replaces_caption:
+        wanted.append("caption")
+    values = {name: getattr(sidecar, name) for name in wanted if getattr(sidecar, name)}
+    return replace(entry, **values, origins={**entry.origins, **dict.fromkeys(values, origin)})
 
 
 def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
     """Lists the caption and metadata files in each subfolder of `parent` that is named like `captions/` or `metas/`."""
     indexes = {}
-    for name in _CAPTION_FOLDERS:
+    for name in origins.CAPTION_FOLDERS:
         folder = f"{parent}/{name}"
         if files.is_folder(folder):
             indexes[folder] = index(files.list_files(folder, SUFFIXES))
