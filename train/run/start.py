@@ -77,24 +77,27 @@ def start_run(
         buckets.short_retries_after(stop),
         ExitStack() as stack,
     ):
-        checks.check_machine(recipe, world.size)
-        checks.check_device(recipe)
+        with world.together():
+            checks.check_machine(recipe, world.size)
+            checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
         world.on_first(lambda: checks.check_folders(dataset_folders, run, unlabeled=recipe.unlabeled))
         world.on_first(lambda: export.recover_interrupted_upload(run_folder))
 
         selection = checks.open_selection(recipe, dataset_folders, run_folder, world)
-        data = checks.open_data(recipe, dataset_folders, selection)
-        request = Request(
-            recipe=recipe,
-            outs=dataset_folders,
-            selection=data.stream.hash,
-            exclusions=data.stream.hash_exclusions(),
-            run=run_folder,
-            back_to=back_to,
-            typed=typed,
-        )
-        if request.is_done():
+        with world.together():
+            data = checks.open_data(recipe, dataset_folders, selection)
+            request = Request(
+                recipe=recipe,
+                outs=dataset_folders,
+                selection=data.stream.hash,
+                exclusions=data.stream.hash_exclusions(),
+                run=run_folder,
+                back_to=back_to,
+                typed=typed,
+            )
+            is_done = request.is_done()
+        if is_done:
             repeated = "" if back_to is None else f" {request.describe_repetition()}"
             message = (
                 f"The run in {run} is finished, so there is nothing to train. Its model is in {run}/model.{repeated}"
@@ -135,7 +138,8 @@ def _build_trainer(
     recipe = start.record.recipe  # it includes the options that are inherited from the base model
     data = data.for_model(recipe.model)
     has_previews = recipe.validation.prompts or recipe.logging.sample_every
-    examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data) if has_previews else []
+    with world.together():
+        examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data) if has_previews else []
     networks = _load_networks(start, request.run, data, world)
 
     state = RunState(request, start, world, locked_folder, stop, data.describe())
@@ -199,14 +203,17 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
     history = start.record
     recipe = history.recipe
     _record_base_and_data(history, run_folder, data, world)
-    checks.check_sizes(pins.locate(recipe, run_folder, history.pins))
-    with nullcontext() if world.is_first else torch.device("meta"):  # the first rank sends its weights to the others
-        models = export.build(run_folder, history)
+    with world.together():
+        checks.check_sizes(pins.locate(recipe, run_folder, history.pins))
+        # Only the first rank reads the weights, and it sends them to the others later.
+        with nullcontext() if world.is_first else torch.device("meta"):
+            models = export.build(run_folder, history)
 
     needs_preflight = recipe.preflight and start.checkpoint is None
     if needs_preflight:
         checks.check_data(recipe.schedule, data, world)
-        checks.check_memory(recipe.changed(sizes=data.sizes), models, world)
+        with world.together():
+            checks.check_memory(recipe.changed(sizes=data.sizes), models, world)
         checks.check_disk(recipe, models, run_folder, world)
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world)
     if needs_preflight:
@@ -216,7 +223,8 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
     if recipe.adam.ema_decay is not None:
         networks.ema = networks.copy_parameters()
     if start.checkpoint is not None:
-        checkpoints.Checkpoints.restore(start.checkpoint, networks.trained, None, networks.ema)
+        with world.together():
+            checkpoints.Checkpoints.restore(start.checkpoint, networks.trained, None, networks.ema)
     return networks
 
 

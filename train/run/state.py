@@ -54,14 +54,15 @@ class RunState:
         self.checkpoints.healthy_step = self.record.healthy_step
         newest_step = self._prepare_folder()
 
-        self.log = Log(
-            self.folder,
-            recipe.logging,
-            first_step=self.step,
-            last_step=self.num_steps,
-            writes=self.world.is_first,
-            check_lock=self.target.lock.check if self.target else lambda: None,
-        )
+        with self.world.together():
+            self.log = Log(
+                self.folder,
+                recipe.logging,
+                first_step=self.step,
+                last_step=self.num_steps,
+                writes=self.world.is_first,
+                check_lock=self.target.lock.check if self.target else lambda: None,
+            )
 
         if newest_step > self.step:
             self._warn_of_missing_checkpoint(newest_step)
@@ -113,14 +114,19 @@ class RunState:
         On rank 0, it returns the step of the latest checkpoint that should exist, so that the caller can notice a
         missing or damaged one. Other ranks return 0.
         """
-        goes_back = self.start.goes_back
-        if self.world.is_first:
-            if goes_back:
-                preview.abandon_after(self.folder / "samples", self.step)
-                export.abandon_after(self.folder, self.step, self.target)
-            export.set_aside_abandoned(self.folder, self.target)
-        self.checkpoints.start_at(self.step, goes_back=goes_back)
+        self.world.on_first(self._discard_abandoned_results)
+        self.checkpoints.start_at(self.step, goes_back=self.start.goes_back)
+        return self.world.on_first(self._record_start) or 0
 
+    def _discard_abandoned_results(self) -> None:
+        if self.start.goes_back:
+            preview.abandon_after(self.folder / "samples", self.step)
+            export.abandon_after(self.folder, self.step, self.target)
+        export.set_aside_abandoned(self.folder, self.target)
+
+    def _record_start(self) -> int:
+        """Saves the recipe and the command of this start. Returns the step of the latest checkpoint on record."""
+        goes_back = self.start.goes_back
         newest_step = max(history.list_steps(self.target, checkpoints.STATE), default=0)
         metrics = self.folder / "metrics.jsonl"
         metrics_backup = self.folder / f"metrics-to-{newest_step}.jsonl"
@@ -128,14 +134,13 @@ class RunState:
             # The log is about to drop the metrics of the steps whose checkpoint is missing.
             files.write_whole(metrics_backup, metrics.read_bytes())
 
-        if self.world.is_first:
-            pins.commit(self.folder, self.record.pins)
-            if goes_back or not newest_step:  # otherwise, a checkpoint that is missing may need another copy
-                pins.delete_others(self.folder, self.record.pins)
-            files.write_whole(self.folder / "recipe.yaml", config.save(self.record.recipe))
-            if goes_back:
-                self.checkpoints.release(self.step)
-            self.request.remember()  # last: if the process is killed before, the same command completes the way back
+        pins.commit(self.folder, self.record.pins)
+        if goes_back or not newest_step:  # otherwise, a checkpoint that is missing may need another copy
+            pins.delete_others(self.folder, self.record.pins)
+        files.write_whole(self.folder / "recipe.yaml", config.save(self.record.recipe))
+        if goes_back:
+            self.checkpoints.release(self.step)
+        self.request.remember()  # last: if the process is killed before, the same command completes the way back
         return newest_step
 
     def _warn_of_missing_checkpoint(self, step: int) -> None:

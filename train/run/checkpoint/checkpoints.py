@@ -22,7 +22,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -90,8 +90,7 @@ class Checkpoints:
         self._pending: tuple[AnyPath, dict[str, Any], Future[None]] | None = None
         self._has_surplus = world.is_first
 
-        if world.is_first:
-            _prepare_folder(folder, history.list_steps(target, STATE, with_abandoned=True))
+        world.on_first(lambda: _prepare_folder(folder, history.list_steps(target, STATE, with_abandoned=True)))
         if isinstance(folder, BucketPath):
             shutil.rmtree(local_copy.local_path_of(folder / "unsent"), ignore_errors=True)
         world.wait()
@@ -113,24 +112,26 @@ class Checkpoints:
         later checkpoints are renamed, as are those of steps that the run has discarded before.
         """
         self._newest_step = step
-        if self.world.is_first:
-            if goes_back and self._target is not None:
-                history.abandon_after(self._target, STATE, step, _list_complete(self.folder))
+        self.world.on_first(lambda: self._clear_after(step, goes_back))
 
-            abandoned = history.find_abandoned(self.folder.parent, STATE, _list_folders(self.folder))
-            for path in reversed(_list_folders(self.folder)):
-                is_later = int(path.name) > step
-                if is_later and _find_damage(path):
-                    _set_aside(path, "damaged")
-                elif is_later and goes_back:
-                    _remove(path)
-                elif path in abandoned:
-                    new_path = _set_aside(path, "aside")
-                    log.warning(
-                        f"{path}: this checkpoint belongs to steps that the run has since discarded or repeated. "
-                        f"It was moved to {new_path}."
-                    )
-        self.world.wait()
+    def _clear_after(self, step: int, goes_back: bool) -> None:
+        """Deletes or renames the checkpoints that are in the way of a run that resumes at `step`."""
+        if goes_back and self._target is not None:
+            history.abandon_after(self._target, STATE, step, _list_complete(self.folder))
+
+        abandoned = history.find_abandoned(self.folder.parent, STATE, _list_folders(self.folder))
+        for path in reversed(_list_folders(self.folder)):
+            is_later = int(path.name) > step
+            if is_later and _find_damage(path):
+                _set_aside(path, "damaged")
+            elif is_later and goes_back:
+                _remove(path)
+            elif path in abandoned:
+                new_path = _set_aside(path, "aside")
+                log.warning(
+                    f"{path}: this checkpoint belongs to steps that the run has since discarded or repeated. "
+                    f"It was moved to {new_path}."
+                )
 
     def confirm(self, step: int) -> None:
         """Records that the run had not diverged at `step`, and prunes an old checkpoint that was kept as a fallback."""
@@ -364,7 +365,9 @@ def find(folder: AnyPath, step: int | None, world: World | None = None) -> AnyPa
     for path in reversed(paths):
         if step not in (None, int(path.name)):
             continue
-        damage_by_rank = world.gather(_find_damage(path, world.rank, world.size)) if world else [_find_damage(path)]
+        with world.together() if world else nullcontext():
+            own_damage = _find_damage(path, world.rank, world.size) if world else _find_damage(path)
+        damage_by_rank = world.gather(own_damage) if world else [own_damage]
         if not any(damage_by_rank):
             if damage and (world is None or world.is_first):
                 log.warning("%s, so the older checkpoint %s is used.", "; ".join(damage), path.name)

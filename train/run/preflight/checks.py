@@ -120,7 +120,9 @@ def open_selection(
             table = unlabeled.selection(dataset_folders[0], saved_table)
             if saved_table is None or not table.equals(saved_table):  # another trainer may be reading it
                 files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=ROWS_PER_GROUP))
-    return _open_shared(str(local_copy.fetch(run_folder, [path.name]) / path.name), recipe, world)
+    with world.together():
+        local_path = local_copy.fetch(run_folder, [path.name]) / path.name
+    return _open_shared(str(local_path), recipe, world)
 
 
 def _open_curated(dataset_folder: str, recipe: TrainRecipe, world: World | None) -> Selection:
@@ -234,19 +236,20 @@ def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> f
 def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> None:
     """Checks that each dataset can be read at each of its video sizes. The ranks divide the work.
 
-    Raises InputError if the first `MAX_READ_ATTEMPTS` samples of a dataset at one size are all unreadable.
+    Every rank raises InputError if the first `MAX_READ_ATTEMPTS` samples of a dataset at one size are all unreadable.
     """
     parts = frozenset[str]().union(*(phase.stage.parts for phase in schedule))
-    for dataset, size in data.stream.sources()[world.rank :: world.size]:
-        for number in range(MAX_READ_ATTEMPTS):
-            failures = data.read(data.stream, [data.stream.position_of(dataset, size, number)], parts).failures
-            if not failures:
-                break
-        else:
-            raise InputError(
-                f"None of the first {MAX_READ_ATTEMPTS} samples of the dataset `{dataset}` (size {size}) can be read. "
-                f"The last error was: {failures[0].reason}"
-            )
+    with world.together():
+        for dataset, size in data.stream.sources()[world.rank :: world.size]:
+            for number in range(MAX_READ_ATTEMPTS):
+                failures = data.read(data.stream, [data.stream.position_of(dataset, size, number)], parts).failures
+                if not failures:
+                    break
+            else:
+                raise InputError(
+                    f"None of the first {MAX_READ_ATTEMPTS} samples of the dataset `{dataset}` (size {size}) "
+                    f"can be read. The last error was: {failures[0].reason}"
+                )
 
 
 def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
@@ -303,7 +306,8 @@ def _check_gradient(phase: ScheduledPhase, data: Data, networks: Networks) -> No
     world = networks.world
     stream = data.stream_of(phase)
     parameters = networks.unfreeze(phase.stage)
-    loaded = data.read(stream, _trial_positions(phase, stream, world), phase.stage.parts)
+    with world.together():
+        loaded = data.read(stream, _trial_positions(phase, stream, world), phase.stage.parts)
     noise = Noise(seed=stream.seed, positions=loaded.positions)
 
     # A second micro-batch needs more memory, because it runs beside the gradient of the first.
@@ -349,15 +353,15 @@ def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
     with torch.no_grad():
         for parameter in parameters.values():
             parameter.zero_()
-    checkpoints.restore(find(folder, 0, world), trained, None, {})
+    saved = find(folder, 0, world)
 
-    for name, parameter in parameters.items():
-        if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
-            raise InputError(
-                f"{folder}: a test checkpoint was saved and loaded again, and the tensor {name} had changed. "
-                "Check this storage, or put the run folder elsewhere."
-            )
+    with world.together():
+        checkpoints.restore(saved, trained, None, {})
+        for name, parameter in parameters.items():
+            if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
+                raise InputError(
+                    f"{folder}: a test checkpoint was saved and loaded again, and the tensor {name} had changed. "
+                    "Check this storage, or put the run folder elsewhere."
+                )
 
-    world.wait()
-    if world.is_first:
-        files.remove_folder(folder)
+    world.on_first(lambda: files.remove_folder(folder))

@@ -1,0 +1,65 @@
+"""If one rank finds a problem at the start of a run, every rank ends with its message."""
+
+import os
+from contextlib import nullcontext
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+import torch.distributed as dist
+
+from tests.support.processes import forked
+from tests.support.training import corpus, ranks
+from worldreel.shared.errors import InputError
+from worldreel.train import loop
+
+pytestmark = pytest.mark.slow
+
+
+def train_as_rank(rank: int, folder: Path, failing_function: str, preflight: bool) -> None:
+    """Trains as one of two ranks, and saves the error. `failing_function` fails on the first rank only."""
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
+    fault = nullcontext()
+    if failing_function and rank == 0:
+        fault = patch(f"worldreel.train.run.{failing_function}", side_effect=InputError("a fault of this machine"))
+
+    recipe = ranks.quick(("generator", 1), batch=2, preflight=preflight)
+    with fault, pytest.raises(InputError) as raised:
+        loop.train(recipe, str(folder / "data"), str(folder / "run"))
+    (folder / f"error-{rank}").write_text(str(raised.value))
+
+
+def collect_errors(folder: Path, failing_function: str = "", *, preflight: bool) -> list[str]:
+    with forked.started(train_as_rank, 0, folder, failing_function, preflight) as first:
+        forked.run(train_as_rank, 1, folder, failing_function, preflight)
+        first.join()
+    return [(folder / f"error-{rank}").read_text() for rank in range(2)]
+
+
+def test_every_rank_reports_an_unreadable_dataset(tmp_path: Path) -> None:
+    dataset = corpus.write(tmp_path / "data", height=16, width=16, dataset="only")
+    for number in range(len(corpus.KINDS)):
+        corpus.damage(dataset, number)
+
+    first, second = collect_errors(tmp_path, preflight=True)
+
+    assert first == second
+    assert "None of the first 3 samples of the dataset `only`" in first
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        "preflight.checks.check_trackers",
+        "preflight.checks.check_memory",
+        "checkpoint.export.build",
+        "checkpoint.pins.commit",
+    ],
+)
+def test_every_rank_reports_a_fault_of_one_machine(tmp_path: Path, function: str) -> None:
+    corpus.write(tmp_path / "data", height=16, width=16)
+
+    errors = collect_errors(tmp_path, function, preflight=function.startswith("preflight"))
+
+    assert errors == ["a fault of this machine"] * 2
