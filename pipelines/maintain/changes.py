@@ -47,6 +47,8 @@ class SourceChanges:
     changed: list[str] = field(default_factory=list)
     replacing: dict[str, Entry] = field(default_factory=dict)
     """The new entries of changed videos that have clips, by key. The manifest gets them after the relabeling."""
+    overwritten: Counter[str] = field(default_factory=Counter)
+    """The number of deleted clips of each video whose file now holds another labeled video, or a removed one."""
     moved: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of moved videos for each pair of old and new location."""
     missing: list[str] = field(default_factory=list)
@@ -102,6 +104,12 @@ class SourceChanges:
         """Tells the user how the source videos have changed since the last run, with warnings where they must act."""
         self._show_notes(source)
 
+        if self.overwritten:
+            videos = _describe_videos(list(self.overwritten), "whose file now holds other footage")
+            messages.warning(
+                f"{source}: deleted {number(self.overwritten.total(), 'clip')} of {videos}. "
+                "To label the earlier footage again, restore it under another name."
+            )
         if self.missing:
             remove = messages.command("remove", dataset_folder, "--list", files.join(dataset_folder, MISSING))
             messages.warning(
@@ -124,7 +132,7 @@ class SourceChanges:
                 f"{number(len(self.other_cameras), 'video')}. "
                 "This dataset keeps the old values. To use the new values, annotate into a new folder."
             )
-        if (self.changed or self.corrected) and has_selection(dataset_folder):
+        if (self.changed or self.overwritten or self.corrected) and has_selection(dataset_folder):
             messages.warning(
                 f"{dataset_folder}: clips have changed, so the training selection is out of date; "
                 "run `worldreel curate` again."
@@ -173,7 +181,13 @@ def sync_with_source(listing: Listing, target: Output) -> SourceChanges:
     changes = _SourceComparison(stored, listing).apply(with_stamps(entries))
     if changes.has_moved_with_other_labels:
         second_pass = _SourceComparison(DatasetContents(target), listing).apply(with_stamps(listing))
-        changes = replace(second_pass, moved=changes.moved, corrected=changes.corrected)
+        changes = replace(
+            second_pass,
+            moved=changes.moved,
+            corrected=changes.corrected,
+            overwritten=changes.overwritten,
+            withdrawn=changes.withdrawn,
+        )
 
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
@@ -588,9 +602,13 @@ class _SourceComparison:
         If it has no finished clips, the video is dropped instead, so that its file is labeled as a new one. It is also
         dropped with `is_taken`, which means that its file was overwritten by another video that the dataset knows.
         """
-        self._changes.changed.append(video.entry.uri)
         new_entry = self._listed[video.entry.key]
-        if is_taken or not any(map(DatasetContents.is_current, self._stored.clips(video))):
+        num_clips = sum(map(DatasetContents.is_current, self._stored.clips(video)))
+        if is_taken and num_clips:
+            self._changes.overwritten[video.entry.uri] += num_clips
+        else:
+            self._changes.changed.append(video.entry.uri)
+        if is_taken or not num_clips:
             self._edit.drop_video(video)
             return
 

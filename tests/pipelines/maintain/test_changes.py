@@ -137,6 +137,18 @@ def test_renamed_videos_keep_their_clips_even_if_one_takes_the_name_of_another(
     assert_clips_match_their_sources(out)
 
 
+def test_annotate_reports_the_deleted_clips_of_a_video_that_another_one_has_overwritten(
+    source: Path, out: Path, capsys: Capture
+) -> None:
+    (source / "a.mp4").rename(source / "b.mp4")
+
+    annotate_expecting_no_labeling(source, out)
+
+    stderr = capsys.readouterr().err
+    assert f"deleted 2 clips of 1 video whose file now holds other footage ({source}/b.mp4)" in stderr
+    assert "The old clips stay" not in stderr
+
+
 def test_export_warns_about_moved_source_videos_until_annotate_records_their_new_path(
     source: Path, out: Path, tmp_path: Path, capsys: Capture
 ) -> None:
