@@ -8,7 +8,7 @@ A video with the same path and stamp (size and change time) counts as unchanged,
 """
 
 import functools
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -27,6 +27,7 @@ from ..sources.lists import with_stamps
 from . import incomplete, label_changes, moves
 from .edit import DatasetEdit
 from .hashes import READERS, VideoHashCache
+from .moves import size_and_range
 from .removed import Blocklist
 from .stored import DatasetContents, StoredVideo
 from .unread_metadata import UnreadMetadata
@@ -35,8 +36,6 @@ MISSING = "missing.txt"
 """This file in the dataset names the videos that the last listing lacked."""
 _MAX_NAMED = 3
 """A message names at most this many videos."""
-_MAX_PAIRS = 100
-"""Videos without hash and size are compared with every new file only up to this many pairs. Each reads a file."""
 
 
 @dataclass(kw_only=True)
@@ -242,9 +241,8 @@ class _SourceComparison:
         replaced = [video for video, is_same in zip(present, verdicts) if is_same is False]
 
         # A video that was deleted or overwritten may exist under another path.
-        moved = self._find_moved_videos(
-            [*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced
-        )
+        new_files = [*self._unknown, *(self._listed[video.entry.key] for video in replaced)]
+        moved = moves.pair_moved_videos(new_files, gone + replaced, self._stored, self._hashes)
         keys_with_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
         moved = {
             video: new_entry
@@ -308,7 +306,7 @@ class _SourceComparison:
         batches: set[int] = set()
         for video in self._stored.videos():
             fingerprints[hash(video.entry.key)] = _fingerprint(video.entry)
-            self._sizes.add(_size_and_range(video.entry))
+            self._sizes.add(size_and_range(video.entry))
             batches.add(video.batch)
         self._is_finished = all(map(self._stored.is_committed, batches))
 
@@ -321,7 +319,7 @@ class _SourceComparison:
             is_same[key] = fingerprints.get(key) == _fingerprint(entry)
             if key not in fingerprints:
                 self._changes.num_new += 1
-                if has_no_sizes or _size_and_range(entry) in self._sizes or self._may_be_removed(entry):
+                if has_no_sizes or size_and_range(entry) in self._sizes or self._may_be_removed(entry):
                     self._unknown.append(entry)
             elif not is_same[key]:
                 self._listed[entry.key] = entry
@@ -368,16 +366,11 @@ class _SourceComparison:
             self._changes.unproven = move
             return
 
-        keys = {video.entry.key for video in without_stamp}
-        unknown = []
-        for entry in self._unknown:
-            key = replace(entry, uri=move.uri_before(entry.uri)).key
-            if key in keys:
-                self._listed[key] = entry
-                self._changes.num_new -= 1
-            else:
-                unknown.append(entry)
-        self._unknown = unknown
+        moved = move.pair(self._unknown, without_stamp)
+        self._listed |= {video.entry.key: entry for video, entry in moved.items()}
+        self._changes.num_new -= len(moved)
+        matched_keys = {entry.key for entry in moved.values()}
+        self._unknown = [entry for entry in self._unknown if entry.key not in matched_keys]
 
     def _has_same_bytes(self, video: StoredVideo) -> bool | None:
         """Tells whether a source video's content is unchanged since it was labeled. Returns None if it is unreadable.
@@ -399,11 +392,7 @@ class _SourceComparison:
             return None if sha256 is None else sha256 == stored_sha256
 
         # Without a stored hash, the clip IDs are the next best evidence.
-        if (
-            old_entry.dataset != "video"
-            and old_entry.stamp
-            and _size_and_range(new_entry) != _size_and_range(old_entry)
-        ):
+        if old_entry.dataset != "video" and old_entry.stamp and size_and_range(new_entry) != size_and_range(old_entry):
             return False  # an earlier release stored no hash, and its IDs depend on little of a scene
         if clip := self._stored.find_clip(video):
             return moves.is_clip_from(clip, old_entry, new_entry.uri, self._stored.recipes)
@@ -414,74 +403,6 @@ class _SourceComparison:
     @functools.cached_property
     def _started(self) -> float:
         return upgrade.start_time(self._stored.out)
-
-    def _find_moved_videos(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Finds out which of the missing videos were only moved or renamed, and returns the new file of each."""
-        moved: dict[StoredVideo, Entry] = {}
-        for match_videos in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips, self._pair_by_name):
-            matched_keys = {entry.key for entry in moved.values()}
-            files_left = [entry for entry in new_files if entry.key not in matched_keys and stamps.size(entry.stamp)]
-            moved |= match_videos(files_left, [video for video in lost_videos if video not in moved])
-        return moved
-
-    def _pair_by_hash(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Matches moved videos to their new files by SHA-256. Only files of a matching size are hashed."""
-        by_hash: dict[tuple[str | None, str], list[StoredVideo]] = defaultdict(list)
-        sizes = set(map(_size_and_range, new_files))
-        for video in lost_videos:
-            if _size_and_range(video.entry) in sizes and (sha256 := self._stored.sha256(video)):
-                by_hash[sha256, video.entry.tag].append(video)
-
-        sizes = {_size_and_range(video.entry) for videos in by_hash.values() for video in videos}
-        candidates = [entry for entry in new_files if _size_and_range(entry) in sizes]
-        hashed = zip(candidates, self._hashes.read_all(candidates))
-        return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
-
-    def _pair_by_clips(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Finds the new files of moved videos that an earlier release labeled without saving their SHA-256.
-
-        A clip's ID is a hash that depends on its source video. So a file matches if recomputing the ID of one of the
-        video's clips from that file gives the same ID.
-        """
-        by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
-        for entry in new_files:
-            by_size[_size_and_range(entry)].append(entry)
-        can_try_all_pairs = len(new_files) * sum(not video.entry.stamp for video in lost_videos) <= _MAX_PAIRS
-
-        moved: dict[StoredVideo, Entry] = {}
-        matched_keys: set[str] = set()
-        for video in lost_videos:
-            old_entry = video.entry
-            candidates = new_files if can_try_all_pairs and not old_entry.stamp else by_size[_size_and_range(old_entry)]
-            if not candidates or not old_entry.is_change_tracked or self._stored.sha256(video):
-                continue
-            clip = self._stored.find_clip(video)
-            if clip is None:
-                continue
-            for entry in candidates:
-                is_eligible = entry.tag == old_entry.tag and entry.key not in matched_keys
-                if is_eligible and moves.is_clip_from(clip, old_entry, entry.uri, self._stored.recipes):
-                    moved[video] = entry
-                    matched_keys.add(entry.key)
-                    break
-        return moved
-
-    def _pair_by_name(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-        """Finds the new files of moved videos by file name and size alone, as a last resort.
-
-        It applies only to videos whose shard has lost its tar or index file, so that their SHA-256 cannot be looked up.
-        A weak match is enough, because they must be labeled again anyway.
-        """
-
-        def identify(entry: Entry) -> tuple[str, tuple[int | None, str]]:
-            return entry.uri.rpartition("/")[2], _size_and_range(entry)
-
-        stored = self._stored
-        without_hash = (
-            video for video in lost_videos if stored.find_incomplete(video.batch) and not stored.rows(video)
-        )
-        by_name = {identify(video.entry): video for video in without_hash}
-        return {by_name.pop(identify(entry)): entry for entry in new_files if identify(entry) in by_name}
 
     def _find_removed(self, replaced: list[StoredVideo], matched_keys: set[str]) -> list[Entry]:
         """Returns the new or changed files that hold a video which the user took out with `worldreel remove`."""
@@ -513,19 +434,19 @@ class _SourceComparison:
         """
         # A resumed run skips only the copies that are known already: an uninterrupted run would have labeled the rest.
         entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
-        sizes = {_size_and_range(entry) for entry in entries if stamps.size(entry.stamp)}
+        sizes = {size_and_range(entry) for entry in entries if stamps.size(entry.stamp)}
         if not sizes:
             return []
 
         stored = DatasetContents(self._stored.target)  # as it is after the edit
-        same_size_videos = [video for video in stored.videos() if _size_and_range(video.entry) in sizes]
+        same_size_videos = [video for video in stored.videos() if size_and_range(video.entry) in sizes]
         labeled = {
             (stored.sha256(video) or self._hashes.read(video.entry), _reading_options(video.entry))
             for video in same_size_videos
         }
 
-        sizes = {_size_and_range(video.entry) for video in same_size_videos}
-        candidates = [entry for entry in entries if _size_and_range(entry) in sizes]
+        sizes = {size_and_range(video.entry) for video in same_size_videos}
+        candidates = [entry for entry in entries if size_and_range(entry) in sizes]
         hashed = zip(candidates, self._hashes.read_all(candidates))
         return [entry for entry, sha256 in hashed if sha256 and (sha256, _reading_options(entry)) in labeled]
 
@@ -688,25 +609,6 @@ def _version(entry: Entry) -> str:
 def _reading_options(entry: Entry) -> tuple[str, str, float | None, str]:
     separate_label_file = "" if entry.label_file == entry.uri else entry.label_file
     return entry.tag, repr(entry.camera), entry.fps, separate_label_file
-
-
-def _size_and_range(entry: Entry) -> tuple[int | None, str]:
-    """The size and time range of an entry. Only entries that agree in both can be the same video."""
-    return stamps.size(entry.stamp), entry.tag
-
-
-def _pair_by_stamp(new_files: list[Entry], lost_videos: list[StoredVideo]) -> dict[StoredVideo, Entry]:
-    """Matches moved videos to their new files by name, size and change time, without reading them.
-
-    All three survive the renaming of a parent folder. Remote files, and times in whole seconds, are not matched.
-    """
-
-    def identify(entry: Entry) -> tuple[str, str, str]:
-        return entry.uri.rpartition("/")[2], entry.stamp, entry.tag
-
-    by_stamp = {identify(video.entry): video for video in lost_videos}
-    exact = (entry for entry in new_files if "://" not in entry.uri and not entry.stamp.endswith("0" * 9))
-    return {by_stamp.pop(identify(entry)): entry for entry in exact if identify(entry) in by_stamp}
 
 
 def _describe_videos(uris: list[str], what: str) -> str:

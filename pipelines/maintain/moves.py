@@ -1,10 +1,12 @@
-"""Recognizes videos, and scenes of datasets, that were moved to another folder, if the dataset has no hash of them.
+"""Pairs the videos that a dataset has lost with the new files of its source, so that moved videos keep their clips.
 
-That holds for scenes without files of their own, and for what earlier releases labeled. Clip IDs confirm a match.
+A file's stamp or hash shows a move. Scenes without files of their own have neither, and nor do the videos that early
+releases labeled. For those, clip IDs confirm a match.
 """
 
+import functools
 import itertools
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any
@@ -13,17 +15,123 @@ from ...annotate.datasets.dataset import Dataset
 from ...annotate.datasets.readers.capture import open_for_cutting
 from ...annotate.ingest import cut as cutting
 from ...annotate.ingest.cut import Cut
-from ...shared import files, video
+from ...shared import files
 from ...shared.errors import InputError
+from ...shared.files import stamps
 from ...shared.source_map import SourceMap
+from ...shared.video import probe
 from ..sources import datasets
 from ..sources.lists import Entry
+from .hashes import VideoHashCache
 from .stored import DatasetContents, StoredVideo
 
 _NUM_COMPARED = 3
 """This many videos are compared with their clips before the whole folder counts as moved."""
 _MAX_SAME_NAME = 10_000
 """At most this many videos with matching names are examined."""
+_MAX_PAIRS = 100
+"""Videos without hash and size are compared with every new file only up to this many pairs. Each reads a file."""
+
+Pairs = dict[StoredVideo, Entry]
+"""The new file of each moved video."""
+
+
+def pair_moved_videos(
+    new_files: list[Entry], lost_videos: list[StoredVideo], stored: DatasetContents, hashes: VideoHashCache
+) -> Pairs:
+    """Finds out which of the lost videos were only moved or renamed. No video and no file is paired twice."""
+    methods = (
+        _pair_by_stamp,
+        functools.partial(_pair_by_hash, stored=stored, hashes=hashes),
+        functools.partial(_pair_by_clips, stored=stored),
+        functools.partial(_pair_by_name, stored=stored),
+    )
+    moved: Pairs = {}
+    for pair in methods:
+        matched_keys = {entry.key for entry in moved.values()}
+        files_left = [entry for entry in new_files if entry.key not in matched_keys and stamps.size(entry.stamp)]
+        moved |= pair(files_left, [video for video in lost_videos if video not in moved])
+    return moved
+
+
+def size_and_range(entry: Entry) -> tuple[int | None, str]:
+    """The size and time range of an entry. Only entries that agree in both can be the same video."""
+    return stamps.size(entry.stamp), entry.tag
+
+
+def _pair_by_stamp(new_files: list[Entry], lost_videos: list[StoredVideo]) -> Pairs:
+    """Matches moved videos to their new files by name, size and change time, without reading them.
+
+    All three survive the renaming of a parent folder. Remote files, and times in whole seconds, are not matched.
+    """
+
+    def identify(entry: Entry) -> tuple[str, str, str]:
+        return entry.uri.rpartition("/")[2], entry.stamp, entry.tag
+
+    by_stamp = {identify(video.entry): video for video in lost_videos}
+    exact = (entry for entry in new_files if "://" not in entry.uri and not entry.stamp.endswith("0" * 9))
+    return {by_stamp.pop(identify(entry)): entry for entry in exact if identify(entry) in by_stamp}
+
+
+def _pair_by_hash(
+    new_files: list[Entry], lost_videos: list[StoredVideo], stored: DatasetContents, hashes: VideoHashCache
+) -> Pairs:
+    """Matches moved videos to their new files by SHA-256. Only files of a matching size are hashed."""
+    by_hash: dict[tuple[str | None, str], list[StoredVideo]] = defaultdict(list)
+    sizes = set(map(size_and_range, new_files))
+    for video in lost_videos:
+        if size_and_range(video.entry) in sizes and (sha256 := stored.sha256(video)):
+            by_hash[sha256, video.entry.tag].append(video)
+
+    sizes = {size_and_range(video.entry) for videos in by_hash.values() for video in videos}
+    candidates = [entry for entry in new_files if size_and_range(entry) in sizes]
+    hashed = zip(candidates, hashes.read_all(candidates))
+    return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
+
+
+def _pair_by_clips(new_files: list[Entry], lost_videos: list[StoredVideo], stored: DatasetContents) -> Pairs:
+    """Finds the new files of moved videos that an earlier release labeled without saving their SHA-256.
+
+    A clip's ID is a hash that depends on its source video. So a file matches if recomputing the ID of one of the
+    video's clips from that file gives the same ID.
+    """
+    by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
+    for entry in new_files:
+        by_size[size_and_range(entry)].append(entry)
+    can_try_all_pairs = len(new_files) * sum(not video.entry.stamp for video in lost_videos) <= _MAX_PAIRS
+
+    moved: Pairs = {}
+    matched_keys: set[str] = set()
+    for video in lost_videos:
+        old_entry = video.entry
+        candidates = new_files if can_try_all_pairs and not old_entry.stamp else by_size[size_and_range(old_entry)]
+        if not candidates or not old_entry.is_change_tracked or stored.sha256(video):
+            continue
+        clip = stored.find_clip(video)
+        if clip is None:
+            continue
+        for entry in candidates:
+            is_eligible = entry.tag == old_entry.tag and entry.key not in matched_keys
+            if is_eligible and is_clip_from(clip, old_entry, entry.uri, stored.recipes):
+                moved[video] = entry
+                matched_keys.add(entry.key)
+                break
+    return moved
+
+
+def _pair_by_name(new_files: list[Entry], lost_videos: list[StoredVideo], stored: DatasetContents) -> Pairs:
+    """Finds the new files of moved videos by file name and size alone, as a last resort.
+
+    It applies only to videos whose shard has lost its tar or index file, so that their SHA-256 cannot be looked up.
+    A weak match is enough, because they must be labeled again anyway.
+    """
+
+    def identify(entry: Entry) -> tuple[str, tuple[int | None, str]]:
+        return entry.uri.rpartition("/")[2], size_and_range(entry)
+
+    without_hash = (video for video in lost_videos if stored.find_incomplete(video.batch) and not stored.rows(video))
+    by_name = {identify(video.entry): video for video in without_hash}
+    return {by_name.pop(identify(entry)): entry for entry in new_files if identify(entry) in by_name}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,6 +146,12 @@ class FolderMove:
     def uri_before(self, uri: str) -> str:
         """The URI of a video before it was moved; the same URI if it was not."""
         return f"{self.before}{uri.removeprefix(self.now)}" if uri.startswith(f"{self.now}/") else uri
+
+    def pair(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> Pairs:
+        """Pairs each lost video with the file that has the same path below the new folder."""
+        by_key = {video.entry.key: video for video in lost_videos}
+        by_old_key = {replace(entry, uri=self.uri_before(entry.uri)).key: entry for entry in new_files}
+        return {by_key[key]: entry for key, entry in by_old_key.items() if key in by_key}
 
 
 def detect_folder_move(
@@ -94,7 +208,7 @@ def _reproduces_clip_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: di
 
             source_video = importing.as_video(open_for_cutting(dataset, uri, cut).facts, cut.fps, known_as)
         else:
-            source_video = video.probe(uri, known_as=known_as)
+            source_video = probe(uri, known_as=known_as)
         mapping = SourceMap.from_json(clip["source_map"]) if "source_map" in clip else None
         return clip["id"].startswith(cutting.clip_id(source_video, clip["frames"], clip["fps"], cut, mapping))
     except InputError:
