@@ -49,20 +49,6 @@ def check_reachable(latent_cache: str) -> None:
         files.exists(files.join(latent_cache, "any.clip"))
 
 
-def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: World) -> Path | None:
-    """Finds the latent cache that earlier releases kept on each machine's disk when the run folder was in a bucket.
-
-    Returns None if no machine has such a cache. Every rank must call it.
-    """
-    is_relative = latent_cache and not files.is_remote(latent_cache) and not Path(latent_cache).is_absolute()
-    if not is_relative or not files.is_remote(run_folder):
-        return None
-
-    folder = local_copy.local_path_of(run_folder) / latent_cache
-    has_entries = any(folder.glob("*/*.clip"))
-    return folder if any(world.gather(has_entries)) else None
-
-
 def find_sharing_ranks(folder: AnyPath, world: World) -> list[int]:
     """Returns the ranks that share `folder` with this rank. Every rank must call it.
 

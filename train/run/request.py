@@ -25,7 +25,7 @@ from ...shared.process import terminal
 from ..config import Change, ModelConfig, Phase, ScheduledPhase, TrainRecipe
 from ..models import origin
 from ..step.parallel import World
-from . import saved_options
+from . import saved_options, upgrade
 from .checkpoint import checkpoints, pins, record
 from .checkpoint.record import TrainingHistory
 
@@ -92,13 +92,9 @@ class Command(BaseModel):
 
         Equal spellings count too, because a job may be requeued on a machine that mounts the folders elsewhere.
         """
-        if self.outs == earlier.outs or self.places == (earlier.places or _resolve_folders(earlier.outs)):
+        if self.outs == earlier.outs:
             return True
-        if earlier.places or len(self.outs) != len(earlier.outs):
-            return False
-
-        # An earlier release stored only relative paths, without the working directory.
-        return all(any(place.endswith(f"/{out}") for place in self.places) for out in earlier.outs)
+        return self.places == earlier.places if earlier.places else upgrade.are_same_folders(self.places, earlier.outs)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -302,11 +298,8 @@ class Request:
         if recipe.model == history.recipe.model:
             return recipe
 
-        # Earlier releases also inherited the options that a recipe had set to their default value.
         if history.base_replaces_defaults:
-            explicit_options = {option.partition("=")[0].removeprefix("model.") for option in self.command.options}
-            recipe = origin.unset_defaults(recipe, {*origin.SAMPLING, *origin.WARPING}.difference(explicit_options))
-            recipe = origin.unset_defaults(recipe, origin.INHERITED)
+            recipe = upgrade.unset_default_options(recipe, self.command.options)
         return origin.inherit(recipe, self._base, history.recipe.model)
 
     def _changes_data(self, history: TrainingHistory) -> bool:

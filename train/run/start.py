@@ -20,7 +20,7 @@ from ..models import camera_range
 from ..models.world_model import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
-from . import cache_folder, saved_options
+from . import cache_folder, saved_options, upgrade
 from .callbacks import (
     Callbacks,
     cameras,
@@ -174,7 +174,7 @@ def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
     folder = cache_folder.locate(recipe.latent_cache, state.folder)
     is_from_earlier_release = state.record.encodes_whole_batches
     if is_from_earlier_release:
-        folder = cache_folder.find_earlier_local_cache(recipe.latent_cache, state.folder, world) or folder
+        folder = upgrade.find_earlier_local_cache(recipe.latent_cache, state.folder, world) or folder
 
     loader = Loader(
         data=data,

@@ -1,8 +1,10 @@
-"""Converts checkpoints of earlier releases: the format of b531e8c, and metadata without a training history."""
+"""Reads the run folders of earlier releases: their checkpoints, histories, commands, models and latent caches."""
 
 import json
+import os
 import pickle
 import warnings
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,11 +13,14 @@ import torch.distributed.checkpoint as dcp
 from torch import Tensor
 from torch.distributed.checkpoint.metadata import StorageMeta, TensorStorageMetadata
 
+from ...shared import files
 from ...shared.config import load
 from ...shared.errors import InputError
+from ...shared.files import local_copy, paths
 from ...shared.files.paths import AnyPath
 from ..config import DecoderConfig, TrainRecipe
-from ..models import pose
+from ..models import origin, pose
+from ..models.integrity import TRAINING
 from ..models.upgrade import (
     CAMERA_OUTPUT_LAYER,
     PLAIN_SCENE_FLOW_HEAD,
@@ -23,6 +28,7 @@ from ..models.upgrade import (
     rename_renderer_weight,
     upgrade_decoder,
 )
+from ..step.parallel import World
 from .monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
@@ -81,6 +87,51 @@ def add_training_history(state: dict[str, Any], run_folder: AnyPath) -> dict[str
             spans.append(counts | {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "data": data})
         first_step += phase.steps
     return state | {"spans": spans, "healthy_step": state["step"]}
+
+
+def unset_default_options(recipe: TrainRecipe, typed_options: Sequence[str]) -> TrainRecipe:
+    """Unsets the model options that have their default value, because earlier releases inherited those from the base.
+
+    Options for sampling and warping stay if they are among `typed_options`, the values of `--set`.
+    """
+    typed_names = {option.partition("=")[0].removeprefix("model.") for option in typed_options}
+    recipe = origin.unset_defaults(recipe, {*origin.SAMPLING, *origin.WARPING}.difference(typed_names))
+    return origin.unset_defaults(recipe, origin.INHERITED)
+
+
+def are_same_folders(absolute_folders: list[str], stored_folders: list[str]) -> bool:
+    """Compares sorted dataset folders with those of a command that was stored without its working directory."""
+    if absolute_folders == sorted(map(paths.canonical, stored_folders)):
+        return True
+    if len(absolute_folders) != len(stored_folders):
+        return False
+    return all(any(folder.endswith(f"/{stored}") for folder in absolute_folders) for stored in stored_folders)
+
+
+def find_users_files(model: Path, metadata: dict[str, Any], names: Sequence[str]) -> list[str]:
+    """Returns those of a model's files that were added or edited after an export that stored no checksums."""
+    # Releases up to 0aa322a stored no checksums, and the first ones no names, but all wrote training.json last.
+    written_ns = (model / TRAINING).stat().st_mtime_ns
+    entries = metadata.get("entries") or os.listdir(model)
+
+    def is_listed(name: str) -> bool:
+        return name in metadata["files"] if "files" in metadata else name.partition("/")[0] in entries
+
+    return [name for name in names if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
+
+
+def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: World) -> Path | None:
+    """Finds the latent cache that earlier releases kept on each machine's disk when the run folder was in a bucket.
+
+    Returns None if no machine has such a cache. Every rank must call it.
+    """
+    is_relative = latent_cache and not files.is_remote(latent_cache) and not Path(latent_cache).is_absolute()
+    if not is_relative or not files.is_remote(run_folder):
+        return None
+
+    folder = local_copy.local_path_of(run_folder) / latent_cache
+    has_entries = any(folder.glob("*/*.clip"))
+    return folder if any(world.gather(has_entries)) else None
 
 
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:

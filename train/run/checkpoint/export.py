@@ -29,6 +29,7 @@ from ...models import integrity, world_model
 from ...models.world_model import Models
 from ...step import parallel, stages
 from ...step.parallel import World
+from .. import upgrade
 from . import checkpoints, history, pins, record
 from .record import TRAINING, TrainingHistory
 
@@ -263,15 +264,7 @@ def _find_users_files(model: Path, metadata: dict[str, Any]) -> list[str]:
     names = integrity.list_files(model)
     if "checksums" in metadata:
         return _find_changed(model, metadata, names)
-
-    # Releases up to 0aa322a stored no checksums, and the first ones no names, but all wrote training.json last.
-    written_ns = (model / TRAINING).stat().st_mtime_ns
-    entries = metadata.get("entries") or os.listdir(model)
-
-    def is_listed(name: str) -> bool:
-        return name in metadata["files"] if "files" in metadata else name.partition("/")[0] in entries
-
-    return [name for name in names if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
+    return upgrade.find_users_files(model, metadata, names)
 
 
 def _find_changed(model: AnyPath, metadata: dict[str, Any], names: Iterable[str]) -> list[str]:
