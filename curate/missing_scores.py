@@ -5,7 +5,6 @@ when a built-in score can be expected. Any other score is expected of every clip
 """
 
 import contextlib
-import functools
 import inspect
 import math
 from dataclasses import dataclass
@@ -14,7 +13,6 @@ from ..shared.clip import AnnotatedClip
 from ..shared.config import Config, digest
 from ..shared.shards.index import SCORE
 from ..shared.shards.row_types import IndexRow
-from . import measure
 from .check import Check, Thresholds
 from .checks import Checks
 from .checks.degenerate import Degenerate
@@ -101,17 +99,21 @@ class InstalledChecks:
         checks = list(self.versions if is_outdated else self._plug_in_scores)
         return MissingScores(names, checks, plug_ins, is_outdated)
 
-    def run(self, clip: AnnotatedClip, row: IndexRow, checks: list[str]) -> tuple[dict[str, float], list[str]]:
-        """Runs checks on a clip. Returns their scores, and the plug-ins that had no value for one that `row` lacks."""
+    def is_built_in(self, check: str) -> bool:
+        return check not in self._plug_in_scores
+
+    def run_plug_ins(self, clip: AnnotatedClip, row: IndexRow) -> tuple[dict[str, float], list[str]]:
+        """Returns the plug-ins' scores of a clip, and the plug-ins that had no value for a score that `row` lacks."""
         from .label_grid import View  # it imports torch
 
-        built_in_checks = [name for name in checks if name not in self._plug_in_scores]
-        scores = measure.scores(clip, built_in_checks) if built_in_checks else {}
+        if not self._plug_in_scores:
+            return {}, []
 
+        view = View(clip)
+        scores = {}
         plug_ins_without_value = set()
-        view = functools.cache(lambda: View(clip))
         for name in self._plug_in_scores:
-            for score, value in dict(self._checks[name].measure(view())).items():
+            for score, value in dict(self._checks[name].measure(view)).items():
                 if value is not None and math.isfinite(value):
                     scores[score] = value
                 elif row.get(SCORE + score) is None:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, TypedDict, cast
 
+from ...curate import measure
 from ...curate.missing_scores import InstalledChecks, MissingScores
 from ...shared import files, shards
 from ...shared.config import digest
@@ -123,7 +124,9 @@ class Scorer:
         arguments = cast(ScoreArguments, task.arguments)
         row = arguments["row"]
         clip = shards.read_clip(self._folder, row)
-        scores, plug_ins_without_value = self._checks.run(clip, row, arguments["checks"])
+        scores, plug_ins_without_value = self._checks.run_plug_ins(clip, row)
+        if built_in_checks := list(filter(self._checks.is_built_in, arguments["checks"])):
+            scores = measure.scores(clip, built_in_checks) | scores
 
         values: dict[str, Any] = {SCORE + name: float(score) for name, score in scores.items()}
         values[_WITHOUT_VALUE] = plug_ins_without_value
