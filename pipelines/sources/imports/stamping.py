@@ -55,12 +55,16 @@ class LabelStamper:
         """
         uris_of_entries = [entry.label_uris for entry in entries]
         by_folder = defaultdict(list)
+        unlisted = []
         for uri in itertools.chain.from_iterable(uris_of_entries):
-            by_folder[uri.rpartition("/")[0]].append(uri)
+            folder, _, name = uri.rpartition("/")
+            if name.startswith("."):  # a listing leaves out hidden names
+                unlisted.append(uri)
+            else:
+                by_folder[folder].append(uri)
 
         # For many files in one folder of a bucket, a listing is cheaper than a request for each.
         stamp_by_uri = {}
-        unlisted = []
         for folder, uris in by_folder.items():
             is_in_bucket = folder.startswith(("s3://", "gs://")) and not files.split_member(uris[0])
             listing = self._list(folder) if is_in_bucket and len(uris) >= _WORTH_A_LISTING else None
