@@ -126,6 +126,10 @@ def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
     uris = {video.entry.uri for video in matches.videos}
     sizes = {_size(video.entry) for video in matches.videos}
     hashes = set(map(stored.sha256, matches.videos)) - {None}
+    for removal in Blocklist(stored.out).all:  # a video may have been renamed since its removal was interrupted
+        if removal.clip is None and removal.sha256 and files.absolute(removal.video) in name_by_uri:
+            sizes.add(removal.size)
+            hashes.add(removal.sha256)
     has_clip_ids = bool(clip_ids - matches.names)
     for video in stored.videos():
         if video.entry.uri not in uris and _size(video.entry) in sizes and stored.sha256(video) in hashes:

@@ -156,3 +156,15 @@ def test_unreadable_file_is_reported_although_an_earlier_one_at_its_path_was_rem
     run_annotate(source, out)
 
     assert "bad.mp4" in worldreel("clips", out)
+
+
+def test_repeating_a_killed_removal_finds_a_video_that_was_renamed_meanwhile(source: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    run_annotate(source, out)
+    living.remove_until_logged(out, source / "a.mp4")
+    (source / "a.mp4").rename(source / "z.mp4")
+    run_annotate(source, out)
+
+    worldreel("remove", out, source / "a.mp4")
+
+    assert len(living.ids_in_tars(out)) == 2
