@@ -42,7 +42,7 @@ def categorize_clips(table: pa.Table, facet: Facet) -> pa.Array:
     else:
         instances = table["object_motion"].combine_chunks()
         is_empty = pc.equal(pc.list_value_length(instances), 0).fill_null(False)  # pyright: ignore[reportAttributeAccessIssue]
-        names = pc.if_else(is_empty, "none", pc.struct_field(_first(instances), "class"))  # pyright: ignore
+        names = pc.if_else(is_empty, "none", pc.struct_field(_first(instances), "class"))  # pyright: ignore[reportAttributeAccessIssue]
 
     return pc.if_else(pc.equal(names, ""), UNKNOWN, names).fill_null(UNKNOWN)  # pyright: ignore[reportAttributeAccessIssue]
 
@@ -74,7 +74,7 @@ class Composition:
         for facet, counts in self._counts.items():
             names = table[column(facet)]
             counted = list(dict.fromkeys([*counts, *names.unique()[:MOST_COUNTED].to_pylist()]))[:MOST_COUNTED]
-            names = pc.if_else(pc.is_in(names, pa.array(counted, pa.string())), names, "")  # pyright: ignore
+            names = pc.if_else(pc.is_in(names, pa.array(counted, pa.string())), names, "")  # pyright: ignore[reportAttributeAccessIssue]
 
             by_name = table.append_column("name", names).group_by("name", use_threads=False)
             for row in by_name.aggregate([("keep", "count"), ("keep", "sum"), ("weight", "sum")]).to_pylist():

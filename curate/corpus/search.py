@@ -63,6 +63,6 @@ def nearest(
             check_size(vectors.shape[1], len(query))
             scored = table.select(columns).take(rows).append_column("similarity", pa.array(vectors @ query))
             scored = pa.concat_tables([best, scored.filter(is_wanted(scored["clip_id"]))])
-            order = pc.sort_indices(scored, [("similarity", "descending"), ("clip_id", "ascending")])  # pyright: ignore
+            order = pc.sort_indices(scored, [("similarity", "descending"), ("clip_id", "ascending")])  # pyright: ignore[reportAttributeAccessIssue]
             best = scored.take(order[:count])
     return Matches(best, num_without)

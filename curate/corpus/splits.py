@@ -230,7 +230,7 @@ class Splitter:
 
 def _to_indices(splits: pa.ChunkedArray) -> Hashes:
     """Converts split names to their indices in `_SPLITS`. A missing or unknown name becomes `_NONE`."""
-    return pc.index_in(splits, pa.array(_SPLITS)).cast(pa.uint64()).fill_null(_NONE).to_numpy()  # pyright: ignore
+    return pc.index_in(splits, pa.array(_SPLITS)).cast(pa.uint64()).fill_null(_NONE).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _is_published(table: pa.Table) -> Bool[np.ndarray, " N"]:

@@ -86,7 +86,7 @@ class Summary:
         failures = judged.count_failures()
         self.found += len(judged.table)
         _add_counts(self.status, judged.table["status"])
-        partly_used = judged.table.filter(pc.greater(pc.utf8_length(judged.table["unused"]), 0))  # pyright: ignore
+        partly_used = judged.table.filter(pc.greater(pc.utf8_length(judged.table["unused"]), 0))  # pyright: ignore[reportAttributeAccessIssue]
         self.partly_used |= dict(zip(partly_used["source"].to_pylist(), partly_used["unused"].to_pylist()))
         if not self.not_annotated and not annotated.all():
             self.not_annotated = judged.table["reason"][int(annotated.argmin())].as_py() or ""
@@ -169,7 +169,7 @@ class Summary:
 def _count_first_reasons(table: pa.Table) -> Counter[str]:
     """Counts the clips by their first reason, without the part of it that differs from clip to clip."""
     reasons = pc.list_element(table["reasons"], 0)  # pyright: ignore[reportAttributeAccessIssue]
-    return Counter(pc.replace_substring_regex(reasons, _VALUE, r"\1\2").to_pylist())  # pyright: ignore
+    return Counter(pc.replace_substring_regex(reasons, _VALUE, r"\1\2").to_pylist())  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _extract_check_name(reason: str) -> str:

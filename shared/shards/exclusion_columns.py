@@ -100,7 +100,7 @@ def map_unusable_labels(batch: pa.RecordBatch, function: Callable[[frozenset[str
     if "trusted" not in batch.schema.names or not len(batch):
         return np.full(len(batch), function(frozenset()))
 
-    joined = pc.binary_join(batch["trusted"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
+    joined = pc.binary_join(batch["trusted"].cast(pa.list_(pa.string())), ",")  # pyright: ignore[reportAttributeAccessIssue]
     distinct = joined.fill_null(",".join(LABELS)).dictionary_encode()
     values = [function(unusable_labels({"trusted": names.split(",")})) for names in distinct.dictionary.to_pylist()]
     return np.array(values)[distinct.indices.to_numpy()]
@@ -137,9 +137,9 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
 
     instance_ids = ""
     if "doubted_instances" in batch.schema.names:
-        instance_ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
+        instance_ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore[reportAttributeAccessIssue]
     label_texts = pa.array(texts, pa.string())
-    return pc.binary_join_element_wise(label_texts, instance_ids, "", null_handling="replace")  # pyright: ignore
+    return pc.binary_join_element_wise(label_texts, instance_ids, "", null_handling="replace")  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def further_fingerprints(batch: pa.RecordBatch, *, soft_weights: bool, partial_clips: bool) -> list[str]:

@@ -114,7 +114,7 @@ def without_secrets(table: pa.Table) -> pa.Table:
     if "source" not in table.column_names:
         return table
     sources = table["source"]
-    suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@#]"))  # pyright: ignore
+    suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@#]"))  # pyright: ignore[reportAttributeAccessIssue]
     if all(url_secrets.public(source) == source for source in suspects.unique().to_pylist()):
         return table
 
@@ -141,7 +141,7 @@ def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.T
 
     for column in ("clip_id", "shard"):
         if column in table.column_names:
-            outside = table[column].filter(pc.match_substring_regex(table[column], _OUTSIDE))  # pyright: ignore
+            outside = table[column].filter(pc.match_substring_regex(table[column], _OUTSIDE))  # pyright: ignore[reportAttributeAccessIssue]
             if len(outside):
                 raise InputError(
                     f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder, "

@@ -33,8 +33,8 @@ def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:
 
     attention = _UlyssesAttention(group, ranks)
     transformer.set_attn_processor(attention)  # pyright: ignore[reportCallIssue]
-    transformer.transformer_blocks[0].register_forward_pre_hook(attention.divide, with_kwargs=True)  # pyright: ignore
-    transformer.norm_final.register_forward_pre_hook(attention.gather)  # pyright: ignore
+    transformer.transformer_blocks[0].register_forward_pre_hook(attention.divide, with_kwargs=True)  # pyright: ignore[reportIndexIssue]
+    transformer.norm_final.register_forward_pre_hook(attention.gather)  # pyright: ignore[reportAttributeAccessIssue]
 
 
 class _UlyssesAttention:
@@ -63,7 +63,7 @@ class _UlyssesAttention:
 
     def gather(self, _norm: nn.Module, inputs: tuple[Tensor, ...]) -> tuple[Tensor]:
         """Gathers the video tokens of all ranks. It is a forward pre-hook of the norm after the last block."""
-        return (_AllGather.apply(inputs[0], self.group, self.ranks)[:, : self.num_video],)  # pyright: ignore
+        return (_AllGather.apply(inputs[0], self.group, self.ranks)[:, : self.num_video],)  # pyright: ignore[reportAttributeAccessIssue]
 
     def __call__(
         self,
@@ -100,7 +100,7 @@ class _UlyssesAttention:
     def _shard_by_heads(self, local_tokens: Float[Tensor, "B H s d"], num_text: int) -> Float[Tensor, "B h S d"]:
         """Reshards from a split by tokens to a split by heads. The result has the text tokens first, and no padding."""
         by_rank = local_tokens.unflatten(1, (self.ranks, -1)).movedim(1, 0)
-        by_rank = _AllToAll.apply(by_rank, self.group).movedim(0, 2)  # pyright: ignore
+        by_rank = _AllToAll.apply(by_rank, self.group).movedim(0, 2)  # pyright: ignore[reportAttributeAccessIssue]
         text = by_rank[..., :num_text, :].flatten(2, 3)
         video = by_rank[..., num_text:, :].flatten(2, 3)
         return torch.cat((text[:, :, : self.num_text], video[:, :, : self.num_video]), dim=2)
@@ -109,7 +109,7 @@ class _UlyssesAttention:
         """Reshards from a split by heads back to a split by tokens, padded to a multiple of the ranks."""
         parts = tokens.split((self.num_text, self.num_video), dim=2)
         by_rank = torch.cat([_pad(part, self.ranks, axis=2).unflatten(2, (self.ranks, -1)) for part in parts], dim=3)
-        return _AllToAll.apply(by_rank.movedim(2, 0), self.group).movedim(0, 1).flatten(1, 2)  # pyright: ignore
+        return _AllToAll.apply(by_rank.movedim(2, 0), self.group).movedim(0, 1).flatten(1, 2)  # pyright: ignore[reportAttributeAccessIssue]
 
 
 class _AllToAll(torch.autograd.Function):

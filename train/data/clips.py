@@ -289,7 +289,7 @@ def load_clips(
     for batch in selection.batches():
         weight = sampling_weights(batch, partial_clips, min_frames)
         weight_without_partial = sampling_weights(batch, False, min_frames)
-        in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore
+        in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore[reportAttributeAccessIssue]
         in_splits = in_splits.to_numpy(zero_copy_only=False)
         keep = batch["keep"].to_numpy(zero_copy_only=False)
 
@@ -365,5 +365,5 @@ def _serialize_for_hash(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]
     """Serializes the columns that determine a sample row by row, so that their hash does not depend on batching."""
     columns = [(pa.array(weight) if name == "weight" else batch[name]).cast(pa.string()) for name in HASHED]
     exclusions = fingerprints(batch)
-    joined: pa.StringArray = pc.binary_join_element_wise(*columns, exclusions, "\0", null_handling="replace")  # pyright: ignore
+    joined: pa.StringArray = pc.binary_join_element_wise(*columns, exclusions, "\0", null_handling="replace")  # pyright: ignore[reportAttributeAccessIssue]
     return b"".join(memoryview(buffer) for buffer in joined.buffers()[2:] if buffer is not None)

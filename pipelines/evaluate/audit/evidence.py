@@ -192,7 +192,7 @@ def _find_edges(image: Float32[np.ndarray, "H W C"], min_step: float) -> Bool[np
 def _warp(image: Float32[np.ndarray, "H W C"], flow: Flow) -> Float32[np.ndarray, "H W C"]:
     """Samples the image at the positions that `flow` points to."""
     ends = _pixel_indices(*flow.shape[:2]) + flow.clip(-1e4, 1e4)
-    return cv2.remap(image, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore
+    return cv2.remap(image, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _chain(first: Flow, second: Flow) -> Flow:

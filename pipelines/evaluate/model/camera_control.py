@@ -112,7 +112,7 @@ def _alignment_step(
     gradient_y, gradient_x = np.gradient(frame, axis=(0, 1))
     sampled_colors, *gradients = (
         cv2.remap(image, positions, None, cv2.INTER_LINEAR)[0] for image in (frame, gradient_x, gradient_y)
-    )  # pyright: ignore
+    )  # pyright: ignore[reportAttributeAccessIssue]
 
     # Differentiate the colors with respect to three rotations and three translations.
     axes = np.eye(3)[:, None]

@@ -179,7 +179,7 @@ class Checkpoints:
             if _is_writer(tensor, self.world):
                 first_rows[name], local = _local_rows(tensor)
                 if _is_quantized(local):
-                    tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)  # pyright: ignore
+                    tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)  # pyright: ignore[reportAttributeAccessIssue]
                     local = local.dequantize()
                 tensors[name] = local.detach().to("cpu", copy=True).contiguous()
 

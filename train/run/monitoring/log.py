@@ -285,7 +285,7 @@ class _TensorBoardTracker:
 
     def videos(self, step: int, clips: Sequence[tuple[str, AnyPath]]) -> None:
         """Logs videos as GIFs, without torch's own `add_video`, which needs one more package to write a GIF."""
-        from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata  # pyright: ignore
+        from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata  # pyright: ignore[reportAttributeAccessIssue]
 
         for number, (prompt, path) in enumerate(clips):
             gif, width, height = _convert_to_gif(path)
