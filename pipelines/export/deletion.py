@@ -21,8 +21,8 @@ from .origin import SourceDataset, has_index
 
 # The reasons why a clip must stay. Each completes the words "was not updated, because".
 ABSENT_SHARD = "a shard or its index is missing from the dataset; restore it"
-NO_REPLACEMENT = "a clip would be deleted, although its replacement has failed or is not finished; fix that first"
-UNKNOWN_VIDEO = "a clip would be deleted whose video the dataset does not seem to have; choose another folder"
+NO_REPLACEMENT = "a clip would be deleted, although its replacement has failed or is missing; fix that first"
+UNKNOWN_VIDEO = "a clip would be deleted that may come from a video outside this dataset; choose another folder"
 OTHER_VIDEO = "the folder holds other clips, which do not come from this dataset; choose another folder"
 
 COLUMNS = ("clip_id", "source", "source_sha256")
@@ -36,25 +36,26 @@ class VideoHashes(NamedTuple):
 
     path: str = ""
     content: str = ""
-    """The beginning of the file's SHA-256, followed by a hash of the time range if the user's list gave one."""
+    """The beginning of the file's SHA-256."""
 
     @classmethod
     def of(cls, row: ColumnValues) -> "VideoHashes":
         """Identifies the video of an index row. The published version of the row gives the same result."""
         public_path = without_paths({"source": row["source"] or ""})["source"]
-        sha256 = row.get("source_sha256")
-        return cls(config.digest(public_path, 8), sha256[:_HASH_DIGITS] + tag_of(row["clip_id"]) if sha256 else "")
+        return cls(config.digest(public_path, 8), (row.get("source_sha256") or "")[:_HASH_DIGITS])
 
 
 @dataclass
 class _Inventory:
-    """The clips and videos of a dataset. Each set of videos holds the hashes of their paths and of their content."""
+    """The clips and videos of a dataset. Each video is listed under the hashes of both its path and its content."""
 
     sound_ids: set[str] = field(default_factory=set)
     """The clips that have an index and have not failed, so that only a filter can have left them out."""
     videos: set[str] = field(default_factory=set)
-    badly_labeled_videos: set[str] = field(default_factory=set)
-    badly_copied_videos: set[str] = field(default_factory=set)
+    labeled_ranges: set[tuple[str, str]] = field(default_factory=set)
+    """The videos that have labeled clips, each with the tag of the time range that the user's list gave, if any."""
+    failed_ranges: set[tuple[str, str]] = field(default_factory=set)
+    """Likewise, those of which a part could not be read, labeled or copied."""
 
 
 class DeletionRule:
@@ -69,7 +70,9 @@ class DeletionRule:
 
     def is_removed(self, clip_id: str, video: VideoHashes) -> bool:
         """Tells whether the user has removed a clip, or its video, whose clips may have had other IDs by then."""
-        return clip_id in self.origin.removed_ids or video.content[:_HASH_DIGITS] in self._removed_videos
+        if clip_id in self.origin.removed_ids:
+            return True
+        return video.content in self._removed_contents and video.content not in self._inventory.videos
 
     def find_obstacle(self, clip_id: str, video: VideoHashes, *, has_same_history: bool) -> str | None:
         """Returns why a clip must stay in the copy, or None if it may be deleted.
@@ -81,40 +84,48 @@ class DeletionRule:
             return None
 
         inventory = self._inventory
-        evidence = set(video) if has_same_history else {video.content}
-        has_video = bool(evidence & inventory.videos)
+        has_content = video.content in inventory.videos
+        has_path = video.path in inventory.videos
+        has_removed_path = video.path in self._removed_paths and not has_path
         has_clip = clip_id in self.origin.clip_ids
-        may_have_video = not video.content and video.path in inventory.videos
-        if not (has_same_history or has_clip or has_video or may_have_video):
-            return OTHER_VIDEO
+        if not (has_same_history or has_clip or has_content):
+            may_be_ours = has_removed_path or (has_path and not video.content)
+            return UNKNOWN_VIDEO if may_be_ours else OTHER_VIDEO
         if self.origin.is_partial:
             return ABSENT_SHARD
-        if has_clip or evidence & inventory.badly_copied_videos:
+        if has_clip:
             return NO_REPLACEMENT
-        if not has_video:
-            return UNKNOWN_VIDEO
+        if not has_content and not has_path:
+            return None if has_removed_path else UNKNOWN_VIDEO
 
-        # Within one dataset, `annotate` keeps a clip until its replacement is sound. A rebuilt one starts from nothing.
-        is_incomplete = self.origin.is_unfinished or evidence & inventory.badly_labeled_videos
-        return NO_REPLACEMENT if is_incomplete and not has_same_history else None
+        time_range = (video.content if has_content else video.path, tag_of(clip_id))
+        is_replaced = time_range in inventory.labeled_ranges and time_range not in inventory.failed_ranges
+        return None if is_replaced and not self.origin.is_unfinished else NO_REPLACEMENT
 
     @functools.cached_property
-    def _removed_videos(self) -> set[str]:
+    def _removed_contents(self) -> set[str]:
         return {sha256[:_HASH_DIGITS] for sha256 in removals.video_hashes(self.origin.folder)}
+
+    @functools.cached_property
+    def _removed_paths(self) -> set[str]:
+        return {VideoHashes.of({"source": uri}).path for uri in removals.videos(self.origin.folder)}
 
     @functools.cached_property
     def _inventory(self) -> _Inventory:
         inventory = _Inventory()
-        inventory.videos.update(VideoHashes.of({"source": uri}).path for uri in removals.videos(self.origin.folder))
-
-        tables = shards.iter_index(self.origin.shards, [*COLUMNS, "status", "annotator_licences"])
+        tables = shards.iter_index(self.origin.shards, [*COLUMNS, "status", "unused", "annotator_licences"])
         for row in (row for table in tables for row in table.to_pylist()):
-            hashes = set(VideoHashes.of(row)) - {""}
-            inventory.videos |= hashes
-            if row["status"] == "failed":
-                inventory.badly_labeled_videos |= hashes
-            elif row["clip_id"] in self._failed_ids:
-                inventory.badly_copied_videos |= hashes
+            video = VideoHashes.of(row)
+            tag = tag_of(row["clip_id"])
+            ranges = {(video_hash, tag) for video_hash in video if video_hash}
+            inventory.videos.update(filter(None, video))
+
+            if row["status"] == "annotated":
+                inventory.labeled_ranges |= ranges
+            if row["unused"]:  # an earlier file at this path may have been readable to its end
+                inventory.failed_ranges.add((video.path, tag))
+            if row["status"] == "failed" or row["clip_id"] in self._failed_ids:
+                inventory.failed_ranges |= ranges
             elif has_index(row):
                 inventory.sound_ids.add(row["clip_id"])
         return inventory

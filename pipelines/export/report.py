@@ -39,6 +39,8 @@ class ExportReport:
     """Why the existing files of each clip were not replaced, by its ID."""
     unwanted_files: list[str] = field(default_factory=list)
     """The files that still show a removed or filtered clip, because they are shared, edited or unrecorded."""
+    edited_files: list[str] = field(default_factory=list)
+    """The obsolete files that were not deleted, because the user has edited them."""
     unselected: dict[str, str] = field(default_factory=dict)
     """Why each clip of this dataset stays in the folder although the command does not select it, by its ID."""
     unsuitable: dict[str, str] = field(default_factory=dict)
@@ -103,6 +105,11 @@ class ExportReport:
     def show_deletions(self) -> None:
         """Prints which clips were deleted from the export, and warns about files that still show unwanted clips."""
         show_deleted(self.deleted_ids, "this export")
+        if self.edited_files:
+            messages.warning(
+                "These obsolete files stay, because they have been edited. No later export will delete them:",
+                *self.edited_files,
+            )
         if self.unwanted_files:
             messages.warning("These files still show clips that were removed or filtered out:", *self.unwanted_files)
 

@@ -83,6 +83,8 @@ class ExportUpdate:
         self._planned: dict[str, _ExportPlan] = {}
         self._requested_ids: set[str] = set()
         self._current_keys: set[str] = set()
+        self._ids_without_source: set[str] = set()
+        """The clips that got the smaller frames of the shards, and so are no sound replacement for other clips."""
 
     def write(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> None:
         """Exports all missing or outdated clips in parallel, and moves their files into place as the workers finish."""
@@ -107,7 +109,7 @@ class ExportUpdate:
         if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
             report.captions = dict(self._folder.listed_captions)
 
-        self._rule = DeletionRule(self._origin, failed_ids=report.failures.keys() | report.outdated.keys())
+        self._rule = DeletionRule(self._origin, {*report.failures, *report.outdated, *self._ids_without_source})
         dropped_keys = set()
         files_of_removed_clips = set()
         for key in sorted(self._existing.keys):
@@ -137,6 +139,7 @@ class ExportUpdate:
         self._folder.commit_lists(report.captions, dropped_keys, is_complete=not report.failures)
         target = self._folder.target
         report.unwanted_files += map(target.uri, sorted(files_of_removed_clips & target.spared_files))
+        report.edited_files += map(target.uri, sorted(target.spared_files))
 
     def _make_tasks(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> Iterator[Task]:
         """Yields a worker task for each clip or shot whose files must be written, and counts the others as done."""
@@ -291,6 +294,8 @@ class ExportUpdate:
                 self._fail(plan, str(error))
                 return
             self._current_keys.add(key)
+        if not descriptions.has_source_frames(description):
+            self._ids_without_source |= plan.provenance.clip_ids
         self._report.add(description, is_new=bool(staged_files))
 
     def _fail(self, plan: _ExportPlan, reason: str) -> None:

@@ -8,6 +8,7 @@ from ...shared.errors import InputError
 from ...shared.output.kinds import Kind
 from ...shared.process import messages
 from ...shared.shards import current
+from .deletion import show_deleted
 from .origin import SourceDataset
 from .request import NoClipPasses
 
@@ -38,6 +39,7 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
     deletes_relicensed = no_clip_passes and _is_copy_of(origin, copy_folder)
 
     outdated_tars = set()
+    outdated_ids = set()
     has_wanted_clips = False
     shards_folder = shards.folder_of(copy_folder)
     for name in current.list_current(shards_folder):
@@ -48,6 +50,7 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
             is_relicensed = origin.licences.get(row["clip_id"], row["licence"]) != row["licence"]
             if is_removed or is_relicensed:
                 outdated_tars.add(tar)
+                outdated_ids.add(row["clip_id"])
             if not is_removed and not (is_relicensed and deletes_relicensed):
                 has_wanted_clips = True
 
@@ -58,7 +61,8 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
         return
     with output.write(copy_folder, kind, inputs=[origin.folder]) as target:
         target.keep_only(())
-    messages.result(f"Deleted all clips in {copy_folder}, because they were removed or their licences have changed.")
+    show_deleted(outdated_ids, copy_folder)
+    messages.result("No clip is left there, because all were removed or their licences have changed.")
 
 
 def _is_copy_of(origin: SourceDataset, copy_folder: str) -> bool:

@@ -60,16 +60,19 @@ def _check_manifest(target: Output) -> None:
         )
 
 
-def _count_labeled_videos(tars: Tars) -> Counter[int]:
+def _count_labeled_videos(tars: Tars) -> dict[int, int]:
     """Returns the least number of videos that each batch must have, judging by its shards and whether it is finished.
 
     Shards that were copied from another dataset do not count, because their batches have other names.
     """
-    counts = Counter[int]()
+    videos_by_batch: dict[int, set[str]] = {}
     for key, result in tars.target.results.items():
         name = NAME.fullmatch(key.partition("/")[2])
-        if name and name[0].startswith(tuple(tars.names(int(name["batch"])))):
-            videos = result.facts.get(shard_statistics.FACT, {}).get("videos", "").split()
-            batch = int(name["batch"])
-            counts[batch] = max(counts[batch], len(videos), 1)
-    return counts
+        if name is None or not name[0].startswith(tuple(tars.names(int(name["batch"])))):
+            continue
+        videos = videos_by_batch.setdefault(int(name["batch"]), set())
+
+        # Other shards may know a moved video by another path. Those of the first releases have no fingerprint.
+        if result.is_current and result.fingerprint and not result.facts.get("replaced"):
+            videos.update(result.facts.get(shard_statistics.FACT, {}).get("videos", "").split())
+    return {batch: max(len(videos), 1) for batch, videos in videos_by_batch.items()}

@@ -5,6 +5,7 @@ logged clips, so that a removal holds from the moment it is logged.
 """
 
 import codecs
+import functools
 import json
 from collections.abc import Callable, Container
 from typing import Any, TypeVar
@@ -32,7 +33,11 @@ def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
     Raises InputError for a line that cannot be parsed.
     """
     uri = removed_uri(dataset_folder)
-    lines = files.read_bytes(uri).removeprefix(codecs.BOM_UTF8).splitlines() if files.exists(uri) else []
+    return _parse_lines(uri, files.read_bytes(uri), parse) if files.exists(uri) else []
+
+
+def _parse_lines(uri: str, content: bytes, parse: Callable[[dict[str, Any]], T]) -> list[T]:
+    lines = content.removeprefix(codecs.BOM_UTF8).splitlines()
     removals = []
     for number, line in enumerate(lines, 1):
         try:
@@ -47,8 +52,14 @@ def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
 
 def clip_ids(dataset_folder: str) -> set[str]:
     """Returns the IDs of all removed clips, including the clips of removed videos."""
-    ids_per_removal = read(dataset_folder, lambda removal: [removal.get("clip"), *removal.get("clips", ())])
-    return {clip_id for ids in ids_per_removal for clip_id in ids if clip_id}
+    uri = removed_uri(dataset_folder)
+    return set(_parse_clip_ids(uri, files.read_bytes(uri))) if files.exists(uri) else set()
+
+
+@functools.lru_cache(maxsize=1)  # a command reads the index and the selection several times
+def _parse_clip_ids(uri: str, content: bytes) -> frozenset[str]:
+    ids_per_removal = _parse_lines(uri, content, lambda removal: [removal.get("clip"), *removal.get("clips", ())])
+    return frozenset(clip_id for ids in ids_per_removal for clip_id in ids if clip_id)
 
 
 def videos(dataset_folder: str) -> set[str]:

@@ -64,9 +64,15 @@ def find_deleted(
     unreadable_ids = {clip_id for part in planned_parts for clip_id in part.clip_ids} - judged_ids
     rule = DeletionRule(origin, unreadable_ids) if origin else None
 
+    # Earlier releases did not record the dataset. It is taken for the same if it still has one of the repaired clips.
+    shares_clip = bool(new_keys & old_results.keys()) or any(
+        row["clip_id"] in judged_ids for row in _read_rows(repair_output, replaced_keys)
+    )
+
     old_ids = set()
     for key in sorted(replaced_keys):
-        has_same_history = origin is not None and origin.has_history(old_results[key].facts.get("dataset", ()))
+        identity = old_results[key].facts.get("dataset")
+        has_same_history = origin.has_history(identity) if origin and identity else shares_clip
         for row in _read_rows(repair_output, [key]):
             clip_id = row["clip_id"]
             old_ids.add(clip_id)

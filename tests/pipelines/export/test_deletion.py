@@ -10,12 +10,16 @@ from tests.support import living
 from tests.support.command import terminal_output
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
+from worldreel.curate.report import gallery
+from worldreel.pipelines.evaluate.audit import worker as audit_worker
+from worldreel.pipelines.evaluate.audit.diagnose import AuditResult
 from worldreel.shared import shards
 
 EXPORT = "export out --to=to --format=realestate10k --size=stored --workers=1"
 PUBLISH = "publish out to"
 RECUT = quick.recipe().changed(cut=quick.recipe().cut.changed(height=32))
 
+pytestmark = pytest.mark.slow
 both_commands = pytest.mark.parametrize("command", [EXPORT, PUBLISH], ids=["export", "publish"])
 
 
@@ -52,6 +56,15 @@ def listed_ids() -> set[str]:
     return {entry["clip_name"] for entry in json.loads(Path("to/annotations.json").read_text())}
 
 
+def forget_fact(name: str) -> None:
+    """Takes a fact that earlier releases did not store out of the copy's record."""
+    (record_file,) = Path("to/.worldreel").glob("*/record.json")
+    record = json.loads(record_file.read_text())
+    for result in record["results"].values():
+        result["facts"].pop(name, None)
+    record_file.write_text(json.dumps(record))
+
+
 def rebuild(*recipe, **options) -> None:
     shutil.rmtree("out")
     run_annotate("in", "out", *recipe, **options)
@@ -74,11 +87,7 @@ def test_batches_that_are_labeled_in_one_scratch_folder_all_stay_in_the_export(s
 def test_export_that_recorded_no_video_hashes_asks_for_redo_if_only_the_paths_match() -> None:
     run(EXPORT)
     first_batch = labeled_ids()
-    record_file = Path("to/.worldreel/export/record.json")
-    record = json.loads(record_file.read_text())
-    for result in record["results"].values():
-        result["facts"].pop("video", None)
-    record_file.write_text(json.dumps(record))
+    forget_fact("video")
     rebuild(RECUT)
 
     assert "--redo" in run(EXPORT, code=1)
@@ -221,3 +230,93 @@ def test_edited_file_of_a_removed_clip_is_reported_instead_of_being_deleted() ->
 
     assert str(video) in run(EXPORT, code=1)
     assert video.exists()
+
+
+@both_commands
+def test_clips_of_a_lost_shard_stay_if_their_video_cannot_be_labeled_again(command: str) -> None:
+    run(command)
+    old_ids = labeled_ids()
+    next(Path("out/shards").glob("*.tar")).unlink()
+    run_annotate("in", "out", start_pool=failing(quick.recipe(), "cut"))
+
+    run(command, code=1)
+
+    assert copied_ids() == old_ids != labeled_ids()
+
+
+def interrupt_rebuilding() -> None:
+    rebuild(RECUT)
+    progress = Path("out/progress.json")
+    progress.write_text(json.dumps(json.loads(progress.read_text()) | {"complete": False}))
+
+
+def rebuild_from_a_time_range() -> None:
+    Path("in/metadata.csv").write_text("video,start,end\na.mp4,0,0.7\nb.mp4,,\n")
+    rebuild()
+
+
+def rebuild_and_skip_a_video() -> None:
+    quick.video(Path("in/c.mp4"), 5, frames=20)
+    rebuild(RECUT.changed(cut=RECUT.cut.changed(frames=13, min_frames=13)))
+
+
+def rebuild_and_remove_another_file_at_the_same_path() -> None:
+    living.put("in", a=2)
+    rebuild()
+    run("remove out in/a.mp4")
+
+
+def recut_and_lose_a_video() -> None:
+    run_annotate("in", "out", RECUT, redo=True)
+    Path("in/a.mp4").unlink()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        interrupt_rebuilding,
+        rebuild_from_a_time_range,
+        rebuild_and_skip_a_video,
+        rebuild_and_remove_another_file_at_the_same_path,
+        recut_and_lose_a_video,
+    ],
+)
+def test_clips_without_a_full_replacement_are_reported_and_deleted_only_with_redo(change) -> None:
+    command = f"{EXPORT} --size=source"
+    run(command)
+    old_ids = labeled_ids("a")
+    change()
+
+    assert min(old_ids) in run(command, code=1)
+    assert old_ids <= copied_ids()
+
+    run(f"{command} --redo")
+    assert copied_ids() == labeled_ids()
+
+
+def test_clips_stay_if_the_dataset_still_has_a_video_whose_hash_was_logged_as_removed() -> None:
+    run(EXPORT)
+    other_ids = labeled_ids("b")
+    shutil.copy("in/b.mp4", "in/a.mp4")
+    run("remove out in/a.mp4")
+
+    run(f"{EXPORT} {min(other_ids)}")
+
+    assert copied_ids() == other_ids
+
+
+@pytest.mark.parametrize(("is_earlier", "seeds"), [(False, {"a": 2, "b": 3}), (True, {"a": 2})])
+def test_audit_replaces_the_repaired_clips_of_changed_videos(is_earlier: bool, seeds, monkeypatch) -> None:
+    """The labels of these clips are placeholders, so the audit is made to accept them."""
+    monkeypatch.setattr(audit_worker, "examine", lambda _: AuditResult(verdict="sound"))
+    monkeypatch.setattr(gallery, "build_cards", lambda *_: [])
+    command = "evaluate audit out report --repair=to --workers=1"
+    run(command)
+    if is_earlier:
+        forget_fact("dataset")
+    living.put("in", **seeds)
+    run_annotate("in", "out")
+
+    run(command)
+
+    assert copied_ids() == labeled_ids()

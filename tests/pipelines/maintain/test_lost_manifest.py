@@ -7,6 +7,7 @@ import pytest
 
 from tests.support import living
 from tests.support.command import refusal, worldreel
+from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.shared.errors import InputError
 
@@ -24,7 +25,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = tmp_path_factory.mktemp("manifest")
     for seeds in ({"a": 0}, {"b": 1, "c": 2}):
         living.put(root / "in", **seeds)
-        run_annotate(root / "in", root / "out")
+        run_annotate(root / "in", root / "out", quick.recipe(clips_per_shard=2))  # a tar for each video
     living.put(root / "in", d=3)
     return root
 
