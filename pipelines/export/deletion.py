@@ -88,7 +88,10 @@ class DeletionRule:
         has_path = video.path in inventory.videos
         has_removed_path = video.path in self._removed_paths and not has_path
         has_clip = clip_id in self.origin.clip_ids
-        if not (has_same_history or has_clip or has_content):
+
+        # A dataset without a journal is identified by its shards, so it is not recognized while one is missing.
+        is_unrecognizable = self.origin.is_partial and not self.origin.first_event
+        if not (has_same_history or has_clip or has_content or is_unrecognizable):
             may_be_ours = has_removed_path or (has_path and not video.content)
             return UNKNOWN_VIDEO if may_be_ours else OTHER_VIDEO
         if self.origin.is_partial:

@@ -76,9 +76,15 @@ class SourceDataset:
         unrelated dataset there. The second hashes the first line of its log, or else its shards, so it survives a move.
         Nothing is written to the dataset, which may be read-only.
         """
-        first_event = journal.read_first_line(self.folder)
-        content_mark = first_event or [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]
+        content_mark = self.first_event
+        if not content_mark:
+            content_mark = [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]
         return [config.digest(self.folder, 8), config.digest(content_mark, 8)]
+
+    @functools.cached_property
+    def first_event(self) -> str:
+        """The first line of the dataset's journal, or "" if it has none."""
+        return journal.read_first_line(self.folder)
 
     @functools.cached_property
     def clip_ids(self) -> set[str]:

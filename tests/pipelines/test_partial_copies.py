@@ -91,7 +91,7 @@ def test_all_readers_use_the_remaining_shards_and_warn_about_missing_ones(
         assert ids == HERE
         assert "lacks 1 of 2 shards with 3 clips, such as b.tar" in caplog.text
         caplog.clear()
-        absent._warn_once.cache_clear()
+        absent.warn_once.cache_clear()
 
     assert {clip.id for clip in api.read_clips(out, labels=[])} == HERE
     assert "Kept 2 of 2" in worldreel("curate", out)
