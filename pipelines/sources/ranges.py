@@ -191,9 +191,6 @@ def _read_position(row: tables.Row, column: str, meaning: str) -> float | None:
         if position is not None and not position.is_integer():
             raise InputError(f"{row.where}: column {column} holds {position:g}, expected a whole number of frames")
     elif meaning.endswith("_ms"):
-        cell = str(row.cells[column])
-        if meaning == "end_ms" and row.decimal_comma and re.fullmatch(r"[1-9]\d{0,2}\.\d{3}", cell):
-            raise InputError(f"{row.where}: column {column} holds {cell}, which is ambiguous; write only its digits")
         milliseconds = read_number(row, column, "ms")
         position = None if milliseconds is None else milliseconds / 1000
     else:

@@ -206,12 +206,3 @@ def test_repeated_annotate_labels_listed_videos_as_they_are_downloaded(tmp_path:
         quick.video(tmp_path / "downloads" / f"{number}.mp4", number)
         summary = run_annotate(source, tmp_path / "out", video_folder=str(tmp_path / "downloads"))
         assert (summary.videos, summary.failed) == (number + 1, 0)
-
-
-def test_end_in_milliseconds_that_may_have_a_thousands_point_is_refused(folder: Path) -> None:
-    (folder / "list.csv").write_text("video;start_ms;end_ms\na.mp4;5.000;12.000\nb.mp4;250.000;1200.000\n")
-
-    captions, left_out = read_source(folder / "list.csv")
-
-    assert list(captions) == ["b"]
-    assert "column end_ms holds 12.000, which is ambiguous" in left_out
