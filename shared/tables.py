@@ -50,6 +50,10 @@ _NOT_WESTERN = re.compile(
 _ZERO_BYTE = "holds a zero byte, expected a text file without binary data"
 _GROUPED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}(?P<separator>[., '])\d{3}((?P=separator)\d{3})*(?P<decimals>[.,]\d+)?")
 """Matches a number that may have separators between its thousands."""
+GROUPED_MILLIONS = re.compile(r"([.,])\d{3}\1\d{3}(?![\d.,])")
+"""Finds a number such as `1.012.345`. A spreadsheet that expects the other decimal mark makes it out of 1.012345."""
+_SPREADSHEET_ERROR = re.compile(r"[^#]*(#(?:N/A|REF!|VALUE!|NAME\?|DIV/0!|NUM!|NULL!))[\s,;\"]+-?\d")
+"""Matches a line of numbers with a cell such as `#N/A`. As a comment, it would hide its row and shift later ones."""
 _QUOTED_CELL = re.compile(r'"([-+.\w]+)"')
 _SEPARATORS = ",;\t"
 _TITLE_LINES = 20
@@ -376,11 +380,15 @@ def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64
     rows: list[list[float]] = []
     for number, line in enumerate(lines(uri), 1):
         where = f"{uri}, line {number}"
+        if match := _SPREADSHEET_ERROR.match(line):
+            raise InputError(f"{where}: holds the spreadsheet error {match[1]}, expected a number")
         text = strip_number_line(line)
         if not text or (not rows and is_header(text)):
             continue
 
         words = _split_numbers(text)
+        if any(map(GROUPED_MILLIONS.search, words)):
+            raise InputError(f"{where}: holds {_shorten(text)}, expected a number with at most one point or comma")
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
         except ValueError as error:

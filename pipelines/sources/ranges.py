@@ -2,6 +2,7 @@
 
 import datetime
 import re
+from collections.abc import Mapping
 from typing import Any, TypedDict
 
 from ...shared import tables
@@ -30,8 +31,6 @@ _WRITTEN_TIME = re.compile(
     re.IGNORECASE,
 )
 """Finds a date as people and cameras write it, or a time with AM, PM or a time zone."""
-_MAY_BE_RECORDING_TIMES = ("start_s", "end_s", "time_pairs")
-"""The kinds of columns whose names also suit the time at which a video was recorded, such as `time_start`."""
 _MAX_POSITION = 1e15
 """Larger seconds and frame numbers would overflow in later calculations."""
 
@@ -87,9 +86,18 @@ def _has_other_content(column: str, cell: Any) -> bool:
     return isinstance(cell, dict | bytes) or _OTHER_CONTENT.search(str(cell)) is not None
 
 
+def select_recording_columns(columns: Mapping[str, str]) -> dict[str, str]:
+    """Keeps the columns whose names also suit the time at which a video was recorded, such as `time_start`."""
+    return {
+        meaning: name
+        for meaning, name in columns.items()
+        if meaning in ("start_s", "end_s", "time_pairs") and "time" in name.lower()
+    }
+
+
 def _find_dates(row: tables.Row, columns: dict[str, str]) -> list[str]:
     """Returns the standard names of the columns that should hold seconds, but hold a date or a time of day."""
-    cells = {meaning: str(row.cells[columns[meaning]]) for meaning in _MAY_BE_RECORDING_TIMES if meaning in columns}
+    cells = {meaning: str(row.cells[name]) for meaning, name in select_recording_columns(columns).items()}
     dates = [meaning for meaning, cell in cells.items() if _WRITTEN_TIME.search(cell)]
     compact_dates = [meaning for meaning, cell in cells.items() if _COMPACT_DATE.match(cell) and meaning not in dates]
 
@@ -146,11 +154,10 @@ def _parse_range(row: tables.Row, columns: dict[str, str]) -> Range:
         names = " and ".join(columns.values())
         raise InputError(f"{row.where}: the columns {names} mix seconds and frames, expected one unit for both")
 
-    dotted = [
-        cell for name in columns.values() if re.fullmatch(r"[1-9]\d{0,2}(\.\d{3})+", cell := str(row.cells[name]))
-    ]
-    if len({cell.count(".") > 1 for cell in dotted}) > 1:  # beside 1.300.000, the number 5.000 is hardly five
-        raise InputError(f"{row.where}: the range {' to '.join(dotted)} is ambiguous; write it without separators")
+    cells = [str(row.cells[name]) for name in columns.values()]
+    may_have_thousands = any(re.match(r"[1-9]\d{0,2}[.,]\d{3}(?![\d.,])", cell) for cell in cells)
+    if may_have_thousands and any(map(tables.GROUPED_MILLIONS.search, cells)):  # beside 1.300.000, 5.000 is hardly five
+        raise InputError(f"{row.where}: the range {' to '.join(cells)} is ambiguous; write it without separators")
 
     start = 0.0
     end = None
@@ -208,6 +215,8 @@ def _read_seconds(row: tables.Row, column: str) -> float | None:
         return value.total_seconds()
     if _CLOCK.fullmatch(str(value).strip()):
         return parse_clock(str(value))
+    if tables.GROUPED_MILLIONS.search(str(value)):
+        raise InputError(f"{row.where}: column {column} holds {value!r}, expected seconds or h:mm:ss")
     try:
         return read_number(row, column, "s|sec")
     except InputError as error:

@@ -15,15 +15,22 @@ from ...shared.video import frame_folder, is_frame_folder
 from . import ranges
 from .columns import columns_of
 
-_TIME_OF_DAY = re.compile(r"(?P<hour>[01]?\d|2[0-3]):[0-5]\d(:[0-5]\d([.,]\d+)?)?")
+_TIME_OF_DAY = re.compile(r"(?P<hour>[01]?\d|2[0-3]):[0-5]\d:[0-5]\d([.,]\d+)?")
 _NUM_COMPARED = 20
 _SLOWEST_FOLDER_FPS = 1.0
 
 
 def find_start_column(row: tables.Row) -> str | None:
-    """Returns the column from which a row's time range starts, if its name also suits a time of recording."""
-    columns = ranges.find_columns(row)
-    return columns.get("start_s") or columns.get("time_pairs")
+    """Returns the column from which a row's time range starts, if its name and its cell suit a time of recording."""
+    columns = ranges.select_recording_columns(ranges.find_columns(row))
+    column = columns.get("start_s") or columns.get("time_pairs")
+    return column if column and _match_time(row.cells[column]) else None
+
+
+def _match_time(cell: object) -> re.Match[str] | None:
+    """Matches a cell of the form h:mm:ss, or the start of a pair of such times."""
+    pairs = ranges.parse_pairs(cell)
+    return _TIME_OF_DAY.fullmatch(str(pairs[0][0] if len(pairs) == 1 else cell).strip())
 
 
 def holds_times_of_day(column: str, rows: Iterable[tuple[tables.Row, str]]) -> bool:
@@ -34,8 +41,7 @@ def holds_times_of_day(column: str, rows: Iterable[tuple[tables.Row, str]]) -> b
     with_column = ((row, video) for row, video in rows if column in row.cells)
     time_by_video = {}
     for row, video in itertools.islice(with_column, _NUM_COMPARED):
-        pairs = ranges.parse_pairs(row.cells[column])
-        time = _TIME_OF_DAY.fullmatch(str(pairs[0][0] if len(pairs) == 1 else row.cells[column]).strip())
+        time = _match_time(row.cells[column])
         if time is None or time_by_video.setdefault(video, time)[0] != time[0]:  # a video is recorded only once
             return False
     if not any(int(time["hour"]) for time in time_by_video.values()):
@@ -54,11 +60,10 @@ def holds_times_of_day(column: str, rows: Iterable[tuple[tables.Row, str]]) -> b
 
 def without_column(row: tables.Row, start_column: str) -> tables.Row:
     """Removes the start of the recording from a row, and its end if the row has one."""
-    columns = columns_of(row)
+    columns = ranges.select_recording_columns(columns_of(row))
     end_column = columns.get("end_s") if start_column == columns.get("start_s") else None
-    return replace(
-        row, cells={name: cell for name, cell in row.cells.items() if name not in (start_column, end_column)}
-    )
+    removed = [name for name in (start_column, end_column) if name and _match_time(row.cells[name])]
+    return replace(row, cells={name: cell for name, cell in row.cells.items() if name not in removed})
 
 
 def _read_duration(video: str) -> float | None:

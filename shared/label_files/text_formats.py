@@ -26,7 +26,6 @@ _MIN_POSE_COLUMNS = 7
 """The fewest numbers that describe a pose: a position and a quaternion."""
 _SAMPLED_LINES = 12
 _MAX_QUATERNION_ERROR = 0.01
-_SPREADSHEET_ERROR = re.compile(r"[^#]*(#(?:N/A|REF!|VALUE!|NAME\?|DIV/0!|NUM!|NULL!))[\s,;\"]+-?\d")
 _VIDEO_ADDRESS = re.compile(r"https?://\S+|\S+\.mp4")
 """The first line of a RealEstate10K file."""
 
@@ -79,7 +78,6 @@ def is_realestate10k_text(text: str) -> bool:
 
 def open_text(uri: str) -> LabelFile:
     """Reads a RealEstate10K file or a TUM trajectory. Raises InputError for any other text."""
-    _refuse_spreadsheet_errors(uri)
     rows = tables.numbers(uri, is_header=_is_title)
     label_format = _FORMAT_BY_COLUMNS.get(rows.shape[1])
     if label_format is None:
@@ -114,7 +112,6 @@ def open_text(uri: str) -> LabelFile:
 
 def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:
     """Reads the lines of numbers in a file that must be in RealEstate10K's format."""
-    _refuse_spreadsheet_errors(uri)
     rows = tables.numbers(uri, is_header=lambda line: _is_title(line) or tables.begins_with_word(line))
     if rows.shape[1] != _REALESTATE10K_COLUMNS:
         raise InputError(
@@ -152,13 +149,6 @@ def _check_quaternions(uri: str, quaternions: Float64[np.ndarray, "N 4"]) -> Non
             f"{uri}: the quaternion of pose {worst + 1} has the length {lengths[worst]:.3g}, expected 1. "
             "Each line must have the time, x y z, and qx qy qz qw, in this order."
         )
-
-
-def _refuse_spreadsheet_errors(uri: str) -> None:
-    """Raises InputError for a cell such as `#N/A`. As a comment, it would hide its pose and shift the later ones."""
-    for number, line in enumerate(tables.lines(uri), 1):
-        if match := _SPREADSHEET_ERROR.match(line):
-            raise InputError(f"{uri}, line {number}: holds the spreadsheet error {match[1]}, expected a number")
 
 
 def _is_title(line: str) -> bool:

@@ -180,3 +180,12 @@ def test_two_equal_separators_in_a_number_separate_thousands(text: str, decimal_
 def test_number_with_irregular_groups_of_digits_is_refused(text: str) -> None:
     with pytest.raises(InputError, match="expected a number"):
         tables.parse_number(text)
+
+
+@pytest.mark.parametrize("line", ["1;1.012.345", "1;-1,012,345", "#N/A;1"])
+def test_number_file_rejects_a_cell_that_a_spreadsheet_has_damaged(tmp_path: Path, line: str) -> None:
+    path = tmp_path / "poses.txt"
+    path.write_text(f"1,300,000.5;0.9\n100,200\n{line}\n")
+
+    with pytest.raises(InputError, match=r"line 3: .*expected a number"):
+        tables.numbers(str(path))

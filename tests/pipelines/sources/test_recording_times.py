@@ -24,9 +24,9 @@ def list_rows(folder: Path, *rows: dict[str, Any]) -> sources.Listing:
     "cells",
     [
         {"time_start": "14:30:05"},
-        {"time_start": "9:30", "duration": 1},
+        {"time_start": "9:30:00", "duration": 1},
         {"time_start": "23:59:58", "time_end": "00:00:03"},
-        {"timestamp": "14:30-14:45"},
+        {"timestamp": "14:30:00-14:45:00"},
         {"timestamps": ["14:30:05", "14:30:09"]},
         {"timestamp": "240501-120000"},
         {"timestamp": "20240501-1200"},
@@ -53,6 +53,20 @@ def test_column_with_times_of_day_is_ignored_just_after_midnight_too(tmp_path: P
     listing = list_rows(tmp_path, {"time_start": "00:10:00"}, {"time_start": "14:30:05"})
 
     assert [entry.tag for entry in listing] == ["", ""]
+
+
+def test_range_below_many_times_of_day_is_used(tmp_path: Path) -> None:
+    recordings = [{"time_start": "14:30:05", "time_end": "14:30:09"}] * 20
+
+    listing = list_rows(tmp_path, *recordings, {"time_start": "0:00", "time_end": "0:00.7"})
+
+    assert [entry.end for entry in listing] == [None] * 20 + [0.7]
+
+
+def test_end_in_seconds_beside_a_time_of_recording_is_used(tmp_path: Path) -> None:
+    (entry,) = list_rows(tmp_path, {"time_start": "14:30:05", "end_sec": 1})
+
+    assert entry.end == 1
 
 
 def test_range_beside_a_time_of_recording_is_used(tmp_path: Path) -> None:
@@ -87,6 +101,11 @@ def test_frames_and_milliseconds_are_not_taken_for_dates(tmp_path: Path, cells: 
         {"timestamp": "1430-1200"},
         {"timestamp": "1430-1445"},
         {"first_frame": 900},
+        {"start_sec": "1:30"},
+        {"time_start": "1:30"},
+        {"clip_start": "1:30:00"},
+        {"segment": "1:30:00-1:45:00"},
+        {"start_s": "1.30.5"},
     ],
     ids=str,
 )

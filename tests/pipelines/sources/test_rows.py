@@ -40,6 +40,8 @@ def read_source(source: Path | str) -> tuple[dict[str, str], str]:
         {"start": 1, "end": 1},
         {"end": 10**400},
         {"end": 1e308},
+        {"end": "1.033.333"},
+        {"end": "1,033,333 s"},
         {"start": "soon"},
         {"start_frame": 1.5},
         {"start_frame": "1.000"},
@@ -206,3 +208,13 @@ def test_repeated_annotate_labels_listed_videos_as_they_are_downloaded(tmp_path:
         quick.video(tmp_path / "downloads" / f"{number}.mp4", number)
         summary = run_annotate(source, tmp_path / "out", video_folder=str(tmp_path / "downloads"))
         assert (summary.videos, summary.failed) == (number + 1, 0)
+
+
+def test_range_in_milliseconds_is_refused_only_if_its_separators_disagree(folder: Path) -> None:
+    rows = ["video;start_ms;end_ms", "a.mp4;0.000;833.333", "b.mp4;900,000;1,300,000", "c.mp4;1,200,000;1,300,000"]
+    (folder / "list.csv").write_text("\n".join(rows))
+
+    listing = sources.Listing(str(folder / "list.csv"))
+
+    assert [(entry.start, entry.end) for entry in listing] == [(0, 0.833333), (1200, 1300)]
+    assert "900,000 to 1,300,000 is ambiguous" in listing.left_out.main_problem
