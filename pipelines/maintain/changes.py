@@ -206,7 +206,7 @@ class _SourceComparison:
     def __init__(self, stored: DatasetContents, listing: Listing) -> None:
         """Prepares to compare the videos that a dataset has recorded (`stored`) with those now in its source."""
         self._left_out = listing.left_out
-        self._unread = UnreadMetadata(listing)
+        self._unread = UnreadMetadata(listing, stored.out)
         self._stored = stored
         self._edit = DatasetEdit(stored)
         self._changes = SourceChanges()

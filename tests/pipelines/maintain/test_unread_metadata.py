@@ -47,6 +47,11 @@ class Dataset:
         video.pop("origins", None)
         path.write_text(f"{json.dumps(header)}\n{json.dumps(video)}\n")
 
+    def set_start_time(self, name: str, *, seconds_later: float) -> None:
+        """Notes in the journal that the dataset was begun so long after the last change of a source file."""
+        event = {"time": (self.source / name).stat().st_ctime + seconds_later, "event": "run"}
+        Path(self.out, "journal.jsonl").write_text(f"{json.dumps(event)}\n")
+
     def update(self, texts: dict[str, str | None]) -> tuple[str, list[str]]:
         """Writes or deletes source files. Returns the video's caption then, and the files that block its update."""
         self._write(texts)
@@ -99,6 +104,7 @@ def test_caption_that_moved_into_a_table_is_protected_by_that_table(tmp_path: Pa
 
 def test_only_the_table_that_gave_a_time_range_stops_the_command(tmp_path: Path) -> None:
     dataset = Dataset(tmp_path, {"metadata.csv": "video,end\na.mp4,1\n", "metadata.json": '{"version": 3}'})
+    dataset.set_start_time("metadata.json", seconds_later=1)
 
     with pytest.raises(InputError, match=r"metadata\.csv: cannot be read"):
         dataset.update({"metadata.csv": ""})
@@ -109,6 +115,7 @@ def test_only_the_table_that_gave_a_time_range_stops_the_command(tmp_path: Path)
 def test_unrelated_table_keeps_no_caption_of_an_earlier_release(tmp_path: Path, name: str, text: str) -> None:
     dataset = Dataset(tmp_path, {"a.txt": "a wrong caption", name: text})
     dataset.forget_origins()
+    dataset.set_start_time(name, seconds_later=1)
 
     assert dataset.update({"a.txt": None}) == ("", [])
 
@@ -120,3 +127,33 @@ def test_broken_table_keeps_the_caption_of_an_earlier_release(tmp_path: Path, te
 
     for _ in range(2):
         assert dataset.update({"metadata.csv": text}) == ("From the table", ["metadata.csv"])
+
+
+@pytest.mark.parametrize("text", ['{"error": "Entry not found"}', '{"video": "z.mp4", "caption": "Other"}'])
+def test_overwritten_table_keeps_the_caption_of_an_earlier_release(tmp_path: Path, text: str) -> None:
+    dataset = Dataset(tmp_path, {"metadata.jsonl": '{"video": "a.mp4", "caption": "Old"}'})
+    dataset.forget_origins()
+    dataset.set_start_time("metadata.jsonl", seconds_later=-1)
+
+    assert dataset.update({"metadata.jsonl": text}) == ("Old", ["metadata.jsonl"])
+
+
+def test_unread_table_protects_the_time_range_of_the_table_that_it_replaced(tmp_path: Path) -> None:
+    dataset = Dataset(tmp_path, {"metadata.csv": "video,end\na.mp4,1\n"})
+
+    with pytest.raises(InputError, match=r"metadata\.jsonl: cannot be read"):
+        dataset.update({"metadata.csv": None, "metadata.jsonl": '{"vidoe": "a.mp4", "end": 1}'})
+
+
+def test_unread_table_keeps_no_caption_that_was_deleted_from_a_readable_one(tmp_path: Path) -> None:
+    dataset = Dataset(tmp_path, {"metadata.jsonl": '{"video": "a.mp4", "caption": "Old"}'})
+
+    assert dataset.update({"metadata.jsonl": '{"video": "a.mp4"}', "metadata.csv": "x,y\n1,2\n"}) == ("", [])
+
+
+def test_text_file_takes_precedence_over_a_json_table_whichever_is_broken(tmp_path: Path) -> None:
+    table = '[{"video": "a.mp4", "caption": "Old"}]'
+    dataset = Dataset(tmp_path, {"metadata.json": table})
+
+    assert dataset.update({"metadata.json": "[", "a.txt": "New"}) == ("New", [])
+    assert dataset.update({"metadata.json": table, "a.txt": "\0\0\0"}) == ("New", ["a.txt"])
