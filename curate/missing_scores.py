@@ -7,7 +7,7 @@ when a built-in score can be expected. Any other score is expected of every clip
 import contextlib
 import inspect
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ..shared.clip import AnnotatedClip
 from ..shared.config import Config, digest
@@ -64,6 +64,17 @@ class MissingScores:
     """Whether the clip is older than a built-in score or motion column, so that everything is measured again."""
 
 
+@dataclass
+class PlugInResults:
+    """What the plug-in checks have measured on one clip."""
+
+    scores: dict[str, float] = field(default_factory=dict)
+    without_value: set[str] = field(default_factory=set)
+    """The plug-ins that had no value for a score that the clip lacks."""
+    errors: dict[str, str] = field(default_factory=dict)
+    """The error message of each plug-in that raised an exception."""
+
+
 class InstalledChecks:
     """Lists the scores that the built-in and plug-in quality checks compute, to find those that a clip still lacks."""
 
@@ -102,23 +113,30 @@ class InstalledChecks:
     def is_built_in(self, check: str) -> bool:
         return check not in self._plug_in_scores
 
-    def run_plug_ins(self, clip: AnnotatedClip, row: IndexRow) -> tuple[dict[str, float], list[str]]:
-        """Returns the plug-ins' scores of a clip, and the plug-ins that had no value for a score that `row` lacks."""
+    def has_declared_scores(self, row: IndexRow, plug_in: str) -> bool:
+        """Tells whether a plug-in declares scores, and a clip has them all."""
+        scores = self._plug_in_scores[plug_in]
+        return bool(scores) and all(row.get(SCORE + score) is not None for score in scores)
+
+    def run_plug_ins(self, clip: AnnotatedClip, row: IndexRow) -> PlugInResults:
+        """Runs all plug-in checks on a clip, even if some of them fail."""
         from .label_grid import View  # it imports torch
 
+        results = PlugInResults()
         if not self._plug_in_scores:
-            return {}, []
+            return results
 
         view = View(clip)
-        scores = {}
-        plug_ins_without_value = set()
         for name in self._plug_in_scores:
-            for score, value in dict(self._checks[name].measure(view)).items():
-                if value is not None and math.isfinite(value):
-                    scores[score] = value
-                elif row.get(SCORE + score) is None:
-                    plug_ins_without_value.add(name)
-        return scores, sorted(plug_ins_without_value)
+            try:
+                for score, value in dict(self._checks[name].measure(view)).items():
+                    if value is not None and math.isfinite(value):
+                        results.scores[score] = value
+                    elif row.get(SCORE + score) is None:
+                        results.without_value.add(name)
+            except Exception as error:  # a plug-in may raise anything
+                results.errors[name] = f"{type(error).__name__}: {error}"
+        return results
 
 
 def _is_expected(score: str, row: IndexRow) -> bool:

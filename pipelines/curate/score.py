@@ -34,6 +34,8 @@ After each hash come the plug-ins that returned no value for a score, as in `HAS
 """
 _WITHOUT_VALUE = "plug_ins_without_value"
 """The key under which a worker names those plug-ins, beside the new values of a clip's index row."""
+_ERRORS = "plug_in_errors"
+"""The key under which a worker returns the error message of each plug-in that failed."""
 _MAX_SHARDS_PER_COMMIT = 64
 _TINY_DATASET_BYTES = 10 << 20
 _MAX_INLINE_CLIPS = 32
@@ -124,12 +126,14 @@ class Scorer:
         arguments = cast(ScoreArguments, task.arguments)
         row = arguments["row"]
         clip = shards.read_clip(self._folder, row)
-        scores, plug_ins_without_value = self._checks.run_plug_ins(clip, row)
+        results = self._checks.run_plug_ins(clip, row)
+        scores = results.scores
         if built_in_checks := list(filter(self._checks.is_built_in, arguments["checks"])):
             scores = measure.scores(clip, built_in_checks) | scores
 
         values: dict[str, Any] = {SCORE + name: float(score) for name, score in scores.items()}
-        values[_WITHOUT_VALUE] = plug_ins_without_value
+        values[_WITHOUT_VALUE] = sorted({*results.without_value, *results.errors})
+        values[_ERRORS] = results.errors
         if arguments["is_outdated"]:
             values |= shards.motion_columns(clip)
         return {column: value for column, value in values.items() if row.get(column) is None and value is not None}
@@ -224,6 +228,7 @@ class _Scoring:
         self._counts = Counter[str]()
         self._skipped_clips_by_plug_in = Counter[str]()
         self._unmeasured_clips_by_plug_in = Counter[str]()
+        self._reported_errors: set[tuple[str, str]] = set()
 
     def run(self) -> Counter[str]:
         """Measures the clips' missing quality scores on the workers, and saves them a few shards at a time.
@@ -299,9 +304,17 @@ class _Scoring:
         """Adds a clip's newly measured scores to the pending update of its shard's index."""
         values = dict(result)
         plug_ins_without_value = values.pop(_WITHOUT_VALUE, [])
+        errors = values.pop(_ERRORS, {})
         if values:
             self._counts["scored"] += 1
             update.values[row["clip_id"]] = values
+
+        for check, error in sorted(errors.items() - self._reported_errors):
+            messages.warning(f"The check {check} failed, for example on clip {row['clip_id']}: {error}")
+            self._reported_errors.add((check, error))
+        if not all(self._checks.has_declared_scores(row, check) for check in errors):
+            self._counts["failed"] += 1
+            return
 
         # What is still missing cannot be measured on this clip, so it is not tried again with the same inputs.
         missing = self._checks.find_missing(with_columns(row, values))

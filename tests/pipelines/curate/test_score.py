@@ -228,6 +228,44 @@ def test_retry_measures_a_score_that_could_not_be_measured_earlier(with_plug_in:
     assert "--retry" not in terminal_output("tools", "score", with_plug_in)
 
 
+def test_changed_plug_in_runs_again_although_its_declared_scores_are_stored(
+    with_plug_in: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("scores.json").write_text("{}")
+    score.add_scores(str(with_plug_in))
+    Path("scores.json").write_text('{"blueness": 0.5}')
+    monkeypatch.setattr(inspect, "getsource", lambda module: "edited code")
+
+    assert "Added scores to 1 clip." in worldreel("tools", "score", with_plug_in)
+
+
+class Blueness(Check):
+    @staticmethod
+    def measure(view):
+        return {"blueness": 0.5}
+
+
+def test_failing_plug_in_whose_scores_are_stored_is_only_reported(
+    with_plug_in: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(missing_scores, "Checks", lambda: [("broken", FromFile()), ("blue", Blueness())])
+
+    assert "The check broken failed" in terminal_output("tools", "score", with_plug_in)
+    assert shards.read_index(with_plug_in)["score.blueness"].to_pylist() == [0.5]
+
+
+def test_failing_plug_in_costs_only_its_own_scores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_shard(tmp_path, "a", scored("orbit"))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(missing_scores, "Checks", lambda: [("broken", FromFile()), ("blue", Blueness())])
+
+    for _ in range(2):
+        with pytest.raises(InputError, match="1 clip could not be scored"):
+            score.add_scores(str(tmp_path))
+
+    assert shards.read_index(tmp_path)["score.blueness"].to_pylist() == [0.5]
+
+
 def test_a_worker_refuses_to_start_without_a_plug_in_of_the_main_process(tmp_path: Path) -> None:
     versions = missing_scores.InstalledChecks().versions | {"exposure": "0123"}
 
