@@ -89,3 +89,15 @@ def test_kept_frames_of_a_partly_usable_clip_count(folder: Path) -> None:
     )
 
     assert hash_exclusions(folder / "data", kept_frames=[{"first": 4, "last": 12}]) != before
+
+
+def test_hash_of_exclusions_does_not_depend_on_the_batches_of_the_selection(tmp_path: Path) -> None:
+    set_columns(corpus.write(tmp_path, height=16, width=16))
+    table = pq.read_table(tmp_path / "selection.parquet")
+    rows = table.to_pylist()
+    rows[0]["split"] = rows[-2]["split"] = "test"
+    rows[-1]["doubted_depth"] = True
+    whole = pa.Table.from_pylist(rows, schema=table.schema)
+    in_batches = pa.Table.from_batches(whole.to_batches(max_chunksize=2))
+
+    assert Stream(in_batches).hash_exclusions() == Stream(whole).hash_exclusions()

@@ -105,6 +105,16 @@ def test_a_worker_notices_that_label_files_were_replaced(tmp_path):
     np.testing.assert_allclose(clip.cameras.intrinsics[:, 0], 50)
 
 
+def test_a_worker_notices_new_intrinsics_beside_an_unchanged_pose_file(tmp_path):
+    importer = LabelImporter(None)
+    entry = write_video(tmp_path, "vipe", 5)
+    import_clip(importer, entry, 0)
+
+    np.savez(tmp_path / "intrinsics/a.npz", data=np.tile([50.0, 50, 24, 16], (5, 1)), inds=np.arange(5))
+
+    np.testing.assert_allclose(import_clip(importer, entry, 0).cameras.intrinsics[:, 0], 50)
+
+
 def test_depth_that_is_negligible_beside_the_camera_path_is_unknown(tmp_path):
     entry = write_video(tmp_path, "npz", 5)
     poses = np.tile(np.eye(4), (5, 1, 1))
