@@ -11,12 +11,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.servers import ray_cluster
 from tests.support.workers import quick
 from tests.support.workers.wild_networks import group, task, wait_for
 from worldreel.pipelines import cli
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import worker
 from worldreel.pipelines.engine import ray_pool
+from worldreel.pipelines.engine.cluster import machines
 from worldreel.pipelines.engine.ray_pool import RayPool
 from worldreel.pipelines.engine.tasks import Done, Failure
 from worldreel.shared import files, shards
@@ -33,18 +35,19 @@ def cluster() -> Iterator[tuple[str, str]]:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")  # all of it stays on 127.0.0.1
+        patch.setenv("RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO", "1")  # the default of older versions
+        patch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
         # The head starts a process for each remote client. On a busy machine, the default of 30 s is too short.
         patch.setenv("RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S", "300")
-        from ray._private import ray_constants
-        from ray.cluster_utils import Cluster
+        with ray_cluster.serve(ray_client_server_port=port) as address:
+            yield address, f"ray://127.0.0.1:{port}"
 
-        patch.setattr(ray_constants, "ENABLE_RAY_CLUSTER", False)  # an earlier test may have imported Ray
-        head = {"num_cpus": 2, "ray_client_server_port": port}
-        small = {"object_store_memory": 80_000_000, "include_dashboard": False}
-        ray_cluster = Cluster(initialize_head=True, head_node_args=head | small)
-        yield ray_cluster.address, f"ray://127.0.0.1:{port}"
-        ray_cluster.shutdown()
+
+@pytest.mark.slow
+def test_function_run_on_each_ray_node_sees_its_gpus_even_with_old_ray_defaults(cluster: tuple[str, str]) -> None:
+    answers = machines.ask(cluster[0], lambda *_: [os.environ.get("CUDA_VISIBLE_DEVICES", "all")])
+
+    assert [answer.lines for answer in answers.values()] == [["all"]]
 
 
 @pytest.mark.slow

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.servers import ray_cluster
 from tests.support.workers import quick
 from worldreel import pipelines
 from worldreel.pipelines.annotate import pools
@@ -240,7 +241,8 @@ def test_kill_by_rays_memory_monitor_does_not_count_against_the_task(monkeypatch
     monkeypatch.setenv("RAY_memory_usage_threshold", "0.001")
     monkeypatch.setenv("RAY_memory_monitor_refresh_ms", "100")
 
-    workers = RayPool(None, [quick.quick_worker(quick.recipe())])
+    with ray_cluster.lean():
+        workers = RayPool(None, [quick.quick_worker(quick.recipe())])
     try:
         outcome = workers.start(0).result()
     finally:

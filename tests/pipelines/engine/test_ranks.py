@@ -15,6 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.support.processes import forked
+from tests.support.servers import ray_cluster
 from tests.support.training import corpus, runs
 from tests.support.wrong_labels import ERRORS, true_clip
 from worldreel.pipelines.engine import ray_pool
@@ -49,19 +50,20 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> str:
 @pytest.fixture(scope="module")
 def cluster() -> Any:
     """Ray on this machine, with room for two ranks; what runs in it finds Ray there."""
-    import ray
+    with ray_cluster.lean():
+        import ray
 
-    ray.init(
-        address="local",
-        num_cpus=2,
-        include_dashboard=False,
-        object_store_memory=80_000_000,
-        _node_ip_address="127.0.0.1",
-        log_to_driver=False,
-        runtime_env={"env_vars": {"OMP_NUM_THREADS": "1"}},
-    )
-    yield ray
-    ray.shutdown()
+        ray.init(
+            address="local",
+            num_cpus=2,
+            include_dashboard=False,
+            object_store_memory=80_000_000,
+            _node_ip_address="127.0.0.1",
+            log_to_driver=False,
+            runtime_env={"env_vars": {"OMP_NUM_THREADS": "1"}},
+        )
+        yield ray
+        ray.shutdown()
 
 
 def with_steps(steps: int) -> TrainRecipe:

@@ -3,16 +3,17 @@
 import contextlib
 import random
 import shutil
+from collections.abc import Iterator
 from concurrent.futures import Future
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from tests.pipelines.engine.test_cluster import cluster  # noqa: F401
 from tests.support import living, scene
 from tests.support.command import worldreel
 from tests.support.published import visible_files
+from tests.support.servers import ray_cluster
 from worldreel.pipelines.engine import cpu_workers
 from worldreel.pipelines.engine.tasks import Failure, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import InlinePool, completed_future
@@ -37,6 +38,12 @@ def dataset(tmp_path_factory: pytest.TempPathFactory) -> Path:
         item = (name, shards.encode(clip, shards.Store()), shards.index_row(clip))
         shards.write_shard(folder / "shards", name, [item])
     return folder
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[str]:
+    with ray_cluster.serve() as address:
+        yield address
 
 
 class Reference(NamedTuple):
@@ -97,11 +104,11 @@ def test_kills_and_lost_workers_do_not_change_the_output(
     assert visible_files(tmp_path / reference.folder) == reference.files
 
 
-def test_a_killed_command_resumes_on_ray(reference: Reference, cluster: tuple[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_a_killed_command_resumes_on_ray(reference: Reference, cluster: str, tmp_path: Path) -> None:
     with living.killed_after(reference.num_changes // 4):
         worldreel(*reference.arguments, "--workers=1", code=130)
     assert visible_files(tmp_path / reference.folder) != reference.files
 
-    worldreel(*reference.arguments, "--workers=1", "--address", cluster[0])
+    worldreel(*reference.arguments, "--workers=1", "--address", cluster)
 
     assert visible_files(tmp_path / reference.folder) == reference.files
