@@ -1,10 +1,7 @@
 """An external package adds an annotator, a check, a loss and a dataset, exactly as docs/extend.md describes."""
 
-import os
 import re
 import shlex
-import subprocess
-import sys
 import tomllib
 from pathlib import Path
 
@@ -13,6 +10,7 @@ import pytest
 
 from tests.annotate.depth.test_transformers_depth import dinov2, save
 from tests.support import manual, scene
+from tests.support.processes import forked
 from worldreel.shared.shards import read_clips, read_index
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "extend.md"
@@ -93,12 +91,10 @@ def test_documented_plugin_commands_use_the_custom_dataset_depth_model_check_and
 
     code = "from worldreel.pipelines import cli\n"
     code += f"for line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
-    env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
-    process = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
+    printed = forked.run_script(code, place, [place / "site", PLUGINS])
 
-    assert process.returncode == 0, process.stdout + process.stderr
-    assert manual.matches(dry_run.output, process.stdout), process.stdout
-    assert "CC-BY-4.0" in process.stdout
+    assert manual.matches(dry_run.output, printed), printed
+    assert "CC-BY-4.0" in printed
     (clip,) = read_clips(str(place / "out" / "shards"))
     assert "my_depth" in clip.depth.source
     assert clip.depth.valid.mean() > 0.8
@@ -115,7 +111,9 @@ import threading
 from worldreel.pipelines import cli, recipes
 from worldreel.pipelines.train import rooms
 from worldreel.train import loop
+from worldreel.train.run.monitoring.log import Log
 
+Log.draw = lambda _: None
 stop = threading.Event()
 stop.set()
 recipe = recipes.train_recipe("tiny", options)
@@ -141,11 +139,9 @@ def test_plugin_condition_and_augmentation_work_in_training_resuming_and_generat
     image = PAGE.parents[1] / "train" / "weights" / "rooms" / "room.png"
     (place / "list.csv").write_text(f"image,activity,name\n{image},0,calm\n{image},1,busy\n")
     code = f"from pathlib import Path\noptions = {options}\n{STOP_ONCE}"
-    env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
 
-    process = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
+    forked.run_script(code, place, [place / "site", PLUGINS])
 
-    assert process.returncode == 0, process.stdout + process.stderr
     weights = "model/transformer/diffusion_pytorch_model.safetensors"
     assert (place / "resumed" / weights).read_bytes() == (place / "whole" / weights).read_bytes()
     first, second = read_clips(place / "new")

@@ -1,10 +1,7 @@
 """The readers in other people's training loops: two real ranks under torchrun, accelerate and Lightning."""
 
 import json
-import os
 import pickle
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -15,6 +12,7 @@ from torch.utils.data import DataLoader
 
 import worldreel
 from tests.support import scene
+from tests.support.processes import forked
 from worldreel.pipelines.api import ranks, stream
 from worldreel.shared import shards
 from worldreel.shared.shards.selection import SELECTION, write_selection
@@ -42,17 +40,16 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.slow
 def test_two_ranks_cover_all_clips_per_epoch_in_equal_steps_with_torch_accelerate_and_lightning(
-    out: Path, tmp_path: Path
+    out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    torchrun = [sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2", "--rdzv-backend=c10d"]
-    torchrun += ["--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
-    program = [Path(__file__).with_name("two_ranks.py"), out, tmp_path]
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    options = ["--nproc-per-node=2", "--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"]
+    options += ["--start-method=fork", "--run-path"]  # both ranks inherit the libraries that torchrun has imported
+    program = [str(path) for path in (Path(__file__).with_name("two_ranks.py"), out, tmp_path)]
+    torchrun = f"import lightning; from torch.distributed import run; run.main({options + program})"
 
-    process = subprocess.run(
-        [*torchrun, *program], env=os.environ | {"GLOO_SOCKET_IFNAME": "lo"}, capture_output=True, text=True
-    )
+    printed = forked.run_script(torchrun, tmp_path)
 
-    assert process.returncode == 0, process.stderr[-3000:]
     rank0, rank1 = (json.loads((tmp_path / f"{rank}.json").read_text()) for rank in (0, 1))
     assert len(rank0["cases"]) == 33
     for case, epochs in rank0["cases"].items():
@@ -62,7 +59,7 @@ def test_two_ranks_cover_all_clips_per_epoch_in_equal_steps_with_torch_accelerat
             assert set(rank0_ids + rank1_ids) == set(clips), case
             assert len(rank0_ids) == len(rank1_ids), case
             assert len(rank0_ids + rank1_ids) <= len(clips) + -len(clips) % step, case
-    assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in process.stderr
+    assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in printed
     assert "dispatch_batches=False" in rank0["text"]
 
 

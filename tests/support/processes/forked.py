@@ -8,7 +8,9 @@ types.
 import contextlib
 import multiprocessing
 import os
-from collections.abc import Callable, Iterator
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
 from multiprocessing import forkserver
 from multiprocessing.process import BaseProcess
 from pathlib import Path
@@ -43,6 +45,32 @@ def run(function: Callable[..., object], *arguments: object, code: int = 0) -> N
     with started(function, *arguments) as process:
         process.join()
     assert process.exitcode == code, f"exit code {process.exitcode}, expected {code}; see the captured stderr"
+
+
+def run_script(script: str, folder: Path, path: Sequence[Path] = ()) -> str:
+    """Runs Python code in the working directory `folder`, asserts that it succeeds, and returns all that it printed.
+
+    Only libraries stay loaded. The code imports worldreel anew, which then finds the plug-ins in the folders of `path`.
+    """
+    with tempfile.NamedTemporaryFile("r") as log, started(_execute, script, folder, path, log.name) as process:
+        process.join()
+        printed = log.read()
+    assert process.exitcode == 0, printed
+    return printed
+
+
+def _execute(script: str, folder: Path, path: Sequence[Path], log: str) -> None:
+    with open(log, "a") as file:
+        for descriptor in (1, 2):
+            os.dup2(file.fileno(), descriptor)
+    os.chdir(folder)
+    sys.path[:0] = map(str, path)
+    os.environ["PYTHONPATH"] = os.pathsep.join((*map(str, path), os.environ["PYTHONPATH"]))
+
+    for name in [name for name in sys.modules if name.startswith("worldreel")]:
+        del sys.modules[name]
+    sys.meta_path[:] = [finder for finder in sys.meta_path if not finder.__module__.startswith("worldreel")]
+    exec(script, {"__name__": "__main__"})
 
 
 def _main(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:

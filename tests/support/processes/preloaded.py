@@ -16,4 +16,5 @@ with heap.freeze_after_loading():
     from worldreel.train.run.monitoring import log
 
 torch.set_num_threads(1)
+os.fsync = lambda _: None  # as in pytest's own process
 log.Log.draw = lambda _: None  # as the fixture `without_plots` does
