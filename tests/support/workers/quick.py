@@ -13,13 +13,14 @@ from typing import Any
 
 import numpy as np
 
+from tests.support.workers import cached_cutting
 from tests.support.workers.wild import misbehave
 from worldreel.annotate.networks import sharing
 from worldreel.annotate.provenance import ReadEarlier
 from worldreel.pipelines.annotate import pools, worker
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.engine.ray_pool import RayPool
-from worldreel.pipelines.engine.tasks import Worker
+from worldreel.pipelines.engine.tasks import Task, Worker
 from worldreel.pipelines.engine.workers import calls
 from worldreel.pipelines.engine.workers.pool import LocalPool
 from worldreel.pipelines.recipes import AnnotateRecipe
@@ -32,6 +33,10 @@ ROOT = Path(__file__).resolve().parents[3]
 
 class QuickWorker(worker.TaskRunner):
     """The real worker with `Labels` in the annotators' place."""
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        with cached_cutting.enabled():
+            return super().__call__(task)
 
     def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labels":
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
