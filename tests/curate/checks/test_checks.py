@@ -158,7 +158,7 @@ def holes(clip: AnnotatedClip) -> AnnotatedClip:
     ],
 )
 def test_quality_check_fails_on_the_label_corruption_that_it_targets(check: str, change: Change) -> None:
-    outcome, reason = judge(measure.scores(change(ground_truth_clip("orbit"))))[check]
+    outcome, reason = judge(measure.scores(change(ground_truth_clip("orbit")), [check]))[check]
     assert outcome == "fail"
     assert reason.startswith(f"{check}: ")
 
@@ -186,7 +186,7 @@ def test_scene_flow_error_is_relative_to_the_speed_of_fast_objects(speed_px: flo
         motion=moves,
     )
 
-    assert measure.scores(clip)["sf_reproj_px"] == pytest.approx(score, rel=1e-3)
+    assert measure.scores(clip, ["scene_flow"])["sf_reproj_px"] == pytest.approx(score, rel=1e-3)
 
 
 def test_outlier_patch_score_detects_unmasked_objects_but_tolerates_tight_masks() -> None:

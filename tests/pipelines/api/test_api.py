@@ -23,6 +23,7 @@ from worldreel.shared.shards.selection import read_selection, write_selection
 ROOT = Path(__file__).resolve().parents[3]
 SMALL = [option.removeprefix("--set=") for option in command.SMALL]
 KNOWN_FOCAL = command.KNOWN_FOCAL.removeprefix("--set=")
+NO_PREVIEWS = "--set=report.previews=0"
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +33,7 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
     clips.append(scene.clip("handheld", frames=9, height=64, width=64, focal=70.0))
     clips.append(replace(clips[0], id="dropped", cameras=replace(clips[0].cameras, degenerate="poor_fit")))
     folder = shot.store(clips, tmp_path_factory.mktemp("api") / "out")
-    command.worldreel("curate", folder)
+    command.worldreel("curate", folder, NO_PREVIEWS)
     return folder
 
 
@@ -224,7 +225,7 @@ def test_loaders_return_a_mask_of_pixels_with_unknown_motion(tmp_path: Path) -> 
     unknown = ~clip.motion.dynamic & (np.arange(64) < 8)
     clips = [clip.with_(motion=replace(clip.motion, unknown=unknown)), scene.tiny("dolly")]
     folder = shot.store([*clips, scene.tiny("lateral").with_(motion=None)], tmp_path / "out")
-    command.worldreel("curate", folder, *(f"--set=checks.{name}=null" for name in Checks.model_fields))
+    command.worldreel("curate", folder, NO_PREVIEWS, *(f"--set=checks.{name}=null" for name in Checks.model_fields))
 
     for make in (worldreel.ClipDataset, worldreel.stream_clips):
         masks_by_id = {item["id"]: item["unknown"] for item in make(folder, labels=["dynamic"])}
@@ -236,11 +237,11 @@ def test_loaders_return_a_mask_of_pixels_with_unknown_motion(tmp_path: Path) -> 
 @pytest.mark.slow
 def test_loaders_raise_if_clips_were_relabeled_after_curation(annotated: Path, tmp_path: Path) -> None:
     folder = shutil.copytree(annotated / "data", tmp_path / "out")
-    command.worldreel("curate", folder)
+    command.worldreel("curate", folder, NO_PREVIEWS)
     dataset = worldreel.ClipDataset(folder)
     stream = worldreel.stream_clips(folder)
 
-    redo_options = "--inline", "--redo", *command.SMALL, command.KNOWN_FOCAL
+    redo_options = "--inline", "--redo", *command.SMALL, "--set=motion.max_speed_ratio=3"
     command.worldreel("annotate", annotated / "videos", folder, *redo_options)
 
     for use in (lambda: dataset[0], lambda: list(stream), lambda: worldreel.ClipDataset(folder)):

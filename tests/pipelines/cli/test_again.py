@@ -29,7 +29,8 @@ pytestmark = pytest.mark.usefixtures("without_plots")
 
 CUT = f"{KNOWN_FOCAL} --set=cut.frames=5 --set=cut.min_frames=5 --set=cut.fps=24 --set=cut.height=48 --set=cut.width=64"
 ANNOTATE = f"annotate list.csv TO --inline --recipe embedded {CUT}"
-CURATE = "curate TO --set=duplicates=null " + " ".join(f"--set=checks.{name}=null" for name in Checks.model_fields)
+NO_CHECKS = " ".join(f"--set=checks.{name}=null" for name in Checks.model_fields)
+CURATE = f"curate TO --set=duplicates=null --set=report.previews=0 {NO_CHECKS}"
 """It keeps every clip."""
 CONSUMERS = (
     "publish out TO",

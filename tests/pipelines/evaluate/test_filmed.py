@@ -163,7 +163,7 @@ def test_benchmark_writes_a_report_and_contact_sheets_for_videos_without_ground_
     annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = shutil.copytree(annotated / "data", tmp_path / "run")
-    command.worldreel("curate", run)
+    command.worldreel("curate", run, "--set=report.previews=0")
     monkeypatch.setattr(filmed_sheet, "CLIPS_PER_PAGE", 1)
 
     text = filmed_report.write(run, layouts.find(annotated / "videos"), tmp_path)
@@ -183,7 +183,7 @@ def test_benchmark_prints_changes_from_earlier_results_and_hides_held_out_record
     annotated: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run = shutil.copytree(annotated / "data", tmp_path / "run")
-    command.worldreel("curate", run)
+    command.worldreel("curate", run, "--set=report.previews=0")
     filmed_report.write(run, layouts.find(annotated / "videos"), tmp_path)
     earlier = json.loads((tmp_path / "results.json").read_text())
     earlier["clips"][0]["errors"]["coverage"] += 0.25

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.command import refusal
+from tests.support.command import refusal, worldreel
 from worldreel.shared.process import system
 
 PRELUDE = f"import os, sys, time, worldreel, {system.__name__} as system\n"
@@ -67,7 +67,7 @@ def test_macos_tells_a_running_lock_holder_from_a_dead_one(tmp_path: Path) -> No
 @pytest.mark.slow
 def test_clips_can_be_read_on_simulated_windows(annotated: Path, tmp_path: Path) -> None:
     dataset_folder = shutil.copytree(annotated / "data", tmp_path / "out")
-    run_on("macos", tmp_path, "worldreel.main()", "curate", dataset_folder, "--set=keep=flag")
+    worldreel("curate", dataset_folder, "--set=keep=flag", "--set=report.previews=0")
     code = """
 print([len(clip.rgb) for clip in worldreel.read_clips(sys.argv[1])])
 print(len(worldreel.ClipDataset(sys.argv[1], frames=5, size=(48, 64))[0]["rgb"]))
