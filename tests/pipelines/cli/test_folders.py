@@ -30,6 +30,7 @@ pytestmark = pytest.mark.usefixtures("without_plots")
 
 ROOT = Path(__file__).parents[3]
 TRAIN = shlex.join(ONE_STEP_EACH)
+ONE_CLIP = shlex.join((*SMALL, KNOWN_FOCAL, "--set=cut.max_clips_per_shot=1"))
 
 
 @dataclass(frozen=True)
@@ -45,7 +46,7 @@ class Writer:
 
 
 WRITERS = {
-    "annotation": Writer(f"annotate videos TO --inline --limit 1 {KNOWN_FOCAL} {shlex.join(SMALL)}", reads=None),
+    "annotation": Writer(f"annotate videos TO --inline --limit 1 {ONE_CLIP}", reads=None),
     "training": Writer(f"train out TO {TRAIN}"),
     "generation": Writer("generate run TO --image first.png --steps 1 --guidance 1", reads="run"),
     "publication": Writer("publish out TO"),
@@ -66,7 +67,7 @@ RELEASED = {"out": "annotation", "run": "training", "generated": "generation"}
 """The folders of a release, which have no record, and whose they are."""
 WITH_CLIPS = ("annotation", "generation", "publication", "repair")
 EDITORS = {
-    "curate TO --set keep=flag": (WITH_CLIPS, "selection.* report/*"),
+    "curate TO --set keep=flag --set report.previews=1": (WITH_CLIPS, "selection.* report/*"),
     "tools score TO": (WITH_CLIPS, "shards/*.parquet"),
     "tools embed TO --inline --set embedding.model=siglip": (WITH_CLIPS, "shards/*.parquet embedding.yaml"),
     "tools caption TO --inline SERVER": (WITH_CLIPS, "shards/*.parquet"),
