@@ -68,7 +68,8 @@ def add(checkout: Path) -> Path:
         def worldreel(*arguments: str, set_: tuple[str, ...] = ()) -> None:
             run("-m", "pipelines.cli", *arguments, set_=set_)
 
-        (work / "recipes.yaml").write_text(run("-c", RECIPES))
+        # Some recipes start from the included model, whose path would reveal where the checkout is.
+        (work / "recipes.yaml").write_text(run("-c", RECIPES).replace(f"{checkout}/", ""))
         worldreel("annotate", "videos", "out", "--recipe", "embedded", "--inline", set_=CLIP)
         worldreel("curate", "out", set_=tuple(f"checks.{name}=null" for name in CHECKS))
         worldreel("train", "out", "run", set_=TRAINING)

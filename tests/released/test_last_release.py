@@ -26,7 +26,7 @@ from worldreel.shared.shards import codecs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test does the work of all
 
-LAST_RELEASE = "ff3c33cd"
+LAST_RELEASE = "c9ccd00a"
 OLD, _, NEW = os.environ.get("WORLDREEL_COMPARE", LAST_RELEASE).partition("..")
 ABSENT = "absent"
 HERE = Path(__file__).parent

@@ -134,6 +134,9 @@ DOCUMENTED = {
         train.models.parts: build
         worldreel: decode
     """,
+    "c9ccd00": """
+        worldreel: Shot ShotFrame read_shots
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py

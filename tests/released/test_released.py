@@ -15,7 +15,19 @@ from worldreel.shared import shards
 
 HERE = Path(__file__).parent
 LOADERS = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
-OLDER = ("b531e8c", "71253f1", "4adf171", "aa97915", "53f2311", "2dfab80", "30c196c", "0aa322a", "27e8fa2", "808721d")
+OLDER = (
+    "b531e8c",
+    "71253f1",
+    "4adf171",
+    "aa97915",
+    "53f2311",
+    "2dfab80",
+    "30c196c",
+    "0aa322a",
+    "27e8fa2",
+    "808721d",
+    "ff3c33c",
+)
 """The releases that are left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
 
