@@ -1,11 +1,17 @@
-"""Small annotated folders on disk, shared by the trainer's tests."""
+"""What the trainer's tests share: small annotated folders on disk, and ways to spend less time on a run."""
 
 from pathlib import Path
 
 import pytest
+from torch.utils.data import DataLoader
 
-from tests.support.training import corpus
+from tests.support.processes import forked
+from tests.support.training import corpus, shortcuts
 from worldreel.train import loop
+from worldreel.train.data import reader
+from worldreel.train.run.callbacks.images import TargetsImage
+
+shortcuts.install()
 
 
 @pytest.fixture(scope="session")
@@ -39,3 +45,38 @@ def before_step(monkeypatch):
 def no_plots(request):
     if request.path.stem != "test_log":
         request.getfixturevalue("without_plots")
+
+
+@pytest.fixture(autouse=True)
+def no_repeated_targets_image(request, monkeypatch):
+    """Turns off `targets.png` for plain local runs on `root` and `small`, where it takes a sixth of the time.
+
+    The runs of module fixtures still draw these clips, and so does every run with other data or in a bucket.
+    """
+    shared = {str(request.getfixturevalue(name)) for name in ("root", "small") if name in request.fixturenames}
+    draw = TargetsImage.on_run_start
+
+    def draw_unless_repeated(callback):
+        is_plain = isinstance(callback.state.folder, Path) and not callback.state.record.recipe.unlabeled
+        if not (is_plain and shared.issuperset(callback.data.folders)):
+            draw(callback)
+
+    monkeypatch.setattr(TargetsImage, "on_run_start", draw_unless_repeated)
+
+
+@pytest.fixture(autouse=True)
+def no_count_of_decoder_flops(request, monkeypatch):
+    """Skips a count that takes a second for each size, except in the tests of base models, costs and reports."""
+    if request.path.parent.name not in ("bases", "costs", "preflight", "monitoring"):
+        monkeypatch.setattr("worldreel.train.step.costs.flops.decoder_forward", lambda *_: 1.0)
+
+
+@pytest.fixture
+def forked_workers(monkeypatch):
+    """Decoding workers that need not import torch, for tests that are not about their start."""
+
+    def loader(samples, **options):
+        context = forked.CONTEXT if options.get("num_workers") else None
+        return DataLoader(samples, **options | {"multiprocessing_context": context})
+
+    monkeypatch.setattr(reader, "DataLoader", loader)

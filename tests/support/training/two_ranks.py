@@ -70,13 +70,14 @@ def main(root: str, damaged: str, folder: str) -> None:
     """Runs every scenario as one of the two ranks, and leaves the results in `folder` for the tests to check."""
     heap.keep()
     with heap.freeze_after_loading():
-        from tests.support.training import runs
+        from tests.support.training import runs, shortcuts
         from worldreel.train import loop
         from worldreel.train.data import reader
         from worldreel.train.encoding import latents
         from worldreel.train.run.callbacks import previews
         from worldreel.train.run.monitoring import log
         from worldreel.train.step import parallel
+        from worldreel.train.step.costs import flops
 
     def fail(recipe, name):
         try:
@@ -105,8 +106,10 @@ def main(root: str, damaged: str, folder: str) -> None:
         return plain(self, item)
 
     torch.set_num_threads(1)
+    shortcuts.install()
     previews.NUM_STEPS = 1
     log.Log.draw = lambda _: None
+    flops.decoder_forward = lambda *_: 1.0  # only the logged speed needs it, and counting takes a second
     os.fsync = lambda _: None
     with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port
         for name in [name for name in ranks.RECIPES if name != "odd"]:

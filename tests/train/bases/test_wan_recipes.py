@@ -8,7 +8,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from tests.support.command import worldreel
-from tests.support.training import corpus, runs, tiny_bases
+from tests.support.training import corpus, runs, shortcuts, tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.shared import shards
 from worldreel.train import bases, loop
@@ -82,7 +82,10 @@ def test_dry_run_forecasts_plausible_gpu_memory_for_full_size_wan(small, tmp_pat
     base = tiny_bases.write_published_configs(name, tmp_path / "base")
     recipe = recipes.train_recipe(name, [f"model.base={base}", "reading.workers=0"])
 
-    report = dry_run.report(recipe, str(small), str(tmp_path / "run"), 8, selection_of_shape(small, *PUBLISHED[name]))
+    with shortcuts.CachedShapes():
+        report = dry_run.report(
+            recipe, str(small), str(tmp_path / "run"), 8, selection_of_shape(small, *PUBLISHED[name])
+        )
 
     num_parameters = {"wan-2.1": 16.4e9, "wan-2.2": 5.0e9}[name]
     gib = int(re.findall(r"(?i)memory\D+(\d+) GiB", str(report))[0])

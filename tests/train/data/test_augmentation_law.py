@@ -96,6 +96,7 @@ WAYS = {
 }
 
 
+@pytest.mark.usefixtures("forked_workers")
 @pytest.mark.parametrize("way", slow_except(list(WAYS), "memory"))
 def test_augmented_samples_do_not_depend_on_caching_workers_ranks_or_resuming(root, stream, by_hand, way):
     config, loader_options = WAYS[way]

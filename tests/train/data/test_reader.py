@@ -15,10 +15,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import torch
-from torch.utils.data import DataLoader
 
 from tests.support import scene
-from tests.support.processes import forked
 from worldreel.shared import files, shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.labels.pixel_filter import PixelFilter
@@ -153,7 +151,7 @@ def test_global_batch_does_not_depend_on_world_size_or_micro_batch_size(root, wo
 
 
 @pytest.mark.slow
-def test_worker_processes_yield_the_same_samples_as_in_process_loading(root):
+def test_worker_processes_yield_the_same_samples_as_in_process_loading(root, forked_workers):
     """Loading starts within the first of three epochs, and no sample may be lost at an epoch's end."""
     stream = Stream(root, seed=5, batch=2, sizes=[SHORT], splits=ALL)
     in_process = collect_samples(reader.batches(samples(root, stream, first=1, last=9)))
@@ -348,16 +346,6 @@ class Unsendable(reader.Samples):
 
     def __getitem__(self, item):
         return threading.Lock()
-
-
-@pytest.fixture
-def forked_workers(monkeypatch):
-    """Decoding workers that need not import torch, for tests that are not about their start."""
-
-    def loader(samples, **options):
-        return DataLoader(samples, **options | {"multiprocessing_context": forked.CONTEXT})
-
-    monkeypatch.setattr(reader, "DataLoader", loader)
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ import json
 import shutil
 import subprocess
 import sys
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import numpy as np
@@ -34,6 +34,7 @@ def with_options(*options: str) -> TrainRecipe:
     return config.load(TrainRecipe, RECIPE, options)
 
 
+@cache
 def generate_with_diffusers(model: Path) -> np.ndarray:
     pipeline = DiffusionPipeline.from_pretrained(str(model), trust_remote_code=True)
     pipeline.set_progress_bar_config(disable=True)

@@ -2,10 +2,9 @@
 
 import pytest
 import torch
-from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from tests.support.training import tiny_bases
+from tests.support.training import shortcuts, tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.train.generate import placement
 from worldreel.train.models import dpt, world_model
@@ -19,7 +18,7 @@ USABLE_BYTES = 70 * 2**30
 """An 80 GB card has 79 GiB. The rest is left for CUDA itself, the workspaces of kernels and fragmentation."""
 
 
-class CudaLimits(TorchDispatchMode):
+class CudaLimits(shortcuts.CachedShapes):
     """Records operators that exceed 32-bit indices or the grid of an attention kernel.
 
     Only some kernels have these limits, but which ones depends on the version of torch.
@@ -30,7 +29,7 @@ class CudaLimits(TorchDispatchMode):
         self.refused = set()
 
     def __torch_dispatch__(self, operator, types, args=(), kwargs=None):
-        result = operator(*args, **(kwargs or {}))
+        result = super().__torch_dispatch__(operator, types, args, kwargs)
         for tensor in filter(torch.is_tensor, tree_leaves(result)):
             exceeds_grid = parallel.ATTENTION in operator.__name__ and max(tensor.shape[:2], default=0) > 65_535
             if tensor.numel() >= 2**31 or exceeds_grid:
