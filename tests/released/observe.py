@@ -1,13 +1,11 @@
 """Does the work of test_last_release.py with whichever worldreel it imports, and writes what it saw as JSON.
 
-python observe.py begin RESULT      # in the folder that test_last_release.py has prepared
-python observe.py continue RESULT   # afterwards, in the same folder
+`main` runs in the folder that test_last_release.py has prepared: first in the role `begin`, and then in `continue`.
 
 It must work with the last release too, so it uses the command line and little else.
 """
 
 import dataclasses
-import gc
 import hashlib
 import inspect
 import json
@@ -262,8 +260,6 @@ def list_names() -> dict[str, list[str]]:
 
 
 def main(role: str, result: str) -> None:
-    gc.freeze()  # the collector would search the million objects of torch and diffusers again and again
-    gc.set_threshold(10_000)
     seen: dict[str, Any] = {"code": str(Path(worldreel.__file__).parent), "names": list_names()}
     seen["folders"] = observe_folders(begins=role == "begin")
     if role == "begin":
@@ -276,7 +272,3 @@ def main(role: str, result: str) -> None:
     seen["verdicts"] = observe_cases(cases["verdicts"], observe_verdicts)
     seen["train"] = observe_cases(cases["train"], observe_train)
     Path(result).write_text(json.dumps(seen))
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

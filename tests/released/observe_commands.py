@@ -1,7 +1,6 @@
 """Records what `export`, `generate`, `remove`, `publish` and the example plug-ins do, for test_last_release.py.
 
-python observe_commands.py begin RESULT      # with the release, after `observe.py`
-python observe_commands.py continue RESULT   # afterwards, with the present code
+After `observe.py`, the release runs `main` in the role `begin`, and then the present code runs it in `continue`.
 
 Each version writes new results into the folder that is named after its role. The present code also repeats the commands
 on the release's results, in `begin`. The plug-ins are installed throughout, so they must not disturb any command.
@@ -12,7 +11,6 @@ import json
 import os
 import re
 import shutil
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -132,6 +130,7 @@ def observe_plugins(role: str) -> dict[str, Any]:
     installed = read("plugins.yaml")
     losses = installed["worldreel.losses"]
     options = [f"phases.0.stage.decoding.{name}.weight=0.5" for name in losses]
+    options += [f"phases.{index}.steps=3" for index in range(3)]
     options += [f"model.conditions.{name}={{}}" for name in installed.get("worldreel.conditions", ())]
     options += [f"augmentations.{name}={{}}" for name in installed.get("worldreel.augmentations", ())]
     status = run("train", "data", f"{role}/run", "--recipe=train.yaml", *(f"--set={option}" for option in options))
@@ -151,7 +150,3 @@ def main(role: str, result: str) -> None:
     for observe in (observe_export, observe_generate, observe_remove, observe_publish, observe_cuts, observe_plugins):
         seen |= observe(role)
     Path(result).write_text(json.dumps({"code": str(Path(cli.__file__).parents[2]), "commands": seen}))
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

@@ -22,6 +22,7 @@ import worldreel
 from tests.released import command_inputs
 from tests.support import scene
 from tests.support.curation import row
+from tests.support.training import reimported
 from worldreel.shared.shards import codecs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test does the work of all
@@ -74,7 +75,8 @@ def write_inputs(work: Path, release: Path) -> None:
         "batch": 1,
         "sizes": [{"frames": 9, "height": 32, "width": 48}],
         "splits": ["train", "validation", "test"],
-        "phases": [{"stage": {"kind": kind}, "steps": 3} for kind in ("decoder", "generator", "joint")],
+        # Both versions together stop before the end of the first phase, where the weights are checked at length.
+        "phases": [{"stage": {"kind": kind}, "steps": 5} for kind in ("decoder", "generator", "joint")],
         "reading": {"workers": 0},
         "logging": {"tensorboard": False, "validate_every": 0},
         "preflight": False,
@@ -101,12 +103,8 @@ def write_inputs(work: Path, release: Path) -> None:
 
 def observe(script: str, role: str, code: Path, work: Path) -> None:
     """Runs a script of this folder with one version of worldreel, and with the plug-ins once they are installed."""
-    path = os.pathsep.join(map(str, (code, HERE, work / "site")))
-    settings = {"PYTHONPATH": path, "PYTHONSAFEPATH": "1", "OMP_NUM_THREADS": "1"}
     result = work / f"{script}-{role}.json"
-    command = [sys.executable, HERE / f"{script}.py", role, result]
-    process = subprocess.run(command, cwd=work, env=os.environ | settings, capture_output=True, text=True, check=False)
-    assert process.returncode == 0, process.stderr[-4000:]
+    reimported.run(script, role, str(result), path=(code, HERE, work / "site"), folder=work)
     assert Path(json.loads(result.read_text())["code"]) == code
 
 

@@ -2,6 +2,7 @@
 
 import shutil
 import tarfile
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -46,13 +47,14 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 def test_options_of_earlier_releases_load_from_files_and_as_overrides(release: Path) -> None:
-    for command, stored in yaml.safe_load((release / "recipes.yaml").read_text()).items():
+    dump = partial(yaml.dump, Dumper=yaml.CSafeDumper)
+    for command, stored in yaml.load((release / "recipes.yaml").read_text(), yaml.CSafeLoader).items():
         for name, recipe in stored.items():
             saved = release / f"{command}-{name}.yaml"
-            saved.write_text(yaml.safe_dump(recipe))
+            saved.write_text(dump(recipe))
             LOADERS[command](str(saved), [])
             LOADERS[command](
-                name, [f"{path}={yaml.safe_dump(value, default_flow_style=True)}" for path, value in _options(recipe)]
+                name, [f"{path}={dump(value, default_flow_style=True)}" for path, value in _options(recipe)]
             )
 
 

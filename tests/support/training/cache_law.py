@@ -1,21 +1,45 @@
 """Trains built-in recipes with and without a latent cache, for `tests/train/data/test_cache_law.py`.
 
-It runs as a script, because worldreel looks for plug-ins when it is imported.
+It runs in a process of its own, because worldreel looks for plug-ins when it is imported.
 """
 
-import os
-import sys
+from functools import cache, partialmethod
 from pathlib import Path
 
 from tests.support.training import corpus, tiny_bases
 from worldreel.pipelines import recipes
-from worldreel.shared.process import heap
+from worldreel.shared import config
 from worldreel.train import loop
-from worldreel.train.config import SIZES, Conditions, Size, TrainRecipe
+from worldreel.train.config import SIZES, Conditions, DecoderConfig, ModelConfig, Size, TrainRecipe
+from worldreel.train.experiments.bases import patch_vae, rooms, small
+from worldreel.train.experiments.renderer import geometry_head, network
 from worldreel.train.models import origin, world_model
 from worldreel.train.run.monitoring import first_samples, log
+from worldreel.train.step.costs import flops
 
 TINY_BASES = {"paper": "cogvideox", "wan-2.1": "wan-2.1", "wan-2.2": "wan-2.2"}
+
+
+def shrink_networks() -> None:
+    """Narrows the networks whose size no option sets. Writing and hashing their weights would take most of the time."""
+    for base in (rooms.Rooms, rooms.Rooms2):
+        base.shape = base.shape | small.SHAPES["tiny"]
+    patch_vae.PatchVAE.__init__ = partialmethod(
+        patch_vae.PatchVAE.__init__, width=32, encoder_blocks=1, decoder_blocks=1
+    )
+    geometry_head.WIDTHS = network.WIDTHS = (16, 16, 32)
+
+
+def shrink_decoder(decoder: DecoderConfig) -> DecoderConfig:
+    return SIZES["tiny"].changed(motion_branch=min(32, decoder.motion_branch))
+
+
+@cache
+def write_tiny_copy(trained: Path, folder: Path) -> str:
+    """Saves a model that has the options of a trained one, but tiny networks with random weights."""
+    model = config.load(ModelConfig, trained / "model.yaml")
+    world_model.build(model.changed(decoder=shrink_decoder(model.decoder_config))).save(folder)
+    return str(folder)
 
 
 def shrink(name: str, folder: Path) -> TrainRecipe:
@@ -25,15 +49,16 @@ def shrink(name: str, folder: Path) -> TrainRecipe:
     """
     recipe = recipes.train_recipe(name, [])
     model = recipe.model
-    if not Path(model.base).is_dir():  # the decoder of a trained base cannot change
-        model = model.changed(decoder=SIZES["tiny"].changed(motion_branch=min(32, model.decoder_config.motion_branch)))
-    if name in TINY_BASES:
+    if Path(model.base).is_dir():
+        model = origin.inherit(recipe).model
+        model = model.changed(base=write_tiny_copy(Path(model.base), folder.with_name("included")))
+    elif name in TINY_BASES:
         model = model.changed(base=str(tiny_bases.write(TINY_BASES[name], folder / "published")))
     elif model.base in ("small", "medium"):
         model = model.changed(base="tiny")
 
     return recipe.changed(
-        model=model,
+        model=model.changed(decoder=shrink_decoder(model.decoder_config)),
         batch=2,
         mixture=None,
         sizes=(Size(frames=8 * model.detail + 1, height=32 * model.detail, width=32 * model.detail),),
@@ -58,8 +83,9 @@ def main(folder: Path, cases: list[str]) -> None:
 
     A case is a recipe's name and the names of its conditioning inputs, joined with plus signs.
     """
-    log.Log.draw = first_samples.write = os.fsync = lambda *_, **__: None
-    heap.keep()
+    log.Log.draw = first_samples.write = lambda *_, **__: None
+    flops.decoder_forward = lambda *_: 1.0  # only the logged speed needs it, and counting takes a second
+    shrink_networks()
     datasets = {
         frames: corpus.write(
             folder / f"data-{frames}", frames=frames, height=32, width=32, weight=lambda row: float(row in (2, 3))
@@ -73,7 +99,3 @@ def main(folder: Path, cases: list[str]) -> None:
         dataset = str(datasets[recipe.sizes[0].frames])
         loop.train(recipe.changed(latent_cache=""), dataset, str(folder / case / "plain"))
         loop.train(recipe.changed(latent_cache="latents"), dataset, str(folder / case / "cached"))
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]), sys.argv[2:])

@@ -1,15 +1,12 @@
 """A latent cache never changes the weights. The expected weights are those of the same run without a cache."""
 
 import hashlib
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.support.training import runs
+from tests.support.training import reimported, runs
 from worldreel.pipelines import recipes, upgrade
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]  # the first test trains for all
@@ -41,10 +38,8 @@ def trained_cases(tmp_path_factory):
     (package / "entry_points.txt").write_text(ENTRY_POINTS)
     (folder / "site" / "key_activity.py").write_text(PLUGIN)
 
-    path = os.pathsep.join(map(str, (folder / "site", ROOT / "examples" / "plugins", ROOT)))
-    command = [sys.executable, "-m", "tests.support.training.cache_law", folder, *CASES]
-    process = subprocess.run(command, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
-    assert process.returncode == 0, process.stderr[-5000:]
+    path = folder / "site", ROOT / "examples" / "plugins"
+    reimported.run("tests.support.training.cache_law", folder, CASES, path=path, folder=folder)
     return folder
 
 
