@@ -122,9 +122,10 @@ class Plan:
 
         Raises InputError if a required label has no producer.
         """
+        outputs = [(stage, self.outputs(stage)) for stage in self.stages]
 
         def producers(label: str, consumer: Stage) -> list[Stage]:
-            return [other for other in self.stages if other is not consumer and label in self.outputs(other)]
+            return [other for other, labels in outputs if other is not consumer and label in labels]
 
         dependencies: dict[Stage, list[Stage]] = {stage: [] for stage in self.stages}
         for stage in self.stages:
