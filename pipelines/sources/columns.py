@@ -191,6 +191,8 @@ def read_number(row: tables.Row, column: str, units: str) -> float | None:
         return None
 
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value
+    if units not in ("ms", "frames") and tables.GROUPED_MILLIONS.search(str(cell)):  # only these reach a million
+        raise InputError(f"{row.where}: column {column} holds {value!r}, expected a number")
     number = tables.Row(where=row.where, cells={column: cell}, decimal_comma=row.decimal_comma).number(column)
     if math.isinf(number):
         raise InputError(f"{row.where}: column {column} holds {value!r}, expected a number")

@@ -215,8 +215,6 @@ def _read_seconds(row: tables.Row, column: str) -> float | None:
         return value.total_seconds()
     if _CLOCK.fullmatch(str(value).strip()):
         return parse_clock(str(value))
-    if tables.GROUPED_MILLIONS.search(str(value)):
-        raise InputError(f"{row.where}: column {column} holds {value!r}, expected seconds or h:mm:ss")
     try:
         return read_number(row, column, "s|sec")
     except InputError as error:
