@@ -1,6 +1,7 @@
 """What all tests share: one thread each, a run and a model that are made once, and a server that speaks S3."""
 
 import fcntl
+import functools
 import gc
 import os
 import shutil
@@ -13,6 +14,7 @@ from pathlib import Path
 import cv2
 import pytest
 import torch
+import typer
 
 from tests.support import ray_home, type_checks
 from tests.support.servers import minio
@@ -22,6 +24,8 @@ torch.set_num_threads(1)
 cv2.setNumThreads(1)
 type_checks.install()
 ray_home.enter()
+# Typer would build the whole command line again for each command that a test runs
+typer.main.get_command = functools.cache(typer.main.get_command)
 # only a loss of power shows whether a file has reached the disk, and syncing takes a third of the time of a small run
 os.fsync = lambda fd: None
 # Ray reads its token once a process, and writes one where there is none: all tests of a process have to share one
@@ -119,6 +123,23 @@ def kept_memory() -> Iterator[None]:
     heap.keep()
     yield
     heap.release()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def cached_histograms() -> None:
+    """Draws each histogram of the report only once, because many tests curate the same clips, and it takes seconds."""
+    from worldreel.curate.report import histograms
+
+    draw = histograms._draw_histogram
+    drawn = {}
+
+    def draw_once(values, thresholds):
+        key = (values.tobytes(), repr(thresholds))
+        if key not in drawn:
+            drawn[key] = draw(values, thresholds)
+        return drawn[key]
+
+    histograms._draw_histogram = draw_once
 
 
 @pytest.fixture

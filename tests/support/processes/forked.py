@@ -63,6 +63,12 @@ def _execute(script: str, folder: Path, path: Sequence[Path], log: str) -> None:
     with open(log, "a") as file:
         for descriptor in (1, 2):
             os.dup2(file.fileno(), descriptor)
+    start_afresh(folder, path)
+    exec(script, {"__name__": "__main__"})
+
+
+def start_afresh(folder: Path, path: Sequence[Path]) -> None:
+    """Makes a forked process work in `folder`, and import worldreel anew with `path` at the start of Python's path."""
     os.chdir(folder)
     sys.path[:0] = map(str, path)
     os.environ["PYTHONPATH"] = os.pathsep.join((*map(str, path), os.environ["PYTHONPATH"]))
@@ -70,7 +76,6 @@ def _execute(script: str, folder: Path, path: Sequence[Path], log: str) -> None:
     for name in [name for name in sys.modules if name.startswith("worldreel")]:
         del sys.modules[name]
     sys.meta_path[:] = [finder for finder in sys.meta_path if not finder.__module__.startswith("worldreel")]
-    exec(script, {"__name__": "__main__"})
 
 
 def _main(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:
