@@ -99,7 +99,7 @@ def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOu
     """Loads the results that can be reused when a clip is labeled again, and returns them by labeling stage.
 
     A stage's result is reused if its current cache key, in `keys`, equals the key that was stored with the clip.
-    Releases up to 53f2311 stored no keys, so nothing is reused from their clips.
+    Releases up to 0.2.998 stored no keys, so nothing is reused from their clips.
     """
     provenance = read(()).provenance
     unchanged = {

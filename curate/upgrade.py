@@ -97,7 +97,7 @@ class FormerHeldOut(Check):
 def convert_recipe(options: Any) -> Any:
     """Migrates the quality thresholds of an old curation recipe, so that they keep the effect they had.
 
-    This concerns only recipes saved by release 0aa322a, in which `flag_above` had a different meaning for some scores.
+    This concerns only recipes saved by release 0.2.1363, in which `flag_above` had a different meaning for some scores.
     Other recipes are returned unchanged.
     """
     # Only that release wrote `pixels.soft_weights` together with exactly four thresholds for the affected scores.

@@ -17,18 +17,18 @@ if __name__ == "train":  # imported by its old name, from the root of a checkout
     worldreel_old_imports.redirect(__name__)
 
 OLD_MODEL_OPTIONS = {
-    "learned_positions": "",  # b531e8c
-    "painter": "renderer",  # 4adf171
+    "learned_positions": "",  # 0.1.0
+    "painter": "renderer",  # 0.2.730
 }
 """Options of a model in earlier releases, and what replaces them (see `shared.old_names`)."""
 OLD_RECIPE_OPTIONS = {
-    # b531e8c
+    # 0.1.0
     "foreign": "unlabeled",
     "parallel.recompute": "parallel.activation_checkpointing",
     "parallel.sequence": "parallel.sequence_parallel",
     # the same threshold in today's unit
     "phases.*.stage.decoding.cameras.huber_delta=0.1": "phases.*.stage.decoding.cameras.huber_delta=1.0",
-    # 4adf171
+    # 0.2.730
     "phases.*.stage.kind=painter": "phases.*.stage.kind=renderer",
     "phases.*.stage.ways_weight": "phases.*.stage.track_weight",
     "phases.*.stage.outline_weight": "phases.*.stage.mask_weight",

@@ -69,7 +69,7 @@ class Video:
         return max(2 / self.fps, 0.1)
 
     def without_lost(self) -> "Video":
-        """Drops the damaged frames and renumbers the others, which is how releases up to 30c196c counted frames."""
+        """Drops the damaged frames and renumbers the others, which is how releases up to 0.2.1253 counted frames."""
         count = self.num_frames - len(self.lost)
         pts = self.pts[:count] if self.sequential else np.delete(self.pts, list(self.lost))
         return replace(self, num_frames=count, pts=pts, lost=())

@@ -57,7 +57,7 @@ def check(model: Path, entries: Collection[str] = LOADED) -> None:
         if pattern.partition("/")[0] in entries and not any(path.is_file() for path in model.glob(pattern)):
             raise InputError(f"{model / pattern}: is missing, so the model is incomplete; {_ADVICE}")
 
-    # Release 27e8fa2 wrote checksums but did not enforce them. Its models lack `strict`, and only get a warning.
+    # Release 0.2.1475 wrote checksums but did not enforce them. Its models lack `strict`, and only get a warning.
     for entry in entries:
         for path in sorted([model / entry, *model.glob(f"{entry}/[!.]*")]):
             if path.is_file():

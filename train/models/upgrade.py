@@ -16,7 +16,7 @@ from .dpt import TemporalDPT, build_sky_head
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
 SKY_HEAD = "heads.tasks.sky."
 PLAIN_SCENE_FLOW_HEAD = {"heads.tasks.scene_flow.leak": 0.0, "heads.tasks.scene_flow.unit": 1.0}
-"""The buffer values with which `SceneFlowHead` equals the plain head of the releases up to 0aa322a."""
+"""The buffer values with which `SceneFlowHead` equals the plain head of the releases up to 0.2.1363."""
 _RENDERER_NAMES = {
     "join.": "blend.",
     "surveyor.picture.": "geometry_head.image_encoder.",
@@ -32,7 +32,7 @@ _RENDERER_NAMES = {
 
 
 def renderer_folder(model: Path) -> Path:
-    """Returns the folder of a model's renderer, which release 4adf171 called `painter`."""
+    """Returns the folder of a model's renderer, which release 0.2.730 called `painter`."""
     return model / ("painter" if (model / "painter").is_dir() else "renderer")
 
 
@@ -48,7 +48,7 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
     """Converts the state dict of an earlier release's decoder to the current layout, preserving its output.
 
     The old camera head predicted the pose encoding directly. The current one predicts the offset from a camera at rest,
-    in units of `pose.SPREAD`, and has two more linear layers, which are set to 0. Decoders up to 30c196c also get an
+    in units of `pose.SPREAD`, and has two more linear layers, which are set to 0. Decoders up to 0.2.1253 also get an
     untrained sky head. Current weights are returned unchanged.
     """
     with torch.device("cpu"):
@@ -71,13 +71,13 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
 
 
 def has_old_layout(folder: Path) -> bool:
-    """Checks whether a saved model is from release b531e8c or lacks its text encoder, and so must be saved anew."""
+    """Checks whether a saved model is from release 0.1.0 or lacks its text encoder, and so must be saved anew."""
     options = (folder / "model.yaml").read_text()
     return "learned_positions" in options or "kind: cached" in options
 
 
 def infer_text_options(model: ModelConfig) -> TextConfig:
-    """Infers which text encoder wrote an embedding cache. Releases up to 30c196c did not record that."""
+    """Infers which text encoder wrote an embedding cache. Releases up to 0.2.1253 did not record that."""
     embedding = CachedText(Path(model.text.folder))([""])[0]
     trained = origin.find(model.base)
     if trained and trained[1].text.kind != "cached":

@@ -388,7 +388,7 @@ def load(folder: Path) -> Models:
     """Loads a model that `Models.save` wrote. Raises InputError if one of its files is missing or damaged."""
     integrity.check(folder)
     config = configs.load(ModelConfig, folder / "model.yaml")
-    return _build(config, folder, (folder, config)).with_text_encoder()  # releases up to 30c196c saved none
+    return _build(config, folder, (folder, config)).with_text_encoder()  # releases up to 0.2.1253 saved none
 
 
 def _load_decoder(folder: Path, base: Base, with_branch: DecoderConfig | None) -> TemporalDPT:

@@ -41,7 +41,7 @@ class Command(BaseModel):
 
     outs: list[str]
     places: list[str] = []
-    """The dataset folders as absolute paths without links. Release 30c196c stored none."""
+    """The dataset folders as absolute paths without links. Release 0.2.1253 stored none."""
     recipe: str
     """The name of a built-in recipe, or a hash of the options in a file or in a Python object."""
     options: list[str] = []
@@ -261,7 +261,7 @@ class Request:
         if last_rewind := self._read_last_rewind():
             return not self.command.repeats(last_rewind)
 
-        # Release 2dfab80 recorded only the step, in its checkpoints.
+        # Release 0.2.1098 recorded only the step, in its checkpoints.
         saved_checkpoints = checkpoints.list_committed(self.run / "checkpoints")
         if saved_checkpoints:
             with suppress(InputError):

@@ -72,7 +72,7 @@ def fill_missing(name: str, tensor: Tensor) -> None:
 def add_training_history(state: dict[str, Any], run_folder: AnyPath) -> dict[str, Any]:
     """Adds the list of trained phases to the metadata of a checkpoint that is too old to have one.
 
-    Releases up to 53f2311 did not store it, so it is reconstructed from the recipe and the run's event log.
+    Releases up to 0.2.998 did not store it, so it is reconstructed from the recipe and the run's event log.
     """
     events = log.read(run_folder / "events.jsonl")
     skipped = {int(event["step"]) for event in events if event["event"] == "spike_skipped"}
@@ -110,7 +110,7 @@ def are_same_folders(absolute_folders: list[str], stored_folders: list[str]) -> 
 
 def find_users_files(model: Path, metadata: dict[str, Any], names: Sequence[str]) -> list[str]:
     """Returns those of a model's files that were added or edited after an export that stored no checksums."""
-    # Releases up to 0aa322a stored no checksums, and the first ones no names, but all wrote training.json last.
+    # Releases up to 0.2.1363 stored no checksums, and the first ones no names, but all wrote training.json last.
     written_ns = (model / TRAINING).stat().st_mtime_ns
     entries = metadata.get("entries") or os.listdir(model)
 
@@ -135,7 +135,7 @@ def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: Worl
 
 
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:
-    """Reads a legacy checkpoint, which release b531e8c wrote with `torch.distributed.checkpoint`.
+    """Reads a legacy checkpoint, which release 0.1.0 wrote with `torch.distributed.checkpoint`.
 
     Returns its tensors and its metadata, both converted to the current format, or None for any other checkpoint.
     """

@@ -39,7 +39,7 @@ _PATTERNS = {"base": (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, "adapters/*"
 
 
 def read(run_folder: AnyPath) -> Pins:
-    """Reads the versions of the pretrained weights at the run's last start. Releases up to 2dfab80 saved none."""
+    """Reads the versions of the pretrained weights at the run's last start. Releases up to 0.2.1098 saved none."""
     return json.loads((run_folder / _PINS).read_text()) if (run_folder / _PINS).exists() else {}
 
 

@@ -102,7 +102,7 @@ class TrainingHistory(BaseModel):
     pins: dict[str, str] = {}
     """The fingerprint or the revision of the base, see `train.run.checkpoint.pins`."""
     ancestry: Ancestry | None = None
-    """See `train.run.checkpoint.lineage`. Records of the releases up to 30c196c have neither this nor `licences`."""
+    """See `train.run.checkpoint.lineage`. Records of the releases up to 0.2.1253 have neither this nor `licences`."""
     licences: dict[str, list[LicensedClips]] = {}
     """The licences of the data, for each selection that the run has had."""
     licences_of: str = ""
@@ -112,11 +112,11 @@ class TrainingHistory(BaseModel):
     outputs: list[str] = []
     """How the decoder of a finished run compares with trivial predictions, in words."""
     back_to: int | None = None
-    """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
+    """The step that a run of release 0.2.1098 last went back to. Later releases record the whole request."""
     base_replaces_defaults: bool = True
-    """True for a run of a release up to 27e8fa2, whose base model replaced options that were set to their default."""
+    """True for a run of a release up to 0.2.1475, whose base model replaced options that were set to their default."""
     encodes_whole_batches: bool = True
-    """True for a run that a release up to ff3c33cd started; see `Models.encodes_whole_batches`."""
+    """True for a run that a release up to 0.2.1728 started; see `Models.encodes_whole_batches`."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Starts a new range of steps in the history. `data` and `changes` describe its datasets and new options."""
@@ -145,7 +145,7 @@ def read_model(folder: AnyPath) -> TrainingHistory:
     """Reads the training history from a model's training.json. Raises InputError if it is missing or damaged."""
     state = tables.read_json(str(folder / TRAINING))
     run_folder = folder.parent
-    if "recipe" not in state:  # up to 53f2311, a model had only its step
+    if "recipe" not in state:  # up to 0.2.998, a model had only its step
         with suppress(InputError):
             return of_checkpoint(run_folder / "checkpoints" / f"{state['step']:08d}")
         state["recipe"] = run_folder / "recipe.yaml"

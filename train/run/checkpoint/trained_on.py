@@ -33,7 +33,7 @@ SCHEMA = pa.schema([("run", pa.int32()), *((name, pa.string()) for name in _TEXT
 def read(run_folder: AnyPath) -> pa.Table:
     """Reads the list of clips that a run's model may have been trained on, including in earlier runs that it builds on.
 
-    The table is empty if the file is missing, which releases up to commit 0aa322a did not write. Raises InputError if
+    The table is empty if the file is missing, which releases up to 0.2.1363 did not write. Raises InputError if
     the file is damaged.
     """
     path = run_folder / FILE_NAME
