@@ -189,9 +189,3 @@ def test_a_list_without_a_usable_row_is_refused_before_anything_is_written(folde
     with pytest.raises(InputError, match=r"list\.csv: no file was found for 1,?500 rows"):
         run_annotate(folder / "list.csv", folder / "out")
     assert not (folder / "out").exists()
-
-
-def test_focal_length_whose_decimals_a_spreadsheet_has_mangled_is_refused(folder: Path) -> None:
-    (folder / "list.csv").write_text("video;fx\na.mp4;1.012.345\nb.mp4;1012.345\n")
-
-    assert list(read_source(folder / "list.csv")[0]) == ["b"]

@@ -218,3 +218,9 @@ def test_range_in_milliseconds_is_refused_only_if_its_separators_disagree(folder
 
     assert [(entry.start, entry.end) for entry in listing] == [(0, 0.833333), (1200, 1300)]
     assert "900,000 to 1,300,000 is ambiguous" in listing.left_out.main_problem
+
+
+def test_focal_length_whose_decimals_a_spreadsheet_has_mangled_is_refused(folder: Path) -> None:
+    (folder / "list.csv").write_text("video;fx\na.mp4;1.012.345\nb.mp4;1012.345\n")
+
+    assert list(read_source(folder / "list.csv")[0]) == ["b"]
