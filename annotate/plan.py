@@ -133,8 +133,7 @@ class Plan:
                 if not any(label in other.provides for other in producers(label, stage)):
                     raise InputError(
                         f"The stage {stage} requires {label}, which no stage provides. "
-                        "Add an annotator for that label to the "
-                        "recipe."
+                        "Add an annotator for that label to the recipe."
                     )
                 dependencies[stage] += producers(label, stage)
 
@@ -170,9 +169,8 @@ def _drop_unneeded_fallbacks(stages: list[Stage]) -> Iterator[Stage]:
             other = owners.setdefault(name, stage)
             if other is not stage:
                 raise InputError(
-                    f"The stages {other} and {stage} both provide {name}, "
-                    "but a label can have only one source. Change the"
-                    " option `kind` of one of them."
+                    f"The stages {other} and {stage} both provide {name}, but a label can have only one source. "
+                    "Change the option `kind` of one of them."
                 )
         yield stage
 

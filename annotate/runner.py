@@ -83,8 +83,7 @@ class Runner:
                 name = next(iter(duplicates))
                 raise InputError(
                     f"{clip.id}: {stage} gave the score {name}, which exists already. "
-                    "Give the score another name in your "
-                    "annotator."
+                    "Give the score another name in your annotator."
                 )
             all_labels |= result.labels
 

@@ -124,9 +124,9 @@ def _select(
             if not summary.found:
                 raise InputError(f"{dataset_folder}: holds no clips: run `worldreel annotate` first")
             raise InputError(
-                f"{dataset_folder}: annotated none of the {summary.found} clips "
-                f"that it found ({summary.not_annotated}); "
-                "there is nothing to curate. Fix that cause, and run `worldreel annotate` again"
+                f"{dataset_folder}: annotated none of the {summary.found} clips that it found "
+                f"({summary.not_annotated}); there is nothing to curate. "
+                "Fix that cause, and run `worldreel annotate` again"
             )
         unjudged.check_names(dataset_folder, summary.not_judged_by, summary.status["annotated"])
 

@@ -41,9 +41,8 @@ def load_installed(group: str) -> dict[str, type[Config]]:
             ) from error
         if not isinstance(classes[entry.name], type) or not issubclass(classes[entry.name], Config):
             raise InputError(
-                f"The package {package} registers {entry.value} under worldreel.{group}, "
-                "but that is not a plug-in class. "
-                "Derive it from one of the base classes in docs/extend.md."
+                f"The package {package} registers {entry.value} under worldreel.{group}, but that is not a plug-in "
+                "class. Derive it from one of the base classes in docs/extend.md."
             )
     return classes
 

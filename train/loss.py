@@ -56,9 +56,8 @@ class LabelReader(Config):
         labels = self.declared("labels")
         if not _PARTS_OF_LABEL.keys() >= set(labels):
             raise InputError(
-                f"The plug-in {type(self).__name__} has labels = {labels!r}, "
-                "but `labels` must be a tuple of names among "
-                f"{', '.join(_PARTS_OF_LABEL)}. To read another member of a shard, list it in `parts`."
+                f"The plug-in {type(self).__name__} has labels = {labels!r}, but `labels` must be a tuple of names "
+                f"among {', '.join(_PARTS_OF_LABEL)}. To read another member of a shard, list it in `parts`."
             )
 
         parts = frozenset[str](self.declared("parts")).union(*(_PARTS_OF_LABEL[label] for label in labels))

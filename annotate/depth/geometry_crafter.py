@@ -22,9 +22,8 @@ if TYPE_CHECKING:
     from ..networks import geometry_crafter, moge
 
 NOTICE = (
-    "GeometryCrafter: code and weights for academic, "
-    "research and education use only (TencentARC/GeometryCrafter, LICENSE; "
-    "business licences: wbhu@tencent.com). It needs SVD-xt, Stability AI Community License."
+    "GeometryCrafter: code and weights for academic, research and education use only (TencentARC/GeometryCrafter, "
+    "LICENSE; business licences: wbhu@tencent.com). It needs SVD-xt, Stability AI Community License."
 )
 WORKING_BYTES_PER_PIXEL = 150
 """The UNet's peak GPU memory for each pixel of a window, counted in float16 by tests/benchmarks/bench_gpu_needs.py."""

@@ -160,8 +160,7 @@ class _ScriptProcess:
                 "load",
                 (
                     f"{name}: cannot start {command[0]}: {error.strerror}. "
-                    "The command must begin with the Python of the "
-                    "model's environment."
+                    "The command must begin with the Python of the model's environment."
                 ),
             ) from None
 

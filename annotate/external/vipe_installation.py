@@ -57,6 +57,6 @@ def check(python: str, settings: Mapping[str, str]) -> None:
 def _installation_error(python: str, module: str, problem: str) -> InputError:
     remedy = _REMEDIES.get(module, "Set cameras.python to the Python of an environment that has nvidia-vipe.")
     return InputError(
-        f"cameras.python: {python} cannot import ViPE ({problem}). {remedy} "
-        "The installation steps are in docs/external-models.md."
+        f"cameras.python: {python} cannot import ViPE ({problem}). "
+        f"{remedy} The installation steps are in docs/external-models.md."
     )

@@ -8,9 +8,8 @@ from pathlib import Path
 from ..networks.weights import Network
 
 NOTICE = (
-    "ViPE: its code is Apache-2.0 with AGPL-3.0 and CC BY-NC parts, "
-    "and its presets use weights for non-commercial use only "
-    "(UniDepth V2, Video Depth Anything Large or Depth Anything 3 Giant, CC BY-NC 4.0)."
+    "ViPE: its code is Apache-2.0 with AGPL-3.0 and CC BY-NC parts, and its presets use weights for non-commercial use "
+    "only (UniDepth V2, Video Depth Anything Large or Depth Anything 3 Giant, CC BY-NC 4.0)."
 )
 
 CAMERA = "pipeline.init.camera_type"

@@ -88,9 +88,8 @@ def build_undistortion_map(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> So
         with suppress(InputError):
             return replace(mapping, intrinsics=intrinsics, is_estimated=True).undistorted("fisheye", (), size)
     raise InputError(
-        f"{clip.source}: has a fisheye lens of about {np.degrees(angle):.0f}°, "
-        "too wide to undistort without its calibration; "
-        "give its intrinsics and distortion in a list of videos, or set cut.layout.undistort=false"
+        f"{clip.source}: has a fisheye lens of about {np.degrees(angle):.0f}°, too wide to undistort without its "
+        "calibration; give its intrinsics and distortion in a list of videos, or set cut.layout.undistort=false"
     )
 
 

@@ -49,9 +49,8 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         input_weight = state.get("conv_in.weight")
         if input_weight is not None and input_weight.shape[1] != self.conv_in.in_channels:
             raise InputError(
-                f"{name}: holds a UNet of {input_weight.shape[1]} input channels, "
-                f"expected {self.conv_in.in_channels}. The "
-                "weights must match depth.variant: `determ` has 8 channels, and `diff` has 12."
+                f"{name}: holds a UNet of {input_weight.shape[1]} input channels, expected {self.conv_in.in_channels}. "
+                "The weights must match depth.variant: `determ` has 8 channels, and `diff` has 12."
             )
         return load_strictly(self, state, name)
 

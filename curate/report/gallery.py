@@ -195,8 +195,8 @@ def _write_pages(
 def _file_name(row: SelectionRow) -> str:
     """Returns the stem of a clip's preview files. It ends in a hash that changes with the labels or the page format."""
     key = (
-        f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} "
-        f"{row['parts'][0]['offset']} {row.get(VERSION) or ''}"
+        f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} "
+        f"{row.get(VERSION) or ''}"
     )
     return f"{_stem(row['clip_id'])}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
 

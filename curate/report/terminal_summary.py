@@ -72,8 +72,7 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
     if summary.kept and not summary.split["train"]:
         yield (
             "All kept clips are held out for validation or testing, so none is left for training. "
-            "To train on them, add "
-            "`--set splits.validation=0 --set splits.test=0 --set splits.given=false`."
+            "To train on them, add `--set splits.validation=0 --set splits.test=0 --set splits.given=false`."
         )
 
     if summary.without_object_motion:

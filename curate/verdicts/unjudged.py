@@ -62,7 +62,6 @@ def check_names(dataset_folder: str, counts: Counter[str], num_annotated: int) -
             others = {name.removeprefix(SCORE) for name in columns if name.startswith(SCORE)} - {score}
             suggestion = "".join(f" (did you mean {name}?)" for name in difflib.get_close_matches(score, others, 1))
             raise InputError(
-                f"checks.{gate}: no clip of {dataset_folder} has this score{suggestion}; "
-                f"add the column {SCORE}{score} to the list of videos "
-                f"and run `worldreel annotate` again, or --set checks.{gate}=null"
+                f"checks.{gate}: no clip of {dataset_folder} has this score{suggestion}; add the column {SCORE}{score} "
+                f"to the list of videos and run `worldreel annotate` again, or --set checks.{gate}=null"
             )

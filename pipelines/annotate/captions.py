@@ -159,9 +159,8 @@ def _create_pool(
         raise InputError(f"{label}.kind is {model.kind}, expected a model; add `--set {label}.kind=transformers`")
     if label == "embedding" and saved_model and model.model_name() != saved_model.model_name():
         raise InputError(
-            f"{dataset_folder}: has embeddings of {saved_model.model_name()}, "
-            "which cannot be mixed with those of another model. "
-            "To replace them all, run `worldreel annotate` with `--redo` and the new embedding options."
+            f"{dataset_folder}: has embeddings of {saved_model.model_name()}, which cannot be mixed with those of "
+            "another model. To replace them all, run `worldreel annotate` with `--redo` and the new embedding options."
         )
 
     if cluster is None and model.is_shareable and (model.gpus or not gpus):  # not for a server, or an idle GPU

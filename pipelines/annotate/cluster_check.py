@@ -103,8 +103,8 @@ def find_problems(
     for package, version in _read_package_versions().items():
         if version != versions[package]:
             problems.append(
-                f"{package} is {version or 'missing'} here, but {versions[package]} "
-                "on the machine that runs this command; install that version"
+                f"{package} is {version or 'missing'} here, but {versions[package]} on the machine that runs this "
+                "command; install that version"
             )
 
     checks = [ray_pool.check_code, preflight.check_codecs]

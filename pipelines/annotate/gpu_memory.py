@@ -45,9 +45,8 @@ def check(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> None:
         working_bytes, stage_name = _find_peak_working_memory(recipe, skipped_stages)
         advice = getattr(recipe, stage_name).saves_memory if working_bytes else "choose smaller networks"
         raise InputError(
-            f"the GPU has {total / 2**30:.1f} GiB, "
-            f"but the recipe needs at least {needed_bytes / 2**30:.1f} GiB ({terms}); "
-            f"{advice} or set gpus=0 for one of these stages"
+            f"the GPU has {total / 2**30:.1f} GiB, but the recipe needs at least {needed_bytes / 2**30:.1f} GiB "
+            f"({terms}); {advice} or set gpus=0 for one of these stages"
         )
 
 

@@ -64,9 +64,8 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
 
     if missing:
         problems.append(
-            f"this machine lacks the weights of {', '.join(missing)}: "
-            f"run `worldreel tools weights fetch --recipe {name}`, or put "
-            "them where `worldreel tools weights list` says"
+            f"this machine lacks the weights of {', '.join(missing)}: run "
+            f"`worldreel tools weights fetch --recipe {name}`, or put them where `worldreel tools weights list` says"
         )
     if problems:
         raise InputError("; ".join(problems))

@@ -24,9 +24,8 @@ def annotate(
         str,
         typer.Option(
             help="Which methods label the clips: `embedded` (no downloads), `light` (small networks for a CPU), `open` "
-            "(large networks for a GPU), `paper` (the paper's networks), "
-            "or the path of a .yaml recipe. `auto` keeps the "
-            "recipe of an existing dataset folder, and otherwise uses as much of `light` as can be downloaded."
+            "(large networks for a GPU), `paper` (the paper's networks), or the path of a .yaml recipe. `auto` keeps "
+            "the recipe of an existing dataset folder, and otherwise uses as much of `light` as can be downloaded."
         ),
     ] = "auto",
     set_: SetAnnotate = [],  # noqa: B006
@@ -37,8 +36,8 @@ def annotate(
         typer.Option(
             metavar="WHICH",
             help="Try again what failed earlier. `failed` retries every failed clip and video. "
-            "`quarantined` retries only "
-            "those that raised an error, crashed, hung or ran out of memory, and skips unreadable files.",
+            "`quarantined` retries only those that raised an error, crashed, hung or ran out of memory, and skips "
+            "unreadable files.",
         ),
     ] = None,
     redo: Annotated[

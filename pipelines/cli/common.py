@@ -98,8 +98,7 @@ Source = Annotated[
     str,
     typer.Argument(
         help="A video, a folder, a glob pattern, a list of videos (.txt, .csv, .jsonl, "
-        ".parquet), an s3:// or gs:// address, or a "
-        "dataset as KIND:FOLDER (see `worldreel tools datasets`)."
+        ".parquet), an s3:// or gs:// address, or a dataset as KIND:FOLDER (see `worldreel tools datasets`)."
     ),
 ]
 Out = Annotated[str, typer.Argument(help="The dataset folder: a local path, or an s3:// or gs:// address.")]

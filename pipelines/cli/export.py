@@ -45,9 +45,8 @@ def export(
             "--format",
             metavar="NAME",
             help="The format to write: "
-            "realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), "
-            "npz (plain arrays), tapvid3d (point tracks), "
-            "control (videos for VACE and Cosmos-Transfer), colmap, or nerfstudio.",
+            "realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), tapvid3d (point "
+            "tracks), control (videos for VACE and Cosmos-Transfer), colmap, or nerfstudio.",
         ),
     ] = None,
     kept: Kept = False,
@@ -59,8 +58,7 @@ def export(
             metavar="SIZE",
             help="The resolution of the export. WIDTHxHEIGHT resizes and crops at the center, `source` is the "
             "resolution of the source video, and `stored` is that of the shards. "
-            "The default is `source` with --format, "
-            "and `stored` without it.",
+            "The default is `source` with --format, and `stored` without it.",
         ),
     ] = None,
     no_motion: Annotated[

@@ -16,8 +16,7 @@ def generate(
         typer.Argument(
             metavar="[RUN] OUT",
             help="RUN is a run folder, a model folder, or USER/NAME on the Hugging Face Hub. "
-            "Without RUN, the small included "
-            "model is used. OUT is the folder that the videos are written to.",
+            "Without RUN, the small included model is used. OUT is the folder that the videos are written to.",
         ),
     ],
     image: Annotated[
@@ -37,8 +36,7 @@ def generate(
         typer.Option(
             metavar="FACTOR",
             help="Multiply the translations of the camera path by this factor. "
-            "Rotations do not change. With 0, the camera "
-            "only rotates.",
+            "Rotations do not change. With 0, the camera only rotates.",
         ),
     ] = 1.0,
     table: Annotated[
@@ -55,8 +53,7 @@ def generate(
         Literal["general", "complex"] | None,
         typer.Option(
             help="Which test set to generate if --list is a dataset folder: "
-            "a random sample of its validation clips (general, "
-            "the default), or those with the most motion (complex)."
+            "a random sample of its validation clips (general, the default), or those with the most motion (complex)."
         ),
     ] = None,
     negative_prompt: Annotated[
@@ -132,8 +129,7 @@ def generate(
         bool,
         typer.Option(
             help="Sharpen the video by warping the input image into every frame. "
-            "This affects only models with `model.warp` "
-            "or `model.renderer`, such as the included model."
+            "This affects only models with `model.warp` or `model.renderer`, such as the included model."
         ),
     ] = True,
     redo: Annotated[

@@ -118,8 +118,8 @@ WeightsRecipe = Annotated[
     typer.Option(
         "--recipe",
         help="The recipe whose networks you need. "
-        "It is a recipe of `annotate` (embedded, light, open, paper), a recipe "
-        "of `train` (such as wan-2.1 or wan-2.2), or a .yaml file of either command. "
+        "It is a recipe of `annotate` (embedded, light, open, paper), a recipe of `train` (such as wan-2.1 or "
+        "wan-2.2), or a .yaml file of either command. "
         "`evaluate` selects the networks that `worldreel evaluate model` uses.",
     ),
 ]

@@ -50,9 +50,8 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
         HfApi().create_repo(name, repo_type=kind, private=private or None, exist_ok=True)
         if private and not HfApi().repo_info(name, repo_type=kind).private:
             raise InputError(
-                f"{name}: exists on the hub and is public, but --private was given: "
-                "make it private in its settings there, "
-                "or choose another name"
+                f"{name}: exists on the hub and is public, but --private was given: make it private in its settings "
+                "there, or choose another name"
             )
 
         if HfApi().file_exists(name, CARD, repo_type=kind):

@@ -59,8 +59,7 @@ def resolve(
         if not (fresh or reviews_file or any(override.startswith(clip_lists.OPTIONS) for override in overrides)):
             raise InputError(
                 f"{uri}: was edited by another program, and curate would overwrite the edit. "
-                "To apply the edit, save the "
-                "table under another name and add `--set keep_list=FILE`. "
+                "To apply the edit, save the table under another name and add `--set keep_list=FILE`. "
                 "To discard the edit, add `--set keep_list=null`."
             )
         notes.append(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
@@ -104,9 +103,8 @@ def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
                 continue
             if thresholds.model_fields_set & {"flag_above", "exclude_above"} == {"flag_above"}:
                 yield (
-                    f"You set only flag_above for {score}, "
-                    f"but exclude_above={thresholds.exclude_above:g} applies too, and "
-                    "excludes the affected labels from training. "
+                    f"You set only flag_above for {score}, but exclude_above={thresholds.exclude_above:g} applies too, "
+                    "and excludes the affected labels from training. "
                     f"To only flag clips, add `--set checks.{name}.{score}.exclude_above=null`."
                 )
 

@@ -48,8 +48,7 @@ def curate(
     if not (summary.kept or summary.with_kept_frames):
         raise InputError(
             f"{out}: none of {summary.status['annotated']} annotated clips is kept. "
-            f"Open {page} to see why, then loosen a "
-            "threshold or filter with `--set`."
+            f"Open {page} to see why, then loosen a threshold or filter with `--set`."
         )
     return summary
 

@@ -162,9 +162,8 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
     shown_groups = groups[first : first + count]
     if with_other_shots and len(groups) > count:
         messages.note(
-            f"The video has {len(groups)} shots, "
-            f"of which numbers {first + 1} to {first + len(shown_groups)} are shown. "
-            "To see others, give the ID of one of their clips."
+            f"The video has {len(groups)} shots, of which numbers {first + 1} to {first + len(shown_groups)} are "
+            "shown. To see others, give the ID of one of their clips."
         )
 
     read = functools.partial(shards.read_clip, shards.folder_of(dataset_folder))

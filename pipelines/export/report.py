@@ -95,9 +95,8 @@ class ExportReport:
         show_units(self.scale_sources)
         if self.held_out:
             messages.note(
-                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} "
-                "as held out for validation or testing. "
-                "Do not train on those clips."
+                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or "
+                "testing. Do not train on those clips."
             )
 
         self._raise_if_incomplete(to)

@@ -184,9 +184,8 @@ class ExportSequence:
     def _fall_back_to_stored_frames(self, error: InputError) -> None:
         self._sources = None
         self.notes.append(
-            "the frames come from the shards, which may have a lower resolution, "
-            "because its source cannot be read again "
-            f"({error}). Restore the video and repeat the command."
+            "the frames come from the shards, which may have a lower resolution, because its source cannot be read "
+            f"again ({error}). Restore the video and repeat the command."
         )
 
 

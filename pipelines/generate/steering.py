@@ -53,10 +53,9 @@ def warn_beyond_range(paths: Sequence[RequestedPath], learned: Extent) -> None:
     wide_turns = [path for path in paths if path.extent.turn_deg > max_turn_deg]
     if wide_turns:
         messages.warning(
-            f"The camera turns by up to {max(path.extent.turn_deg for path in wide_turns):.0f}°, "
-            "but the model was trained "
-            f"on turns of up to {learned.turn_deg:g}°, so it may not follow. Use a shorter part of the path, or "
-            "spread the path over a longer video with `--frames`.",
+            f"The camera turns by up to {max(path.extent.turn_deg for path in wide_turns):.0f}°, but the model was "
+            f"trained on turns of up to {learned.turn_deg:g}°, so it may not follow. "
+            "Use a shorter part of the path, or spread the path over a longer video with `--frames`.",
             *_shorten([f"{path.name}: turns by {path.extent.turn_deg:.0f}°" for path in wide_turns if path.name]),
         )
 

@@ -85,9 +85,8 @@ class SourceChanges:
         sentences = []
         if self.with_bad_rows:
             sentences.append(
-                f"{source}: {_describe_videos(self.with_bad_rows, 'could not be updated')} "
-                "because of an error in a row. The clips keep their earlier captions and licences. "
-                "Correct the row, and repeat the command."
+                f"{source}: {_describe_videos(self.with_bad_rows, 'could not be updated')} because of an error in a "
+                "row. The clips keep their earlier captions and licences. Correct the row, and repeat the command."
             )
         if self.with_unread_metadata:
             sentences.append(_describe_unread_metadata(self.with_unread_metadata))
@@ -585,8 +584,7 @@ def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:
     first_file, *other_files = dict.fromkeys(file_by_video.values())
     others = f" and {number(len(other_files), 'other file')}" if other_files else ""
     return (
-        f"{first_file}{others}: cannot be read, "
-        f"so {_describe_videos(list(file_by_video), 'could not be updated')}. "
+        f"{first_file}{others}: cannot be read, so {_describe_videos(list(file_by_video), 'could not be updated')}. "
         "The clips keep their earlier captions, licences and splits. "
         "Correct or delete each such file, and repeat the command."
     )

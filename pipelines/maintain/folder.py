@@ -35,9 +35,9 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
             target.commit(dict.fromkeys(rewriting.list_drafts(target)))
         if moved := target.set_aside_superseded("shards"):
             messages.warning(
-                f"{dataset_folder}: has {number(len(moved), 'outdated shard file')} "
-                "with clips that were replaced or removed. "
-                f"Such files are renamed so that no reader uses them, for example to {moved[0]}. You may delete them."
+                f"{dataset_folder}: has {number(len(moved), 'outdated shard file')} with clips that were replaced or "
+                f"removed. Such files are renamed so that no reader uses them, for example to {moved[0]}. "
+                "You may delete them."
             )
         yield target
 

@@ -101,9 +101,8 @@ def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[S
             rows_to_drop = [row | {"tar": key} for row in rows if url_secrets.public(row["source"]) in sources]
             if files.exists(tar) and 0 < len(rows_to_drop) < len(rows):
                 raise InputError(
-                    f"{index}: is missing, "
-                    f"and its tar also holds {number(len(rows) - len(rows_to_drop), 'clip')} of other videos, "
-                    "so nothing was removed. Restore this index. "
+                    f"{index}: is missing, and its tar also holds {number(len(rows) - len(rows_to_drop), 'clip')} of "
+                    "other videos, so nothing was removed. Restore this index. "
                     "If it is lost for good, move the tar out of the folder and repeat this command; "
                     "`worldreel annotate` then labels the other videos again."
                 )

@@ -421,9 +421,8 @@ def _describe_duplicate_rows(rows: Callable[[], Iterator[Entry]]) -> str:
 
     example = next(entry.uri for entry in rows() if hash(entry.key) in repeated)
     return (
-        f"{number(int(counts.sum()) - len(counts), 'row')} left out, "
-        "because an earlier row has the same video and time range "
-        f"(for example {files.printable(example)}); several rows of one video need the columns start and end"
+        f"{number(int(counts.sum()) - len(counts), 'row')} left out, because an earlier row has the same video and "
+        f"time range (for example {files.printable(example)}); several rows of one video need the columns start and end"
     )
 
 

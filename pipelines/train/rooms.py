@@ -117,8 +117,8 @@ def render(
     if rendered != {(source.clip_id(number), size.frames, size.height, size.width) for number in for_training}:
         advice = "use a new run folder, or make a dataset of the new clips with `worldreel annotate`"
         raise InputError(
-            f"{dataset_folder}: holds {len(rendered)} other {source.name} than "
-            f"{source.name}:{numbers} at {size}; {advice}"
+            f"{dataset_folder}: holds {len(rendered)} other {source.name} than {source.name}:{numbers} at {size}; "
+            f"{advice}"
         )
     return str(dataset_folder)
 

@@ -186,9 +186,8 @@ class NpzFile:
     def _check_size(self, name: str, header: ArrayHeader, num_bytes: int, max_bytes: int) -> None:
         if num_bytes > max_bytes:
             raise InputError(
-                f"{self.uri}: `{name}` announces the shape {header.shape}, "
-                f"which needs {num_bytes >> 20:,} MiB at once, "
-                f"expected {max_bytes >> 20:,} MiB at most"
+                f"{self.uri}: `{name}` announces the shape {header.shape}, which needs {num_bytes >> 20:,} MiB at "
+                f"once, expected {max_bytes >> 20:,} MiB at most"
             )
 
 

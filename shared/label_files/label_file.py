@@ -171,8 +171,7 @@ class LabelFile:
         positions = np.asarray(positions, np.float64)
         if positions.max() > len(self.numbers) - 1:
             raise InputError(
-                f"{self.uri}: has only {len(self.numbers)} poses, "
-                "so it has changed since its video was cut into clips. "
-                "Run the command again."
+                f"{self.uri}: has only {len(self.numbers)} poses, so it has changed since its video was cut into "
+                "clips. Run the command again."
             )
         return positions

@@ -103,9 +103,8 @@ def _place_poses(
     margin = (1 + _TIME_TOLERANCE) * _usual_step(video_seconds)
     if first < -margin or last > video_seconds[-1] + margin:
         raise InputError(
-            f"{labels.uri}: {counts}, and the poses' times from {first:.2f} to "
-            f"{last:.2f} s do not lie within the video. "
-            f"{_ADVICE}"
+            f"{labels.uri}: {counts}, and the poses' times from {first:.2f} to {last:.2f} s do not lie within the "
+            f"video. {_ADVICE}"
         )
     _check_time_order(labels.uri, labels.seconds)
     return labels.seconds, []

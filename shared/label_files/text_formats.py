@@ -82,9 +82,8 @@ def open_text(uri: str) -> LabelFile:
     label_format = _FORMAT_BY_COLUMNS.get(rows.shape[1])
     if label_format is None:
         raise InputError(
-            f"{uri}: has {rows.shape[1]} numbers in a line, "
-            f"expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
-            f"file or the {TUM_COLUMNS} of a TUM trajectory (time, x y z, qx qy qz qw)"
+            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K "
+            f"pose file or the {TUM_COLUMNS} of a TUM trajectory (time, x y z, qx qy qz qw)"
         )
     is_finite = np.isfinite(rows).all(axis=1)
     if not is_finite.all():
@@ -115,9 +114,8 @@ def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:
     rows = tables.numbers(uri, is_header=lambda line: _is_title(line) or tables.begins_with_word(line))
     if rows.shape[1] != _REALESTATE10K_COLUMNS:
         raise InputError(
-            f"{uri}: has {rows.shape[1]} numbers in a line, "
-            f"expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K pose "
-            "file. To write such a file for a labeled video, run `worldreel export --format realestate10k`."
+            f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K "
+            "pose file. To write such a file for a labeled video, run `worldreel export --format realestate10k`."
         )
     return rows
 

@@ -26,11 +26,9 @@ def warn_of_missing_files(listing: ShardListing, selected: Mapping[str, int] | N
 
     if unindexed := [name for name, shard in listing.present.items() if not shard.has_index]:
         warn_once(
-            f"{listing.folder}: lacks the index of {number(len(unindexed), 'tar')}, "
-            f"such as {unindexed[0]}.parquet. Their clips can be "
-            "read, but without embeddings or later changes to their captions and splits. "
-            "Copy the missing .parquet files too, "
-            "and the files selection.* to keep the splits and the decisions of `curate`."
+            f"{listing.folder}: lacks the index of {number(len(unindexed), 'tar')}, such as {unindexed[0]}.parquet. "
+            "Their clips can be read, but without embeddings or later changes to their captions and splits. Copy the "
+            "missing .parquet files too, and the files selection.* to keep the splits and the decisions of `curate`."
         )
 
 

@@ -179,11 +179,9 @@ def _warn_of_edit(dataset_folder: str) -> None:
     is_lost = _lacks_pixel_filter(dataset_folder)
     message = (
         f"{selection_uri(dataset_folder)}: "
-        f"was edited by another program{', which dropped its pixel filter' if is_lost else ''}. "
-        "Setting `keep` to false drops a clip only if its `partial_weight` is 0 too. "
-        "To make your edit permanent, save the "
-        "table under another name and run "
-        f"`{terminal.command('worldreel', 'curate', dataset_folder, '--set', 'keep_list=FILE')}`."
+        f"was edited by another program{', which dropped its pixel filter' if is_lost else ''}. Setting `keep` to "
+        "false drops a clip only if its `partial_weight` is 0 too. To make your edit permanent, save the table under "
+        f"another name and run `{terminal.command('worldreel', 'curate', dataset_folder, '--set', 'keep_list=FILE')}`."
     )
     log.warning(terminal.plain(message))
 
@@ -216,9 +214,8 @@ def check_current(dataset_folder: str | Path) -> frozenset[str]:
     if stale_counts:
         clips = "1 clip" if sum(stale_counts) == 1 else f"{sum(stale_counts):,} clips"
         raise InputError(
-            f"{selection_uri(dataset_folder)}: is out of date, "
-            f"because the shards of {clips} have changed since they were curated; "
-            f"run `{terminal.command('worldreel', 'curate', str(dataset_folder))}`"
+            f"{selection_uri(dataset_folder)}: is out of date, because the shards of {clips} have changed since they "
+            f"were curated; run `{terminal.command('worldreel', 'curate', str(dataset_folder))}`"
         )
     absent.warn_of_missing_files(listing, {PurePosixPath(tar).stem: count for tar, count in missing_counts.items()})
     return frozenset(missing_counts)

@@ -123,9 +123,8 @@ class Reading(Config):
         """Raises InputError if samples are to be kept on the training device, but loaded by worker processes."""
         if self.keep and self.workers:
             raise InputError(
-                f"keep=true with workers={self.workers} cannot work, "
-                "because only the training process can keep samples "
-                "on its device. In the section `reading`, set workers=0."
+                f"keep=true with workers={self.workers} cannot work, because only the training process can keep "
+                "samples on its device. In the section `reading`, set workers=0."
             )
         return self
 

@@ -54,9 +54,8 @@ class CombinedSelection(Selection):
             )
             if mixture and name is None and not any(dataset in mixture for dataset in datasets):
                 raise InputError(
-                    f"{folder}: this folder would not be sampled, "
-                    "because the option mixture names neither it nor a dataset of it. "
-                    f"Add an entry such as `{Path(folder).name}: 0.5` to `mixture`."
+                    f"{folder}: this folder would not be sampled, because the option mixture names neither it nor a "
+                    f"dataset of it. Add an entry such as `{Path(folder).name}: 0.5` to `mixture`."
                 )
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:

@@ -56,9 +56,8 @@ def measure(
     coverage = Coverage()
     if held_out := [split for split in stream.splits if split != "train"]:
         coverage.warnings["held_out_splits"] = (
-            f"The option `splits` includes {' and '.join(held_out)}, "
-            "so the model is also trained on held-out clips, and "
-            "will score too well on them. To leave them out, start a run with `--set 'splits=[train]'`."
+            f"The option `splits` includes {' and '.join(held_out)}, so the model is also trained on held-out clips, "
+            "and will score too well on them. To leave them out, start a run with `--set 'splits=[train]'`."
         )
 
     if model.conditions.active:
@@ -135,9 +134,8 @@ def _add_condition(
             f"It needs {condition.requirement}. Run `worldreel clips` on the dataset folder to see what is missing."
         )
     coverage.warnings[f"condition_{name}"] = (
-        f"None of {number(len(samples), 'inspected sample')} gets the condition `{name}`, "
-        "so this run will not train the "
-        f"model to follow it. {remedy}"
+        f"None of {number(len(samples), 'inspected sample')} gets the condition `{name}`, so this run will not train "
+        f"the model to follow it. {remedy}"
     )
 
 
@@ -171,8 +169,7 @@ def _add_augmentation(coverage: Coverage, name: str, samples: list[SampledWindow
     if skipped > applied:
         coverage.warnings[f"augmentation_{name}"] = (
             f"The augmentation `{name}` changes {applied:.0%} of the samples instead of {applied + skipped:.0%}. "
-            "It skips a "
-            "sample if it could make the caption false, or if a label that it needs is missing. "
+            "It skips a sample if it could make the caption false, or if a label that it needs is missing. "
             "docs/training-targets.md explains which captions can be mirrored."
         )
 

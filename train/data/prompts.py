@@ -105,9 +105,8 @@ def describe_unknown(texts: Collection[str], find_unknown: Callable[[str], list[
     most_frequent = ", ".join(word for word, _ in counts.most_common(MAX_NAMED_WORDS))
     more = f" and {len(counts) - MAX_NAMED_WORDS} more" if len(counts) > MAX_NAMED_WORDS else ""
     return (
-        f"{len(unknown)} of {len(texts)} prompts have words that the text encoder cannot read, "
-        "so the model will not learn "
-        f"them: {most_frequent}{more}"
+        f"{len(unknown)} of {len(texts)} prompts have words that the text encoder cannot read, so the model will not "
+        f"learn them: {most_frequent}{more}"
     )
 
 

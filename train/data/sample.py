@@ -270,9 +270,8 @@ def check_size(frames: int, height: int, width: int, side: int = 16, detail: int
     legal = nearest_size(frames, height, width, side, detail)
     if legal != (frames, height, width):
         raise InputError(
-            f"{frames}x{height}x{width}: the model needs {8 * detail}N + 1 frames, "
-            f"at least {8 * detail + 1}, and sides that "
-            f"are multiples of {side * detail}; the nearest is {'x'.join(map(str, legal))}"
+            f"{frames}x{height}x{width}: the model needs {8 * detail}N + 1 frames, at least {8 * detail + 1}, "
+            f"and sides that are multiples of {side * detail}; the nearest is {'x'.join(map(str, legal))}"
         )
 
 

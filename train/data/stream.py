@@ -366,9 +366,8 @@ class Stream:
         fewest = min(size.frames for size in self._sizes.values())
         names = ", ".join(self._selection.row(number)["clip_id"] for number in self._too_short)
         return (
-            f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, "
-            "because the shortest size "
-            f"has {fewest} frames and these clips have fewer (for example {names}). "
+            f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, because the "
+            f"shortest size has {fewest} frames and these clips have fewer (for example {names}). "
             "To use them, add a shorter size to `sizes`."
         )
 

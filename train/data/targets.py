@@ -57,8 +57,7 @@ def from_clip(
     if start < 0 or start % KEY_STRIDE or start + frames > len(clip.rgb):
         raise InputError(
             f"{clip.id}: a window of {frames} frames from frame {start} was asked for, "
-            f"but the clip has {len(clip.rgb)} frames;"
-            f" windows start at multiples of {KEY_STRIDE}"
+            f"but the clip has {len(clip.rgb)} frames; windows start at multiples of {KEY_STRIDE}"
         )
 
     clip = clip.cut(start, start + frames - 1)

@@ -106,9 +106,8 @@ def _check_shared_memory(num_workers: int, bytes_per_worker: float, machine: Mac
     if needed_bytes > machine.shared_memory_bytes:
         raise InputError(
             f"{SHARED_MEMORY} has {machine.shared_memory_bytes / 1e6:.0f} MB free, "
-            f"but {num_workers} data loading workers need {needed_bytes / 1e6:.0f} MB. "
-            f"Start the container with more (docker run --shm-size={max(8, math.ceil(needed_bytes / 1e9))}g), "
-            "or lower reading.workers."
+            f"but {num_workers} data loading workers need {needed_bytes / 1e6:.0f} MB. Start the container with more "
+            f"(docker run --shm-size={max(8, math.ceil(needed_bytes / 1e9))}g), or lower reading.workers."
         )
 
 

@@ -50,9 +50,8 @@ def build_renderer(config: ModelConfig, channels: int, cell: int, weights: Path)
         expected_shapes = {name: value.shape for name, value in renderer.state_dict().items()}
         if {name: value.shape for name, value in state.items()} != expected_shapes:
             raise InputError(
-                f"{weights}: is not a renderer for model.detail={config.detail}; "
-                "use the value in the base's model.yaml, "
-                "or remove the renderer's folder from the base to train a new renderer"
+                f"{weights}: is not a renderer for model.detail={config.detail}; use the value in the base's "
+                "model.yaml, or remove the renderer's folder from the base to train a new renderer"
             )
         renderer.load_state_dict(state)
     return renderer

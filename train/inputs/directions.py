@@ -31,8 +31,8 @@ _REGION = _one_of("upper lower top bottom front rear")
 _PREPOSITION = _one_of("to towards? on from at")
 _ADVERB = _one_of("slowly quickly slightly gently smoothly steadily sharply gradually")
 _SIDED_NOUN = _one_of(
-    "side edge corner half third foreground background lane wall hand arm leg "
-    "foot knee shoulder elbow wrist eye ear cheek paw"
+    "side edge corner half third foreground background lane wall hand arm leg foot knee shoulder elbow wrist "
+    "eye ear cheek paw"
 )
 _MOTION_VERB = _one_of(
     "(?:pan|turn|orbit|roll|drift|walk|run|swim|shift|veer|lean|tilt|swing)(?:s|[nm]?ing|n?ed) "

@@ -75,11 +75,9 @@ def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = 
     model = recipe.model
     if has_decoder and not loads_decoder(model, trained_base):
         raise InputError(
-            f"{model.base}: this model's decoder does not match the option model.decoder, "
-            "so the trained decoder would be lost. To keep it, add "
-            f"--set 'model.decoder={config.to_inline_yaml(base.decoder)}'. "
-            "To train a new decoder instead, start from a copy "
-            "of the model without its folder `decoder`."
+            f"{model.base}: this model's decoder does not match the option model.decoder, so the trained decoder would "
+            f"be lost. To keep it, add --set 'model.decoder={config.to_inline_yaml(base.decoder)}'. "
+            "To train a new decoder instead, start from a copy of the model without its folder `decoder`."
         )
     return recipe
 

@@ -145,9 +145,8 @@ class Request:
     def describe_repetition(self) -> str:
         """Explains to the user that `--back-to` is ignored, because the same command has rewound the run before."""
         return (
-            f"The same command has gone back to step {self.back_to} before, so `--back-to` is ignored this time. "
-            "To go back again, change the command, "
-            f"for example by adding `{terminal.command(*self._no_op_argument())}`."
+            f"The same command has gone back to step {self.back_to} before, so `--back-to` is ignored this time. To go "
+            f"back again, change the command, for example by adding `{terminal.command(*self._no_op_argument())}`."
         )
 
     def is_done(self) -> bool:

@@ -159,9 +159,8 @@ class RunState:
         kind = self.phase_of_last_step.stage.kind
         self.record.health = self.record.health.for_other_loss(kind, kind)
         sentence = (
-            f"{self.folder} was started by an earlier release, "
-            "and resumes with corrected targets, so its losses may jump. "
-            "Missing depth is no longer treated as sky, unreliable labels are down-weighted, "
-            "and the decoder learns a sky mask."
+            f"{self.folder} was started by an earlier release, and resumes with corrected targets, so its losses "
+            "may jump. Missing depth is no longer treated as sky, unreliable labels are down-weighted, and the decoder "
+            "learns a sky mask."
         )
         self.log.warn("targets_corrected", sentence, step=self.step)

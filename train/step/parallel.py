@@ -233,8 +233,7 @@ def check(schedule: Iterable[ScheduledPhase], config: Parallel, world_size: int)
         if remainder:
             raise InputError(
                 f"batch is {phase.batch}, which does not divide among {shares} ranks. "
-                "Every GPU needs equally many samples, "
-                f"so set batch={(share + 1) * shares}."
+                f"Every GPU needs equally many samples, so set batch={(share + 1) * shares}."
             )
         if share % phase.micro_batch:
             raise InputError(

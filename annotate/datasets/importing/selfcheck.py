@@ -180,8 +180,8 @@ def _check_reprojection(uri: str, pairs: list[FramePair]) -> dict[str, float]:
 def _describe_error(uri: str, errors: Float[Tensor, " M"], quantile: float) -> str:
     error = float(errors.quantile(quantile))
     return (
-        f"{uri}: static points of one frame are {error:.1%} away from the depth "
-        f"of another ({_describe_quantile(quantile)})"
+        f"{uri}: static points of one frame are {error:.1%} away from the depth of another "
+        f"({_describe_quantile(quantile)})"
     )
 
 
@@ -284,8 +284,8 @@ def _check_flow(scene: Scene) -> float | None:
     threshold = max(MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR * float(rigid.norm(dim=-1).median()))
     if error > threshold:
         problem = (
-            f"its flow is {error:.2f} px away from the rigid flow of its depth "
-            f"and cameras ({_describe_quantile(quantile)})"
+            f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras "
+            f"({_describe_quantile(quantile)})"
         )
         raise InputError(f"{scene.facts.uri}: {problem}, expected {threshold:.2f} at most")
     return error

@@ -50,8 +50,7 @@ class Bedlam(Choice):
         where="https://bedlam.is.tue.mpg.de",
         size="sequences at 1280 x 720; depth at 30 or 6 frames/s",
         layout="SCENE/: png/seq_000000/seq_000000_0000.png, depth/seq_000000/seq_000000_0000_depth.exr, "
-        "masks/seq_000000/*.png, "
-        "ground_truth/camera/seq_000000_camera.csv",
+        "masks/seq_000000/*.png, ground_truth/camera/seq_000000_camera.csv",
         brings="metric depth, cameras, person masks, motion masks",
     )
     fps: Annotated[float, Field(gt=0)] = 30.0

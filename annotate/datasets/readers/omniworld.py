@@ -38,9 +38,8 @@ class OmniWorld(Choice):
         where="https://huggingface.co/datasets/InternRobotics/OmniWorld",
         size="96,000 clips, 18.5 million frames in total, at 1280 x 720 and 24 frames/s",
         layout="{annotations,videos}/OmniWorld-Game/UID/, unpacked: color/000000.png, "
-        "depth/000000.png, camera/split_0.json, "
-        "subject_masks/split_0.json, gdino_mask/000000.png, text/*.json, fps.txt, split_info.json; "
-        "metadata/OmniWorld-Game_metadata.csv",
+        "depth/000000.png, camera/split_0.json, subject_masks/split_0.json, gdino_mask/000000.png, text/*.json, "
+        "fps.txt, split_info.json; metadata/OmniWorld-Game_metadata.csv",
         brings="depth (metric if the metadata gives a scale), estimated cameras, instances, motion masks, captions",
     )
     fps: Annotated[float, Field(gt=0)] = 24.0
@@ -168,8 +167,7 @@ class _OmniWorldScene(Scene):
             if len(quats) != len(numbers) or len(trans) != len(numbers):
                 raise InputError(
                     f"{uri}: holds {len(quats)} cameras, but split {k} has {len(numbers)} frames; "
-                    "expected one camera for "
-                    "each frame"
+                    "expected one camera for each frame"
                 )
 
         has_unit_norm = np.abs(np.linalg.norm(quats, axis=1) - 1) < MAX_NORM_ERROR

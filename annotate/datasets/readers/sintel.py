@@ -52,8 +52,7 @@ class Sintel(Choice):
                 problem = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
                 log.warning(
                     f"{split}: {problem}, so the other render pass is read instead. "
-                    "The option source.rendering chooses the "
-                    "pass."
+                    "The option source.rendering chooses the pass."
                 )
             yield from (files.join(split, name) for name in names)
 

@@ -172,9 +172,8 @@ def _raise_file_limit(num_processes: int) -> None:
     needed = num_processes * _FILES_PER_PROCESS + _USUAL_FILES
     if num_processes > _max_processes():
         raise InputError(
-            f"only {hard} files may be open at once (`ulimit -Hn`), "
-            f"which is enough for {_max_processes()} of {num_processes} "
-            f"processes; raise that limit to {needed}, or ask for fewer workers"
+            f"only {hard} files may be open at once (`ulimit -Hn`), which is enough for {_max_processes()} of "
+            f"{num_processes} processes; raise that limit to {needed}, or ask for fewer workers"
         )
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(max(soft, needed), hard), hard))
 

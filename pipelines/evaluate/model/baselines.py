@@ -57,9 +57,8 @@ def warn_if_worse_than_baseline(model: str, worse_metrics: Sequence[str]) -> Non
     """Warns that the model is worse than a repeated first frame, if `worse_metrics` is not empty."""
     if worse_metrics:
         messages.warning(
-            f"{model} is worse than a repeated first frame, "
-            f"the baseline without any motion ({'; '.join(worse_metrics)}). "
-            "Watch its videos before you rely on its other figures."
+            f"{model} is worse than a repeated first frame, the baseline without any motion "
+            f"({'; '.join(worse_metrics)}). Watch its videos before you rely on its other figures."
         )
 
 

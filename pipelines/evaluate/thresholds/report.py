@@ -111,10 +111,9 @@ def format_report(
         "among the right clips (`keep`) or those with one kind of error.",
         tables.markdown(("check", *marks), _count_rejected(judged, reference.marks, marks, recipe)),
         "## Each threshold",
-        "Each row counts the clips that a threshold rejects, the wrong ones among them, "
-        "and the right ones that only it rejects. "
-        "Further columns are Spearman's rank correlations with each error, "
-        "positive where a worse score goes with a larger error.",
+        "Each row counts the clips that a threshold rejects, the wrong ones among them, and the right ones that only "
+        "it rejects. Further columns are Spearman's rank correlations with each error, positive where a worse score "
+        "goes with a larger error.",
         tables.markdown((*_THRESHOLDS, *(criterion.metric for criterion in criteria)), thresholds),
         "## The thresholds that would agree best",
         _propose_thresholds(judged, ~right, kept == right, recipe, reference.name),
@@ -262,9 +261,8 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
     share_changed = (agrees_held_out != agrees).mean()
     text = (
         f"In cross-validation over videos, the proposed thresholds keep {kept.sum()} clips, "
-        f"among them {(kept & ~bad).sum()} of the "
-        f"{(~bad).sum()} right ones. So they agree with {reference} on {_format_share(agrees_held_out)}; "
-        f"the present thresholds on {_format_share(agrees)}. "
+        f"among them {(kept & ~bad).sum()} of the {(~bad).sum()} right ones. So they agree with {reference} on "
+        f"{_format_share(agrees_held_out)}; the present thresholds on {_format_share(agrees)}. "
     )
     if gain <= 0:
         return text + "No other thresholds are better: keep the present ones."

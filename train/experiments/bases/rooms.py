@@ -28,9 +28,8 @@ from .small import new_transformer
 DCT = "dct"
 """The value of `model.vae` for a new VAE that starts as a cosine transform."""
 WORDS = (
-    "a an red orange yellow green blue purple pink white ball box rolls bounces "
-    "slides to the left right closer away camera pans "
-    "orbits moves forward back stands still"
+    "a an red orange yellow green blue purple pink white ball box rolls bounces slides to the left right closer away "
+    "camera pans orbits moves forward back stands still"
 )
 """All words that occur in captions of rooms."""
 SHAPE = {

@@ -65,9 +65,8 @@ def read(uri: str) -> CameraPath:
     implausible = fov_deg[(fov_deg < lowest) | (fov_deg > highest)]
     if len(implausible):
         raise InputError(
-            f"{uri}: its intrinsics give a field of view of {implausible[0]:.3g}°, "
-            f"expected {lowest:g}° to {highest:g}°. "
-            "Check that the focal lengths fx and fy have the same unit as the principal point cx, cy."
+            f"{uri}: its intrinsics give a field of view of {implausible[0]:.3g}°, expected {lowest:g}° to "
+            f"{highest:g}°. Check that the focal lengths fx and fy have the same unit as the principal point cx, cy."
         )
     return path
 

@@ -470,9 +470,8 @@ def upgrade_all(folder: AnyPath) -> None:
         if isinstance(path, BucketPath):
             if (path / ".metadata").exists():
                 raise InputError(
-                    f"{path}: this checkpoint has the format of an early release, "
-                    "which cannot be converted in a bucket. "
-                    "Copy the run folder to a disk, and resume it there once."
+                    f"{path}: this checkpoint has the format of an early release, which cannot be converted in a "
+                    "bucket. Copy the run folder to a disk, and resume it there once."
                 )
             continue
 

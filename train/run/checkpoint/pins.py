@@ -120,8 +120,8 @@ def _check_text_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:
     encoder = world_model.encoder_behind_cache(pinned_model)
     if encoder is None and bases.is_published(model.base):
         log.warning(
-            f"{model.base} has no text encoder, so the trained model will take "
-            f"only the prompts that are cached in {folder}."
+            f"{model.base} has no text encoder, so the trained model will take only the prompts that are "
+            f"cached in {folder}."
         )
     elif encoder is None or not text_cache.is_written_by(folder, encoder):
         raise InputError(
@@ -159,9 +159,8 @@ def _copy_model(source: Path, patterns: tuple[str, ...], folder: Path, expected:
     source_stamp = _hash_file_stats(source, patterns)
     if expected and _fingerprint(source, patterns) != expected:
         raise InputError(
-            f"{folder / expected}: the run's copy of {source} is missing or damaged, "
-            f"and {source} no longer holds that model. "
-            "Restore one of the two folders, or start a new run."
+            f"{folder / expected}: the run's copy of {source} is missing or damaged, and {source} no longer holds that "
+            "model. Restore one of the two folders, or start a new run."
         )
 
     shutil.rmtree(copy, ignore_errors=True)

@@ -94,9 +94,8 @@ def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterato
     if not recipe.unlabeled and not selection.has("caption", recipe.partial_clips):
         yield Finding(
             "no_captions",
-            "No clip has a caption, so the model will not learn to follow descriptions of a scene. "
-            f"To add captions, run {messages.command('tools', 'caption', folder)}, "
-            f"then {messages.command('curate', folder)}.",
+            "No clip has a caption, so the model will not learn to follow descriptions of a scene. To add captions, "
+            f"run {messages.command('tools', 'caption', folder)}, then {messages.command('curate', folder)}.",
         )
     if recipe.motion_words and not any(selection.has(name, recipe.partial_clips) for name in WORDS.names):
         yield Finding(
