@@ -230,7 +230,7 @@ class _IndexWriter:
     """Buffers new captions or embeddings, and writes them to the shards' indexes periodically and when it is closed."""
 
     def __init__(self, dataset_folder: str, target: Output, options: Options, label: Label) -> None:
-        self._out = dataset_folder
+        self._dataset_folder = dataset_folder
         self._target = target
         self._label = label
         self._model = getattr(options, label)
@@ -247,11 +247,11 @@ class _IndexWriter:
 
         With a dataset's first embeddings, it also saves the options of the model that made them.
         """
-        if self._unsaved and self._label == "embedding" and read_saved_model(self._out, "embedding") is None:
+        if self._unsaved and self._label == "embedding" and read_saved_model(self._dataset_folder, "embedding") is None:
             recorded = {"embedding": self._model.model_dump(mode="json")}
             self._target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})
 
-        folder = shards.folder_of(self._out)
+        folder = shards.folder_of(self._dataset_folder)
         while self._unsaved:
             shard, changes = self._unsaved.popitem()
             self._add_licence(folder, shard, changes)

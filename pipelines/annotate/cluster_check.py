@@ -141,12 +141,13 @@ def _check_source(source: str) -> None:
         )
 
 
-def _check_shared_folder(out: str, mark: str) -> None:
+def _check_shared_folder(dataset_folder: str, mark: str) -> None:
     if not files.exists(mark):
         raise InputError(
-            f"{out}: is not shared with the machine that runs this command; use a shared file system or a bucket"
+            f"{dataset_folder}: is not shared with the machine that runs this command; "
+            "use a shared file system or a bucket"
         )
-    files.check_writable(out)
+    files.check_writable(dataset_folder)
 
 
 def _read_package_versions() -> dict[str, str]:

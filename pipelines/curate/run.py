@@ -69,7 +69,9 @@ def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = 
     return files.join(out, "report", "index.html")
 
 
-def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe, losses: list[str]) -> None:
+def _write_report(
+    target: Output, dataset_folder: str, summary: Summary, recipe: CurateRecipe, losses: list[str]
+) -> None:
     """Writes report/index.html with its histograms and clip previews, and the statistics in report/summary.json."""
     from ...curate.report import gallery, histograms, page
 
@@ -82,6 +84,6 @@ def _write_report(target: Output, out: str, summary: Summary, recipe: CurateReci
         )
 
     numbers = json.dumps(summary.to_dict(), indent=1) + "\n"
-    html = page.page(out, summary, recipe, scores, cards, losses=losses)
+    html = page.page(dataset_folder, summary, recipe, scores, cards, losses=losses)
     for name, text in (("summary.json", numbers), ("index.html", html)):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

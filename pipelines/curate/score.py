@@ -260,9 +260,9 @@ class _Scoring:
         self._indexes.commit(finished_updates)
         return self._counts
 
-    def report_plug_ins(self, out: str) -> None:
+    def report_plug_ins(self, dataset_folder: str) -> None:
         """Names the plug-in checks that have left clips without a score, and says how to try them again."""
-        advice = f"To try again, run {messages.command('tools', 'score', out, '--retry')}."
+        advice = f"To try again, run {messages.command('tools', 'score', dataset_folder, '--retry')}."
         for check, num_clips in self._unmeasured_clips_by_plug_in.items():
             messages.note(f"The check {check} could not measure a score for {number(num_clips, 'clip')}. {advice}")
         for check, num_clips in self._skipped_clips_by_plug_in.items():

@@ -19,7 +19,7 @@ class Display:
 
     def __init__(self, out: str) -> None:
         """Prepares the progress bar for labeling videos into the dataset folder `out`."""
-        self._out = out
+        self._dataset_folder = out
         self._bar = messages.ProgressBar()
         self._started_at = time.monotonic()
         self._updated_at = float("-inf")
@@ -53,7 +53,7 @@ class Display:
         is_long = now - self._started_at > _LONG_JOB_S and progress.clips_settled < progress.clips_expected
         if num_labeled and is_long and not self._has_suggested_look:
             self._has_suggested_look = True
-            look = messages.command("look", self._out)
+            look = messages.command("look", self._dataset_folder)
             messages.note(f"The first clip is ready. To view it now, run {look} in another terminal.")
 
         details = [f"{len(doing)} of {workers} workers busy"] if len(doing) > _MAX_LISTED_TASKS else [*doing]

@@ -29,7 +29,7 @@ class Journal:
     """
 
     def __init__(self, out: str) -> None:
-        self._out = out
+        self._dataset_folder = out
         self._is_in_bucket = files.is_remote(out) or mounts.is_mounted(out)
         self._lines: list[bytes] = []
         self._flushed_at = time.monotonic()
@@ -54,9 +54,9 @@ class Journal:
 
         try:
             if self._is_in_bucket:
-                files.write_whole(files.join(self._out, "journal", f"{time.time_ns()}.jsonl"), text)
+                files.write_whole(files.join(self._dataset_folder, "journal", f"{time.time_ns()}.jsonl"), text)
             else:
-                with open(os.path.join(self._out, "journal.jsonl"), "ab", buffering=0) as file:
+                with open(os.path.join(self._dataset_folder, "journal.jsonl"), "ab", buffering=0) as file:
                     written = file.write(text) or 0  # a full disk may take half a line: the rest follows later
         except (files.StorageError, OSError):
             return

@@ -89,7 +89,7 @@ class Manifest:
             limit: The largest number of videos in the dataset.
             is_finished: Says whether the batch with this name is completely labeled.
         """
-        self._out = dataset_folder
+        self._dataset_folder = dataset_folder
         self.run = run
         self._listing = listing
         self._videos_per_batch = videos_per_shard
@@ -142,7 +142,9 @@ class Manifest:
         Returns False if the source has no new videos, or if the dataset has reached its limit.
         """
         count = FILE_VIDEOS if self._limit is None else min(FILE_VIDEOS, self._limit - self.num_videos)
-        first_file = self._files[0] if self._files else files.join(self._out, "manifest", f"{self.run.name}-")
+        first_file = (
+            self._files[0] if self._files else files.join(self._dataset_folder, "manifest", f"{self.run.name}-")
+        )
         uri = f"{first_file.rpartition('-')[0]}-{len(self._files):06d}.jsonl"
 
         try:
