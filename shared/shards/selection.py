@@ -29,7 +29,7 @@ from ..labels.exclusions import Frames as Frames
 from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
-from . import absent, current, exclusion_columns, memo, removals
+from . import absent, current, duplicate_search_cache, exclusion_columns, removals
 from .index import PARTS, VERSION, WORDS, distinct_texts, without_secrets
 from .row_types import SelectionRow
 
@@ -395,7 +395,7 @@ def drop_clips(dataset_folder: str, clip_ids: Collection[str]) -> None:
     """
     import pyarrow.compute as pc
 
-    memo.forget(dataset_folder, clip_ids)
+    duplicate_search_cache.forget(dataset_folder, clip_ids)
     is_dropped = pc.field("clip_id").isin(pa.array(list(clip_ids), pa.string()))
     new_reasons = {DUPLICATE_OF + clip_id: DUPLICATE_OF_REMOVED + clip_id for clip_id in clip_ids}
     originals = set[str]()

@@ -13,7 +13,7 @@ from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.process import limits, system
 from ....shared.shards import sketch
-from ....shared.shards.memo import Answer, DuplicateSearchCache
+from ....shared.shards.duplicate_search_cache import Answer, DuplicateSearchCache
 from ....shared.shards.row_types import IndexRow
 from .proposals import Pairs
 from .same_footage import Footage, find_overlap, have_same_motion
