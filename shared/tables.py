@@ -78,9 +78,15 @@ class Row:
     decimal_comma: bool = False
     """Whether a comma separates decimals. Spreadsheets then write semicolons between the cells."""
 
-    def number(self, column: str) -> float:
-        """Returns a cell as a number. Raises InputError if it is not a number, or is ambiguous."""
+    def number(self, column: str, *, may_be_millions: bool = False) -> float:
+        """Returns a cell as a number. Raises InputError if it is not a number, or is ambiguous.
+
+        A cell such as `5.123.456` is accepted only with `may_be_millions`, because it may be a mangled 5.123456.
+        """
         value = self.cells[column]
+        grouped = GROUPED_MILLIONS.search(value) if isinstance(value, str) else None
+        if grouped and grouped[1] == "." and not may_be_millions:
+            raise InputError(f"{self.where}: column {column} holds {_shorten(repr(value))}, expected one point at most")
         try:
             return parse_number(value, self.decimal_comma) if isinstance(value, str) else float(value)
         except (TypeError, ValueError, OverflowError) as error:

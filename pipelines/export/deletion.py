@@ -14,8 +14,8 @@ from ...annotate.ingest.video_options import tag_of
 from ...shared import config, shards
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ...shared.shards import removals
 from ...shared.shards.row_types import ColumnValues
+from ..maintain.removed import Blocklist, Removal
 from .local_paths import without_paths
 from .origin import SourceDataset, has_index
 
@@ -54,6 +54,8 @@ class _Inventory:
     videos: set[str] = field(default_factory=set)
     labeled_ranges: set[tuple[str, str]] = field(default_factory=set)
     """The videos that have labeled clips, each with the tag of the time range that the user's list gave, if any."""
+    rejected_ranges: set[tuple[str, str]] = field(default_factory=set)
+    """Likewise, those with a clip that the user has removed, or that the recipe has skipped."""
     failed_ranges: set[tuple[str, str]] = field(default_factory=set)
     """Likewise, those of which a part could not be read, labeled or copied."""
 
@@ -92,7 +94,7 @@ class DeletionRule:
         # A dataset without a journal is identified by its shards, so it is not recognized while one is missing.
         is_unrecognizable = self.origin.is_partial and not self.origin.first_event
         if not (has_same_history or has_clip or has_content or is_unrecognizable):
-            may_be_ours = has_removed_path or (has_path and not video.content)
+            may_be_ours = (has_removed_path or has_path) and not video.content
             return UNKNOWN_VIDEO if may_be_ours else OTHER_VIDEO
         if self.origin.is_partial:
             return ABSENT_SHARD
@@ -102,20 +104,31 @@ class DeletionRule:
             return None if has_removed_path else UNKNOWN_VIDEO
 
         time_range = (video.content if has_content else video.path, tag_of(clip_id))
-        is_replaced = time_range in inventory.labeled_ranges and time_range not in inventory.failed_ranges
-        return None if is_replaced and not self.origin.is_unfinished else NO_REPLACEMENT
+        if time_range in inventory.failed_ranges or self.origin.is_unfinished:
+            return NO_REPLACEMENT
+        is_rejected = has_same_history and time_range in inventory.rejected_ranges
+        return None if is_rejected or time_range in inventory.labeled_ranges else NO_REPLACEMENT
+
+    @functools.cached_property
+    def _removals(self) -> list[Removal]:
+        return Blocklist(self.origin.folder).all
 
     @functools.cached_property
     def _removed_contents(self) -> set[str]:
-        return {sha256[:_HASH_DIGITS] for sha256 in removals.video_hashes(self.origin.folder)}
+        return {removal.sha256[:_HASH_DIGITS] for removal in self._removals if removal.sha256 and not removal.clip}
 
     @functools.cached_property
     def _removed_paths(self) -> set[str]:
-        return {VideoHashes.of({"source": uri}).path for uri in removals.videos(self.origin.folder)}
+        return {VideoHashes.of({"source": removal.video}).path for removal in self._removals}
 
     @functools.cached_property
     def _inventory(self) -> _Inventory:
         inventory = _Inventory()
+        for removal in self._removals:
+            if removal.clip:
+                video = VideoHashes.of({"source": removal.video, "source_sha256": removal.sha256})
+                inventory.rejected_ranges.update((video_hash, tag_of(removal.clip)) for video_hash in video)
+
         tables = shards.iter_index(self.origin.shards, [*COLUMNS, "status", "unused", "annotator_licences"])
         for row in (row for table in tables for row in table.to_pylist()):
             video = VideoHashes.of(row)
@@ -125,6 +138,8 @@ class DeletionRule:
 
             if row["status"] == "annotated":
                 inventory.labeled_ranges |= ranges
+            elif row["status"] == "screened":
+                inventory.rejected_ranges.add((video.content, tag))
             if row["unused"]:  # an earlier file at this path may have been readable to its end
                 inventory.failed_ranges.add((video.path, tag))
             if row["status"] == "failed" or row["clip_id"] in self._failed_ids:

@@ -84,7 +84,7 @@ class ExportUpdate:
         self._requested_ids: set[str] = set()
         self._current_keys: set[str] = set()
         self._ids_without_source: set[str] = set()
-        """The clips that got the smaller frames of the shards, and so are no sound replacement for other clips."""
+        """The clips that got the smaller frames of the shards, and so cannot replace frames of the source video."""
 
     def write(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> None:
         """Exports all missing or outdated clips in parallel, and moves their files into place as the workers finish."""
@@ -109,7 +109,9 @@ class ExportUpdate:
         if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
             report.captions = dict(self._folder.listed_captions)
 
-        self._rule = DeletionRule(self._origin, {*report.failures, *report.outdated, *self._ids_without_source})
+        failed_ids = {*report.failures, *report.outdated}
+        rule_for_stored_frames = DeletionRule(self._origin, failed_ids)
+        rule_for_source_frames = DeletionRule(self._origin, failed_ids | self._ids_without_source)
         dropped_keys = set()
         files_of_removed_clips = set()
         for key in sorted(self._existing.keys):
@@ -118,13 +120,14 @@ class ExportUpdate:
                 report.deleted_ids |= existing.clip_ids - self._requested_ids  # a shot has become shorter
                 continue
 
+            rule = rule_for_source_frames if existing.has_source_frames else rule_for_stored_frames
             video = VideoHashes(*existing.video)
             unrequested_ids = existing.clip_ids - self._requested_ids
-            unwanted_ids = {clip_id for clip_id in unrequested_ids if self._rule.is_removed(clip_id, video)}
+            unwanted_ids = {clip_id for clip_id in unrequested_ids if rule.is_removed(clip_id, video)}
             if unwanted_ids:
                 files_of_removed_clips.update(self._folder.target.results[key].files)
             if knows_clips:
-                unwanted_ids |= self._find_obsolete(key, unrequested_ids - unwanted_ids)
+                unwanted_ids |= self._find_obsolete(key, unrequested_ids - unwanted_ids, rule)
 
             has_failed = any(map(report.has_failed, existing.clip_ids))
             if unwanted_ids == unrequested_ids and not has_failed and self._folder.knows_files(key):
@@ -358,7 +361,7 @@ class ExportUpdate:
             return True
         return False
 
-    def _find_obsolete(self, key: str, unrequested_ids: set[str]) -> set[str]:
+    def _find_obsolete(self, key: str, unrequested_ids: set[str], rule: DeletionRule) -> set[str]:
         """Returns which clips of an exported clip or shot may be deleted, among those that this command leaves out.
 
         Clips of other datasets and of other filters stay. A clip that ought to go, but whose deletion would lose data,
@@ -376,7 +379,7 @@ class ExportUpdate:
         video = VideoHashes(*existing.video) if existing.video else upgrade.read_video(self._folder.target.uri(key))
         has_same_history = self._origin.has_history(existing.dataset)
         for clip_id in sorted(unrequested_ids):
-            obstacle = self._rule.find_obstacle(clip_id, video, has_same_history=has_same_history)
+            obstacle = rule.find_obstacle(clip_id, video, has_same_history=has_same_history)
             if obstacle == OTHER_VIDEO:
                 continue
             if obstacle is None or request.redo:

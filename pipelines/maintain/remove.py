@@ -126,14 +126,17 @@ def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
     uris = {video.entry.uri for video in matches.videos}
     sizes = {_size(video.entry) for video in matches.videos}
     hashes = set(map(stored.sha256, matches.videos)) - {None}
+    logged_ids = set()
     for removal in Blocklist(stored.out).all:  # a video may have been renamed since its removal was interrupted
-        if removal.clip is None and removal.sha256 and files.absolute(removal.video) in name_by_uri:
+        if removal.clip is None and files.absolute(removal.video) in name_by_uri:
             sizes.add(removal.size)
-            hashes.add(removal.sha256)
+            logged_ids.update(removal.clips)
     has_clip_ids = bool(clip_ids - matches.names)
     for video in stored.videos():
-        if video.entry.uri not in uris and _size(video.entry) in sizes and stored.sha256(video) in hashes:
-            matches.videos.append(video)
+        if video.entry.uri not in uris and _size(video.entry) in sizes:
+            is_logged = bool(logged_ids) and any(row["clip_id"] in logged_ids for row in stored.rows(video))
+            if is_logged or stored.sha256(video) in hashes:
+                matches.videos.append(video)
         if not has_clip_ids:
             continue
         for row in stored.rows(video):

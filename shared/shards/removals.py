@@ -67,12 +67,6 @@ def videos(dataset_folder: str) -> set[str]:
     return set(read(dataset_folder, lambda removal: url_secrets.public(removal["video"])))
 
 
-def video_hashes(dataset_folder: str) -> set[str]:
-    """Returns the SHA-256 of each video that was removed as a whole, as far as it is known."""
-    hashes = read(dataset_folder, lambda removal: None if removal.get("clip") else removal.get("sha256"))
-    return set(filter(None, hashes))
-
-
 def mark_rows(rows: pa.Table | pa.RecordBatch, removed_ids: Container[str]) -> Bool[np.ndarray, " N"]:
     """Marks the rows of removed clips in an index or a selection, which must have the `COLUMNS`.
 

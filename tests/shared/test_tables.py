@@ -189,3 +189,11 @@ def test_number_file_rejects_a_cell_that_a_spreadsheet_has_damaged(tmp_path: Pat
 
     with pytest.raises(InputError, match=r"line 3: .*expected a number"):
         tables.numbers(str(path))
+
+
+def test_cell_with_two_points_is_read_only_where_millions_are_plausible() -> None:
+    row = tables.Row(where="list.csv", cells={"value": "5.123.456"})
+
+    assert row.number("value", may_be_millions=True) == 5_123_456
+    with pytest.raises(ValueError, match="one point at most"):
+        row.number("value")

@@ -119,15 +119,24 @@ def _read_rows(shards_uri: str, columns: list[str]) -> Iterator[IndexRow]:
 
 
 def _read_published_rows(target: Output, columns: Collection[str], *, only_current: bool = False) -> Iterator[IndexRow]:
-    """Yields the index rows of the published shards whose tar and index both exist.
+    """Yields the index rows of the published shards whose tar exists, unless it is corrupt and has no index.
 
     This includes the shards that an interrupted `publish` has written, unless `only_current` is set.
     """
+    file_names = files.sizes(target.uri("shards"))
     tars = []
     for result in target.results.values():
         name = current.name_of(result)
-        if name and target.is_whole(result) and (result.is_current or not only_current):
+        if f"{name}.tar" in file_names and (result.is_current or not only_current):
             tars.append(target.uri("shards", f"{name}.tar"))
 
-    for rows in map_ahead(lambda tar: shards.read_stored_index(tar, columns).to_pylist(), tars, target.folder):
+    def read_rows(tar: str) -> list[IndexRow]:
+        try:
+            return shards.read_stored_index(tar, columns).to_pylist()
+        except InputError:
+            if files.exists(f"{tar.removesuffix('.tar')}.parquet"):
+                raise
+            return []
+
+    for rows in map_ahead(read_rows, tars, target.folder):
         yield from rows

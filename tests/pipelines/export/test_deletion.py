@@ -83,6 +83,10 @@ def test_batches_that_are_labeled_in_one_scratch_folder_all_stay_in_the_export(s
 
     assert copied_ids() == first_batch | labeled_ids()
 
+    run("remove out in/a.mp4")
+    run(f"{EXPORT} --redo")
+    assert copied_ids() == first_batch | labeled_ids()
+
 
 def test_export_that_recorded_no_video_hashes_asks_for_redo_if_only_the_paths_match() -> None:
     run(EXPORT)
@@ -168,6 +172,11 @@ def test_older_backup_of_the_dataset_does_not_delete_the_clips_of_later_videos(c
 
     assert "--redo" in run(command, code=1)
     assert copied_ids() == all_ids
+
+    later_ids = all_ids - labeled_ids()
+    run("remove out in/a.mp4")
+    run(command, code=1)
+    assert later_ids <= copied_ids()
 
 
 @both_commands
@@ -260,12 +269,6 @@ def rebuild_and_skip_a_video() -> None:
     rebuild(RECUT.changed(cut=RECUT.cut.changed(frames=13, min_frames=13)))
 
 
-def rebuild_and_remove_another_file_at_the_same_path() -> None:
-    living.put("in", a=2)
-    rebuild()
-    run("remove out in/a.mp4")
-
-
 def recut_and_lose_a_video() -> None:
     run_annotate("in", "out", RECUT, redo=True)
     Path("in/a.mp4").unlink()
@@ -277,7 +280,6 @@ def recut_and_lose_a_video() -> None:
         interrupt_rebuilding,
         rebuild_from_a_time_range,
         rebuild_and_skip_a_video,
-        rebuild_and_remove_another_file_at_the_same_path,
         recut_and_lose_a_video,
     ],
 )
@@ -298,7 +300,8 @@ def test_clips_stay_if_the_dataset_still_has_a_video_whose_hash_was_logged_as_re
     run(EXPORT)
     other_ids = labeled_ids("b")
     shutil.copy("in/b.mp4", "in/a.mp4")
-    run("remove out in/a.mp4")
+    for _ in range(2):
+        run("remove out in/a.mp4")
 
     run(f"{EXPORT} {min(other_ids)}")
 
@@ -318,5 +321,47 @@ def test_audit_replaces_the_repaired_clips_of_changed_videos(is_earlier: bool, s
     run_annotate("in", "out")
 
     run(command)
+
+    assert copied_ids() == labeled_ids()
+
+
+def test_published_tar_is_protected_although_its_index_is_lost() -> None:
+    run(PUBLISH)
+    next(Path("to/shards").glob("*.parquet")).unlink()
+    living.flip_bit(Path("out"), min(labeled_ids()))
+
+    run(PUBLISH, code=1)
+
+    assert copied_ids() == labeled_ids()
+
+
+def test_earlier_cut_of_a_time_range_is_deleted_if_its_new_clip_was_removed() -> None:
+    Path("in/metadata.csv").write_text("video,start,end\na.mp4,0,0.65\na.mp4,0.6,\nb.mp4,,\n")
+    rebuild()
+    run(EXPORT)
+    run_annotate("in", "out", RECUT, redo=True)
+    run(f"remove out {min(labeled_ids('a'))}")
+
+    run(EXPORT)
+
+    assert copied_ids() == labeled_ids()
+
+
+def test_clips_are_deleted_if_relabeling_with_redo_has_skipped_their_video() -> None:
+    run(EXPORT)
+    quick.video(Path("in/c.mp4"), 5, frames=20)
+    run_annotate("in", "out", RECUT.changed(cut=RECUT.cut.changed(frames=13, min_frames=13)), redo=True)
+
+    run(EXPORT)
+
+    assert copied_ids() == labeled_ids("c")
+
+
+def test_new_cuts_replace_an_export_that_never_had_the_source_videos() -> None:
+    for recipe in (quick.recipe(), RECUT):
+        run_annotate("in", "out", recipe, redo=True)
+        Path("in").rename("away")
+        run(f"{EXPORT} --size=source")
+        Path("away").rename("in")
 
     assert copied_ids() == labeled_ids()
