@@ -151,7 +151,7 @@ def test_missing_shard_does_not_delete_clips_that_were_already_exported_or_publi
 
     assert "a shard or its index is missing" in refusal(*export)
     assert len(list((tmp_path / "e" / "exported").iterdir())) == 5
-    assert "would delete them" in refusal("publish", out, tmp_path / "p")
+    assert "a shard or its index is missing" in refusal("publish", out, tmp_path / "p")
     assert "would replace all clips" in refusal("publish", out, "hf://datasets/a/b")
     assert "such as b.tar" in refusal("tools", "score", out)
 
