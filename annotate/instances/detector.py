@@ -79,7 +79,7 @@ def load(model: str, device: str) -> Detect:
         ) from None
 
     precision = int8.precision_on(device) if model == DEFAULT else "float32"
-    return _Detector(f"{model} {processor.size} {precision}", processor, net, device)
+    return _Detector(f"{model} {processor.size} {precision}", processor, net, device)  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _load_default(device: str) -> tuple[Any, Any]:

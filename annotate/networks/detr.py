@@ -44,10 +44,10 @@ class Detr(nn.Module):
         from transformers import DetrConfig, DetrForObjectDetection, ResNetConfig
 
         config = DetrConfig(
-            backbone_config=ResNetConfig(out_features=["stage4"]),
-            use_timm_backbone=False,
-            use_pretrained_backbone=False,
-            backbone=None,
+            backbone_config=ResNetConfig(out_features=["stage4"]),  # pyright: ignore[reportCallIssue]
+            use_timm_backbone=False,  # pyright: ignore[reportCallIssue]
+            use_pretrained_backbone=False,  # pyright: ignore[reportCallIssue]
+            backbone=None,  # pyright: ignore[reportCallIssue]
             id2label={number: _COCO.get(number, f"category {number}") for number in range(91)},
         )
         self.model = DetrForObjectDetection(config)
@@ -75,7 +75,7 @@ class Detr(nn.Module):
         for layer in list(self.model.modules()):
             if hasattr(layer, "convolution"):
                 _fold_normalization(layer)
-        self.model.to(memory_format=torch.channels_last)
+        self.model.to(memory_format=torch.channels_last)  # pyright: ignore[reportCallIssue]
         if int8.is_fast():
             int8.quantize(self.model.model)
 
