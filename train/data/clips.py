@@ -123,11 +123,14 @@ class Selection:
             self._own_table = self._parquet().read(self._schema.names).cast(self._schema)
 
     def _find_removed_ids(self) -> set[str]:
-        """Returns the IDs that `worldreel remove` has logged in the datasets whose shards the selection names."""
+        """Returns the IDs that `worldreel remove` has logged beside the selection, or beside its shards on a disk.
+
+        Other buckets are not asked, because merely opening a selection must not contact the addresses that it names.
+        """
         folders = {posixpath.dirname(files.absolute(self.uri))}
         if self._elsewhere:
             tars = self._parquet().read(["shard"])["shard"].unique().drop_null().to_pylist()
-            other_folders = {posixpath.dirname(tar) for tar in tars if posixpath.isabs(tar) or "://" in tar}
+            other_folders = {posixpath.dirname(tar) for tar in tars if posixpath.isabs(tar)}
             folders |= {current.locate(folder)[0] for folder in other_folders}
         return {clip_id for folder in folders for clip_id in removals.clip_ids(folder)}
 
