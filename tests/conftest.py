@@ -25,7 +25,8 @@ cv2.setNumThreads(1)
 type_checks.install()
 ray_home.enter()
 # Typer would build the whole command line again for each command that a test runs
-typer.main.get_command = functools.cache(typer.main.get_command)
+_get_command = functools.cache(typer.main.get_command)
+typer.Typer.__call__ = lambda app, *arguments, **options: _get_command(app)(*arguments, **options)
 # only a loss of power shows whether a file has reached the disk, and syncing takes a third of the time of a small run
 os.fsync = lambda fd: None
 # Ray reads its token once a process, and writes one where there is none: all tests of a process have to share one
