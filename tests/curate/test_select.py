@@ -268,19 +268,19 @@ def test_clip_lookup_reads_the_full_index_of_only_that_clips_shard(
 ) -> None:
     out = write(tmp_path, *([row(f"{n}x{n}", source=f"v{n}.mp4")] for n in range(5)))
     read_whole = []
-    iter_index = shards.iter_index
+    read_table = shards.reading.read_table
 
     def watched(uri: str, columns: Any = None) -> Any:
         if columns is None:
             read_whole.append(uri)
-        return iter_index(uri, columns)
+        return read_table(uri, columns)
 
-    monkeypatch.setattr(shards, "iter_index", watched)
+    monkeypatch.setattr(shards.reading, "read_table", watched)
 
     assert find.find_row(out, "3x3")["source"] == "v3.mp4"
     select.curate(out, ALL)
     assert find.find_row(out, "2x2")["source"] == "v2.mp4"
-    assert [Path(uri).name for uri in read_whole] == ["x-000003.tar", "x-000002.tar"]
+    assert [Path(uri).name for uri in read_whole] == ["x-000003.parquet", "x-000002.parquet"]
 
     with pytest.raises(InputError, match="holds no clip 4x5; the nearest is 4x4 "):
         find.find_row(out, "4x5")
