@@ -19,7 +19,7 @@ test: $(VENV)/dev.stamp  ## lint, type checks and the quick tests, in parallel
 	$(MAKE) --no-print-directory --jobs=3 lint types tests
 
 test-slow: $(VENV)/dev.stamp  ## the slow tests; they and `make test` must pass before a change is merged
-	$(BIN)/pytest -n 3 --dist loadfile --no-loadscope-reorder --durations=10 -m "slow and not release"
+	$(BIN)/pytest -n 3 --dist loadfile --no-loadscope-reorder --durations=10 -m "slow and not release"  # three workers for two cores, because some tests wait
 
 test-buckets bench-fleet bench-commands walk-through: export WORLDREEL_TEST_MINIO := $(abspath $(MINIO))
 test-buckets: $(VENV)/dev.stamp $(MINIO)  ## the tests of buckets against a real S3 server, with kills and a 2 GB tar; ARGS: for pytest
@@ -48,7 +48,7 @@ types-transformers: $(VENV)/dev.stamp
 	$(BIN)/pyright --project build $$(git grep -lE "^ *(from|import) transformers" -- annotate curate pipelines shared train)
 
 tests: $(VENV)/dev.stamp
-	$(BIN)/pytest -n 3 --dist loadfile --no-loadscope-reorder --durations=10 -m "not slow and not release"  # three workers for two cores, because some tests wait
+	$(BIN)/pytest -n 2 --dist loadfile --no-loadscope-reorder --durations=10 -m "not slow and not release"
 
 test-lowest:  ## the tests with the lowest versions that pyproject.toml allows, in a .venv-lowest of their own
 	$(PYTHON) constraints/install.py venv .venv-lowest

@@ -111,6 +111,7 @@ def run(folder: Path, *command: object) -> subprocess.CompletedProcess[str]:
     return process
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [THEIRS + OURS, OURS + THEIRS], ids=["theirs first", "ours first"])
 def test_worldreel_does_not_shadow_a_users_modules_of_the_same_name(python: Path, project: Path, code: str) -> None:
     run(project, python, "-c", code)
@@ -182,6 +183,7 @@ def test_python_api_works_in_a_project_with_clashing_module_names(python: Path, 
     run(project, python, "main.py", trained / "data", trained / "run")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("python", ["standard"], indirect=True)
 def test_page_templates_are_found_beside_a_users_curate_and_pipelines(python: Path, project: Path) -> None:
     (project / "curate.py").touch()

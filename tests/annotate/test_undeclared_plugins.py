@@ -65,6 +65,7 @@ def depth_error(clip):
     return [np.median(error[valid]) for error, valid in zip(errors, clip.depth.valid)]
 
 
+@pytest.mark.slow
 def test_depth_is_estimated_in_the_unit_of_a_plugins_cameras():
     clip = label(cameras=Odometry())
     assert clip.cameras.source == "odometry"

@@ -114,6 +114,7 @@ def test_cutting_a_clip_slices_all_labels_and_still_locates_its_frames_in_the_so
         truth.cut(8, FRAMES)
 
 
+@pytest.mark.slow
 def test_read_clips_trims_to_the_usable_frames_and_makes_their_first_camera_the_origin(
     out: str, truth: AnnotatedClip
 ) -> None:
@@ -139,6 +140,7 @@ def test_read_clips_trims_to_the_usable_frames_and_makes_their_first_camera_the_
         assert (clip.cameras, clip.depth) == (None, None)
 
 
+@pytest.mark.slow
 def test_export_publish_and_clips_commands_give_the_same_curated_data_as_read_clips(out: str, tmp_path: Path) -> None:
     clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
 

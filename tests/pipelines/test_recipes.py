@@ -17,6 +17,7 @@ def test_a_saved_recipe_loads_back_equal(name, tmp_path):
     assert recipes.annotate_recipe(str(tmp_path / "recipe.yaml"), []) == recipe
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "name"),
     [("annotate", name) for name in recipes.ANNOTATE]

@@ -130,6 +130,7 @@ def test_curation_row_of_an_earlier_release_gives_the_same_excluded_frames_and_f
     assert text == "scene_flow{'scene_flow': [{'first': 0, 'last': 8}]}1,2"
 
 
+@pytest.mark.slow
 def test_curating_again_keeps_the_saved_thresholds_unless_the_defaults_are_requested(tmp_path: Path) -> None:
     """One clip lies just beyond each saved threshold, so any new default that leaks in changes a result."""
     stored = deepcopy(stored_recipe("27e8fa2"))

@@ -33,6 +33,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("depth", "cameras", "scores", "expected"), CASES.values(), ids=CASES)
 def test_every_clip_reader_reports_the_same_origin_of_the_metric_scale(
     depth: str, cameras: str, scores: dict[str, float], expected: str, tmp_path: Path

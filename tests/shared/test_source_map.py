@@ -107,6 +107,7 @@ def test_stored_clip_reloads_its_frames_from_the_source_video_at_any_size(codec:
         load_frames(stored)
 
 
+@pytest.mark.slow
 def test_load_frames_works_without_a_source_map_and_after_damage(tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", panning(48), options={"g": "12", "x264-params": "scenecut=0"})
     first = clips_of(uri)[0]

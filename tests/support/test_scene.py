@@ -34,6 +34,7 @@ def median_step(kind: str, wrong_by_px: float = 0.0, size: dict = SMALL) -> floa
     return float(np.median(color_at_end(clip.rgb, clip.flow.forward + np.float32(wrong_by_px))[visible]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", scene.KINDS)
 def test_true_flow_has_a_lower_photometric_error_than_shifted_flow(kind: str) -> None:
     true_error = median_step(kind)
@@ -42,6 +43,7 @@ def test_true_flow_has_a_lower_photometric_error_than_shifted_flow(kind: str) ->
     assert shifted_error > 2.5 * true_error
 
 
+@pytest.mark.slow
 def test_true_flow_has_a_low_photometric_error_at_full_size() -> None:
     size = {"frames": 3, "height": 240, "width": 320, "focal": 300.0}
     assert median_step("orbit", size=size) < 1.2

@@ -60,6 +60,7 @@ def test_in_memory_cache_encodes_each_sample_once_without_changing_the_trained_w
     assert weights[0] == weights[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("splits", "origin"), [("train", "held out"), ("train,validation", "from the training data")])
 def test_prediction_image_labels_each_clip_as_training_or_held_out(
     out: str, splits: str, origin: str, tmp_path: Path

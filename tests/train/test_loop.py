@@ -60,6 +60,7 @@ def three_stage_run(root, tmp_path_factory):
     return run
 
 
+@pytest.mark.slow
 def test_training_writes_its_recipe_logs_checkpoints_and_model(three_stage_run):
     assert {path.name for path in three_stage_run.iterdir()} == {
         "recipe.yaml", "events.jsonl", "metrics.jsonl", "checkpoints", "model", "targets.png", ".worldreel",
@@ -108,6 +109,7 @@ def test_training_updates_the_transformer_and_leaves_frozen_networks_unchanged(
     assert_equal(weights(three_stage_run, "vae"), dict(initial_models.vae.state_dict()))
 
 
+@pytest.mark.slow
 def test_repeating_a_finished_run_reports_that_and_writes_nothing(root, reference_run):
     before = sorted((path.name, path.stat().st_mtime_ns) for path in reference_run.iterdir())
     outcome = train(ranks.generator(4), root, reference_run)

@@ -60,6 +60,7 @@ def test_runs_with_differently_trained_vaes_do_not_share_cached_latents(root, un
     assert len(list((uninterrupted_run / "latents").iterdir())) == 2
 
 
+@pytest.mark.slow
 def test_measuring_a_loss_changes_no_running_statistics(root, tmp_path, before_step):
     def measure(trainer, stop):
         before = [buffer.clone() for buffer in trainer.models.vae.buffers()]

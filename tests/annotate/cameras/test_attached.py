@@ -80,6 +80,7 @@ def test_camera_motion_is_recovered_despite_a_car_hood_or_selfie_face_in_view(
     assert path_error(cameras, clip.cameras) < 0.06
 
 
+@pytest.mark.slow
 def test_car_hood_is_labeled_as_moving_even_if_the_motion_network_misses_it() -> None:
     clip = rendered("hood", "dolly")
     raw = RawDepth.of_frames(clip.depth.z, list(range(FRAMES)), FRAMES, metric=False, source="net")

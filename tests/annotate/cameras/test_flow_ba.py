@@ -126,6 +126,7 @@ def test_camera_estimation_uses_known_intrinsics_with_an_off_center_principal_po
     assert path_error(cameras, ground_truth.cameras) < 0.03
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "poses_of", "flag"),
     [("static", "static", "static_camera"), ("pure_rotation", "pure_rotation", "rotation_only"),

@@ -44,6 +44,7 @@ def test_zoom_is_detected_and_its_focal_length_is_recovered_per_frame(kind: str,
     assert cameras.world_from_cam[:, :3, 3].any() == (kind == "orbit")
 
 
+@pytest.mark.slow
 def test_a_pan_and_zoom_over_a_photo_has_no_translation() -> None:
     cameras = cameras_of(scene.recorded("static", **SIZE), zoomed(panning(13, 180, 240)))
     assert {"zoom", "rotation_only"} <= set(cameras.flags)

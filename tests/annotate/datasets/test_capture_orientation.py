@@ -56,6 +56,7 @@ def load_clip(folder: Path, **cut_options: bool) -> AnnotatedClip:
     return source.load(cut_list, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "suffix"), [*((value, ".png") for value in range(1, 10)), (6, ".jpg"), (8, ".webp"), (6, ".tif")]
 )

@@ -105,6 +105,7 @@ def test_points_that_vanish_from_the_depth_of_other_frames_lie_on_moving_objects
     assert (vanished & clip.motion.dynamic).sum() > 0.3 * clip.motion.dynamic.sum()
 
 
+@pytest.mark.slow
 def test_no_static_point_vanishes_under_pure_camera_rotation() -> None:
     clip = scene.clip("pure_rotation", **SIZE)
 

@@ -167,6 +167,7 @@ def _assert_scene_flow(
     )
 
 
+@pytest.mark.slow
 def test_annotating_sintel_derives_motion_masks_and_scene_flow_from_depth_cameras_and_flow(tmp_path: Path) -> None:
     """Sintel has no instance masks. This runs the whole pipeline with the default compression."""
     extra_sets.sintel(tmp_path / "tree", WORLD)

@@ -85,6 +85,7 @@ def test_exact_labels_pass_the_consistency_check_for_every_camera_motion(kind: s
     assert scores["selfcheck_half_pixel_px"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -107,6 +108,7 @@ def test_consistency_check_names_the_wrong_depth_or_pose_convention(
     assert errors_percent[1] < 0.4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["dolly", "many_moving"])
 @pytest.mark.parametrize(
     "change", [_scale_depth_by(10), _scale_depth_by(0.1), _scale_depth_by(100), _use_ray_lengths, _invert_pose]

@@ -72,6 +72,7 @@ def test_mujoco_optical_flow_over_four_frames_equals_the_projected_scene_flow(cl
         assert not clip.motion.key_scene_flow[pair][~clip.motion.dynamic[t]].any()
 
 
+@pytest.mark.slow
 def test_flow_is_clamped_to_the_image_diagonal() -> None:
     """A point that passes the camera has unbounded flow, which no codec can store."""
     long = (6000.0, 8000.0)

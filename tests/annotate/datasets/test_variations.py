@@ -79,6 +79,7 @@ def _pose_error(clip: AnnotatedClip, world: World) -> float:
     return float(np.abs(clip.cameras.world_from_cam - world.cam_from_world[0] @ world.world_from_cam).max())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(WRITERS))
 def test_scene_listing_ignores_readmes_checksums_and_macos_archive_files(kind: str, tmp_path: Path) -> None:
     write, _, world = WRITERS[kind]

@@ -116,6 +116,7 @@ def test_sharp_depth_edges_stay_in_place_when_the_motion_mask_is_too_small_or_la
     assert np.mean(np.abs(np.log(aligned_z / z))[mask != person] > 0.1) < 0.02
 
 
+@pytest.mark.slow
 def test_rigid_object_depth_between_network_frames_is_recovered_from_optical_flow() -> None:
     """A box that the border cuts off approaches and recedes. The depth network sees only the first and last frame."""
     distance = 4 - 0.8 * np.sin(np.linspace(0, np.pi, 17, dtype=np.float32))

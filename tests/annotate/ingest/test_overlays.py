@@ -31,6 +31,7 @@ def find_overlays_after_compression(frames: np.ndarray) -> np.ndarray | None:
         return overlays.find(codecs.decode_rgb(path.read_bytes()), 8.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlay", disturbances.OVERLAYS)
 def test_overlays_are_masked(overlay: Callable, scene: np.ndarray) -> None:
     frames, covered = overlaid(scene, overlay)

@@ -81,6 +81,7 @@ def test_objects_found_by_motion_keep_their_ids_across_frames_without_predicted_
     assert iou(motion.dynamic, ground_truth.motion.dynamic) > 0.9
 
 
+@pytest.mark.slow
 def test_sam_is_not_prompted_and_masks_are_empty_if_no_motion_is_predicted() -> None:
     ground_truth = scene.clip("many_moving", **SIZE)
     masks = TrueMasks(ground_truth)

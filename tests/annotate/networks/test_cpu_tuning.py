@@ -163,6 +163,7 @@ def small_zoe_depth(monkeypatch: pytest.MonkeyPatch, **options: object) -> tuple
     return LoadedDepthModel(Transformers(every=1), ZoeDepthImageProcessor(), net), net
 
 
+@pytest.mark.slow
 def test_zoedepth_uses_either_its_indoor_or_its_outdoor_head_for_a_whole_clip(monkeypatch: pytest.MonkeyPatch) -> None:
     heads = [
         {"name": name, "n_bins": 4, "min_depth": 0.001, "max_depth": max_depth}

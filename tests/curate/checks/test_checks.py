@@ -43,6 +43,7 @@ def moved(clip: AnnotatedClip, by: np.ndarray) -> AnnotatedClip:
     return with_cameras(clip, world_from_cam=poses)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", scene.KINDS)
 def test_true_labels_pass_every_check(kind: str) -> None:
     assert judge(measure.scores(ground_truth_clip(kind))) == {}

@@ -154,6 +154,7 @@ def test_report_histogram_predicts_the_share_of_clips_kept_at_other_thresholds(o
     assert dict(with_all_checks["scale_drift"].moves)["above 0.1"][-1][1] == 0.75  # other gates reject it still
 
 
+@pytest.mark.slow
 def test_explain_prints_the_outcome_of_every_check_for_one_clip(out: str, capsys: pytest.CaptureFixture[str]) -> None:
     select(out, ALL)
 

@@ -128,6 +128,7 @@ def test_annotate_writes_a_complete_dataset_and_starts_no_worker_when_repeated(v
     assert run_annotate(videos, out, start_pool=no_pool) == first  # there is nothing to do
 
 
+@pytest.mark.slow
 def test_scores_from_a_video_list_are_stored_in_the_index_and_used_by_curate(videos: Path, tmp_path: Path) -> None:
     """The scores are also stored for a video that cannot be opened."""
     (videos / "broken.mp4").write_bytes(b"no video")
@@ -228,6 +229,7 @@ def film(tmp_path: Path) -> Path:
     return quick.video(tmp_path / "in" / "film.mp4", 1, frames=32)
 
 
+@pytest.mark.slow
 def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,6 +256,7 @@ def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
     assert seen[0].id == seen[1].id in {row["clip_id"] for row in _rows(out)}
 
 
+@pytest.mark.slow
 def test_resuming_after_an_interrupt_during_cutting_writes_identical_shards(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -287,6 +290,7 @@ def test_video_whose_cutting_crashes_near_the_end_keeps_its_earlier_clips(
     assert run_annotate(film.parent, tmp_path / "out") == summary
 
 
+@pytest.mark.slow
 def test_damaged_range_of_a_video_is_reported_in_the_index_log_status_and_curation(
     one_video: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

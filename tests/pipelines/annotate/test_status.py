@@ -63,6 +63,7 @@ def test_progress_file_in_a_bucket_is_read_again_if_it_changes_during_the_read(
     assert not list(later)
 
 
+@pytest.mark.slow
 def test_status_accounts_for_the_whole_video_duration_as_labeled_or_lost(out: Path) -> None:
     time = json.loads(worldreel("status", out, "--json"))["source_time"]
     duration = sum(video.probe(str(path)).stated_seconds for path in out.parent.glob("in/*") if path.stem != "zz")

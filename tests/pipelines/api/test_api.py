@@ -46,6 +46,7 @@ def test_importing_and_reading_load_no_torch(out: Path) -> None:
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True).stdout == "4 False\n"
 
 
+@pytest.mark.slow
 def test_read_clips_loads_only_the_requested_labels(out: Path) -> None:
     clips = list(worldreel.read_clips(out, labels=["cameras"]))
 

@@ -98,6 +98,7 @@ def here(tmp_path: Path) -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("here")
 def test_rerun_matches_a_fresh_run_after_a_licence_and_a_video_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pools, "_WORKER", f"{quick.__name__}:QuickWorker")

@@ -102,6 +102,7 @@ def test_webdataset_reads_the_shards_without_worldreel(annotated):
         assert member in process.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [

@@ -28,6 +28,8 @@ from worldreel.shared.output import kinds
 
 pytestmark = pytest.mark.usefixtures("without_plots")
 
+pytestmark = pytest.mark.slow  # building the folders of all commands takes most of the time
+
 ROOT = Path(__file__).parents[3]
 TRAIN = shlex.join(ONE_STEP_EACH)
 ONE_CLIP = shlex.join((*SMALL, KNOWN_FOCAL, "--set=cut.max_clips_per_shot=1"))
@@ -227,7 +229,6 @@ def test_command_refuses_to_overwrite_a_user_file_that_has_the_name_of_an_output
         assert path.partition("/")[0] in world.refuses(WRITERS[name].command, folder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", EDITORS)
 def test_in_place_command_changes_only_its_own_files_and_rejects_unsuitable_folders(
     world: Workspace, command: str, tmp_path: Path
@@ -273,7 +274,6 @@ def test_malformed_saved_yaml_gives_an_error_that_names_the_file(
     assert f"worldreel: {out / name}: " in printed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", READERS)
 def test_read_only_commands_change_no_files(world: Workspace, command: str) -> None:
     for folder, _ in world.folders():

@@ -52,6 +52,7 @@ def test_content_filter_drops_a_clip_while_a_label_error_leaves_it_partly_usable
     assert read_used_clip_ids(out) == set(left)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "text", "left"),
     [

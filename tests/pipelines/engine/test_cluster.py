@@ -97,6 +97,7 @@ def test_check_cluster_passes_a_ready_machine_and_reports_missing_videos_and_wei
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_annotate_works_through_a_remote_ray_client_with_input_and_output_in_a_bucket(
     cluster: tuple[str, str], bucket: str, tmp_path: Path
 ) -> None:

@@ -141,6 +141,7 @@ def test_shared_model_serves_the_oldest_clip_first_regardless_of_request_order(t
         assert not (young / "in_network").exists()
 
 
+@pytest.mark.slow
 def test_shared_model_process_has_a_higher_cpu_priority_than_its_workers(pool: LocalPool) -> None:
     done = _value(pool.submit(0, task("fine")))
     networks, worker = (os.getpriority(os.PRIO_PROCESS, done[name]) for name in ("network_pid", "pid"))

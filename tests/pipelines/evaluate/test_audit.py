@@ -124,6 +124,7 @@ def test_audit_does_not_mistake_dilated_depth_edges_for_a_frame_shift() -> None:
     assert worker.examine(clip.with_(depth=replace(clip.depth, z=z))).verdict == "sound"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("jitter_px", "verdict"), [(0.7, "sound"), (3.0, "doubtful")])
 def test_audit_tolerates_pose_jitter_only_up_to_the_level_of_a_sensor(jitter_px: float, verdict: str) -> None:
     clip = true_clip().cut(0, 4).with_(flow=None, key_flow=None)

@@ -50,6 +50,7 @@ def _gains(dataset_folder, true, folder):
     return json.loads((folder / "all.json").read_text()).get("curation")
 
 
+@pytest.mark.slow
 def test_curated_error_down_weights_flagged_clips_and_omits_excluded_labels(tmp_path):
     dataset_folder, true = _curated(tmp_path, _clip("a"), _clip("b", 0.06, FLAGGED), _clip("c", 0.3, BAD_DEPTH))
     gains = _gains(dataset_folder, true, tmp_path)
@@ -147,6 +148,7 @@ def test_plot_handles_a_fully_excluded_label_and_overwrites_only_its_own_image(t
         print_labels(dataset_folder, true, plot=str(plot))
 
 
+@pytest.mark.slow
 def test_the_effect_of_curation_is_not_measured_on_uncurated_clips(tmp_path, capsys):
     dataset_folder, _ = _curated(tmp_path, _clip("a"))
     true = write_run(tmp_path / "both", _clip("a"), later := _clip("b"))

@@ -122,6 +122,7 @@ def test_an_interrupted_sweep_reports_only_finished_points(resumed: Resumed) -> 
     assert "strictness 1" not in resumed.table_when_interrupted
 
 
+@pytest.mark.slow
 def test_a_resumed_sweep_trains_each_point_once(resumed: Resumed) -> None:
     assert resumed.trained[:2] == ["000", "001"]
     assert len(set(resumed.trained)) == len(resumed.trained)
@@ -159,6 +160,7 @@ def test_a_sweep_is_refused_when_its_recipe_has_changed(out: str, resumed: Resum
         sweep.sweep(out, str(resumed.folder), load(SweepRecipe, resumed.recipe, ["seeds=[1]"]))
 
 
+@pytest.mark.slow
 def test_a_sweep_resumes_if_its_saved_recipe_lacks_a_newer_option(out: str, tmp_path: Path) -> None:
     recipe = sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
     rows = sweep.sweep(out, str(tmp_path), recipe)
@@ -170,6 +172,7 @@ def test_a_sweep_resumes_if_its_saved_recipe_lacks_a_newer_option(out: str, tmp_
     assert sweep.sweep(out, str(tmp_path), recipe) == rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["review", "shard"])
 def test_resuming_a_sweep_is_refused_after_the_datasets_reviews_or_shards_changed(
     change: str, out: str, tmp_path: Path
@@ -218,6 +221,7 @@ def test_a_control_is_drawn_by_its_seed_without_replacement() -> None:
     assert sweep._sample_rows(numbers, 40, 0) == numbers
 
 
+@pytest.mark.slow
 def test_a_sweep_is_refused_until_clips_are_held_out(out: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="no clip is held out for evaluation"):
         sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*FAST, "curate.splits.validation=0"]))

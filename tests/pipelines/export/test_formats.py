@@ -77,6 +77,7 @@ def true_depth_and_static() -> tuple[np.ndarray, np.ndarray]:
     return shot.ground_truth().depth.z[0], ~shot.ground_truth().motion.dynamic[0]
 
 
+@pytest.mark.slow
 def test_realestate10k_export_has_valid_lists_and_poses_that_match_the_video(export: Export) -> None:
     """The files are read as CameraCtrl and VideoX-Fun read them."""
     root = export("realestate10k")
@@ -119,6 +120,7 @@ def test_vipe_export_has_poses_depth_and_masks_that_match_the_video(export: Expo
     assert_reprojects(read_video(root / "rgb" / f"{NAME}.mp4"), *cameras, depth, instances.ids[0] == 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "shape"), [("source", shot.SIZE), ("160x80", (80, 160)), ("101x120", (120, 101))])
 def test_npz_export_has_consistent_frames_cameras_and_depth_at_any_size(
     export: Export, size: str, shape: tuple[int, int]

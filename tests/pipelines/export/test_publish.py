@@ -171,6 +171,7 @@ def test_republishing_a_changed_dataset_gives_the_same_files_as_a_fresh_publish(
         assert json.loads(in_tars(dest, "worldreel.txt")["c0"])[change] == "CC-BY-NC-4.0"
 
 
+@pytest.mark.slow
 def test_publish_never_overwrites_a_users_readme_another_dataset_or_its_input(
     run: Path, out: str, tmp_path: Path
 ) -> None:

@@ -179,6 +179,7 @@ def test_export_records_the_split_of_each_clip_and_mentions_held_out_clips(tmp_p
         } == expected
 
 
+@pytest.mark.slow
 def test_export_resumes_a_folder_of_an_earlier_release_and_keeps_the_users_files(run: Path, tmp_path: Path) -> None:
     export(run, tmp_path)
     complete_files = visible_files(tmp_path)

@@ -90,6 +90,7 @@ def test_annotate_loses_no_clips_when_dataset_files_are_temporarily_missing(
         assert {path.read_bytes() for path in away.glob("shards/*")} <= set(living.stored_bytes(out).values())
 
 
+@pytest.mark.slow
 def test_annotate_keeps_a_tar_without_index_until_relabeling_succeeds(source: Path, out: Path, fresh: dict) -> None:
     take_away(out, ["shards/*.parquet"])
 

@@ -149,6 +149,7 @@ def test_annotate_reports_the_deleted_clips_of_a_video_that_another_one_has_over
     assert "The old clips stay" not in stderr
 
 
+@pytest.mark.slow
 def test_export_warns_about_moved_source_videos_until_annotate_records_their_new_path(
     source: Path, out: Path, tmp_path: Path, capsys: Capture
 ) -> None:
@@ -171,6 +172,7 @@ def test_export_warns_about_moved_source_videos_until_annotate_records_their_new
     assert {(Path(record["source"]).parent, *record["notes"]) for record in records} == {(elsewhere,)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [None, "a.mp4\n", "a.mp4\nb.mp4\n"], ids=["folder", "row deleted", "row left"])
 def test_annotate_reports_a_deleted_video_and_keeps_its_clips(
     source: Path, out: Path, capsys: Capture, rows: str

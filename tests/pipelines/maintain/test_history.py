@@ -151,6 +151,7 @@ def check_history(root: str, tmp_path: Path, seed: int, rounds: int) -> None:
     assert history.selected(history.out) == history.selected(fresh), changes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(3, 9))])
 def test_randomly_edited_dataset_equals_a_fresh_one_on_disk(tmp_path: Path, seed: int) -> None:
     check_history(str(tmp_path), tmp_path, seed, rounds=2)

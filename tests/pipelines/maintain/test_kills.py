@@ -15,7 +15,6 @@ from webdataset.tariterators import group_by_keys, tar_file_expander
 
 import worldreel
 from tests.support import living
-from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
 from worldreel.curate import select
@@ -130,10 +129,9 @@ def all_points(changed: list[str]) -> Iterable[int]:
     return range(len(changed))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("choose", [decisive_points, pytest.param(all_points, marks=pytest.mark.release)])
-@pytest.mark.parametrize(
-    "prepare", slow_except([retry, redo, changed_video, half_copied_video, corrected_captions, removal], redo, removal)
-)
+@pytest.mark.parametrize("prepare", [retry, redo, changed_video, half_copied_video, corrected_captions, removal])
 def test_dataset_update_is_atomic_when_killed_and_finishes_when_repeated(
     tmp_path: Path, prepare: Callable[[Path, Path], Case], choose: Callable[[list[str]], Iterable[int]]
 ) -> None:

@@ -76,6 +76,7 @@ def test_annotate_skips_a_removed_video_by_content_until_removed_jsonl_is_cleare
     assert run_annotate(source, out).videos == 4
 
 
+@pytest.mark.slow
 def test_removed_clip_stays_removed_after_its_video_is_renamed_and_cut_at_another_size(source: Path, out: Path) -> None:
     clips = living.clips(out)
     assert "0 videos and 1 clip removed" in worldreel("remove", out, clips["a", 0][0])

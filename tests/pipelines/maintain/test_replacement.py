@@ -138,6 +138,7 @@ def test_overwriting_a_video_with_a_removed_one_drops_the_clips_of_both(source: 
     assert {name for name, _ in living.clips(out)} == {"c"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("repair", ["retry", "remove"])
 def test_old_clip_of_a_changed_video_is_kept_until_its_failed_replacement_is_retried_or_it_is_removed(
     source: Path, out: Path, repair: str

@@ -77,6 +77,7 @@ READERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", READERS)
 def test_reader_leaves_out_a_video_and_a_clip_whose_removal_was_killed(original: Path, out: Path, reader: str) -> None:
     clips = living.clips(out)

@@ -63,6 +63,7 @@ def test_every_dataset_reader_has_a_test_data_writer() -> None:
     assert set(WRITERS) == {kind for kind in DATASETS if not datasets.is_generated(kind)} - {"vipe", "npz"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", WRITERS)
 def test_clip_of_each_dataset_keeps_its_licence_and_label_sources_through_shard_encoding(
     tmp_path: Path, kind: str

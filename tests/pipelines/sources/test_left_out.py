@@ -200,6 +200,7 @@ def test_dataset_listing_reports_empty_scene_folders_and_broken_symlinks(
     assert f"({tmp_path}/disk2): a link without a target" in printed
 
 
+@pytest.mark.slow
 def test_annotate_warns_only_once_about_ground_truth_files_missing_for_some_frames(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -135,6 +135,7 @@ def test_unread_columns_that_look_like_a_range_get_a_warning(folder: Path, capsy
     assert "no time range is taken from trimIn. " in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_absent_videos_are_counted_in_one_line(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
     absent_rows = "".join(f"{number}.mp4,Absent\n" for number in range(10_050))
     (folder / "metadata.csv").write_text(f"video,caption\n{absent_rows}b.mp4,B\n")

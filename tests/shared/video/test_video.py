@@ -77,6 +77,7 @@ def identify_frame(rgb: np.ndarray) -> int:
     return int(np.argmin([np.abs(videos.color(number) - color).max() for number in range(COUNT)]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_seeking_gives_the_same_pixels_as_a_full_decode_in_every_format(kind: str, write: Write) -> None:
     path = write(kind)

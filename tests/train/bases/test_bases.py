@@ -114,6 +114,7 @@ def test_added_geometry_channels_keep_the_pretrained_rgb_output_and_get_gradient
         assert new[name].grad[is_added].abs().max() > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_camera_conditioning_starts_as_a_no_op_is_trainable_and_survives_saving(folder, tmp_path, lora_rank):
     conditions = Conditions(camera=Camera())

@@ -137,6 +137,7 @@ def test_prompt_names_the_frame_rate_unless_it_is_the_default():
     assert prompt("", 15.0) == "(15 frames a second)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("world", "micro"), [(2, 1), (4, 1), (2, 2), (1, 2)])
 def test_global_batch_does_not_depend_on_world_size_or_micro_batch_size(root, world, micro):
     stream = Stream(root, seed=5, batch=4, sizes=[SHORT], splits=ALL)
@@ -273,6 +274,7 @@ def test_keeping_samples_on_the_device_is_rejected_with_worker_processes():
         Reading(keep=True, workers=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("memory_gb", "fits"), [(1.0, True), (1e-6, False)])
 def test_memory_cache_changes_no_batch_and_decodes_each_clip_once_if_all_fit(root, monkeypatch, memory_gb, fits):
     stream = Stream(root, batch=2, sizes=[SHORT], splits=ALL)

@@ -109,6 +109,7 @@ def parse_table(output: str) -> dict[str, list[str]]:
     return {name: rest for name, *rest in cells}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["curate", "train"])
 def test_verbose_output_lists_the_share_of_samples_and_moving_pixels_that_each_loss_uses(out, command, tmp_path):
     options = (

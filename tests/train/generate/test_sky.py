@@ -30,6 +30,7 @@ def fitted():
     return models, torch.cat((latents.rgb.mean, latents.geometry.mean), dim=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("warp", [False, True])
 @torch.no_grad()
 def test_generated_clip_has_the_learned_sky_mask_and_no_depth_or_scene_flow_there(fitted, warp):

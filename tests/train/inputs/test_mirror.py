@@ -102,6 +102,7 @@ def prompts_in_training(root, caption):
     return set(zip(texts, (batch.rgb != plain.rgb).flatten(1).any(1).tolist()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "caption",
     [

@@ -61,6 +61,7 @@ def right_and_wrong(seed: int) -> tuple[sample.Batch, sample.Batch]:
     return right, wrong
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize(("family", "name"), LOSSES)
 def test_decoder_losses_and_gradients_ignore_targets_with_zero_weight(family, name, seed):

@@ -365,6 +365,7 @@ def scripted(tmp_path_factory):
         yield lambda folder, trainer=ScriptedTrainer: trainer(folder, base=base, world=world)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     "seeds", [range(25), pytest.param(range(25, 1000), marks=pytest.mark.release)], ids=["few", "many"]
@@ -450,6 +451,7 @@ class InterruptedRun:
         return Counter(content for path, content in runs.snapshot(self.run).items() if path.name not in rewritten)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trains_past", [False, True])
 @pytest.mark.parametrize("case", AWAY)
 def test_run_resumes_correctly_and_loses_no_file_if_files_vanish_and_are_later_restored(

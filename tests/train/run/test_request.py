@@ -52,6 +52,7 @@ def test_every_option_declares_whether_it_may_change_on_resume():
         assert sum(isinstance(mark, Change) for mark in field.metadata) == 1, name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "message"),
     [
@@ -81,6 +82,7 @@ def test_lengthening_a_finished_phase_suggests_a_command_that_appends_the_extra_
     assert shown == [("1", "2", "generator"), ("3", "3", "decoder"), ("4", "5", "generator")]
 
 
+@pytest.mark.slow
 def test_options_changed_on_resume_are_logged_and_saved_in_the_training_history(small, run):
     worldreel(
         "train", small, run, "--set=phases.1.steps=2", "--set=phases.1.learning_rate=0.01", "--set=logging.every=2"
@@ -278,6 +280,7 @@ def test_resumed_run_keeps_the_original_hub_revision_of_its_base_model(small, tm
     assert_equal(weights(run), world_model.build(ModelConfig(seed=1)).dit.state_dict())
 
 
+@pytest.mark.slow
 def test_user_file_in_the_model_folder_is_backed_up_when_the_model_is_replaced(small, run):
     (run / "model" / "notes.txt").write_text("mine")
     worldreel("train", small, run, "--set", "phases.1.steps=2")
@@ -337,6 +340,7 @@ def test_text_embedding_cache_uses_the_encoder_of_the_base_model_and_rejects_oth
         train(quick(("joint", 1)), small, tmp_path / "text")
 
 
+@pytest.mark.slow
 def test_a_dataset_folder_named_data_mixes_with_rooms(small, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     shutil.copytree(small, "data")
@@ -346,6 +350,7 @@ def test_a_dataset_folder_named_data_mixes_with_rooms(small, tmp_path, monkeypat
     assert "75 % from 1 clip of rooms" in message
 
 
+@pytest.mark.slow
 def test_mixture_weights_apply_across_several_dataset_folders(small, root, tmp_path):
     """Both folders contain datasets named `a` and `b`, with shards of the same names."""
     dataset_folders = [str(root), str(small)]

@@ -456,6 +456,7 @@ def test_join_reuses_an_existing_process_group():
     assert not torch.distributed.is_initialized()
 
 
+@pytest.mark.slow
 def test_float8_is_rejected_without_a_supporting_gpu(root, tmp_path):
     with pytest.raises(InputError, match="needs an H100"):
         loop.train(ranks.recipe(parallel=Parallel(precision="float8")), str(root), str(tmp_path))
