@@ -33,7 +33,7 @@ def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:
 
     attention = _UlyssesAttention(group, ranks)
     transformer.set_attn_processor(attention)  # pyright: ignore[reportCallIssue]
-    transformer.transformer_blocks[0].register_forward_pre_hook(attention.divide, with_kwargs=True)  # pyright: ignore[reportIndexIssue]
+    transformer.transformer_blocks[0].register_forward_pre_hook(attention.divide, with_kwargs=True)  # pyright: ignore[reportIndexIssue, reportAttributeAccessIssue]
     transformer.norm_final.register_forward_pre_hook(attention.gather)  # pyright: ignore[reportAttributeAccessIssue]
 
 
