@@ -86,8 +86,9 @@ class DeletionRule:
             return None
 
         inventory = self._inventory
-        has_content = video.content in inventory.videos
         has_path = video.path in inventory.videos
+        has_only_removed_clips = not has_path and (video.content, tag_of(clip_id)) in inventory.rejected_ranges
+        has_content = video.content in inventory.videos or has_only_removed_clips
         has_removed_path = video.path in self._removed_paths and not has_path
         has_clip = clip_id in self.origin.clip_ids
 
@@ -127,7 +128,7 @@ class DeletionRule:
         for removal in self._removals:
             if removal.clip:
                 video = VideoHashes.of({"source": removal.video, "source_sha256": removal.sha256})
-                inventory.rejected_ranges.update((video_hash, tag_of(removal.clip)) for video_hash in video)
+                inventory.rejected_ranges.add((video.content or video.path, tag_of(removal.clip)))
 
         tables = shards.iter_index(self.origin.shards, [*COLUMNS, "status", "unused", "annotator_licences"])
         for row in (row for table in tables for row in table.to_pylist()):
@@ -138,7 +139,7 @@ class DeletionRule:
 
             if row["status"] == "annotated":
                 inventory.labeled_ranges |= ranges
-            elif row["status"] == "screened":
+            elif row["status"] == "screened" and video.content:
                 inventory.rejected_ranges.add((video.content, tag))
             if row["unused"]:  # an earlier file at this path may have been readable to its end
                 inventory.failed_ranges.add((video.path, tag))

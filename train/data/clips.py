@@ -130,7 +130,7 @@ class Selection:
         folders = {posixpath.dirname(files.absolute(self.uri))}
         if self._elsewhere:
             tars = self._parquet().read(["shard"])["shard"].unique().drop_null().to_pylist()
-            other_folders = {posixpath.dirname(tar) for tar in tars if posixpath.isabs(tar)}
+            other_folders = {posixpath.dirname(tar) for tar in tars if tar.startswith(("/", "file://"))}
             folders |= {current.locate(folder)[0] for folder in other_folders}
         return {clip_id for folder in folders for clip_id in removals.clip_ids(folder)}
 

@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from ....shared import shards
+from ....shared import files, shards
 from ....shared.errors import InputError
 from ....shared.output import Output
+from ....shared.shards import current
 from ....shared.shards.row_types import IndexRow
 from ...export import deletion
 from ...export.deletion import DeletionRule, VideoHashes
@@ -18,8 +19,15 @@ def check_plan(
     """Raises InputError rather than overwrite a dataset of repaired clips with a less complete one.
 
     That could happen when `audit --repair` runs again into the same folder, but on only a sample of the clips, or after
-    a shard or index file of the source dataset has gone missing.
+    a shard or index file of either dataset has gone missing.
     """
+    for name, shard in current.list_current(repair_output.uri("shards")).items():
+        if not shard.has_index:  # it would be overwritten before it is known whether all its clips can be replaced
+            raise InputError(
+                f"{repair_output.uri('shards', name)}.parquet: is missing. "
+                "Restore it, or move its tar out of the folder to repair those clips again."
+            )
+
     unchanged_keys = {part.key for part in planned_parts if repair_output.is_up_to_date(part.key, part.fingerprint)}
     complete_keys = (
         key
@@ -56,7 +64,7 @@ def find_deleted(
     """
     new_keys = {part.key for part in planned_parts}
     old_results = {key: result for key, result in repair_output.results.items() if result.is_current}
-    replaced_keys = [key for key in old_results.keys() - new_keys if repair_output.is_whole(old_results[key])]
+    replaced_keys = [key for key in old_results.keys() - new_keys if files.exists(repair_output.uri(f"{key}.tar"))]
     if not replaced_keys:
         return set()
 

@@ -269,6 +269,11 @@ def rebuild_and_skip_a_video() -> None:
     rebuild(RECUT.changed(cut=RECUT.cut.changed(frames=13, min_frames=13)))
 
 
+def rebuild_and_remove_each_clip_of_a_video() -> None:
+    rebuild(RECUT)
+    run(f"remove out {' '.join(labeled_ids('a'))}")
+
+
 def recut_and_lose_a_video() -> None:
     run_annotate("in", "out", RECUT, redo=True)
     Path("in/a.mp4").unlink()
@@ -280,6 +285,7 @@ def recut_and_lose_a_video() -> None:
         interrupt_rebuilding,
         rebuild_from_a_time_range,
         rebuild_and_skip_a_video,
+        rebuild_and_remove_each_clip_of_a_video,
         recut_and_lose_a_video,
     ],
 )

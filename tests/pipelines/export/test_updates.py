@@ -497,3 +497,14 @@ def test_exported_shot_is_not_shortened_because_labeling_its_last_clip_has_faile
 
     assert "its replacement has failed" in export(SHOTS, code=1)
     assert exported_files() == before
+
+
+def test_audit_does_not_overwrite_a_repaired_tar_that_has_lost_its_index() -> None:
+    audit = ("evaluate", "audit", "out", "report", "--repair=to", "--sample=1", "--workers=1")
+    terminal_output(*audit)
+    (clip_id,) = living.ids_in_tars(Path("to"))
+    next(Path("to/shards").glob("*.parquet")).unlink()
+    living.flip_bit(Path("out"), clip_id)
+
+    assert "parquet: is missing" in terminal_output(*audit, code=1)
+    assert living.ids_in_tars(Path("to")) == {clip_id}
