@@ -49,7 +49,7 @@ class VideoHashes(NamedTuple):
 class _Inventory:
     """The clips and videos of a dataset. Each video is listed under the hashes of both its path and its content."""
 
-    sound_ids: set[str] = field(default_factory=set)
+    sound_clips: dict[str, VideoHashes] = field(default_factory=dict)
     """The clips that have an index and have not failed, so that only a filter can have left them out."""
     videos: set[str] = field(default_factory=set)
     labeled_ranges: set[tuple[str, str]] = field(default_factory=set)
@@ -57,7 +57,36 @@ class _Inventory:
     rejected_ranges: set[tuple[str, str]] = field(default_factory=set)
     """Likewise, those with a clip that the user has removed, or that the recipe has skipped."""
     failed_ranges: set[tuple[str, str]] = field(default_factory=set)
-    """Likewise, those of which a part could not be read, labeled or copied."""
+    """Likewise, those of which a part could not be read or labeled."""
+
+
+@functools.lru_cache(maxsize=1)  # a command judges clips both before and after its work
+def _read_inventory(origin: SourceDataset) -> _Inventory:
+    """Reads the whole index of a dataset, and its log of removals."""
+    inventory = _Inventory()
+    for removal in Blocklist(origin.folder).all:
+        if removal.clip:
+            video = VideoHashes.of({"source": removal.video, "source_sha256": removal.sha256})
+            inventory.rejected_ranges.add((video.content or video.path, tag_of(removal.clip)))
+
+    tables = shards.iter_index(origin.shards, [*COLUMNS, "status", "unused", "annotator_licences"])
+    for row in (row for table in tables for row in table.to_pylist()):
+        video = VideoHashes.of(row)
+        tag = tag_of(row["clip_id"])
+        ranges = {(video_hash, tag) for video_hash in video if video_hash}
+        inventory.videos.update(filter(None, video))
+
+        if row["status"] == "annotated":
+            inventory.labeled_ranges |= ranges
+        elif row["status"] == "screened" and video.content:
+            inventory.rejected_ranges.add((video.content, tag))
+        if row["unused"]:  # an earlier file at this path may have been readable to its end
+            inventory.failed_ranges.add((video.path, tag))
+        if row["status"] == "failed":
+            inventory.failed_ranges |= ranges
+        elif has_index(row):
+            inventory.sound_clips[row["clip_id"]] = video
+    return inventory
 
 
 class DeletionRule:
@@ -74,7 +103,7 @@ class DeletionRule:
         """Tells whether the user has removed a clip, or its video, whose clips may have had other IDs by then."""
         if clip_id in self.origin.removed_ids:
             return True
-        return video.content in self._removed_contents and video.content not in self._inventory.videos
+        return video.content in self._removed_contents and video.content not in _read_inventory(self.origin).videos
 
     def find_obstacle(self, clip_id: str, video: VideoHashes, *, has_same_history: bool) -> str | None:
         """Returns why a clip must stay in the copy, or None if it may be deleted.
@@ -82,33 +111,55 @@ class DeletionRule:
         `has_same_history` says that the clip came from this very dataset, and not just from one at the same path.
         Only then does the path of a video count as evidence, because `annotate` has seen the file change.
         """
-        if self.is_removed(clip_id, video) or clip_id in self._inventory.sound_ids:
+        if self.is_removed(clip_id, video):
             return None
+        inventory = _read_inventory(self.origin)
+        if clip_id in inventory.sound_clips and clip_id not in self._failed_ids:
+            return None
+        if clip_id in self.origin.clip_ids:
+            return ABSENT_SHARD if self.origin.is_partial else NO_REPLACEMENT
 
-        inventory = self._inventory
-        has_path = video.path in inventory.videos
-        has_only_removed_clips = not has_path and (video.content, tag_of(clip_id)) in inventory.rejected_ranges
-        has_content = video.content in inventory.videos or has_only_removed_clips
-        has_removed_path = video.path in self._removed_paths and not has_path
-        has_clip = clip_id in self.origin.clip_ids
+        tag = tag_of(clip_id)
+        if self._has_content(video, tag):
+            return self._check_replacement((video.content, tag), has_same_history)
 
         # A dataset without a journal is identified by its shards, so it is not recognized while one is missing.
-        is_unrecognizable = self.origin.is_partial and not self.origin.first_event
-        if not (has_same_history or has_clip or has_content or is_unrecognizable):
-            may_be_ours = (has_removed_path or has_path) and not video.content
-            return UNKNOWN_VIDEO if may_be_ours else OTHER_VIDEO
+        if self.origin.is_partial and (has_same_history or not self.origin.first_event):
+            return ABSENT_SHARD
+        if not has_same_history:
+            knows_path = video.path in inventory.videos or video.path in self._removed_paths
+            return UNKNOWN_VIDEO if knows_path and not video.content else OTHER_VIDEO
+        if video.path in inventory.videos:
+            return self._check_replacement((video.path, tag), has_same_history)
+        return None if video.path in self._removed_paths else UNKNOWN_VIDEO
+
+    def _has_content(self, video: VideoHashes, tag: str) -> bool:
+        """Tells whether the dataset has a video with this content, even if the user has removed each of its clips."""
+        inventory = _read_inventory(self.origin)
+        if video.content in inventory.videos:
+            return True
+        return video.path not in inventory.videos and (video.content, tag) in inventory.rejected_ranges
+
+    def _check_replacement(self, time_range: tuple[str, str], has_same_history: bool) -> str | None:
+        """Returns why the dataset's clips of a video's time range cannot replace earlier ones, or None if they can."""
         if self.origin.is_partial:
             return ABSENT_SHARD
-        if has_clip:
+        if time_range in self._failed_ranges or self.origin.is_unfinished:
             return NO_REPLACEMENT
-        if not has_content and not has_path:
-            return None if has_removed_path else UNKNOWN_VIDEO
 
-        time_range = (video.content if has_content else video.path, tag_of(clip_id))
-        if time_range in inventory.failed_ranges or self.origin.is_unfinished:
-            return NO_REPLACEMENT
+        inventory = _read_inventory(self.origin)
         is_rejected = has_same_history and time_range in inventory.rejected_ranges
         return None if is_rejected or time_range in inventory.labeled_ranges else NO_REPLACEMENT
+
+    @functools.cached_property
+    def _failed_ranges(self) -> set[tuple[str, str]]:
+        """The time ranges of which a part could not be read, labeled or copied."""
+        inventory = _read_inventory(self.origin)
+        return inventory.failed_ranges | {
+            (video_hash, tag_of(clip_id))
+            for clip_id in self._failed_ids
+            for video_hash in inventory.sound_clips.get(clip_id, ())
+        }
 
     @functools.cached_property
     def _removals(self) -> list[Removal]:
@@ -121,33 +172,6 @@ class DeletionRule:
     @functools.cached_property
     def _removed_paths(self) -> set[str]:
         return {VideoHashes.of({"source": removal.video}).path for removal in self._removals}
-
-    @functools.cached_property
-    def _inventory(self) -> _Inventory:
-        inventory = _Inventory()
-        for removal in self._removals:
-            if removal.clip:
-                video = VideoHashes.of({"source": removal.video, "source_sha256": removal.sha256})
-                inventory.rejected_ranges.add((video.content or video.path, tag_of(removal.clip)))
-
-        tables = shards.iter_index(self.origin.shards, [*COLUMNS, "status", "unused", "annotator_licences"])
-        for row in (row for table in tables for row in table.to_pylist()):
-            video = VideoHashes.of(row)
-            tag = tag_of(row["clip_id"])
-            ranges = {(video_hash, tag) for video_hash in video if video_hash}
-            inventory.videos.update(filter(None, video))
-
-            if row["status"] == "annotated":
-                inventory.labeled_ranges |= ranges
-            elif row["status"] == "screened" and video.content:
-                inventory.rejected_ranges.add((video.content, tag))
-            if row["unused"]:  # an earlier file at this path may have been readable to its end
-                inventory.failed_ranges.add((video.path, tag))
-            if row["status"] == "failed" or row["clip_id"] in self._failed_ids:
-                inventory.failed_ranges |= ranges
-            elif has_index(row):
-                inventory.sound_ids.add(row["clip_id"])
-        return inventory
 
 
 def show_deleted(clip_ids: Collection[str], copy_name: str) -> None:

@@ -149,6 +149,10 @@ class Output:
         """Removes every result whose key is not in `keys`, and deletes the files that are no longer needed."""
         self.commit(dict.fromkeys(self.results.keys() - set(keys)))
 
+    def discard_hidden(self) -> None:
+        """Deletes the results that are not current, such as the new shards of an update that is refused."""
+        self.keep_only([key for key, result in self.results.items() if result.is_current])
+
     def commit(self, results: Mapping[str, RecordEntry | None], contents: Mapping[str, Content] = _NOTHING) -> None:
         """Updates the output folder in one atomic step, and then deletes the files that are no longer needed.
 

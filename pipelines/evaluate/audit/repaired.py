@@ -87,8 +87,8 @@ def find_deleted(
             if clip_id in judged_ids:
                 continue
             if rule is None or rule.find_obstacle(clip_id, VideoHashes.of(row), has_same_history=has_same_history):
-                repair_output.keep_only(old_results)
-                report_output.keep_only([key for key, result in report_output.results.items() if result.is_current])
+                repair_output.discard_hidden()
+                report_output.discard_hidden()
                 raise InputError(
                     f"{repair_output.folder}: was not updated, because it would lose the clip {clip_id}, which is "
                     "unreadable or missing in the audited dataset. Restore it, or choose another folder for --repair."

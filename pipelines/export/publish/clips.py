@@ -163,7 +163,7 @@ def _check_failed_clips(target: Output, previous: existing.PublishedClips, publi
     try:
         return previous.find_deleted(published)
     except InputError:
-        target.keep_only([key for key, result in target.results.items() if result.is_current])
+        target.discard_hidden()
         _show_failures(published)
         raise
 
