@@ -79,16 +79,12 @@ class Row:
     """Whether a comma separates decimals. Spreadsheets then write semicolons between the cells."""
 
     def number(self, column: str, *, may_be_millions: bool = False) -> float:
-        """Returns a cell as a number. Raises InputError if it is not a number, or is ambiguous.
-
-        A cell such as `5.123.456` is accepted only with `may_be_millions`, because it may be a mangled 5.123456.
-        """
+        """Returns a cell as a number. Raises InputError if it is not a number, or is ambiguous (`parse_number`)."""
         value = self.cells[column]
-        grouped = GROUPED_MILLIONS.search(value) if isinstance(value, str) else None
-        if grouped and grouped[1] == "." and not may_be_millions:
-            raise InputError(f"{self.where}: column {column} holds {_shorten(repr(value))}, expected one point at most")
         try:
-            return parse_number(value, self.decimal_comma) if isinstance(value, str) else float(value)
+            if isinstance(value, str):
+                return parse_number(value, self.decimal_comma, may_be_millions=may_be_millions)
+            return float(value)
         except (TypeError, ValueError, OverflowError) as error:
             raise InputError(
                 f"{self.where}: column {column} holds {_shorten(repr(value))}, {_describe_number_error(error)}"
@@ -393,8 +389,6 @@ def numbers(uri: str, is_header: Callable[[str], bool] | None = None) -> Float64
             continue
 
         words = _split_numbers(text)
-        if any(map(GROUPED_MILLIONS.search, words)):
-            raise InputError(f"{where}: holds {_shorten(text)}, expected a number with at most one point or comma")
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
         except ValueError as error:
@@ -488,11 +482,15 @@ def column_name(name: str) -> str:
     return "".join(letter for letter in name.lower() if letter.isalnum())
 
 
-def parse_number(text: str, decimal_comma: bool = False) -> float:
+def parse_number(text: str, decimal_comma: bool = False, *, may_be_millions: bool = False) -> float:
     """Parses a number that has a decimal point or a decimal comma.
 
-    `1,234` is ambiguous and raises InputError, unless `decimal_comma` says that commas mark decimals.
+    `1,234` is ambiguous and raises InputError, unless `decimal_comma` says that commas mark decimals. So does
+    `5.123.456`, unless `may_be_millions` is set, because a spreadsheet may have made it out of 5.123456.
     """
+    if GROUPED_MILLIONS.search(text) and not may_be_millions:
+        raise InputError("expected a number with at most one point or comma")
+
     text = _without_thousands_separators(unicodedata.normalize("NFKC", text).replace("−", "-"))
     if "," not in text:
         return float(text)

@@ -191,11 +191,8 @@ def read_number(row: tables.Row, column: str, units: str) -> float | None:
         return None
 
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value
-    may_be_millions = units.startswith(("ms", "frames"))
-    if not may_be_millions and tables.GROUPED_MILLIONS.search(str(cell)):
-        raise InputError(f"{row.where}: column {column} holds {value!r}, expected a number")
     without_unit = tables.Row(where=row.where, cells={column: cell}, decimal_comma=row.decimal_comma)
-    number = without_unit.number(column, may_be_millions=may_be_millions)
+    number = without_unit.number(column, may_be_millions=units.startswith(("ms", "frames")))
     if math.isinf(number):
         raise InputError(f"{row.where}: column {column} holds {value!r}, expected a number")
     return None if math.isnan(number) else number

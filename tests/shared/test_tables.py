@@ -173,13 +173,13 @@ def test_a_single_comma_separates_numbers_unless_the_table_has_decimal_commas(de
 @pytest.mark.parametrize("decimal_comma", [False, True])
 @pytest.mark.parametrize("text", ["1,300,000", "1.300.000", "+1,300,000"])
 def test_two_equal_separators_in_a_number_separate_thousands(text: str, decimal_comma: bool) -> None:
-    assert tables.parse_number(text, decimal_comma) == 1_300_000
+    assert tables.parse_number(text, decimal_comma, may_be_millions=True) == 1_300_000
 
 
 @pytest.mark.parametrize("text", ["1,300,00", "1,300,000,5", "0,300,000"])
 def test_number_with_irregular_groups_of_digits_is_refused(text: str) -> None:
     with pytest.raises(InputError, match="expected a number"):
-        tables.parse_number(text)
+        tables.parse_number(text, may_be_millions=True)
 
 
 @pytest.mark.parametrize("line", ["1;1.012.345", "1;-1,012,345", "#N/A;1"])
@@ -195,5 +195,10 @@ def test_cell_with_two_points_is_read_only_where_millions_are_plausible() -> Non
     row = tables.Row(where="list.csv", cells={"value": "5.123.456"})
 
     assert row.number("value", may_be_millions=True) == 5_123_456
-    with pytest.raises(ValueError, match="one point at most"):
+    with pytest.raises(ValueError, match="at most one point"):
         row.number("value")
+
+
+def test_list_of_numbers_refuses_decimals_that_a_spreadsheet_has_turned_into_millions() -> None:
+    with pytest.raises(InputError, match="at most one point"):
+        tables.parse_numbers("0.1 1.012.345")
