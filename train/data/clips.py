@@ -127,11 +127,12 @@ class Selection:
 
         Other buckets are not asked, because merely opening a selection must not contact the addresses that it names.
         """
-        folders = {posixpath.dirname(files.absolute(self.uri))}
+        own_folder = posixpath.dirname(files.absolute(self.uri))
+        folders = {own_folder}
         if self._elsewhere:
             tars = self._parquet().read(["shard"])["shard"].unique().drop_null().to_pylist()
-            other_folders = {posixpath.dirname(tar) for tar in tars if tar.startswith(("/", "file://"))}
-            folders |= {current.locate(folder)[0] for folder in other_folders}
+            shard_folders = {posixpath.dirname(files.join(own_folder, tar)) for tar in tars}
+            folders |= {current.locate(folder)[0] for folder in shard_folders if folder.startswith(("/", "file://"))}
         return {clip_id for folder in folders for clip_id in removals.clip_ids(folder)}
 
     def unlink_shared_file(self) -> None:

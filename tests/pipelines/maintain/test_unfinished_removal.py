@@ -108,8 +108,10 @@ def test_repeating_a_killed_removal_deletes_the_clip_from_all_files(out: Path) -
     assert living.files_with(clip_id, out) == {"removed.jsonl", "journal.jsonl"}
 
 
-def test_selection_in_another_folder_follows_the_removals_of_its_shards(out: Path, tmp_path: Path) -> None:
-    rows = [row | {"shard": str(out / row["shard"])} for row in selection.read_selection(out).to_pylist()]
+@pytest.mark.parametrize("is_relative", [False, True])
+def test_selection_in_another_folder_follows_the_removals_of_its_shards(out: Path, tmp_path: Path, is_relative) -> None:
+    folder = Path("../out") if is_relative else out
+    rows = [row | {"shard": str(folder / row["shard"])} for row in selection.read_selection(out).to_pylist()]
     selection.write_selection(tmp_path / "own", [pa.Table.from_pylist(rows, selection.SELECTION)])
 
     living.remove_until_logged(out, rows[0]["clip_id"])
