@@ -81,6 +81,8 @@ class ExportUpdate:
                 self._keys_by_clip[clip_id].append(key)
 
         self._planned: dict[str, _ExportPlan] = {}
+        self._postponed: list[_ExportPlan] = []
+        """The shots that have become shorter. They wait until their former clips have been exported elsewhere."""
         self._requested_ids: set[str] = set()
         self._current_keys: set[str] = set()
         self._ids_without_source: set[str] = set()
@@ -88,8 +90,18 @@ class ExportUpdate:
 
     def write(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> None:
         """Exports all missing or outdated clips in parallel, and moves their files into place as the workers finish."""
+        self._export(self._plan(groups), cpu_workers)
+
+        # A shot loses clips only to later shots, so each round finds one that need not wait any longer.
+        while plans := self._postponed:
+            waiting_ids = {clip_id for plan in plans for clip_id in plan.provenance.clip_ids}
+            self._postponed = [plan for plan in plans if self._find_former_clips(plan) & waiting_ids]
+            self._rule = DeletionRule(self._origin, {*self._report.failures, *self._report.outdated})
+            self._export([plan for plan in plans if not self._find_former_clips(plan) & waiting_ids], cpu_workers)
+
+    def _export(self, plans: Iterable[_ExportPlan], cpu_workers: CpuWorkers) -> None:
         queue = self._folder.queue
-        for task, outcome in cpu_workers.run(self._make_tasks(groups, cpu_workers)):
+        for task, outcome in cpu_workers.run(self._make_tasks(plans, cpu_workers)):
             if commit_queue.is_move(task):
                 queue.finish_move(outcome)
             elif isinstance(outcome, Done):
@@ -110,6 +122,7 @@ class ExportUpdate:
             report.captions = dict(self._folder.listed_captions)
 
         failed_ids = {*report.failures, *report.outdated}
+        exported_ids = self._requested_ids - failed_ids
         rule_for_stored_frames = DeletionRule(self._origin, failed_ids)
         rule_for_source_frames = DeletionRule(self._origin, failed_ids | self._ids_without_source)
         dropped_keys = set()
@@ -117,7 +130,7 @@ class ExportUpdate:
         for key in sorted(self._existing.keys):
             existing = self._existing[key]
             if key in self._current_keys:
-                report.deleted_ids |= existing.clip_ids - self._requested_ids  # a shot has become shorter
+                report.deleted_ids |= existing.clip_ids - exported_ids  # a shot has become shorter
                 continue
 
             rule = rule_for_source_frames if existing.has_source_frames else rule_for_stored_frames
@@ -144,18 +157,31 @@ class ExportUpdate:
         report.unwanted_files += map(target.uri, sorted(files_of_removed_clips & target.spared_files))
         report.edited_files += map(target.uri, sorted(target.spared_files))
 
-    def _make_tasks(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> Iterator[Task]:
+    def _make_tasks(self, plans: Iterable[_ExportPlan], cpu_workers: CpuWorkers) -> Iterator[Task]:
         """Yields a worker task for each clip or shot whose files must be written, and counts the others as done."""
+        for plan in plans:
+            if task := self._make_task(plan):
+                yield task
+            else:
+                cpu_workers.advance(len(plan.group.rows))
+
+    def _plan(self, groups: Iterable[shots.ClipGroup]) -> Iterator[_ExportPlan]:
+        """Compares each clip or shot with the folder, and yields its plan unless it must be postponed."""
         is_remote = files.is_remote(self._folder.target.folder) or files.is_remote(self._origin.folder)
         plans = map(self._begin_plan, groups)
         while batch := list(islice(plans, _GROUPS_PER_BATCH)):
             with ThreadPoolExecutor(_COMPARING_THREADS if is_remote else 1) as threads:
                 list(threads.map(self._compare_with_existing, filter(self._overlaps_existing, batch)))
             for plan in batch:
-                if task := self._make_task(plan):
-                    yield task
+                if self._find_former_clips(plan):
+                    self._postponed.append(plan)
                 else:
-                    cpu_workers.advance(len(plan.group.rows))
+                    yield plan
+
+    def _find_former_clips(self, plan: _ExportPlan) -> set[str]:
+        """Returns the IDs of the clips that the plan lacks, although the files that it would replace have them."""
+        key = key_of(plan.first_id)
+        return self._existing[key].clip_ids - plan.provenance.clip_ids if key in self._existing.keys else set()
 
     def _begin_plan(self, group: shots.ClipGroup) -> _ExportPlan:
         rows = [self._origin.with_split(_without_ignored(row, needed=scale.COLUMNS)) for row in group.rows]
