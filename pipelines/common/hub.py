@@ -16,6 +16,8 @@ Kind = Literal["dataset", "model"]
 _PREFIXES = {"dataset": "hf://datasets/", "model": "hf://"}
 _NAME = re.compile(r"(?!.*(--|\.\.))\w[\w.-]*/\w[\w.-]*", re.ASCII)
 """USER/NAME, as the hub allows it."""
+PREVIEWS = "previews.jpg"
+"""The image on the card of a published dataset."""
 CARD = "README.md"
 _SEAL = "\n<!-- worldreel replaces this card only while it has the checksum "
 

@@ -2,23 +2,62 @@
 
 import contextlib
 from collections.abc import Iterator
+from dataclasses import replace
 
-from ...shared import files, output, shards
+from ...shared import config, files, output, shards
 from ...shared.errors import InputError
+from ...shared.output import Output, RecordEntry, kinds
 from ...shared.output.kinds import Kind
 from ...shared.process import messages
 from ...shared.shards import current
-from .deletion import show_deleted
+from ...shared.shards.members import PUBLISHED_NAMES
+from ...shared.shards.row_types import IndexRow
+from ..common.hub import PREVIEWS
+from . import deletion
+from .deletion import DeletionRule, VideoHashes, show_deleted
 from .origin import SourceDataset
 from .request import NoClipPasses
 
 
+class _Holdings:
+    """The clips in the shards of a copy, and which of them the dataset has since removed or relicensed."""
+
+    def __init__(self, origin: SourceDataset, copy_folder: str) -> None:
+        self.ids_by_shard: dict[str, set[str]] = {}
+        self.unreadable_shards: list[str] = []
+        self.removed_ids: set[str] = set()
+        self.relicensed_ids: set[str] = set()
+
+        rule = DeletionRule(origin)
+        folder = shards.folder_of(copy_folder)
+        for name in current.list_current(folder):
+            try:
+                index = shards.read_stored_index(files.join(folder, f"{name}.tar"), [*deletion.COLUMNS, "licence"])
+            except InputError:
+                self.unreadable_shards.append(name)
+                continue
+
+            self.ids_by_shard[name] = set(index["clip_id"].to_pylist())
+            for row in index.to_pylist():
+                if rule.is_removed(row["clip_id"], VideoHashes.of(row)):
+                    self.removed_ids.add(row["clip_id"])
+                elif origin.licences.get(row["clip_id"], row["licence"]) != row["licence"]:
+                    self.relicensed_ids.add(row["clip_id"])
+
+    @property
+    def clip_ids(self) -> set[str]:
+        return set().union(*self.ids_by_shard.values())
+
+    def find_shards(self, clip_ids: set[str]) -> list[str]:
+        """Returns the names of the shards that hold any of these clips."""
+        return [name for name, ids in self.ids_by_shard.items() if ids & clip_ids]
+
+
 @contextlib.contextmanager
 def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> Iterator[None]:
-    """Wraps the update of a published or repaired dataset, so that a failure leaves no removed clips in it unnoticed.
+    """Wraps the update of a published or repaired dataset, so that removals reach it even if the update is refused.
 
-    If the `with` block raises InputError, a warning lists the tars that still hold removed or relicensed clips. If no
-    clip may stay, the files are deleted instead, because no later update could replace them. The error is re-raised.
+    If the `with` block raises InputError, the removed clips are deleted from the copy, and the error is raised again.
     """
     try:
         yield
@@ -29,40 +68,82 @@ def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> 
         raise
 
 
-def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
-    """Warns if a published or repaired copy of a dataset still holds clips that were since removed or relicensed.
+def copy_clips(target: Output, kind: Kind, key: str, rows: list[IndexRow]) -> dict[str, RecordEntry]:
+    """Copies some clips of the shard `key` into a new shard, and returns what to commit in the old one's place.
 
-    If the copy holds only removed clips, they are deleted instead. `no_clip_passes` means that the clip filters now
-    reject every clip. Relicensed clips then count as removed too, provided that the copy came from `origin`.
+    The new shard has a fingerprint that no command plans, so the next complete update replaces it.
     """
+    if not rows:
+        return {}
+
+    fingerprint = config.digest(repr(rows))
+    name = f"{rows[0]['shard'].partition('.')[0]}.{fingerprint[:8]}"
+    items = ((row["clip_id"], shards.read_members(target.uri("shards"), row), row) for row in rows)
+    target.reserve(current.files_of(name))
+    shards.write_shard(target.uri("shards"), name, items, names=PUBLISHED_NAMES if kind is kinds.PUBLICATION else {})
+    return {f"shards/{name}": current.result_of(name, fingerprint, facts=target.results[key].facts)}
+
+
+def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:
+    """Deletes the removed clips from a copy of a dataset, and warns about the tars that remain outdated.
+
+    `no_clip_passes` means that the filters now reject every clip, so no later update could replace the copy. It is
+    emptied if it came from `origin`, and if each of its clips was removed or has another licence by now.
+    """
+    holdings = _Holdings(origin, copy_folder)
+
     # Another dataset may state other licences for the same clips, which is no reason to delete them.
-    deletes_relicensed = no_clip_passes and _is_copy_of(origin, copy_folder)
+    unwanted_ids = holdings.removed_ids
+    if no_clip_passes and _is_copy_of(origin, copy_folder):
+        unwanted_ids = unwanted_ids | holdings.relicensed_ids
 
-    outdated_tars = set()
-    outdated_ids = set()
-    has_wanted_clips = False
-    shards_folder = shards.folder_of(copy_folder)
-    for name in current.list_current(shards_folder):
-        tar = files.join(shards_folder, f"{name}.tar")
-        index = shards.read_stored_index(tar, ["clip_id", "licence"])
-        for row in index.to_pylist():
-            is_removed = row["clip_id"] in origin.removed_ids
-            is_relicensed = origin.licences.get(row["clip_id"], row["licence"]) != row["licence"]
-            if is_removed or is_relicensed:
-                outdated_tars.add(tar)
-                outdated_ids.add(row["clip_id"])
-            if not is_removed and not (is_relicensed and deletes_relicensed):
-                has_wanted_clips = True
+    if unwanted_ids and unwanted_ids == holdings.clip_ids and not holdings.unreadable_shards:
+        with output.write(copy_folder, kind, inputs=[origin.folder]) as target:
+            target.keep_only(())
+        show_deleted(unwanted_ids, copy_folder)
+        messages.result("No clip is left there, because all were removed or their licences have changed.")
+        return
 
-    if not outdated_tars:
-        return
-    if has_wanted_clips:
-        messages.warning("These files still hold removed clips or outdated licences:", *sorted(outdated_tars))
-        return
-    with output.write(copy_folder, kind, inputs=[origin.folder]) as target:
-        target.keep_only(())
-    show_deleted(outdated_ids, copy_folder)
-    messages.result("No clip is left there, because all were removed or their licences have changed.")
+    if holdings.removed_ids:
+        with contextlib.suppress(InputError), output.write(copy_folder, kind, inputs=[origin.folder]) as target:
+            _delete_removed_clips(target, kind, holdings)
+        holdings = _Holdings(origin, copy_folder)
+
+    outdated_shards = holdings.find_shards(holdings.removed_ids | holdings.relicensed_ids)
+    if origin.removed_ids:
+        outdated_shards += holdings.unreadable_shards
+    if outdated_shards:
+        tars = (files.join(shards.folder_of(copy_folder), f"{name}.tar") for name in outdated_shards)
+        messages.warning("These files may still hold removed clips or outdated licences:", *tars)
+
+
+def _delete_removed_clips(target: Output, kind: Kind, holdings: _Holdings) -> None:
+    """Writes each shard that holds removed clips again without them, unless its other clips cannot be copied."""
+    _delete_previews(target, holdings.removed_ids)
+
+    deleted_ids = set()
+    for key, result in list(target.results.items()):
+        name = current.name_of(result) or ""
+        removed_ids = holdings.removed_ids.intersection(holdings.ids_by_shard.get(name, ()))
+        if not removed_ids:
+            continue
+        with contextlib.suppress(InputError):  # the caller reports the shards that are left
+            rows = shards.read_stored_index(target.uri("shards", f"{name}.tar")).to_pylist()
+            kept_rows = [row for row in rows if row["clip_id"] not in removed_ids]
+            target.commit({key: None, **copy_clips(target, kind, key, kept_rows)})
+            deleted_ids |= removed_ids
+    show_deleted(deleted_ids, target.folder)
+
+
+def _delete_previews(target: Output, removed_ids: set[str]) -> None:
+    """Deletes the image of a publication's card if it may show a removed clip. The next update draws it again."""
+    for key, result in list(target.results.items()):
+        shown_ids = result.facts.get("previewed", removed_ids)  # earlier releases did not record them
+        if PREVIEWS in result.files and not removed_ids.isdisjoint(shown_ids):
+            other_files = [name for name in result.files if name != PREVIEWS]
+            target.commit({key: replace(result, fingerprint="", files=other_files)})
+            outcome = "was kept, because it has been edited" if PREVIEWS in target.spared_files else "was deleted"
+            messages.warning(f"{target.uri(PREVIEWS)}: may show a removed clip, and {outcome}.")
 
 
 def _is_copy_of(origin: SourceDataset, copy_folder: str) -> bool:

@@ -3,7 +3,7 @@
 import hashlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NoReturn
 
@@ -46,6 +46,8 @@ class AuditPart:
     place: str
     """The URI of a dataset's scene, or the name of a tar of a dataset folder."""
     clip_ids: Sequence[str] = ()
+    unreadable: Sequence[str] = ()
+    """The names of the clips of a dataset folder that are known to be damaged."""
     fingerprint: str
 
     @property
@@ -60,6 +62,10 @@ class AuditPart:
     def size(self) -> int:
         """The number of clips, or 1 for a scene."""
         return len(self.clip_ids) or 1
+
+    def with_unreadable(self, names: Sequence[str]) -> "AuditPart":
+        """Notes damaged clips in the fingerprint, so that they are audited again once their tar is restored."""
+        return replace(self, unreadable=[*self.unreadable, *names], fingerprint=digest([self.fingerprint, names]))
 
     def readers(self) -> Iterator[Reader]:
         """Yields, for each clip of this group, its name, extra metadata columns, and a function that loads the clip."""

@@ -1,16 +1,28 @@
 """Keeps `audit --repair` from deleting the clips that an earlier audit has written to the same folder."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 
 from ....shared import files, shards
 from ....shared.errors import InputError
-from ....shared.output import Output
+from ....shared.output import Output, RecordEntry, kinds
 from ....shared.shards import current
-from ....shared.shards.row_types import IndexRow
+from ....shared.shards.row_types import IndexRow, with_columns
 from ...export import deletion
 from ...export.deletion import DeletionRule, VideoHashes
 from ...export.origin import SourceDataset
+from ...export.withdrawal import copy_clips
 from .parts import AuditPart
+
+
+@dataclass
+class Leftovers:
+    """What becomes of the clips that an earlier audit has repaired, and that the new shards lack."""
+
+    deleted_ids: set[str] = field(default_factory=set)
+    kept_ids: set[str] = field(default_factory=set)
+    kept_shards: dict[str, RecordEntry] = field(default_factory=dict)
+    """The shards that hold the kept clips, which must be committed together with the new shards."""
 
 
 def check_plan(
@@ -54,19 +66,21 @@ def check_plan(
             )
 
 
-def find_deleted(
+def sort_out(
     repair_output: Output, report_output: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None
-) -> set[str]:
-    """Returns the IDs of the repaired clips that the shards of a finished audit lack.
+) -> Leftovers:
+    """Decides about the repaired clips that the shards of a finished audit lack.
 
-    Such a clip may go if the audit has now judged it, or if the rule for all copies of a dataset allows it. Otherwise,
-    the new shards are discarded, and InputError is raised. `origin` is None for a source such as `sintel:FOLDER`.
+    Such a clip may go if the audit has now judged it, or if the rule for all copies of a dataset allows it. It is kept
+    if it is damaged in the dataset. In any other case, the new shards are discarded, and InputError is raised. `origin`
+    is None for a source such as `sintel:FOLDER`.
     """
+    leftovers = Leftovers()
     new_keys = {part.key for part in planned_parts}
     old_results = {key: result for key, result in repair_output.results.items() if result.is_current}
     replaced_keys = [key for key in old_results.keys() - new_keys if files.exists(repair_output.uri(f"{key}.tar"))]
     if not replaced_keys:
-        return set()
+        return leftovers
 
     judged_ids = {row["clip_id"] for row in _read_rows(report_output, new_keys) if row["status"] == "annotated"}
     unreadable_ids = {clip_id for part in planned_parts for clip_id in part.clip_ids} - judged_ids
@@ -77,23 +91,41 @@ def find_deleted(
         row["clip_id"] in judged_ids for row in _read_rows(repair_output, replaced_keys)
     )
 
-    old_ids = set()
-    for key in sorted(replaced_keys):
-        identity = old_results[key].facts.get("dataset")
-        has_same_history = origin.has_history(identity) if origin and identity else shares_clip
-        for row in _read_rows(repair_output, [key]):
-            clip_id = row["clip_id"]
-            old_ids.add(clip_id)
-            if clip_id in judged_ids:
-                continue
-            if rule is None or rule.find_obstacle(clip_id, VideoHashes.of(row), has_same_history=has_same_history):
-                repair_output.discard_hidden()
-                report_output.discard_hidden()
-                raise InputError(
-                    f"{repair_output.folder}: was not updated, because it would lose the clip {clip_id}, which is "
-                    "unreadable or missing in the audited dataset. Restore it, or choose another folder for --repair."
-                )
-    return old_ids - {row["clip_id"] for row in _read_rows(repair_output, new_keys)}
+    repaired_ids = {row["clip_id"] for row in _read_rows(repair_output, new_keys)}
+    try:
+        for key in sorted(replaced_keys):
+            identity = old_results[key].facts.get("dataset")
+            has_same_history = origin.has_history(identity) if origin and identity else shares_clip
+            rows = {row["clip_id"]: row for row in _read_rows(repair_output, [key])}
+            for clip_id in sorted(rows.keys() - judged_ids - unreadable_ids):
+                video = VideoHashes.of(rows[clip_id])
+                if rule is None or rule.find_obstacle(clip_id, video, has_same_history=has_same_history):
+                    raise InputError(
+                        f"{repair_output.folder}: was not updated, because it would lose the clip {clip_id}, which is "
+                        "unreadable or missing in the audited dataset. "
+                        "Restore it, or choose another folder for --repair."
+                    )
+
+            leftovers.deleted_ids |= rows.keys() - repaired_ids - unreadable_ids
+            if origin and (kept_ids := unreadable_ids.intersection(rows)):
+                leftovers.kept_ids |= kept_ids
+                leftovers.kept_shards |= _keep_clips(repair_output, key, kept_ids, origin)
+    except InputError:
+        repair_output.discard_hidden()
+        report_output.discard_hidden()
+        raise
+    return leftovers
+
+
+def _keep_clips(repair_output: Output, key: str, clip_ids: set[str], origin: SourceDataset) -> dict[str, RecordEntry]:
+    """Returns a shard that has only these clips of the shard `key`, with their current licences."""
+    rows = shards.read_stored_index(repair_output.uri(f"{key}.tar")).to_pylist()
+    kept_rows = [
+        with_columns(row, {"licence": origin.licences.get(row["clip_id"], row["licence"])})
+        for row in rows
+        if row["clip_id"] in clip_ids
+    ]
+    return copy_clips(repair_output, kinds.REPAIR, key, kept_rows)
 
 
 def _read_rows(target: Output, shard_keys: Iterable[str]) -> Iterator[IndexRow]:

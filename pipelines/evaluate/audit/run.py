@@ -6,13 +6,14 @@ long as their labels do not change.
 """
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from ....curate.report.summary import Summary
 from ....shared import files, output, shards
 from ....shared.errors import InputError
-from ....shared.output import Output, kinds
+from ....shared.output import Output, RecordEntry, kinds
 from ....shared.process import messages
+from ....shared.process.terminal import number
 from ....shared.shards import current, selection
 from ... import sources
 from ...engine import tasks as engine_tasks
@@ -47,7 +48,8 @@ def audit(
         address: The address of a Ray cluster to run on instead of this machine.
 
     Raises:
-        InputError: If there is nothing to audit, if an output folder cannot be used, or if a worker task fails.
+        InputError: If there is nothing to audit, if an output folder cannot be used, if a worker task fails, or if a
+            repaired clip could not be updated.
     """
     # The processes of a cluster have other working directories.
     source = sources.canonical(source)
@@ -65,21 +67,30 @@ def audit(
         repair_output = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))
         if repair_output is not None:
             repaired.check_plan(repair_output, planned_parts, origin, is_sample=sample is not None)
-        _audit_parts(source, planned_parts, report_output, repair_output, workers=workers, address=address)
+
+        while damaged := _audit_parts(source, planned_parts, report_output, repair_output, workers, address):
+            planned_parts = [damaged.get(part.key, part) for part in planned_parts]
+
+        leftovers = repaired.Leftovers()
         if repair_output is not None:
-            deleted_ids = repaired.find_deleted(repair_output, report_output, planned_parts, origin)
-            _commit_parts(repair_output, planned_parts, origin)
-            show_deleted(deleted_ids, repair_output.folder)
-        _commit_parts(report_output, planned_parts, origin)
+            leftovers = repaired.sort_out(repair_output, report_output, planned_parts, origin)
+            _commit_parts(repair_output, planned_parts, origin, leftovers.kept_shards)
+            show_deleted(leftovers.deleted_ids, repair_output.folder)
+        _commit_parts(report_output, planned_parts, origin, {})
         summary, verdicts = report.write(report_output, planned_parts, extent)
 
     messages.result(*report.describe(summary, verdicts, extent))
     if repair is not None:
-        written = sum(len(table) for table in shards.iter_index(repair, ["clip_id"]))
+        written = sum(len(table) for table in shards.iter_index(repair, ["clip_id"])) - len(leftovers.kept_ids)
         others = " The others are unreadable, doubtful or beyond repair." if written < summary.found else ""
         messages.result(f"Wrote {written} of the {summary.found} clips to {repair}.{others}")
     messages.result(f"Report: {files.join(to, report.PAGE)}")
     report.warn_of_omissions(summary, verdicts)
+    if leftovers.kept_ids:
+        raise InputError(
+            f"{repair}: keeps its earlier copy of {number(len(leftovers.kept_ids), 'clip')} that cannot be read from "
+            f"{source}, such as {min(leftovers.kept_ids)}. Restore or remove such clips, and repeat the command."
+        )
     if verdicts["wrong"] and repair is None:
         messages.next_step("add `--repair FOLDER` to write a dataset with the errors repaired where that is possible")
     return summary
@@ -99,13 +110,13 @@ def _audit_parts(
     planned_parts: Sequence[AuditPart],
     report_output: Output,
     repair_output: Output | None,
-    *,
     workers: int | None,
     address: str | None,
-) -> None:
+) -> dict[str, AuditPart]:
     """Audits groups of clips in worker processes, and skips the groups whose results are up to date.
 
-    The new shards stay hidden from readers. Raises InputError if a group fails.
+    The new shards stay hidden from readers. Raises InputError if a group fails. If a group turns out to have damaged
+    clips, its key is returned with the group to audit in its place.
     """
     targets = [report_output] if repair_output is None else [report_output, repair_output]
     tasks = [
@@ -117,6 +128,7 @@ def _audit_parts(
 
     place = sources.place(source)
     failures = []
+    damaged = {}
     with CpuWorkers(
         worker.Auditor,
         {},
@@ -131,22 +143,27 @@ def _audit_parts(
             cpu_workers.advance(num_done)
         for finished, outcome in cpu_workers.run(_reserve_shards(tasks, targets)):
             task = Task(**finished.arguments)
-            if isinstance(outcome, engine_tasks.Done):
-                for target in targets:
-                    _commit_finished(target, _parts_for(target, [task]))
-            else:
+            if not isinstance(outcome, engine_tasks.Done):
                 failures.append(outcome.message)
                 messages.warning(f"{task.part.place}: could not be audited: {outcome.message}")
+            elif names := outcome.value.get("unreadable"):
+                damaged[task.part.key] = task.part.with_unreadable(names)
+            else:
+                for target in targets:
+                    _commit_finished(target, _parts_for(target, [task]))
     if failures:
         raise InputError(f"The audit is incomplete ({failures[0]}). Fix the cause, and repeat the command to resume.")
+    return damaged
 
 
-def _commit_parts(target: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None) -> None:
-    """Replaces the shards of an earlier audit with those of this one, and records which dataset they came from."""
+def _commit_parts(
+    target: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None, kept: Mapping[str, RecordEntry]
+) -> None:
+    """Replaces the shards of an earlier audit with those of this one and `kept`, and records their dataset."""
     facts = {"dataset": origin.identity} if origin else {}
     dropped_results = dict.fromkeys(key for key in target.results if key.startswith("shards/"))
     new_results = {part.key: current.result_of(part.name, part.fingerprint, facts=facts) for part in planned_parts}
-    target.commit(dropped_results | new_results)
+    target.commit({**dropped_results, **kept, **new_results})
 
 
 def _reserve_shards(tasks: Sequence[Task], targets: Sequence[Output]) -> Iterator[engine_tasks.Task]:

@@ -36,6 +36,10 @@ class _AuditedClip(NamedTuple):
     audit: AuditResult
 
 
+class _NewDamage(Exception):
+    """A clip of a dataset folder cannot be read, and the fingerprint of its group does not say so yet."""
+
+
 class Task(NamedTuple):
     """A group of clips to audit, with the output folders to write to. A folder that needs no shard is None."""
 
@@ -62,9 +66,23 @@ class Auditor:
     """Runs the tasks of an audit in a worker."""
 
     def __call__(self, task: engine_tasks.Task) -> dict[str, Any]:
+        """Audits a group of clips. If some turn out to be damaged, it writes nothing, and returns their names."""
         torch.set_num_threads(1)
-        audit_part(Task(**task.arguments))
+        audit_task = Task(**task.arguments)
+        try:
+            audit_part(audit_task)
+        except _NewDamage as damage:
+            return {"unreadable": sorted({str(damage), *_find_unreadable(audit_task.part)})}
         return {}
+
+
+def _find_unreadable(part: AuditPart) -> Iterator[str]:
+    for name, _, read in part.readers():
+        heartbeat.report_progress()
+        try:
+            read()
+        except ValueError:
+            yield name
 
 
 def audit_part(task: Task) -> None:
@@ -95,6 +113,8 @@ def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_Audite
         try:
             clip = read()
         except ValueError as error:
+            if part.clip_ids and name not in part.unreadable:
+                raise _NewDamage(name) from error
             row = {"clip_id": digest(name), "status": "failed", "reason": str(error), "source": name}
             report_items.append((row["clip_id"], {}, row))
             continue

@@ -29,7 +29,7 @@ from ..origin import SourceDataset
 from ..withdrawal import withdraw_on_refusal
 from . import existing, plan
 from .content import Codec
-from .data_card import PREVIEWS, READER, PublicationSummary
+from .data_card import READER, PublicationSummary
 from .shard_jobs import write_shards
 
 _PREVIEW_WIDTH = 960
@@ -83,14 +83,14 @@ def publish(
     folder = _choose_output_folder(dataset_folder, dest)
     repository = hub.parse_repository(dest, "dataset")
 
-    with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _discard_on_refusal(origin, folder):
+    with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _discard_on_refusal(origin, folder, repository):
         groups = _start_grouping(origin, which, published)
         if repository:
             hub.create(repository, "dataset", private=private)
 
         with output.write(folder, kinds.PUBLICATION, inputs=[origin.folder]) as target:
             upgrade.check_card(target, hub.CARD)
-            target.check_names([hub.CARD, READER, PREVIEWS])
+            target.check_names([hub.CARD, READER, hub.PREVIEWS])
             previous = existing.PublishedClips(target, origin, dest, redo=redo)
             planned = _plan_shards(target, origin, groups, published)
             if not redo:
@@ -135,16 +135,19 @@ def _show_failures(published: PublicationSummary) -> None:
 
 
 @contextlib.contextmanager
-def _discard_on_refusal(origin: SourceDataset, folder: str) -> Iterator[None]:
+def _discard_on_refusal(origin: SourceDataset, folder: str, repository: str | None) -> Iterator[None]:
     """Makes sure that clips which the user has deleted do not survive in the files of an unfinished `publish`.
 
-    If the `with` block raises InputError, the unfinished files in `folder` that may hold such clips are deleted.
+    If the `with` block raises InputError, the unfinished files in `folder` that may hold such clips are deleted. A
+    `repository` on the Hub is not changed, so the user is warned about it.
     """
     try:
         yield
     except InputError:
         with contextlib.suppress(InputError):  # the first error is the one to report
             discard_unfinished(folder, origin.removed_ids)
+            if repository and origin.removed_ids:
+                messages.warning(f"{repository} was not updated, so it may still offer clips that you have removed.")
         raise
 
 
@@ -196,13 +199,14 @@ def _commit(
     card = hub.append_checksum(published.card) if is_for_hub else published.card.encode()
     contents = {hub.CARD: card, READER: Path(read_member.__file__).read_bytes()}
     if previews is not None:
-        contents[PREVIEWS] = previews
+        contents[hub.PREVIEWS] = previews
     fingerprint = config.digest([content.hex() for content in contents.values()])
 
     # An entry that stays None is deleted by the commit.
     results: dict[str, RecordEntry | None] = dict.fromkeys(target.results)
     results |= {key: replace(target.results[key], is_current=True) for key in shard_keys}
-    results["card"] = RecordEntry(fingerprint=fingerprint, files=sorted(contents), facts={"dataset": origin.identity})
+    facts = {"dataset": origin.identity, "previewed": [row["clip_id"] for row in published.previewed]}
+    results["card"] = RecordEntry(fingerprint=fingerprint, files=sorted(contents), facts=facts)
     target.commit(results, {} if target.is_up_to_date("card", fingerprint) else contents)
 
 
@@ -213,7 +217,7 @@ def _draw_previews(origin: SourceDataset, rows: list[IndexRow]) -> bytes | None:
         try:
             image_rows.append(_draw_preview(origin, row))
         except InputError as error:
-            messages.warning(f"{PREVIEWS} does not show the clip {row['clip_id']}: {error}")
+            messages.warning(f"{hub.PREVIEWS} does not show the clip {row['clip_id']}: {error}")
 
     if not image_rows:
         return None

@@ -18,7 +18,6 @@ from ...common import hub
 from .content import Codec
 
 READER = "read_member.py"
-PREVIEWS = "previews.jpg"
 _MAX_PREVIEWS = 6
 _COMMERCIAL = "The licences of all videos and of the models that labeled them allow commercial use."
 _NON_COMMERCIAL = "**Some videos or labels are non-commercial, or are not known to allow commercial use.**\n\n"
@@ -136,7 +135,7 @@ class PublicationSummary:
 motion masks, labeled with worldreel. They take {self.num_bytes / 2**30:.2f} GiB in the compact codec.
 Plain arrays take about ten times as much.
 
-{f"![Frames with their depth and dynamic pixels]({PREVIEWS})" if self.previewed else ""}
+{f"![Frames with their depth and dynamic pixels]({hub.PREVIEWS})" if self.previewed else ""}
 
 ## Load it
 

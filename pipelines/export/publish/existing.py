@@ -7,7 +7,7 @@ from ....shared import files, shards
 from ....shared.errors import InputError
 from ....shared.output import Output, RecordEntry
 from ....shared.process.terminal import number
-from ....shared.shards import current
+from ....shared.shards import current, lone_tars
 from ....shared.shards.index_file import read_table
 from ....shared.shards.read_ahead import map_ahead
 from ....shared.shards.row_types import IndexRow
@@ -28,16 +28,14 @@ class PublishedClips:
         """Reads the published indexes. With `redo`, every clip may be deleted, and an index may be damaged."""
         self._origin = origin
         self._redo = redo
+        self._unreadable_tars: list[str] = []
+        """The published tars whose clips are unknown, because they are damaged and lack an intact index."""
 
-        repository = hub.parse_repository(dest, "dataset")
-        if repository:
-            indexes = hub.fetch_indexes(repository, target.folder)
-            rows = (row for index in indexes for row in read_table(index, deletion.COLUMNS).to_pylist())
+        if repository := hub.parse_repository(dest, "dataset"):
+            row_lists = map(self._read_hub_index, hub.fetch_indexes(repository, target.folder))
         else:
-            rows = _read_published_rows(target, deletion.COLUMNS, only_current=True)
-        self._videos: dict[str, VideoHashes] = {}
-        with suppress(InputError) if redo else nullcontext():
-            self._videos.update((row["clip_id"], VideoHashes.of(row)) for row in rows)
+            row_lists = map_ahead(self._read_shard, _list_tars(target, only_current=True), target.folder)
+        self._videos = {row["clip_id"]: VideoHashes.of(row) for rows in row_lists for row in rows}
 
         # Neither the Hub nor the publications of earlier releases say which dataset they came from.
         if publisher := _read_publisher(target):
@@ -52,6 +50,13 @@ class PublishedClips:
         if self._redo:
             return deleted_ids
 
+        can_replace_any_clip = self._has_same_history and not update.failures and not self._origin.is_partial
+        if self._unreadable_tars and not can_replace_any_clip:
+            raise InputError(
+                f"{min(self._unreadable_tars)}: is damaged and has no index, so it may hold clips that the update "
+                f"lacks. Restore it, {REDO_ADVICE}."
+            )
+
         rule = DeletionRule(self._origin, failed_ids=update.failures)
         for clip_id in sorted(deleted_ids):
             if obstacle := rule.find_obstacle(clip_id, self._videos[clip_id], has_same_history=self._has_same_history):
@@ -60,6 +65,22 @@ class PublishedClips:
                     f"The update lacks {number(len(deleted_ids), 'published clip')}, such as {clip_id}."
                 )
         return deleted_ids
+
+    def _read_hub_index(self, uri: str) -> list[IndexRow]:
+        with suppress(InputError) if self._redo else nullcontext():
+            return read_table(uri, deletion.COLUMNS).to_pylist()
+        return []
+
+    def _read_shard(self, tar: str) -> list[IndexRow]:
+        """Lists the clips of a published shard, from the tar itself if its index is missing or may be ignored."""
+        if _has_index_file(tar):
+            with suppress(InputError) if self._redo else nullcontext():
+                return shards.read_stored_index(tar, deletion.COLUMNS).to_pylist()
+        try:
+            return lone_tars.rebuild_index(tar).to_pylist()
+        except InputError:
+            self._unreadable_tars.append(tar)
+            return []
 
 
 def check_same_labels(target: Output, origin: SourceDataset) -> None:
@@ -123,20 +144,25 @@ def _read_published_rows(target: Output, columns: Collection[str], *, only_curre
 
     This includes the shards that an interrupted `publish` has written, unless `only_current` is set.
     """
-    file_names = files.sizes(target.uri("shards"))
-    tars = []
-    for result in target.results.values():
-        name = current.name_of(result)
-        if f"{name}.tar" in file_names and (result.is_current or not only_current):
-            tars.append(target.uri("shards", f"{name}.tar"))
 
     def read_rows(tar: str) -> list[IndexRow]:
         try:
             return shards.read_stored_index(tar, columns).to_pylist()
         except InputError:
-            if files.exists(f"{tar.removesuffix('.tar')}.parquet"):
+            if _has_index_file(tar):
                 raise
             return []
 
-    for rows in map_ahead(read_rows, tars, target.folder):
+    for rows in map_ahead(read_rows, _list_tars(target, only_current=only_current), target.folder):
         yield from rows
+
+
+def _list_tars(target: Output, *, only_current: bool) -> list[str]:
+    """Returns the URIs of the recorded tars that exist."""
+    file_names = files.sizes(target.uri("shards"))
+    names = (current.name_of(result) for result in target.results.values() if result.is_current or not only_current)
+    return [target.uri("shards", f"{name}.tar") for name in names if f"{name}.tar" in file_names]
+
+
+def _has_index_file(tar: str) -> bool:
+    return files.exists(f"{tar.removesuffix('.tar')}.parquet")

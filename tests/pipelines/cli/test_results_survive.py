@@ -595,7 +595,15 @@ class Model:
     dataset: Path
     removed_ids: set[str] = field(default_factory=set)
     edited_files: dict[Path, bytes] = field(default_factory=dict)
+    added_ids: set[str] = field(default_factory=set)
     is_manifest_lost: bool = False
+
+
+def add_clip(model: Model) -> None:
+    clip = scene.tiny("orbit").with_(id="added", source="added.mp4", caption="a room")
+    item = (clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))
+    shards.write_shard(model.dataset / "shards", "added", [item])
+    model.added_ids.add(clip.id)
 
 
 def damage_clip(model: Model) -> None:
@@ -640,7 +648,7 @@ def lose_manifest_file(model: Model) -> None:
 
 OF_ANNOTATION = ([damage_clip], [kill_removal], [lose_manifest_file])
 OF_INDEX = ([damage_clip, kill_removal],)
-OF_COPY = ([damage_clip], [kill_removal], [swap_dataset], [edit_output, kill_removal])
+OF_COPY = ([kill_removal], [add_clip, damage_clip, kill_removal], [swap_dataset], [edit_output, kill_removal])
 ACCIDENTS = {
     **dict.fromkeys(["annotate", "remove", "caption"], OF_ANNOTATION),
     **dict.fromkeys(["embed", "score"], OF_INDEX),
@@ -689,8 +697,13 @@ def test_an_accident_deletes_no_result_and_cancels_no_removal(case: Case, accide
 
         story = f"after {[event.__name__ for event in events]}:\n{printed}"
         after = list_results(case)
-        assert status in (0, 1), story
-        assert {name for _, name in before - after} <= model.removed_ids, story
+        assert status in ((0,) if events == [kill_removal] else (0, 1)), story
+        lost_names = {name for _, name in before - after}
+        if model.removed_ids and "previews.jpg" in printed:  # this image shows the removed clip
+            lost_names.discard("previews")
+        assert lost_names <= model.removed_ids, story
+        if "clip2" not in case.line:  # a damaged clip does not hold back the others
+            assert model.added_ids <= {name for _, name in after - before}, story
         assert all(path.read_bytes() == content for path, content in model.edited_files.items()), story
         if model.is_manifest_lost and command in ("annotate", "remove"):
             assert "manifest" in printed.splitlines()[-1], story
@@ -700,8 +713,5 @@ def test_an_accident_deletes_no_result_and_cancels_no_removal(case: Case, accide
         for folder, name in before | after:
             if name not in model.removed_ids or Path(folder).is_relative_to(model.dataset) or command == "train":
                 continue
-            if (folder, name) in after:  # tars cannot be updated without their edited card or report
-                assert model.edited_files, story
-                assert "still hold removed clips" in printed, story
-            else:
-                assert name in printed.partition("Deleted")[2].split(), story
+            assert (folder, name) not in after, story
+            assert name in printed.partition("Deleted")[2].split(), story

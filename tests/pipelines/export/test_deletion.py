@@ -1,13 +1,16 @@
 """A clip leaves an export or a publication only for a good reason, and a removed clip always leaves it."""
 
 import json
+import os
 import shutil
+import tarfile
 from pathlib import Path
 
 import pytest
 
 from tests.support import living
 from tests.support.command import terminal_output
+from tests.support.published import visible_files
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
 from worldreel.curate.report import gallery
@@ -17,6 +20,7 @@ from worldreel.shared import shards
 
 EXPORT = "export out --to=to --format=realestate10k --size=stored --workers=1"
 PUBLISH = "publish out to"
+AUDIT = "evaluate audit out report --repair=to --workers=1"
 RECUT = quick.recipe().changed(cut=quick.recipe().cut.changed(height=32))
 
 pytestmark = pytest.mark.slow
@@ -37,6 +41,13 @@ def work(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Enters a folder with the videos `a` and `b` in `in`, and their four clips in the dataset `out`."""
     shutil.rmtree(root / "work")
     monkeypatch.chdir(shutil.copytree(root / "saved", root / "work"))
+
+
+@pytest.fixture(autouse=True)
+def lenient_audit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The labels of these clips are placeholders, so the audit is made to accept them."""
+    monkeypatch.setattr(audit_worker, "examine", lambda _: AuditResult(verdict="sound"))
+    monkeypatch.setattr(gallery, "build_cards", lambda *_: [])
 
 
 def run(line: str, code: int = 0) -> str:
@@ -63,6 +74,11 @@ def forget_fact(name: str) -> None:
     for result in record["results"].values():
         result["facts"].pop(name, None)
     record_file.write_text(json.dumps(record))
+
+
+def set_licences(licence: str) -> None:
+    (index,) = Path("out/shards").glob("*.parquet")
+    living.correct_index(Path("out"), index.stem, {clip_id: {"licence": licence} for clip_id in labeled_ids()})
 
 
 def rebuild(*recipe, **options) -> None:
@@ -181,10 +197,9 @@ def test_older_backup_of_the_dataset_does_not_delete_the_clips_of_later_videos(c
 
 @both_commands
 def test_lost_index_is_not_taken_for_a_licence_that_fails_the_filter(command: str) -> None:
-    (index,) = Path("out/shards").glob("*.parquet")
-    living.correct_index(Path("out"), index.stem, {clip_id: {"licence": "CC0-1.0"} for clip_id in labeled_ids()})
+    set_licences("CC0-1.0")
     run(f"{command} --commercial")
-    index.unlink()
+    next(Path("out/shards").glob("*.parquet")).unlink()
 
     run(f"{command} --commercial", code=1)
 
@@ -315,18 +330,14 @@ def test_clips_stay_if_the_dataset_still_has_a_video_whose_hash_was_logged_as_re
 
 
 @pytest.mark.parametrize(("is_earlier", "seeds"), [(False, {"a": 2, "b": 3}), (True, {"a": 2})])
-def test_audit_replaces_the_repaired_clips_of_changed_videos(is_earlier: bool, seeds, monkeypatch) -> None:
-    """The labels of these clips are placeholders, so the audit is made to accept them."""
-    monkeypatch.setattr(audit_worker, "examine", lambda _: AuditResult(verdict="sound"))
-    monkeypatch.setattr(gallery, "build_cards", lambda *_: [])
-    command = "evaluate audit out report --repair=to --workers=1"
-    run(command)
+def test_audit_replaces_the_repaired_clips_of_changed_videos(is_earlier: bool, seeds) -> None:
+    run(AUDIT)
     if is_earlier:
         forget_fact("dataset")
     living.put("in", **seeds)
     run_annotate("in", "out")
 
-    run(command)
+    run(AUDIT)
 
     assert copied_ids() == labeled_ids()
 
@@ -371,3 +382,80 @@ def test_new_cuts_replace_an_export_that_never_had_the_source_videos() -> None:
         Path("away").rename("in")
 
     assert copied_ids() == labeled_ids()
+
+
+def test_audit_keeps_its_copy_of_a_damaged_clip_and_updates_the_others() -> None:
+    run(AUDIT)
+    removed_id, *damaged_ids, _ = sorted(labeled_ids())
+    run(f"remove out {removed_id}")
+    living.put("in", c=2)
+    set_licences("MIT")
+    old_ids = labeled_ids()
+    run_annotate("in", "out")
+    for clip_id in damaged_ids:
+        living.flip_bit(Path("out"), clip_id)
+
+    printed = run(AUDIT, code=1)
+
+    assert "Deleted the files of 1 clip " in printed
+    assert "earlier copy of 2 clips" in printed
+    assert "earlier copy of 2 clips" in run(AUDIT, code=1)
+    assert copied_ids() == living.contents(Path("to")).keys() == labeled_ids()
+    assert {clip.licence for clip in shards.read_clips("to") if clip.id in old_ids} == {"MIT"}
+
+
+def test_audit_examines_a_damaged_clip_once_its_tar_is_restored() -> None:
+    living.flip_bit(Path("out"), min(labeled_ids()))
+    assert "1 clip could not be read" in run(AUDIT)
+    living.flip_bit(Path("out"), min(labeled_ids()))
+
+    assert "4 sound" in run(AUDIT)
+    assert copied_ids() == labeled_ids()
+
+
+def read_published_members() -> dict[str, bytes]:
+    (path,) = Path("to/shards").glob("clips-0*.tar")
+    with tarfile.open(path) as tar:
+        return {member.name: tar.extractfile(member).read() for member in tar}
+
+
+def test_removed_clip_leaves_a_publication_whose_update_is_refused() -> None:
+    run(PUBLISH)
+    removed_id = min(labeled_ids())
+    other_members = {name: data for name, data in read_published_members().items() if removed_id not in name}
+    run(f"remove out {removed_id}")
+    Path("to/README.md").write_text("edited")
+
+    assert removed_id in run(PUBLISH, code=1)
+
+    assert read_published_members() == other_members
+    assert not Path("to/previews.jpg").exists()
+    assert Path("to/README.md").read_text() == "edited"
+
+    Path("to/README.md").unlink()
+    run(PUBLISH)
+    run("publish out fresh/to")
+    assert visible_files(Path("to")) == visible_files(Path("fresh/to"))
+
+
+def test_truncated_published_tar_without_an_index_is_replaced_only_from_an_intact_dataset() -> None:
+    run(PUBLISH)
+    (tar,) = Path("to/shards").glob("*.tar")
+    os.truncate(tar, shards.read_index("to").to_pylist()[-1]["parts"][0]["offset"] + 1)
+    tar.with_suffix(".parquet").unlink()
+    living.flip_bit(Path("out"), min(labeled_ids()))
+
+    assert "--redo" in run(PUBLISH, code=1)
+    assert tar.exists()
+
+    living.flip_bit(Path("out"), min(labeled_ids()))
+    run(PUBLISH)
+    assert copied_ids() == labeled_ids()
+
+
+def test_publish_with_redo_reports_the_deleted_clips_of_a_shard_with_a_damaged_index() -> None:
+    run(PUBLISH)
+    next(Path("to/shards").glob("*.parquet")).write_text("damaged")
+    run("remove out in/a.mp4")
+
+    assert "Deleted the files of 2 clips" in run(f"{PUBLISH} --redo")

@@ -359,14 +359,18 @@ def test_commercial_publication_is_emptied_if_all_clips_become_non_commercial(cl
 
 
 def test_failed_publish_reports_the_tar_that_still_holds_a_removed_clip(clips: Clips) -> None:
+    """The tar cannot be written again, because it is truncated."""
     terminal_output("publish", "out", "to")
     remove(clips, "clip0")
     Path("to/README.md").write_text("edited")
+    (tar,) = Path("to/shards").glob("*.tar")
+    tar.write_bytes(tar.read_bytes()[: tar.stat().st_size // 2])
 
     printed = terminal_output("publish", "out", "to", code=1)
 
-    (tar,) = Path("to/shards").glob("*.tar")
     assert tar.name in printed
+    assert tar.exists()
+    assert "Deleted the files" not in printed
 
 
 def test_repeated_audit_deletes_its_repaired_copy_of_a_clip_removed_from_the_dataset(clips: Clips) -> None:
@@ -508,3 +512,15 @@ def test_audit_does_not_overwrite_a_repaired_tar_that_has_lost_its_index() -> No
 
     assert "parquet: is missing" in terminal_output(*audit, code=1)
     assert living.ids_in_tars(Path("to")) == {clip_id}
+
+
+@pytest.mark.parametrize("option", ["", "--redo"])
+def test_shot_that_a_removal_splits_gives_up_its_damaged_second_half_only_with_redo(clips: Clips, option: str) -> None:
+    export(SHOTS)
+    remove(clips, "clip1")
+    living.flip_bit(Path("out"), "clip2", "rgb.mp4")
+
+    printed = export(f"{SHOTS} {option}", code=1)
+
+    assert Path("to/video_clips/clip0-3.mp4").exists() == (not option)
+    assert ("Deleted the files of 2 clips" if option else "clip0-3.mp4") in printed
