@@ -14,7 +14,7 @@ from jaxtyping import Bool, Float64
 from torch import Tensor
 
 from ..shared import camera
-from ..shared.clip import AnnotatedClip, Flow
+from ..shared.clip import AnnotatedClip, Flow, depth_maps
 from ..shared.geometry import warp
 from ..shared.labels.pixel_filter import REFERENCE_SIDE_PX
 
@@ -88,12 +88,7 @@ class View:
     @cached_property
     def depth(self) -> tuple[np.ndarray, np.ndarray] | None:
         """The clip's depth maps and their validity masks, taken from the pointmaps if it has no depth label."""
-        if self.clip.depth is not None:
-            return self.clip.depth.z, self.clip.depth.valid
-        if self.clip.points is not None:
-            z = self.clip.points.p_cam[..., 2]
-            return z, self.clip.points.valid & (z > 0)
-        return None
+        return depth_maps(self.clip)
 
     @cached_property
     def z(self) -> Float64[Tensor, "T N"] | None:

@@ -495,6 +495,19 @@ class AnnotatedClip(Clip):
         return np.where(valid[..., None], p_world.float().numpy(), np.float32(0))
 
 
+def depth_maps(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "T H W"], Bool[np.ndarray, "T H W"]] | None:
+    """Returns a clip's depth maps and their validity masks, or None if it has neither depth nor pointmaps.
+
+    Without a depth label, the depth is taken from the pointmaps, and points behind the camera are invalid.
+    """
+    if clip.depth is not None:
+        return clip.depth.z, clip.depth.valid
+    if clip.points is not None:
+        z = clip.points.p_cam[..., 2]
+        return z, clip.points.valid & (z > 0)
+    return None
+
+
 def _slice_arrays(label: Any, default_slice: slice, **field_slices: slice | None) -> Any:
     """Copies a label, such as `Depth` or `Motion`, with every array sliced along the time axis. None stays None.
 

@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt32
 
-from ...shared.clip import AnnotatedClip, Tracks
+from ...shared.clip import AnnotatedClip, Tracks, depth_maps
 from ...shared.labels.instances import Instance, dynamic_instances
 from ...shared.labels.tracks.tracker import find_trails
 from ...shared.labels.visualize import instance_color
@@ -156,14 +156,10 @@ class _Buffers:
 
 def _median_depth(clip: AnnotatedClip) -> float | None:
     """Returns the median of a subsample of the clip's valid depths, or None if there are none."""
-    if clip.depth is not None:
-        z = clip.depth.z
-        valid = clip.depth.valid
-    elif clip.points is not None:
-        z = clip.points.p_cam[..., 2]
-        valid = clip.points.valid
-    else:
+    depth = depth_maps(clip)
+    if depth is None:
         return None
+    z, valid = depth
     z = z[::4, ::4, ::4][valid[::4, ::4, ::4]]
     return float(np.median(z[z > 0])) if (z > 0).any() else None
 

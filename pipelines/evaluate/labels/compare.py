@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float32
 from torch import Tensor
 
 from ....shared import camera
-from ....shared.clip import AnnotatedClip
+from ....shared.clip import AnnotatedClip, depth_maps
 from ....shared.geometry import align, metrics
 from ..ground_truth.truth import GroundTruth, PerFrame, stack
 
@@ -60,14 +60,10 @@ def _measure_coverage(clip: AnnotatedClip) -> float:
 
 def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _PairedDepths | None:
     """Stacks the predicted and true depth maps of the frames with ground truth. Returns None if either is missing."""
-    if clip.depth is not None:
-        z = clip.depth.z
-        valid = clip.depth.valid
-    elif clip.points is not None:
-        z = clip.points.p_cam[..., 2]
-        valid = clip.points.valid
-    else:
+    depth = depth_maps(clip)
+    if depth is None:
         return None
+    z, valid = depth
     if not any((true > 0).any() for true in truth.depth.values()):
         return None
 
