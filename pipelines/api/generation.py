@@ -9,6 +9,7 @@ import numpy as np
 
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
+from ...shared.process import messages
 from ...shared.video import photo
 from ...train.config.inputs import registered_conditions
 from ...train.generate.sampling import Sampler
@@ -71,7 +72,7 @@ def generate(
         camera_scale=1.0 if scale is None else scale,
     )
 
-    if pages and command.is_first_rank():
+    if pages and messages.is_first_rank():
         for number, clip in enumerate(command.read(out, clip_ids)):
             viewer.show(clip, f"{out}/{number}")
     return command.read(out, clip_ids)

@@ -176,7 +176,7 @@ def generate(
         render=render,
         fps=fps,
     )
-    if table is None and command.is_first_rank():
+    if table is None and messages.is_first_rank():
         viewer.check_page(f"{out}/look")
 
     is_quick = model is None and table is None
@@ -195,7 +195,7 @@ def generate(
             camera_scale=camera_scale,
         )
 
-        if not command.is_first_rank():
+        if not messages.is_first_rank():
             return
         if table is None:
             page = viewer.show(next(command.read(out, clip_ids)), f"{out}/look")

@@ -1,6 +1,5 @@
 """`worldreel train`."""
 
-import os
 from typing import Annotated
 
 import typer
@@ -83,7 +82,7 @@ def train(
 
     launch_options = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
     command_line = Command.from_arguments(dataset_folders, run_folder, recipe, set_, back_to, launch_options)
-    if os.environ.get("RANK", "0") == "0":
+    if messages.is_first_rank():
         messages.result(training.describe_recipe(recipe, run_folder))
     if dry_run:
         training.show_forecast(dataset_folders, run_folder, config, ranks or 1, command_line)

@@ -4,7 +4,6 @@ For each clip, the output folder gets a shard, the video as `videos/NAME.mp4`, a
 """
 
 import logging
-import os
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -102,11 +101,6 @@ def read(output_folder: str, ids: Sequence[str]) -> Iterator[AnnotatedClip]:
         for clip_id in ids
         for clip in shards.read_clips(files.join(output_folder, f"shards/generated-{clip_id}.tar"))
     )
-
-
-def is_first_rank() -> bool:
-    """Whether this is the process that writes pages and reports: the only one, or the first under torchrun."""
-    return os.environ.get("RANK", "0") == "0"
 
 
 def _plan_clips(clip_generator: ClipGenerator, items: Sequence[GenerationInput]) -> list[resuming.PlannedClip]:

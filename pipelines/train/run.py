@@ -1,6 +1,5 @@
 """`worldreel train` and `worldreel tools cache-text`."""
 
-import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -73,7 +72,7 @@ def train(
     else:
         outcome = train_rank()
 
-    if os.environ.get("RANK", "0") == "0":
+    if messages.is_first_rank():
         _show_outcome(outcome, run_folder)
         if outcome.finished and is_last_work:
             status.suggest_generating(run_folder, recipe)

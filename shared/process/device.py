@@ -9,7 +9,7 @@ from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..errors import InputError
-from . import system
+from . import messages, system
 
 if TYPE_CHECKING:  # it takes seconds to import
     import torch
@@ -67,7 +67,7 @@ def announce(*, is_large: bool) -> "torch.device":
         name = f"GPU, {card.name} with {card.total_memory / 2**30:.0f} GiB"
     else:
         name = f"CPU, because {reason}" if reason else "CPU"
-    if os.environ.get("RANK", "0") == "0":
+    if messages.is_first_rank():
         log.info(f"Device: {name}.")
     return device
 

@@ -6,6 +6,7 @@ gives a line that begins with `warning:`, and `log.debug` is shown only with `--
 """
 
 import logging
+import os
 import shutil
 import sys
 import textwrap
@@ -37,6 +38,11 @@ def show() -> None:
 def show_details() -> None:
     """Also prints what is logged at the level DEBUG. The option `--verbose` calls this."""
     LOGGER.setLevel(logging.DEBUG)
+
+
+def is_first_rank() -> bool:
+    """Whether this is the process that logs and writes reports: the only one, or the first under torchrun."""
+    return os.environ.get("RANK", "0") == "0"
 
 
 def is_verbose() -> bool:
