@@ -14,7 +14,7 @@ from torch import Tensor
 
 from ...shared import camera
 from ...shared.clip import Cameras, Flow
-from ..flow import pairs
+from ..flow import fields
 from . import filters
 
 NEAR_Z = 0.05
@@ -138,4 +138,4 @@ def is_in_bounds(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h 
 
 
 def length(vectors: Float32[Tensor, "*batch 2 h w"]) -> Float32[Tensor, "*batch h w"]:
-    return pairs.length(vectors.movedim(-3, -1))
+    return fields.length(vectors.movedim(-3, -1))

@@ -12,6 +12,7 @@ from ...annotate.networks import weights
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import device
+from ...shared.shards import codecs
 from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)
@@ -71,8 +72,6 @@ def check_room(folder: str, clip_bytes: int, workers: int) -> None:
 def check_codecs() -> None:
     """Raises InputError if PyAV lacks a common video decoder, or cannot write H.264 and read it back."""
     import av
-
-    from ...shared.shards import codecs
 
     advice = "install PyAV's own wheel: pip install av"
     if missing := [name for name in _DECODERS if name not in av.codecs_available]:

@@ -30,20 +30,20 @@ from ..engine.tasks import Task
 from ..engine.workers import calls
 from ..maintain.label_changes import HASH_SEPARATOR
 from ..maintain.removed import Blocklist
+from ..recipes import AnnotateRecipe
 from ..sources import Entry, datasets
 from ..sources.imports.options import ImportOptions, NpzFolder
 from . import redo
 from .importer import LabelImporter, MatchedLabels
 
 if TYPE_CHECKING:
-    from ..recipes import AnnotateRecipe
     from .labeler import Labeler
 
 
 IsWanted = Callable[[cutting.Span], bool]
 
 
-def assumed_fps(entry: Entry, recipe: "AnnotateRecipe") -> float:
+def assumed_fps(entry: Entry, recipe: AnnotateRecipe) -> float:
     """Returns the frame rate for a video that states none, such as a folder of frames or an npz file."""
     if isinstance(recipe.source, NpzFolder):
         return recipe.source.fps or recipe.cut.fps
@@ -60,7 +60,7 @@ class VideoClips:
     truth = ""
     """The `source` name that marks a label as ground truth. It is empty, because videos have no ground truth."""
 
-    def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
+    def __init__(self, recipe: AnnotateRecipe, footage: Footage | None = None) -> None:
         """Prepares to cut videos. They are not cropped or undistorted if their dataset's labels cover whole frames."""
         self._recipe = recipe
         self._footage = footage
@@ -128,7 +128,7 @@ class VideoClips:
 class SceneClips:
     """Cuts the scenes of a dataset with ground truth into clips, and loads those clips with their labels."""
 
-    def __init__(self, recipe: "AnnotateRecipe", dataset: Dataset) -> None:
+    def __init__(self, recipe: AnnotateRecipe, dataset: Dataset) -> None:
         self._dataset = dataset
         self._cut = recipe.cut
         self.truth = dataset.kind
@@ -159,7 +159,7 @@ class SceneClips:
         return importing.load(self._open(span.video.uri), span, self._cut, self._dataset.kind)
 
 
-def create_clip_source(dataset: str, recipe: "AnnotateRecipe") -> VideoClips | SceneClips:
+def create_clip_source(dataset: str, recipe: AnnotateRecipe) -> VideoClips | SceneClips:
     """Creates the object that cuts and loads the clips of the named dataset. `video` stands for plain video files."""
     if dataset == "video":
         return VideoClips(recipe)
@@ -200,8 +200,6 @@ class TaskRunner:
         Raises:
             InputError: If one of the `required_paths` does not exist on this machine.
         """
-        from ..recipes import AnnotateRecipe
-
         if missing := next(itertools.filterfalse(files.exists, required_paths), None):
             raise InputError(
                 f"{missing}: does not exist on the machine {socket.gethostname()}. "
@@ -329,8 +327,6 @@ def load_networks(
 ) -> sharing.Host:
     """Loads the neural networks of these labeling stages in a process that serves them to several workers."""
     import torch
-
-    from ..recipes import AnnotateRecipe
 
     cv2.setNumThreads(threads)
     torch.set_num_threads(threads)

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from ...curate.find import find_row
 from ...curate.upgrade import FORMER_COMPLAINTS
 from ...curate.verdicts.explain import plain_reasons, plain_verdict
 from ...shared import shards
@@ -95,7 +96,6 @@ def show_similar(
 def _embed_query(dataset_folder: str, text: str | None, like: str | None) -> np.ndarray:
     """Returns the embedding to search for: that of the clip `like`, or else `text` encoded by the dataset's model."""
     from ...annotate.text.embedding import Embedding, Encoder
-    from ...curate.find import find_row
     from ..annotate.captions import read_saved_model
 
     if like is not None:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from fractions import Fraction
 
+import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64
 
@@ -15,6 +16,7 @@ from ....shared.label_files.captions import clean_caption
 from ....shared.video import Video
 from ...ingest import sampling
 from ...ingest.cut import Cut, Span, build_spans, clip_size
+from ...ingest.screen import phash
 from ..dataset import Facts, Field, Frame, Scene
 from . import dynamics, estimates
 from .fitting import LabelResizer
@@ -77,10 +79,6 @@ def _hash_middle_frame(scene: Scene, span: Span) -> dict[str, int]:
     """Computes the perceptual hash of a clip's middle frame, for finding duplicates. A rejected clip gets none."""
     if span.reason:
         return {}
-    import cv2
-
-    from ...ingest.screen import phash
-
     rgb = scene.frame(int(span.frames[len(span.frames) // 2])).rgb
     return {"phash": phash(cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY))}
 
