@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator
 from ...shared import files
 from ...shared.process.terminal import number
 
+MAX_ABSENT_NAMED = 10_000
+"""Further absent videos are only counted, because the table of a partly downloaded dataset has millions of them."""
 FILE_NAME = "left_out.csv"
 """The table of skipped paths in the dataset folder, with the columns `path` and `reason`."""
 _NAMED = 3

@@ -23,7 +23,7 @@ from .columns import MEANINGS, TIMES, meaning_of
 from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
 from .imports.entries import warn_not_imported
-from .left_out import LeftOut
+from .left_out import MAX_ABSENT_NAMED, LeftOut
 from .presence import MissingFileFinder
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
@@ -35,8 +35,6 @@ _READ_AT_ONCE = 64
 """The number of scenes that are stamped in parallel. In a bucket each takes a round trip."""
 _STAMPED_AT_ONCE = 10_000
 _ROWS_AT_ONCE = 10_000
-_MAX_ABSENT_NAMED = 10_000
-"""Further absent videos are only counted, because the table of a partly downloaded dataset has millions of them."""
 _FOLDER_ADVICE = "if the videos are in another folder, add `--video-folder FOLDER`"
 _ABSENT = f"named in the list, but there is no such file; {_FOLDER_ADVICE}"
 
@@ -96,11 +94,11 @@ class VideoList:
             elif is_absent:
                 num_absent += 1
                 first_absent = first_absent or files.printable(video)
-                if num_absent <= _MAX_ABSENT_NAMED:
+                if num_absent <= MAX_ABSENT_NAMED:
                     left_out.add(video, _ABSENT)
 
-        if num_absent > _MAX_ABSENT_NAMED:
-            left_out.add_unnamed(num_absent - _MAX_ABSENT_NAMED, _ABSENT)
+        if num_absent > MAX_ABSENT_NAMED:
+            left_out.add_unnamed(num_absent - MAX_ABSENT_NAMED, _ABSENT)
         if num_absent > left_out.num_bad_rows:
             problem = f"no file was found for {number(num_absent, 'row')} (for example {first_absent})"
             left_out.main_problem = f"{self.uri}: {problem}; {_FOLDER_ADVICE}"

@@ -9,8 +9,6 @@ from ...shared import files
 from ...shared.errors import InputError
 from ...shared.files import stamps
 
-_WORTH_A_LISTING = 100
-"""A folder of a bucket is listed if this many of its files are asked for at once."""
 _LISTINGS_KEPT = 128
 
 
@@ -41,7 +39,7 @@ class MissingFileFinder:
 
         # For many files in one folder, a listing is cheaper than a request for each.
         for folder, wanted in bucket_folders.items():
-            names = self._list_names(folder) if len(wanted) >= _WORTH_A_LISTING else None
+            names = self._list_names(folder) if len(wanted) >= stamps.WORTH_A_LISTING else None
             if names is None:
                 unlisted += wanted
             else:

@@ -20,7 +20,7 @@ UNREACHABLE = "unreachable"
 
 _REQUESTS = 32
 """The number of requests that are sent at once."""
-_WORTH_A_LISTING = 100
+WORTH_A_LISTING = 100
 """If at least this many files of one bucket folder are needed, one listing replaces their individual requests."""
 _LISTINGS_KEPT = 8
 
@@ -46,7 +46,7 @@ class Reader:
         if files_per_folder:
             for uri in sorted(uris):
                 folder, _, name = uri.rpartition("/")
-                if files_per_folder[folder] >= _WORTH_A_LISTING and name in self._list(folder):
+                if files_per_folder[folder] >= WORTH_A_LISTING and name in self._list(folder):
                     stamps[uri] = self._list(folder)[name]
 
         remaining_remote = list({uri for uri in uris if "://" in uri} - set(stamps))

@@ -14,12 +14,11 @@ from ....shared.output import record
 from ....shared.video import SUFFIXES as VIDEO_SUFFIXES
 from .. import sidecars
 from ..entry import Entry
-from ..left_out import LeftOut
+from ..left_out import MAX_ABSENT_NAMED, LeftOut
 from .options import LabelFolder, VipeFolder
 
 _MAX_FAILED_VIDEOS = 100
 """This many absent videos fail. Further ones are left out, because a partly downloaded dataset lacks most videos."""
-_MAX_ABSENT_NAMED = 10_000
 _OPENED_AT_ONCE = 256
 _VIDEOS_ADVICE = "if the videos are in another folder, add `--set source.videos=FOLDER`"
 _NO_VIDEO = f"ViPE's poses exist, but this video does not; {_VIDEOS_ADVICE}"
@@ -64,7 +63,7 @@ def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[side
         if stamp == stamps.ABSENT:
             num_absent += 1
             if num_absent > _MAX_FAILED_VIDEOS:
-                if num_absent <= _MAX_ABSENT_NAMED:
+                if num_absent <= MAX_ABSENT_NAMED:
                     left_out.add(video, _NO_VIDEO)
                 continue
 
@@ -72,8 +71,8 @@ def _list_vipe(root: str, video_folder: str, left_out: LeftOut) -> Iterator[side
         sidecar_names = [name + suffix for suffix in sidecars.SUFFIXES if name + suffix in unused_files]
         yield entry, [files.join(video_folder, sidecar_name) for sidecar_name in sidecar_names]
 
-    if num_absent > _MAX_ABSENT_NAMED:
-        left_out.add_unnamed(num_absent - _MAX_ABSENT_NAMED, _NO_VIDEO)
+    if num_absent > MAX_ABSENT_NAMED:
+        left_out.add_unnamed(num_absent - MAX_ABSENT_NAMED, _NO_VIDEO)
     for name in unused_files:
         if name.lower().endswith(VIDEO_SUFFIXES):
             left_out.add(files.join(video_folder, name), _NO_POSES)

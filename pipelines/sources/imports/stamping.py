@@ -17,8 +17,6 @@ from ....shared.errors import InputError
 from ....shared.files import stamps
 from ..entry import Entry
 
-_WORTH_A_LISTING = 100
-"""A folder of a bucket is listed if this many of its files are asked for at once."""
 _LISTINGS_KEPT = 64
 _NOT_READABLE = (stamps.ABSENT, stamps.UNREACHABLE)
 
@@ -67,7 +65,7 @@ class LabelStamper:
         stamp_by_uri = {}
         for folder, uris in by_folder.items():
             is_in_bucket = folder.startswith(("s3://", "gs://")) and not files.split_member(uris[0])
-            listing = self._list(folder) if is_in_bucket and len(uris) >= _WORTH_A_LISTING else None
+            listing = self._list(folder) if is_in_bucket and len(uris) >= stamps.WORTH_A_LISTING else None
             if listing is None:
                 unlisted += uris
             else:

@@ -21,7 +21,7 @@ def test_bucket_listing_and_single_requests_report_the_same_file_sizes_and_times
     # With a listing, only the missing file needs a request of its own.
     requested = []
     read = stamps.read
-    monkeypatch.setattr(stamps, "_WORTH_A_LISTING", 3)
+    monkeypatch.setattr(stamps, "WORTH_A_LISTING", 3)
     monkeypatch.setattr(stamps, "read", lambda uri: requested.append(uri) or read(uri))
     assert stamps.Reader().read(uris) == single
     assert requested == uris[2:]
