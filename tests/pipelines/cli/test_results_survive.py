@@ -41,7 +41,6 @@ from pyarrow import parquet
 from tests.support import living, scene, shot
 from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH
 from tests.support.networks.text_models import chat_server, save_embedder
-from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from worldreel.curate import measure
 from worldreel.pipelines import cli
@@ -105,7 +104,7 @@ CASES = {
     ),
     "score": Case("tools score out", DATASET),
     "curate": Case(
-        "curate out",
+        "curate out --set=report.previews=1",
         f"shot.mp4 {SHARDS}",
         {"--set": "keep=pass", "--explain": "clip0", "--reviews": "absent.json", "--materialize": "copy"},
         reports="out/report/* out/selection.yaml",
@@ -368,6 +367,15 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return root
 
 
+@pytest.fixture(scope="module")
+def with_model(root: Path) -> Path:
+    """A copy of the inputs that also has the trained run `run`."""
+    with contextlib.chdir(root / "work"):
+        restore(root / "inputs")
+        succeed(TRAIN_MODEL)
+    return shutil.copytree(root / "work", root / "with_model", symlinks=True)
+
+
 @pytest.fixture
 def case(
     request: pytest.FixtureRequest, root: Path, monkeypatch: pytest.MonkeyPatch, without_plots: None
@@ -376,10 +384,8 @@ def case(
     case = CASES[request.param]
     monkeypatch.setattr(pools, "_WORKER", f"{quick.__name__}:QuickWorker")
     monkeypatch.chdir(root / "work")
-    restore(root / "inputs")
+    restore(request.getfixturevalue("with_model") if "run " in f"{case.first} {case.line}" else root / "inputs")
 
-    if "run " in f"{case.first} {case.line}":
-        succeed(TRAIN_MODEL)
     if "siglip" in case.line:
         save_embedder(Path("siglip"))
     with contextlib.ExitStack() as stack:
@@ -402,10 +408,7 @@ def test_every_command_and_option_has_a_case() -> None:
 
 @pytest.mark.parametrize(
     "case",
-    [
-        *slow_except([name for name in CASES if name not in LONG], "remove"),
-        *(pytest.param(name, marks=pytest.mark.release) for name in LONG),
-    ],
+    [pytest.param(name, marks=pytest.mark.release if name in LONG else pytest.mark.slow) for name in CASES],
     indirect=True,
 )
 def test_repeating_a_command_with_other_options_or_missing_inputs_loses_no_result(case: Case, tmp_path: Path) -> None:
@@ -474,7 +477,7 @@ def relabel() -> None:
 def relabel_and_curate() -> None:
     relabel()
     correct_statements()
-    succeed("curate out")
+    succeed("curate out --set=report.previews=0")
 
 
 def replace_video() -> None:
@@ -574,9 +577,12 @@ def test_successful_rerun_on_changed_inputs_gives_the_results_of_a_fresh_run(
         expected = read_current(history)
         assert expected != first_results, f"{change.__name__} must change the results"
 
+        restore(with_results)
+        change()
+        changed = shutil.copytree(".", tmp_path / change.__name__, symlinks=True)
         for missing in ("", *history.missing.split()):
-            restore(with_results)
-            change()
+            if missing:
+                restore(changed)
             with moved_away(missing, tmp_path / "away") if missing else contextlib.nullcontext():
                 status, printed = run(shlex.split(case.line))
             if status == 1 and (missing or history.may_refuse):

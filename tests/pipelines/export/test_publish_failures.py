@@ -19,6 +19,8 @@ from worldreel.pipelines.export.publish.clips import publish
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -78,7 +80,6 @@ def test_publish_skips_only_the_trimmed_clip_whose_metadata_is_damaged(dataset: 
     assert list(rows_by_id(dest)) == ["c0", "c2"]
 
 
-@pytest.mark.slow
 def test_publish_skips_only_the_clip_that_crashes_its_worker(dataset: Path, dest: Path, monkeypatch) -> None:
     monkeypatch.setattr(shard_jobs, "Publisher", CrashingPublisher)
 

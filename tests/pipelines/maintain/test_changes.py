@@ -22,6 +22,8 @@ from worldreel.shared.files import buckets, stamps
 from worldreel.shared.shards import selection
 from worldreel.shared.source_map import load_frames
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 
 
@@ -43,7 +45,6 @@ def assert_clips_match_their_sources(out: Path) -> None:
     assert max(errors) < 20  # compression gives 9, another video 80
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
 def test_annotate_relabels_an_overwritten_video_with_the_same_size_and_mtime(
     source: Path, out: Path, tmp_path: Path, capsys: Capture, is_earlier: bool
@@ -149,7 +150,6 @@ def test_annotate_reports_the_deleted_clips_of_a_video_that_another_one_has_over
     assert "The old clips stay" not in stderr
 
 
-@pytest.mark.slow
 def test_export_warns_about_moved_source_videos_until_annotate_records_their_new_path(
     source: Path, out: Path, tmp_path: Path, capsys: Capture
 ) -> None:
@@ -172,7 +172,6 @@ def test_export_warns_about_moved_source_videos_until_annotate_records_their_new
     assert {(Path(record["source"]).parent, *record["notes"]) for record in records} == {(elsewhere,)}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rows", [None, "a.mp4\n", "a.mp4\nb.mp4\n"], ids=["folder", "row deleted", "row left"])
 def test_annotate_reports_a_deleted_video_and_keeps_its_clips(
     source: Path, out: Path, capsys: Capture, rows: str
@@ -276,7 +275,6 @@ def test_reordering_the_videos_in_a_source_tar_causes_no_relabeling(source: Path
     assert_clips_match_their_sources(tmp_path / "out")
 
 
-@pytest.mark.slow
 def test_annotate_recovers_from_a_kill_at_any_write_while_recording_swapped_videos(
     source: Path, out: Path, tmp_path: Path
 ) -> None:
@@ -297,7 +295,6 @@ def test_annotate_recovers_from_a_kill_at_any_write_while_recording_swapped_vide
     assert 5 < num_writes < 99
 
 
-@pytest.mark.slow
 def test_annotate_lists_an_unchanged_bucket_once_and_requests_no_video(
     bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,8 @@ from worldreel.pipelines.sources.lists import Entry
 from worldreel.shared import shards
 from worldreel.shared.shards.selection import read_selection
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def listed(tmp_path: Path) -> Path:
@@ -169,7 +171,6 @@ def test_moved_videos_keep_their_clip_ids_and_still_get_caption_updates(
     assert [row[1] for row in read_metadata(dataset_folder)] == ["A man walks"] * 2 + ["Two dogs"] * 2
 
 
-@pytest.mark.slow
 def test_different_videos_with_the_same_file_names_are_not_mistaken_for_moved_ones(
     listed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

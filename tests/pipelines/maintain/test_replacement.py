@@ -15,6 +15,8 @@ from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
+pytestmark = pytest.mark.slow
+
 RECIPE = quick.recipe(clips_per_shard=2)
 RELABELED = RECIPE.changed(motion={"max_speed_ratio": 3.0})
 RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))
@@ -37,7 +39,6 @@ def labels(out: Path) -> dict[tuple[str, int], tuple[str, dict[str, bytes]]]:
     return labels_by_clip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("recipe", "task", "kept"),
     [(RELABELED, ("annotate", 1), {5}), (RECUT, ("annotate", 1), {5}), (RECUT, ("cut",), {0, 5})],
@@ -103,7 +104,6 @@ def test_interrupted_retry_loses_no_clips_if_the_scratch_folder_is_deleted(sourc
     assert not (out / "artifacts").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("damage", "redo"), [("empty", False), ("half", True), ("zeros", False)])
 def test_annotate_keeps_old_clips_if_their_video_is_overwritten_by_an_incomplete_copy(
     tmp_path: Path, damage: str, redo: bool
@@ -138,7 +138,6 @@ def test_overwriting_a_video_with_a_removed_one_drops_the_clips_of_both(source: 
     assert {name for name, _ in living.clips(out)} == {"c"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("repair", ["retry", "remove"])
 def test_old_clip_of_a_changed_video_is_kept_until_its_failed_replacement_is_retried_or_it_is_removed(
     source: Path, out: Path, repair: str

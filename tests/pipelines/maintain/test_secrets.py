@@ -24,6 +24,8 @@ from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import url_secrets, web
 
+pytestmark = pytest.mark.slow
+
 
 class SignedUrlHandler(SimpleHTTPRequestHandler):
     """Serves files only to requests that carry the server's current `signature`, in the URL or as their password."""
@@ -79,7 +81,6 @@ def write_signed_list(site: ThreadingHTTPServer, listed: Path, signature: str, *
     return listed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_url_signature_is_stored_only_in_the_manifest_and_can_be_renewed(
     site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str], form: str

@@ -18,6 +18,8 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.shards import selection
 from worldreel.train.data.clips import Selection, load_clips
 
+pytestmark = pytest.mark.slow
+
 SPLITS = ("train", "validation", "test")
 
 
@@ -77,7 +79,6 @@ READERS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reader", READERS)
 def test_reader_leaves_out_a_video_and_a_clip_whose_removal_was_killed(original: Path, out: Path, reader: str) -> None:
     clips = living.clips(out)
