@@ -12,7 +12,8 @@ from ...shared.process import messages
 from ...shared.shards import current
 from ...shared.shards.members import PUBLISHED_NAMES
 from ...shared.shards.row_types import IndexRow
-from ..common.hub import PREVIEWS
+from ..common.hub import CARD, PREVIEWS
+from ..maintain.publications import discard_unfinished
 from . import deletion
 from .deletion import DeletionRule, VideoHashes, show_deleted
 from .origin import SourceDataset
@@ -28,6 +29,13 @@ class _Holdings:
         self.removed_ids: set[str] = set()
         self.relicensed_ids: set[str] = set()
 
+        record = output.read(copy_folder)
+        results = record.results.values() if record else ()
+        identity = {mark for result in results for mark in result.facts.get("dataset", ())}
+        self.is_ours = origin.has_identity(identity)
+        self.is_foreign = bool(identity) and not self.is_ours
+        """Whether the copy came from another dataset. Earlier releases did not record where it came from."""
+
         rule = DeletionRule(origin)
         folder = shards.folder_of(copy_folder)
         for name in current.list_current(folder):
@@ -39,7 +47,8 @@ class _Holdings:
 
             self.ids_by_shard[name] = set(index["clip_id"].to_pylist())
             for row in index.to_pylist():
-                if rule.is_removed(row["clip_id"], VideoHashes.of(row)):
+                video = VideoHashes.of(row) if self.is_ours else VideoHashes()
+                if rule.is_removed(row["clip_id"], video):
                     self.removed_ids.add(row["clip_id"])
                 elif origin.licences.get(row["clip_id"], row["licence"]) != row["licence"]:
                     self.relicensed_ids.add(row["clip_id"])
@@ -63,6 +72,8 @@ def withdraw_on_refusal(origin: SourceDataset, copy_folder: str, kind: Kind) -> 
         yield
     except InputError as refusal:
         with contextlib.suppress(InputError):  # the first error is the one to report
+            discard_unfinished(copy_folder, origin.removed_ids, kind)
+        with contextlib.suppress(InputError):
             if output.kind_of(copy_folder) is kind:
                 _withdraw(origin, copy_folder, kind, no_clip_passes=isinstance(refusal, NoClipPasses))
         raise
@@ -92,9 +103,9 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
     """
     holdings = _Holdings(origin, copy_folder)
 
-    # Another dataset may state other licences for the same clips, which is no reason to delete them.
-    unwanted_ids = holdings.removed_ids
-    if no_clip_passes and _is_copy_of(origin, copy_folder):
+    # The removals and licences of one dataset are no reason to delete the clips of another.
+    unwanted_ids = set() if holdings.is_foreign else holdings.removed_ids
+    if no_clip_passes and holdings.is_ours:
         unwanted_ids = unwanted_ids | holdings.relicensed_ids
 
     if unwanted_ids and unwanted_ids == holdings.clip_ids and not holdings.unreadable_shards:
@@ -104,7 +115,7 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
         messages.result("No clip is left there, because all were removed or their licences have changed.")
         return
 
-    if holdings.removed_ids:
+    if holdings.removed_ids and not holdings.is_foreign:
         with contextlib.suppress(InputError), output.write(copy_folder, kind, inputs=[origin.folder]) as target:
             _delete_removed_clips(target, kind, holdings)
         holdings = _Holdings(origin, copy_folder)
@@ -118,21 +129,27 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
 
 
 def _delete_removed_clips(target: Output, kind: Kind, holdings: _Holdings) -> None:
-    """Writes each shard that holds removed clips again without them, unless its other clips cannot be copied."""
+    """Writes each shard that holds removed clips again without them, unless the shard is damaged."""
     _delete_previews(target, holdings.removed_ids)
 
     deleted_ids = set()
     for key, result in list(target.results.items()):
         name = current.name_of(result) or ""
         removed_ids = holdings.removed_ids.intersection(holdings.ids_by_shard.get(name, ()))
-        if not removed_ids:
+        if not removed_ids or not target.is_whole(result):  # a lost index could not be restored beside a new tar
             continue
         with contextlib.suppress(InputError):  # the caller reports the shards that are left
             rows = shards.read_stored_index(target.uri("shards", f"{name}.tar")).to_pylist()
             kept_rows = [row for row in rows if row["clip_id"] not in removed_ids]
             target.commit({key: None, **copy_clips(target, kind, key, kept_rows)})
             deleted_ids |= removed_ids
+
     show_deleted(deleted_ids, target.folder)
+    if deleted_ids and kind is kinds.PUBLICATION:
+        messages.warning(
+            f"{target.uri(CARD)}: still counts these clips. If one of its splits has no shard left, the `datasets` "
+            "library cannot load the folder until `publish` has succeeded."
+        )
 
 
 def _delete_previews(target: Output, removed_ids: set[str]) -> None:
@@ -144,10 +161,3 @@ def _delete_previews(target: Output, removed_ids: set[str]) -> None:
             target.commit({key: replace(result, fingerprint="", files=other_files)})
             outcome = "was kept, because it has been edited" if PREVIEWS in target.spared_files else "was deleted"
             messages.warning(f"{target.uri(PREVIEWS)}: may show a removed clip, and {outcome}.")
-
-
-def _is_copy_of(origin: SourceDataset, copy_folder: str) -> bool:
-    record = output.read(copy_folder)
-    if record is None:
-        return False
-    return any(origin.has_identity(result.facts.get("dataset", ())) for result in record.results.values())

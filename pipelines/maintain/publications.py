@@ -29,15 +29,15 @@ def clear_hub_copies(dataset_folder: str, removed_ids: set[str]) -> None:
                 target.keep_only(())
 
 
-def discard_unfinished(folder: str, removed_ids: set[str]) -> None:
-    """Deletes the files of an interrupted `worldreel publish` that may contain clips which the user has removed.
+def discard_unfinished(folder: str, removed_ids: set[str], kind: kinds.Kind) -> None:
+    """Deletes the files of an interrupted `publish` or audit that may contain clips which the user has removed.
 
-    The shards of the last completed `publish` are kept.
+    The shards of the last completed command are kept.
     """
-    if not removed_ids or kinds.recorded_kind(folder) is not kinds.PUBLICATION:
+    if not removed_ids or kinds.recorded_kind(folder) is not kind:
         return
 
-    with output.write(folder, kinds.PUBLICATION) as target:  # opening the folder deletes its staged index rows
+    with output.write(folder, kind) as target:  # opening the folder deletes its staged index rows
         files.remove_folder(conversions_folder(folder))
         unfinished_keys = [key for key, result in target.results.items() if not result.is_current]
         target.commit({key: None for key in unfinished_keys if _holds_any(target, key, removed_ids)})

@@ -33,12 +33,7 @@ def check_plan(
     That could happen when `audit --repair` runs again into the same folder, but on only a sample of the clips, or after
     a shard or index file of either dataset has gone missing.
     """
-    for name, shard in current.list_current(repair_output.uri("shards")).items():
-        if not shard.has_index:  # it would be overwritten before it is known whether all its clips can be replaced
-            raise InputError(
-                f"{repair_output.uri('shards', name)}.parquet: is missing. "
-                "Restore it, or move its tar out of the folder to repair those clips again."
-            )
+    _check_indexes(repair_output)
 
     unchanged_keys = {part.key for part in planned_parts if repair_output.is_up_to_date(part.key, part.fingerprint)}
     complete_keys = (
@@ -66,6 +61,19 @@ def check_plan(
             )
 
 
+def _check_indexes(repair_output: Output) -> None:
+    """Raises InputError if a repaired tar has no intact index, which says whether all its clips can be replaced."""
+    advice = "Restore it, or move its shard out of the folder to repair those clips again."
+    for name, shard in current.list_current(repair_output.uri("shards")).items():
+        stem = repair_output.uri("shards", name)
+        if not shard.has_index:
+            raise InputError(f"{stem}.parquet: is missing. {advice}")
+        try:
+            shards.read_stored_index(f"{stem}.tar", deletion.COLUMNS)
+        except InputError as error:
+            raise InputError(f"{str(error).removesuffix('.')}. {advice}") from None
+
+
 def sort_out(
     repair_output: Output, report_output: Output, planned_parts: Sequence[AuditPart], origin: SourceDataset | None
 ) -> Leftovers:
@@ -83,6 +91,8 @@ def sort_out(
         return leftovers
 
     judged_ids = {row["clip_id"] for row in _read_rows(report_output, new_keys) if row["status"] == "annotated"}
+    repaired_ids = {row["clip_id"] for row in _read_rows(repair_output, new_keys)}
+    judged_ids |= repaired_ids  # the report of an earlier release may still call a restored clip unreadable
     unreadable_ids = {clip_id for part in planned_parts for clip_id in part.clip_ids} - judged_ids
     rule = DeletionRule(origin, unreadable_ids) if origin else None
 
@@ -91,7 +101,6 @@ def sort_out(
         row["clip_id"] in judged_ids for row in _read_rows(repair_output, replaced_keys)
     )
 
-    repaired_ids = {row["clip_id"] for row in _read_rows(repair_output, new_keys)}
     try:
         for key in sorted(replaced_keys):
             identity = old_results[key].facts.get("dataset")
@@ -125,6 +134,8 @@ def _keep_clips(repair_output: Output, key: str, clip_ids: set[str], origin: Sou
         for row in rows
         if row["clip_id"] in clip_ids
     ]
+    if kept_rows == rows:
+        return {key: repair_output.results[key]}
     return copy_clips(repair_output, kinds.REPAIR, key, kept_rows)
 
 

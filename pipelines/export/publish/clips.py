@@ -23,7 +23,6 @@ from ....shared.shards.row_types import IndexRow
 from ...common import hub, upgrade
 from ...common.clip_filter import ALL_CLIPS, ClipFilter
 from ...engine import journal
-from ...maintain.publications import discard_unfinished
 from ..deletion import show_deleted
 from ..origin import SourceDataset
 from ..withdrawal import withdraw_on_refusal
@@ -83,7 +82,7 @@ def publish(
     folder = _choose_output_folder(dataset_folder, dest)
     repository = hub.parse_repository(dest, "dataset")
 
-    with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _discard_on_refusal(origin, folder, repository):
+    with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _warn_on_refusal(origin, repository):
         groups = _start_grouping(origin, which, published)
         if repository:
             hub.create(repository, "dataset", private=private)
@@ -135,19 +134,13 @@ def _show_failures(published: PublicationSummary) -> None:
 
 
 @contextlib.contextmanager
-def _discard_on_refusal(origin: SourceDataset, folder: str, repository: str | None) -> Iterator[None]:
-    """Makes sure that clips which the user has deleted do not survive in the files of an unfinished `publish`.
-
-    If the `with` block raises InputError, the unfinished files in `folder` that may hold such clips are deleted. A
-    `repository` on the Hub is not changed, so the user is warned about it.
-    """
+def _warn_on_refusal(origin: SourceDataset, repository: str | None) -> Iterator[None]:
+    """Warns that removals have not reached a repository on the Hub, if the `with` block raises InputError."""
     try:
         yield
     except InputError:
-        with contextlib.suppress(InputError):  # the first error is the one to report
-            discard_unfinished(folder, origin.removed_ids)
-            if repository and origin.removed_ids:
-                messages.warning(f"{repository} was not updated, so it may still offer clips that you have removed.")
+        if repository and origin.removed_ids:
+            messages.warning(f"{repository} was not updated, so it may still offer clips that you have removed.")
         raise
 
 

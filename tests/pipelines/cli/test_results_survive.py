@@ -612,11 +612,21 @@ def add_clip(model: Model) -> None:
     model.added_ids.add(clip.id)
 
 
-def damage_clip(model: Model) -> None:
-    """Damages the last clip, and marks it as relabeled, so that no command can reuse what it has made of it."""
-    row = shards.read_index(model.dataset).to_pylist()[-1]
+def damage_clip(model: Model, position: int = -1) -> None:
+    """Damages a clip, and marks it as relabeled, so that no command can reuse what it has made of it."""
+    row = shards.read_index(model.dataset).to_pylist()[position]
     living.flip_bit(model.dataset, row["clip_id"], "rgb.mp4")
     living.correct_index(model.dataset, row["shard"].removesuffix(".tar"), {row["clip_id"]: {"work_key": "new"}})
+
+
+def damage_neighbor(model: Model) -> None:
+    """Damages a clip in the shard from which `kill_removal` removes one."""
+    damage_clip(model, 1)
+
+
+def lose_indexes_of_copy(_: Model) -> None:
+    for index in [*Path().glob("repaired/shards/*.parquet")] or [*Path().glob("to/shards/*.parquet")]:
+        index.unlink()
 
 
 def kill_removal(model: Model) -> None:
@@ -655,11 +665,13 @@ def lose_manifest_file(model: Model) -> None:
 OF_ANNOTATION = ([damage_clip], [kill_removal], [lose_manifest_file])
 OF_INDEX = ([damage_clip, kill_removal],)
 OF_COPY = ([kill_removal], [add_clip, damage_clip, kill_removal], [swap_dataset], [edit_output, kill_removal])
+OF_SHARDED_COPY = (*OF_COPY, [damage_neighbor, kill_removal], [lose_indexes_of_copy, damage_clip])
 ACCIDENTS = {
     **dict.fromkeys(["annotate", "remove", "caption"], OF_ANNOTATION),
     **dict.fromkeys(["embed", "score"], OF_INDEX),
     "curate": (*OF_INDEX, [edit_output]),
-    **dict.fromkeys(["export", "export shots", "export one clip", "publish", "audit"], OF_COPY),
+    **dict.fromkeys(["export", "export shots", "export one clip"], OF_COPY),
+    **dict.fromkeys(["publish", "audit"], OF_SHARDED_COPY),
     **dict.fromkeys(["train", "cache text"], (*OF_INDEX, [swap_dataset])),
 }
 """For each command, the sequences of events that happen between its two runs."""

@@ -5,6 +5,7 @@ import os
 import shutil
 import tarfile
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -14,8 +15,10 @@ from tests.support.published import visible_files
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
 from worldreel.curate.report import gallery
+from worldreel.pipelines.evaluate.audit import repaired
 from worldreel.pipelines.evaluate.audit import worker as audit_worker
 from worldreel.pipelines.evaluate.audit.diagnose import AuditResult
+from worldreel.pipelines.evaluate.audit.run import audit
 from worldreel.shared import shards
 
 EXPORT = "export out --to=to --format=realestate10k --size=stored --workers=1"
@@ -399,7 +402,9 @@ def test_audit_keeps_its_copy_of_a_damaged_clip_and_updates_the_others() -> None
 
     assert "Deleted the files of 1 clip " in printed
     assert "earlier copy of 2 clips" in printed
+    repaired_files = visible_files(Path("to"))
     assert "earlier copy of 2 clips" in run(AUDIT, code=1)
+    assert visible_files(Path("to")) == repaired_files
     assert copied_ids() == living.contents(Path("to")).keys() == labeled_ids()
     assert {clip.licence for clip in shards.read_clips("to") if clip.id in old_ids} == {"MIT"}
 
@@ -426,8 +431,10 @@ def test_removed_clip_leaves_a_publication_whose_update_is_refused() -> None:
     run(f"remove out {removed_id}")
     Path("to/README.md").write_text("edited")
 
-    assert removed_id in run(PUBLISH, code=1)
+    printed = run(PUBLISH, code=1)
 
+    assert removed_id in printed
+    assert "README.md: still counts" in printed
     assert read_published_members() == other_members
     assert not Path("to/previews.jpg").exists()
     assert Path("to/README.md").read_text() == "edited"
@@ -459,3 +466,81 @@ def test_publish_with_redo_reports_the_deleted_clips_of_a_shard_with_a_damaged_i
     run("remove out in/a.mp4")
 
     assert "Deleted the files of 2 clips" in run(f"{PUBLISH} --redo")
+
+
+def test_removal_of_one_clip_does_not_cost_the_other_if_a_later_video_at_its_path_is_skipped() -> None:
+    run(EXPORT)
+    removed_id, other_id = sorted(labeled_ids("a"))
+    run(f"remove out {removed_id}")
+    living.put("in", a=2)
+    run_annotate("in", "out")
+    quick.video(Path("in/c.mp4"), 5, frames=20)
+    run_annotate("in", "out", RECUT.changed(cut=RECUT.cut.changed(frames=13, min_frames=13)), redo=True)
+
+    assert other_id in run(EXPORT, code=1)
+    assert copied_ids() == labeled_ids() | {other_id}
+
+
+def test_refused_publish_deletes_the_earlier_cuts_of_a_removed_video() -> None:
+    run(PUBLISH)
+    other_ids = labeled_ids("b")
+    run_annotate("in", "out", RECUT, redo=True)
+    run("remove out in/a.mp4")
+    Path("to/README.md").write_text("edited")
+
+    run(PUBLISH, code=1)
+
+    assert copied_ids() == other_ids
+
+
+def test_refused_publish_deletes_previews_whose_clips_were_not_recorded() -> None:
+    run(PUBLISH)
+    forget_fact("previewed")
+    run("remove out in/a.mp4")
+    Path("to/README.md").write_text("edited")
+
+    assert "previews.jpg" in run(PUBLISH, code=1)
+    assert not Path("to/previews.jpg").exists()
+
+
+def test_refused_publish_of_another_dataset_does_not_apply_its_removals() -> None:
+    run(PUBLISH)
+    before = visible_files(Path("to"))
+    run_annotate("in", "other")
+    run("remove other in/a.mp4")
+    Path("to/README.md").write_text("edited")
+
+    run("publish other to", code=1)
+
+    assert visible_files(Path("to")).keys() == before.keys()
+
+
+def test_refused_audit_deletes_a_removed_clip_from_the_shards_of_an_interrupted_one() -> None:
+    run(AUDIT)
+    set_licences("MIT")
+    with patch.object(repaired, "sort_out", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        audit("out", "report", repair="to", workers=1)
+    run("remove out in/a.mp4")
+    Path("report/report/index.html").write_text("edited")
+
+    run(AUDIT, code=1)
+
+    assert copied_ids() == labeled_ids()
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("damaged")], ids=["lost", "corrupt"])
+def test_audit_leaves_a_repaired_tar_without_an_intact_index_alone_and_gives_a_remedy(damage) -> None:
+    run(AUDIT)
+    (tar,) = Path("to/shards").glob("*.tar")
+    damage(tar.with_suffix(".parquet"))
+    run("remove out in/a.mp4")
+
+    printed = run(AUDIT, code=1)
+
+    assert tar.name in printed
+    assert "move its shard" in printed
+    assert list(Path("to/shards").glob("*.tar")) == [tar]
+
+    tar.unlink()
+    run(AUDIT)
+    assert copied_ids() == labeled_ids()
