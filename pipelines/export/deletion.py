@@ -105,6 +105,12 @@ class DeletionRule:
             return True
         return video.content in self._removed_contents and video.content not in _read_inventory(self.origin).videos
 
+    def may_be_removed(self, video: VideoHashes) -> bool:
+        """Tells whether a video of unknown content has the path of a removed one. That justifies only a warning."""
+        if video.content or video.path not in self._removed_paths:
+            return False
+        return video.path not in _read_inventory(self.origin).videos
+
     def find_obstacle(self, clip_id: str, video: VideoHashes, *, has_same_history: bool) -> str | None:
         """Returns why a clip must stay in the copy, or None if it may be deleted.
 

@@ -28,6 +28,8 @@ class _Holdings:
         self.unreadable_shards: list[str] = []
         self.removed_ids: set[str] = set()
         self.relicensed_ids: set[str] = set()
+        self.suspect_ids: set[str] = set()
+        """The clips that seem to come from a removed video, on evidence that is too weak to delete them."""
 
         record = output.read(copy_folder)
         results = record.results.values() if record else ()
@@ -47,11 +49,15 @@ class _Holdings:
 
             self.ids_by_shard[name] = set(index["clip_id"].to_pylist())
             for row in index.to_pylist():
-                video = VideoHashes.of(row) if self.is_ours else VideoHashes()
-                if rule.is_removed(row["clip_id"], video):
-                    self.removed_ids.add(row["clip_id"])
-                elif origin.licences.get(row["clip_id"], row["licence"]) != row["licence"]:
-                    self.relicensed_ids.add(row["clip_id"])
+                clip_id = row["clip_id"]
+                video = VideoHashes.of(row)
+                is_removed = rule.is_removed(clip_id, video)
+                if clip_id in origin.removed_ids or (is_removed and self.is_ours):
+                    self.removed_ids.add(clip_id)
+                elif is_removed or rule.may_be_removed(video):
+                    self.suspect_ids.add(clip_id)
+                elif origin.licences.get(clip_id, row["licence"]) != row["licence"]:
+                    self.relicensed_ids.add(clip_id)
 
     @property
     def clip_ids(self) -> set[str]:
@@ -120,7 +126,7 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
             _delete_removed_clips(target, kind, holdings)
         holdings = _Holdings(origin, copy_folder)
 
-    outdated_shards = holdings.find_shards(holdings.removed_ids | holdings.relicensed_ids)
+    outdated_shards = holdings.find_shards(holdings.removed_ids | holdings.suspect_ids | holdings.relicensed_ids)
     if origin.removed_ids:
         outdated_shards += holdings.unreadable_shards
     if outdated_shards:

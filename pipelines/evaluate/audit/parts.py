@@ -76,7 +76,7 @@ class AuditPart:
         folder = shards.folder_of(self.source)
         for row in shards.read_stored_index(files.join(folder, self.place)).to_pylist():
             if row["clip_id"] in self.clip_ids:
-                columns = {name: row[name] for name in ("dataset", "annotator_licences")}
+                columns = {name: row[name] for name in ("dataset", "annotator_licences", "source_sha256")}
                 yield f"{row['shard']}/{row['clip_id']}", columns, partial(shards.read_clip, folder, row)
 
 

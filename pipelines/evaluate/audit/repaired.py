@@ -7,6 +7,7 @@ from ....shared import files, shards
 from ....shared.errors import InputError
 from ....shared.output import Output, RecordEntry, kinds
 from ....shared.shards import current
+from ....shared.shards.index_file import read_table
 from ....shared.shards.row_types import IndexRow, with_columns
 from ...export import deletion
 from ...export.deletion import DeletionRule, VideoHashes
@@ -64,14 +65,16 @@ def check_plan(
 def _check_indexes(repair_output: Output) -> None:
     """Raises InputError if a repaired tar has no intact index, which says whether all its clips can be replaced."""
     advice = "Restore it, or move its shard out of the folder to repair those clips again."
-    for name, shard in current.list_current(repair_output.uri("shards")).items():
-        stem = repair_output.uri("shards", name)
+    present_shards = current.list_current(repair_output.uri("shards"))
+    for name, shard in present_shards.items():
         if not shard.has_index:
-            raise InputError(f"{stem}.parquet: is missing. {advice}")
-        try:
-            shards.read_stored_index(f"{stem}.tar", deletion.COLUMNS)
-        except InputError as error:
-            raise InputError(f"{str(error).removesuffix('.')}. {advice}") from None
+            raise InputError(f"{repair_output.uri('shards', name)}.parquet: is missing. {advice}")
+
+    indexes = [shard.index for shard in present_shards.values()]
+    try:
+        files.for_each(lambda index: len(read_table(index, deletion.COLUMNS)), indexes)
+    except InputError as error:
+        raise InputError(f"{str(error).removesuffix('.')}. {advice}") from None
 
 
 def sort_out(

@@ -139,8 +139,9 @@ def _warn_on_refusal(origin: SourceDataset, repository: str | None) -> Iterator[
     try:
         yield
     except InputError:
-        if repository and origin.removed_ids:
-            messages.warning(f"{repository} was not updated, so it may still offer clips that you have removed.")
+        with contextlib.suppress(InputError):  # the first error is the one to report
+            if repository and origin.removed_ids:
+                messages.warning(f"{repository} was not updated, so it may still offer clips that you have removed.")
         raise
 
 

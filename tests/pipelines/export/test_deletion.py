@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import tarfile
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
@@ -18,6 +19,7 @@ from worldreel.curate.report import gallery
 from worldreel.pipelines.evaluate.audit import repaired
 from worldreel.pipelines.evaluate.audit import worker as audit_worker
 from worldreel.pipelines.evaluate.audit.diagnose import AuditResult
+from worldreel.pipelines.evaluate.audit.parts import AuditPart
 from worldreel.pipelines.evaluate.audit.run import audit
 from worldreel.shared import shards
 
@@ -544,3 +546,60 @@ def test_audit_leaves_a_repaired_tar_without_an_intact_index_alone_and_gives_a_r
     tar.unlink()
     run(AUDIT)
     assert copied_ids() == labeled_ids()
+
+
+@pytest.mark.parametrize("knows_dataset", [True, False])
+def test_refused_audit_deletes_or_reports_the_earlier_cuts_of_a_removed_video(knows_dataset: bool) -> None:
+    run(AUDIT)
+    kept_ids = labeled_ids("b") if knows_dataset else labeled_ids()
+    if not knows_dataset:  # earlier releases recorded neither the dataset nor the content of its videos
+        forget_fact("dataset")
+        (index,) = Path("to/shards").glob("*.parquet")
+        changes = {clip_id: {"source_sha256": None} for clip_id in labeled_ids()}
+        index.write_bytes(shards.edit_index(index.parent, index.stem, changes))
+    run_annotate("in", "out", RECUT, redo=True)
+    run("remove out in/a.mp4")
+    Path("report/report/index.html").write_text("edited")
+
+    printed = run(AUDIT, code=1)
+
+    assert copied_ids() == kept_ids
+    assert ("may still hold removed clips" in printed) != knows_dataset
+
+
+def test_refused_publish_only_reports_other_cuts_of_a_removed_video_if_their_dataset_is_unknown() -> None:
+    run(PUBLISH)
+    forget_fact("dataset")
+    run_annotate("in", "other", RECUT)
+    run("remove other in/a.mp4")
+    Path("to/README.md").write_text("edited")
+
+    printed = run("publish other to", code=1)
+
+    assert copied_ids() == labeled_ids()
+    assert "may still hold removed clips" in printed
+
+
+def test_publication_is_not_emptied_by_a_dataset_elsewhere_that_has_removed_all_its_clips() -> None:
+    run(PUBLISH)
+    run_annotate("in", "other")
+    run("remove other in/a.mp4 in/b.mp4")
+
+    assert "may still hold removed clips" in run("publish other to", code=1)
+    assert copied_ids() == labeled_ids()
+
+
+def test_restored_clip_is_repaired_once_although_an_old_report_calls_it_unreadable() -> None:
+    def keep_fingerprint(part: AuditPart, names: list[str]) -> AuditPart:  # as earlier releases did
+        return replace(part, unreadable=names)
+
+    run(AUDIT)
+    set_licences("MIT")
+    living.flip_bit(Path("out"), min(labeled_ids()))
+    with patch.object(AuditPart, "with_unreadable", keep_fingerprint):
+        audit("out", "report", workers=1)
+    living.flip_bit(Path("out"), min(labeled_ids()))
+
+    run(AUDIT)
+
+    assert sorted(shards.read_index("to")["clip_id"].to_pylist()) == sorted(labeled_ids())
