@@ -5,7 +5,7 @@ import inspect
 import numpy as np
 import pytest
 from beartype import beartype
-from beartype.roar import BeartypeCallHintParamViolation
+from beartype.roar import BeartypeCallHintParamViolation, BeartypeCallHintViolation
 from jaxtyping import Float
 
 from tests.support import type_checks
@@ -26,3 +26,16 @@ def test_type_checker_rejects_wrong_shapes_and_types() -> None:
     for function, argument in ((shaped, np.eye(3)), (plain, "3")):
         with pytest.raises((TypeError, BeartypeCallHintParamViolation)):
             type_checks.jaxtyped(function, typechecker=beartype)(argument)
+
+
+def zeros(rows: Float[np.ndarray, " n"], *, more: Float[np.ndarray, " n"] | None, size: int) -> Float[np.ndarray, " n"]:
+    return np.zeros(size)
+
+
+@pytest.mark.parametrize(("more", "size"), [(np.zeros(3), 2), (None, 3)], ids=["keyword argument", "result"])
+def test_a_named_axis_has_one_size_in_all_arguments_and_the_result(more: np.ndarray | None, size: int) -> None:
+    checked = type_checks.jaxtyped(zeros, typechecker=beartype)
+
+    assert checked(np.zeros(5), more=np.zeros(5), size=5).shape == (5,)
+    with pytest.raises((TypeError, BeartypeCallHintViolation)):
+        checked(np.zeros(2), more=more, size=size)

@@ -10,11 +10,12 @@ from collections import Counter
 from functools import partial, wraps
 from importlib.machinery import SourceFileLoader
 from types import CodeType
-from typing import Any
+from typing import Any, ForwardRef, Literal, Never, NoReturn, Self, TypeGuard, TypeVar, get_args, get_origin
 from unittest.mock import patch
 
 import jaxtyping
 from beartype import BeartypeConf, beartype
+from beartype.door import die_if_unbearable, is_bearable
 from jaxtyping import _import_hook
 
 ALWAYS = 2
@@ -23,14 +24,16 @@ calls: Counter[str] = Counter()
 """Each function's number of calls. It is cleared before each test and fixture, so that test order does not matter."""
 
 _check = jaxtyping.jaxtyped
-_beartype = beartype(conf=BeartypeConf(is_pep484_tower=True, is_random=False))
+_CONF = BeartypeConf(is_pep484_tower=True, is_random=False)
 """Accepts an int as a float, as pyright does. It checks a list's first item, as a random one would make tests flaky."""
+_beartype = beartype(conf=_CONF)
+_ARRAY_HINT = type(jaxtyping.AbstractArray)
 
 
 def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
     """Replaces `jaxtyping.jaxtyped` with a faster decorator that type-checks only calls 1, 2, 4, 8 and so on.
 
-    The checks are prepared at the first call, because that takes a millisecond per function.
+    The checks are prepared at the first call, because many functions are never called.
     """
     if decorated is None:
         return partial(jaxtyped, typechecker=typechecker)
@@ -57,7 +60,51 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
 
 
 def _with_checks(function: Any) -> Any:
-    """Adds run-time type checks to a function. Only shapes and quoted names need jaxtyping, which is slow to set up."""
+    """Adds run-time type checks to a function.
+
+    The libraries' decorators compile code for each function, which takes milliseconds. Where possible, this checks
+    the values one by one instead, so that all functions with the same annotation share its compiled check.
+    """
+    hints = function.__annotations__
+    is_variadic = function.__code__.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
+    if is_variadic or any(map(_needs_function, hints.values())):
+        return _decorate(function)
+    names = function.__code__.co_varnames[: function.__code__.co_argcount]
+
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        with _check("context"):  # in which each name of an axis has one size
+            arguments = dict(zip(names, args)) | kwargs
+            if not all(_matches(arguments[name], hint) for name, hint in hints.items() if name in arguments):
+                return _decorate(function)(*args, **kwargs)  # its error names the argument
+            result = function(*args, **kwargs)
+            if "return" in hints and result is not NotImplemented and not _matches(result, hints["return"]):
+                die_if_unbearable(result, hints["return"], conf=_CONF, exception_prefix=f"{function.__qualname__}: ")
+            return result
+
+    return checked
+
+
+def _needs_function(hint: Any) -> bool:
+    """Returns whether an annotation has no meaning apart from its function, as a quoted name or `Self` does."""
+    if get_origin(hint) is Literal:
+        return False
+    if isinstance(hint, str | ForwardRef | dataclasses.InitVar) or hint in (Self, Never, NoReturn):
+        return True
+    if isinstance(hint, TypeVar):
+        return _needs_function([hint.__bound__, *hint.__constraints__])
+    parts = hint if isinstance(hint, list) else get_args(hint)
+    uses_argument = "{" in getattr(hint, "dim_str", "")
+    return uses_argument or get_origin(hint) is TypeGuard or any(map(_needs_function, parts))
+
+
+def _matches(value: Any, hint: Any) -> bool:
+    if type(hint) is _ARRAY_HINT:
+        return isinstance(value, hint)
+    return type(value) is hint or is_bearable(value, hint, conf=_CONF)
+
+
+def _decorate(function: Any) -> Any:
+    """Applies the libraries' decorators. Only shapes and quoted names need jaxtyping, which is the slower one."""
     is_plain = not any(
         isinstance(hint, str) or re.search(r"jaxtyping|ForwardRef|\['|, '", repr(hint))
         for hint in getattr(function, "__annotations__", {}).values()
