@@ -3,12 +3,11 @@
 Plug-ins are found on import, so this needs a process.
 """
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.processes import forked
 
 ENTRY_POINTS = {
     "losses": "flow = mine:Loss\nsky = mine:Loss\nscene_flow = mine:Loss",
@@ -85,7 +84,4 @@ def test_plugin_takes_precedence_over_a_builtin_class_of_the_same_name(tmp_path)
     (tmp_path / "mine.py").write_text(PLUGINS)
 
     project = Path(__file__).parents[2]
-    env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (tmp_path, project / "examples/plugins", project)))}
-    done = subprocess.run([sys.executable, "-c", PROGRAM], env=env, capture_output=True, text=True)
-
-    assert done.returncode == 0, done.stderr
+    forked.run_script(PROGRAM, tmp_path, (tmp_path, project / "examples/plugins", project))

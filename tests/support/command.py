@@ -9,6 +9,8 @@ from worldreel.pipelines import cli
 
 SMALL = ("--set=cut.frames=9", "--set=cut.fps=24", "--set=cut.height=96", "--set=cut.width=128")
 """Options of `worldreel annotate` for clips that take a second."""
+TINY = (*SMALL[:2], "--set=cut.height=48", "--set=cut.width=64")
+"""The same with a quarter of the pixels. Such clips may get no valid depth, so do not test their labels."""
 KNOWN_FOCAL = "--set=cameras.horizontal_fov_deg=56"
 """The field of view of the tests' small rendered clips. Giving it skips the search for the focal length."""
 ONE_STEP_EACH = (

@@ -66,11 +66,17 @@ def clip(
     return build_annotated_clip(
         world,
         [cast(world, t, centers(height, width)) for t in range(frames)],
-        render(world, height, width),
+        _render_once(kind, frames, height, width, focal, seed).copy(),
         name=f"scene-{kind}-{frames}x{height}x{width}-f{round(focal)}-s{seed}",
         source=f"scene://{kind}-{seed}",
         caption="a box moves through a room",
     )
+
+
+@lru_cache(maxsize=256)
+def _render_once(kind: str, frames: int, height: int, width: int, focal: float, seed: int) -> np.ndarray:
+    """Caches the frames for longer than whole clips, because they take most of the time and little of the memory."""
+    return render(build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed), height, width)
 
 
 @lru_cache(maxsize=16)
@@ -89,6 +95,7 @@ def record(rgb: np.ndarray) -> np.ndarray:
     return codecs.decode_rgb(codecs.encode_rgb((rgb + noise).round().clip(0, 255).astype(np.uint8), 8.0, CRF))
 
 
+@lru_cache(maxsize=32)
 def visible(
     kind: str,
     *,
@@ -99,7 +106,7 @@ def visible(
     seed: int = 0,
     stride: int = 1,
 ) -> np.ndarray:
-    """Returns the exact mask (pairs, H, W) of the pixels that are still visible `stride` frames later."""
+    """Returns the exact mask (pairs, H, W) of the pixels that are still visible `stride` frames later. It is cached."""
     world = build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed)
     masks = []
     for t in range(0, frames - stride, stride):

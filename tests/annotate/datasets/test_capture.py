@@ -294,8 +294,8 @@ def test_network_estimated_scale_stays_unverified_after_export_and_reannotation(
     item = clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)
     shards.write_shard(tmp_path / "out/shards", "a", [item])
     worldreel("export", tmp_path / "out", "--format=colmap", "--to", tmp_path / "to", "--workers=1", "--size=stored")
-    options = ("cut.frames=9", "cut.height=48", "cut.width=64", "source.depth=false", "fleet.workers=1")
-    settings = ("--recipe=embedded", *(f"--set={option}" for option in options))
+    options = ("cut.frames=9", "cut.height=48", "cut.width=64", "source.depth=false")
+    settings = ("--recipe=embedded", "--inline", *(f"--set={option}" for option in options))
     worldreel("annotate", f"capture:{tmp_path}/to", tmp_path / "again", *settings)
     (again,) = shards.read_clips(tmp_path / "again")
 

@@ -21,11 +21,10 @@ class TrueFlow:
     def __init__(self, kind: str) -> None:
         self.world = scene.build(kind, seed=0, **SIZE)
         self.uv = scene.centers(SIZE["height"], SIZE["width"])
+        self.hits = [scene.cast(self.world, t, self.uv) for t in range(SIZE["frames"])]
 
     def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
-        flow = [
-            scene.project(self.world, scene.cast(self.world, a, self.uv), b)[0] - self.uv for a, b in pairs.tolist()
-        ]
+        flow = [scene.project(self.world, self.hits[a], b)[0] - self.uv for a, b in pairs.tolist()]
         return PairFlow(flow=np.moveaxis(np.stack(flow), 1, -1).astype(np.float32))
 
 

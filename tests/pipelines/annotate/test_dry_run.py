@@ -10,13 +10,13 @@ import pytest
 from huggingface_hub import constants
 
 from tests.support import scene
-from tests.support.command import KNOWN_FOCAL, SMALL, terminal_output, worldreel
+from tests.support.command import KNOWN_FOCAL, TINY, terminal_output, worldreel
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate import overview
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
 
-EMBEDDED = ("--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, "--set=fleet.workers=1")
+EMBEDDED = ("--recipe=embedded", "--inline", *TINY, KNOWN_FOCAL, "--set=fleet.workers=1")
 
 
 @pytest.fixture(scope="module")
@@ -100,7 +100,7 @@ def test_dry_run_downloads_no_networks_and_says_that_their_time_is_not_included(
     shutil.copy(videos / "00.mp4", tmp_path / "in")
     (tmp_path / "in" / "broken.mp4").write_text("no video")
     (tmp_path / "in" / "metadata.csv").write_text("file_name,caption\n00.mp4,a room\n")
-    options = ("--recipe=light", *SMALL, KNOWN_FOCAL, "--set=caption={kind: transformers, model: someone/model}")
+    options = ("--recipe=light", *TINY, KNOWN_FOCAL, "--set=caption={kind: transformers, model: someone/model}")
 
     printed = terminal_output("annotate", tmp_path / "in", tmp_path / "out", *options, "--dry-run")
 

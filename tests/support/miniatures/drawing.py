@@ -7,6 +7,7 @@ the origin, so that an importer has to normalize them.
 import gzip
 import json
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 import cv2
@@ -44,7 +45,7 @@ class Truth:
     def instances(self) -> np.ndarray:
         return self.clip.motion.instances
 
-    @property
+    @cached_property
     def p_world(self) -> np.ndarray:
         """Unprojects the depth maps to points in world coordinates (T H W 3)."""
         rays = self.rays()
@@ -64,7 +65,7 @@ class Truth:
         cy = self.k[1, 2]
         return np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), axis=-1)
 
-    @property
+    @cached_property
     def scene_flow(self) -> np.ndarray:
         """The scene flow of each frame pair (P H W 3), along the axes of the scene's world."""
         return self.clip.motion.scene_flow @ self.world_from_cam[0, :3, :3].T
@@ -94,7 +95,7 @@ def true(
         world_from_cam=world_from_cam,
         cam_from_world=np.linalg.inv(world_from_cam),
         k=np.array([[fx, 0, cx], [0, fy, cy], [0, 0, 1]]),
-        visible=scene.visible(kind, **size),
+        visible=scene.visible(kind, **size).copy(),
     )
 
 

@@ -6,7 +6,7 @@ World: right-handed, x east, y north, z up, metres. Cameras: OpenCV axes, corner
 """
 
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, reduce
 
 import numpy as np
 
@@ -35,6 +35,11 @@ def rigid(rotation: np.ndarray, translation: object) -> np.ndarray:
 
 def moved(transform: np.ndarray, points: np.ndarray) -> np.ndarray:
     return points @ transform[:3, :3].T + transform[:3, 3]
+
+
+def over_xyz(combine: np.ufunc, values: np.ndarray) -> np.ndarray:
+    """Reduces the last axis. NumPy's own reductions are many times slower along an axis that is so short."""
+    return reduce(combine, np.moveaxis(values, -1, 0))
 
 
 @dataclass(frozen=True)
@@ -126,7 +131,7 @@ class World:
         low, high = np.array(self.ROOM)
         with np.errstate(divide="ignore"):
             exits = np.where(direction > 0, (high - origin) / direction, (low - origin) / direction)
-        z = exits.min(axis=-1)
+        z = over_xyz(np.minimum, exits)
         through_roof = (exits.argmin(axis=-1) == 2) & (direction[..., 2] > 0)
         return z if self.ceiling else np.where(through_roof, np.inf, z)
 
@@ -139,8 +144,8 @@ class World:
         with np.errstate(divide="ignore", invalid="ignore"):
             to_low_faces = (-half - start) / heading
             to_high_faces = (half - start) / heading
-        enter = np.minimum(to_low_faces, to_high_faces).max(axis=-1)
-        leave = np.maximum(to_low_faces, to_high_faces).min(axis=-1)
+        enter = over_xyz(np.maximum, np.minimum(to_low_faces, to_high_faces))
+        leave = over_xyz(np.minimum, np.maximum(to_low_faces, to_high_faces))
         return np.where((enter < leave) & (enter > 0), enter, np.inf)
 
     @cached_property
@@ -221,10 +226,8 @@ class World:
         world = []
         pixels = []
         visible = []
+        back = np.linalg.inv([self.pose_of(np.arange(4), t) for t in range(self.num_frames)])[start, ids]
         for t in range(self.num_frames):
-            back = np.array([np.linalg.inv(self.pose_of(ids, s)) for s in range(self.num_frames)])[
-                start, np.arange(len(ids))
-            ]
             onward = self.pose_of(ids, t) @ back
             points = (onward[:, :3, :3] @ start_points[..., None])[..., 0] + onward[:, :3, 3]
             uv, z = self.project(points, t)
