@@ -1,5 +1,6 @@
 """What all tests share: one thread each, a run and a model that are made once, and a server that speaks S3."""
 
+import contextlib
 import fcntl
 import functools
 import gc
@@ -86,11 +87,28 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Lets one process at a time import a test file, so that the others find its bytecode and need not compile it."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        with contextlib.suppress(OSError):  # NFS locks only files that are open for writing
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Adds the mark `bucket` to tests that use that fixture, or whose parameter ID includes `bucket` or `s3`."""
+    """Adds the mark `bucket` to tests that use that fixture, or whose parameter ID includes `bucket` or `s3`.
+
+    These and the users of `annotated` or `trained` are slow, so that only one tier has to build their fixtures.
+    """
+    fixtures = getattr(item, "fixturenames", ())
     cases = item.name.partition("[")[2].rstrip("]").split("-")
-    if "bucket" in getattr(item, "fixturenames", ()) or {"bucket", "s3"}.intersection(cases):
+    if "bucket" in fixtures or {"bucket", "s3"}.intersection(cases):
         item.add_marker("bucket")
+    if "annotated" in fixtures or item.get_closest_marker("bucket"):
+        item.add_marker("slow")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

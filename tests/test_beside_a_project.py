@@ -58,10 +58,13 @@ same: worldreel.AnnotatedClip = next(shards.read_clips("out"))
 wrong: str = clip.fps
 """
 
-pytestmark = pytest.mark.skipif(not (ROOT / "worldreel.py").exists(), reason="building a wheel needs the checkout")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not (ROOT / "worldreel.py").exists(), reason="building a wheel needs the checkout"),
+]
 
 
-@pytest.fixture(scope="module", params=["standard", "editable", pytest.param("git", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=["standard", "editable", "git"])
 def python(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Installs worldreel in a new virtual environment that borrows our dependencies, and returns its interpreter."""
     folder = tmp_path_factory.mktemp(request.param)
@@ -111,7 +114,6 @@ def run(folder: Path, *command: object) -> subprocess.CompletedProcess[str]:
     return process
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("code", [THEIRS + OURS, OURS + THEIRS], ids=["theirs first", "ours first"])
 def test_worldreel_does_not_shadow_a_users_modules_of_the_same_name(python: Path, project: Path, code: str) -> None:
     run(project, python, "-c", code)
@@ -163,7 +165,6 @@ def test_the_old_module_of_the_command_line_runs(python: Path, tmp_path: Path) -
     assert run(tmp_path, python, "-m", "pipelines.cli", "--version").stdout.startswith("worldreel 0.")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("python", ["editable"], indirect=True)
 def test_pyright_resolves_worldreel_types_in_an_editable_install(python: Path, project: Path) -> None:
     (project / "main.py").write_text(TYPED)
@@ -176,14 +177,12 @@ def test_pyright_resolves_worldreel_types_in_an_editable_install(python: Path, p
     assert '"float" is not assignable to declared type "str"' in diagnostic["message"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("python", ["standard", "editable"], indirect=True)
 def test_python_api_works_in_a_project_with_clashing_module_names(python: Path, project: Path, trained: Path) -> None:
     (project / "main.py").write_text(THEIRS + OURS + WHOLE_API + THEIRS)
     run(project, python, "main.py", trained / "data", trained / "run")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("python", ["standard"], indirect=True)
 def test_page_templates_are_found_beside_a_users_curate_and_pipelines(python: Path, project: Path) -> None:
     (project / "curate.py").touch()

@@ -9,7 +9,6 @@ import pytest
 
 from tests.support import jointed, labeling, scene
 from tests.support.networks.true_masks import TrueMasks
-from tests.support.tiers import slow_except
 from worldreel.annotate.instances.detection import DetectInstances
 from worldreel.annotate.labels import Labels
 from worldreel.annotate.motion import evidence
@@ -99,8 +98,9 @@ def without_keys(stored: dict[str, bytes]) -> dict[str, Any]:
 SCENES = ("traveling", "fixed", "nothing moves")
 
 
-@pytest.mark.parametrize("recipe", slow_except(["embedded", "light"], "light"))
-@pytest.mark.parametrize("scene_name", slow_except(SCENES, "fixed"))
+@pytest.mark.slow
+@pytest.mark.parametrize("recipe", ["embedded", "light"])
+@pytest.mark.parametrize("scene_name", SCENES)
 def test_redoing_any_stage_of_a_lossless_clip_gives_the_bytes_of_a_fresh_run(recipe: str, scene_name: str) -> None:
     fresh, stages = fresh_run(recipe, scene_name)
 

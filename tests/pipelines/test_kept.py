@@ -27,6 +27,9 @@ from worldreel.train.config import Reading, Size
 from worldreel.train.data import reader
 from worldreel.train.data.stream import Stream
 
+pytestmark = pytest.mark.slow
+
+QUICK = ("duplicates=null", "report.previews=0")
 FRAMES = 33
 SIZE = (48, 64)
 SKIPPED = 3
@@ -76,7 +79,7 @@ def stored(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> Pa
 @pytest.fixture(scope="module", params=["null", "24"], ids=["all pixels", "pixel filter"])
 def out(request: pytest.FixtureRequest, stored: Path, tmp_path_factory: pytest.TempPathFactory) -> str:
     folder = str(shutil.copytree(stored, tmp_path_factory.mktemp("kept") / "out"))
-    options = ["duplicates=null", "splits.validation=0", "splits.test=0", f"pixels.edge_px={request.param}"]
+    options = [*QUICK, "splits.validation=0", "splits.test=0", f"pixels.edge_px={request.param}"]
     select.curate(folder, curate_recipe(ALL, options))
     return folder
 
@@ -114,7 +117,6 @@ def test_cutting_a_clip_slices_all_labels_and_still_locates_its_frames_in_the_so
         truth.cut(8, FRAMES)
 
 
-@pytest.mark.slow
 def test_read_clips_trims_to_the_usable_frames_and_makes_their_first_camera_the_origin(
     out: str, truth: AnnotatedClip
 ) -> None:
@@ -140,7 +142,6 @@ def test_read_clips_trims_to_the_usable_frames_and_makes_their_first_camera_the_
         assert (clip.cameras, clip.depth) == (None, None)
 
 
-@pytest.mark.slow
 def test_export_publish_and_clips_commands_give_the_same_curated_data_as_read_clips(out: str, tmp_path: Path) -> None:
     clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
 
@@ -166,11 +167,10 @@ def test_export_publish_and_clips_commands_give_the_same_curated_data_as_read_cl
     assert lengths == {name: len(clip.rgb) for name, clip in clips.items()}
 
     # The bad frames were not published, so curating again keeps every clip.
-    select.curate(str(tmp_path / "set"), curate_recipe(ALL, ["duplicates=null"]))
+    select.curate(str(tmp_path / "set"), curate_recipe(ALL, [*QUICK]))
     assert all(parquet.read_table(tmp_path / "set/selection.parquet")["keep"].to_pylist())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("frames", [9, 17, 25, 33])
 def test_training_loaders_sample_only_usable_frames_and_warn_about_clips_that_are_too_short(
     out: str, frames: int
@@ -215,14 +215,13 @@ def test_training_loaders_sample_only_usable_frames_and_warn_about_clips_that_ar
     assert all(f"of 6 kept clips, {len(unused)} have fewer than {frames} frames" in message for message in messages)
 
 
-@pytest.mark.slow
 def test_publish_invalidates_the_scene_flow_of_objects_that_curation_excluded(
     truth: AnnotatedClip, tmp_path: Path
 ) -> None:
     assert truth.motion.dynamic.any()
     motion = replace(truth.motion, instances=truth.motion.dynamic.astype(np.int32), classes=("box",))
     out = shot.store([truth.with_(id="whole", motion=motion)], tmp_path / "out")
-    select.curate(str(out), curate_recipe(ALL, ["duplicates=null"]))
+    select.curate(str(out), curate_recipe(ALL, [*QUICK]))
     table = parquet.read_table(out / "selection.parquet")
     rows = [row | {"keep": True, "weight": 1.0, "doubted_instances": [1]} for row in table.to_pylist()]
     parquet.write_table(table.from_pylist(rows, table.schema), out / "selection.parquet")
@@ -241,7 +240,7 @@ def unseen(tmp_path_factory: pytest.TempPathFactory) -> Path:
     out = shot.store(
         [scene.tiny("orbit", frames=9).with_(scores={"unseen_share": 0.9})], tmp_path_factory.mktemp("unseen")
     )
-    select.curate(str(out), curate_recipe(ALL, ["duplicates=null"]))
+    select.curate(str(out), curate_recipe(ALL, [*QUICK]))
     return out
 
 
@@ -271,7 +270,7 @@ def test_low_confidence_depth_is_down_weighted_or_marked_invalid_if_read_without
     depth = replace(clip.depth, confidence=np.where(is_uncertain, 0.125, 0.5).astype(np.float32))
     out = shot.store([clip.with_(depth=depth, scores={"depth_gap_frames": 1})], tmp_path / "out")
 
-    select.curate(str(out), curate_recipe(ALL, ["duplicates=null"]))
+    select.curate(str(out), curate_recipe(ALL, [*QUICK]))
     command("publish", out, tmp_path / "set", "--kept")
 
     for (kept,) in (worldreel.read_clips(out, kept=True), worldreel.read_clips(tmp_path / "set")):

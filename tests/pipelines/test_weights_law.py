@@ -25,6 +25,8 @@ from worldreel.train.config import LABELS, Reading, Size
 from worldreel.train.data import reader
 from worldreel.train.data.stream import Stream
 
+pytestmark = pytest.mark.slow
+
 FRAMES = 25
 SIDE = 16
 STRETCHES = {0, 1, 2}
@@ -277,7 +279,7 @@ def check_trainer(out: Path, verdicts: dict[str, Verdict], *, soft: bool, partia
             assert np.allclose(getattr(batch, f"{name}_weight")[0, : len(keys)], keys), (draw, name)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+@pytest.mark.parametrize("seed", range(6))
 def test_all_readers_give_the_documented_loss_weights_for_random_scores(seed: int, tmp_path: Path) -> None:
     verdicts, soft = curate(tmp_path, seed)
     check_masks(list(worldreel.read_clips(tmp_path, kept=True)), verdicts)
@@ -285,7 +287,6 @@ def test_all_readers_give_the_documented_loss_weights_for_random_scores(seed: in
     check_trainer(tmp_path, verdicts, soft=soft, partial_clips=seed not in (2, 3))
 
 
-@pytest.mark.slow
 def test_published_clips_have_the_documented_validity_masks(tmp_path: Path) -> None:
     verdicts, _ = curate(tmp_path / "out", 1)
     command("publish", tmp_path / "out", tmp_path / "set", "--kept")

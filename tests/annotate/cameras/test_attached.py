@@ -15,6 +15,8 @@ from worldreel.annotate.datasets.synthetic.raycast import Body, build_annotated_
 from worldreel.annotate.instances.tracking import iou
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
+pytestmark = pytest.mark.slow
+
 FRAMES = 8
 SIZE = (96, 144)
 FOCAL_PX = 130.0
@@ -62,7 +64,6 @@ def cameras_of(clip: AnnotatedClip, has_network: bool) -> Cameras:
     return labeled(clip, raw_depth=raw)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("objects", "kind", "has_network"),
     [("hood", "orbit", False), ("hood", "dolly", True), ("selfie", "orbit", False), ("selfie", "lateral", True)],
@@ -80,7 +81,6 @@ def test_camera_motion_is_recovered_despite_a_car_hood_or_selfie_face_in_view(
     assert path_error(cameras, clip.cameras) < 0.06
 
 
-@pytest.mark.slow
 def test_car_hood_is_labeled_as_moving_even_if_the_motion_network_misses_it() -> None:
     clip = rendered("hood", "dolly")
     raw = RawDepth.of_frames(clip.depth.z, list(range(FRAMES)), FRAMES, metric=False, source="net")

@@ -17,6 +17,8 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.video import exr
 
+pytestmark = pytest.mark.slow
+
 T = 5
 H = 36
 W = 52
@@ -62,7 +64,6 @@ def test_vipe_cameras_depth_and_masks_are_converted_to_worldreel_conventions(opt
     assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "weights"]
 
 
-@pytest.mark.slow
 def test_vipe_depth_is_used_if_the_recipe_has_no_depth_network(options):
     clip = labeling.label(a_clip(shape=(T, 96, 128)), f"cameras={options.model_dump_json()}")
     assert (clip.cameras.source, clip.depth.source) == ("vipe-default", "vipe-default")
@@ -75,7 +76,6 @@ def test_vipe_restarts_after_clips_per_process_clips(options):
         assert len(fake.starts(options.python)) == expected
 
 
-@pytest.mark.slow
 def test_vipe_failures_raise_specific_errors_and_the_next_clip_still_succeeds(options):
     """The clip's name tells the fake ViPE how to fail."""
     session = options.load()
@@ -95,7 +95,6 @@ def test_vipe_failures_raise_specific_errors_and_the_next_clip_still_succeeds(op
     assert session(a_clip(), FLOW).cameras.source == "vipe-default"
 
 
-@pytest.mark.slow
 def test_vipe_falls_back_to_a_lighter_configuration_after_out_of_memory_or_failed_depth_alignment(options):
     session = options.load()
     assert session(a_clip("oom"), FLOW).raw_depth.source == "vipe-no_vda"

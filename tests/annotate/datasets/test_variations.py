@@ -21,6 +21,8 @@ from worldreel.pipelines.sources.datasets import DATASETS
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
+pytestmark = pytest.mark.slow
+
 MINI = World(num_frames=4, width=64, height=48, focal=56.0)
 STILL = replace(MINI, focal=32.0, boxes_move=False)
 WRITERS = {
@@ -79,7 +81,6 @@ def _pose_error(clip: AnnotatedClip, world: World) -> float:
     return float(np.abs(clip.cameras.world_from_cam - world.cam_from_world[0] @ world.world_from_cam).max())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(WRITERS))
 def test_scene_listing_ignores_readmes_checksums_and_macos_archive_files(kind: str, tmp_path: Path) -> None:
     write, _, world = WRITERS[kind]

@@ -16,6 +16,8 @@ from worldreel.annotate.depth.scene_layers.trust import MAX_FLICKER
 from worldreel.annotate.depth.views import PosedFrames
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 
+pytestmark = pytest.mark.slow
+
 FRAMES = 17
 HEIGHT = 72
 WIDTH = 96
@@ -57,7 +59,6 @@ def align_depth(clip: AnnotatedClip, predicted: np.ndarray, frames: list[int]) -
     return label(clip.with_(depth=None, raw_depth=raw), until="alignment")
 
 
-@pytest.mark.slow
 def test_blurred_depth_does_not_bleed_between_a_moving_object_and_the_background() -> None:
     clip, truth = make_moving_disc_clip(np.linspace(4, 3, FRAMES))
     smeared = np.stack([np.exp(cv2.blur(np.log(z), (5, 5))) for z in truth])
@@ -75,7 +76,6 @@ def test_object_part_with_wrong_depth_in_one_frame_is_pulled_back_to_the_object(
     assert np.abs(z / truth - 1)[clip.motion.dynamic].max() < 0.1
 
 
-@pytest.mark.slow
 def test_object_distance_is_smooth_despite_jitter_in_the_network_depth() -> None:
     clip, truth = make_moving_disc_clip(np.linspace(4, 3, FRAMES))
     jitter = np.exp(np.random.default_rng(0).normal(0, 0.08, (FRAMES, 1, 1))).astype(np.float32)
@@ -125,7 +125,6 @@ def test_object_distance_compensates_for_camera_shake() -> None:
     np.testing.assert_allclose(list(solved.values()), truth, atol=0.005)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["dolly", "orbit"])
 def test_static_depth_is_propagated_by_the_cameras_even_if_flow_is_wrong(kind: str) -> None:
     truth = scene.clip(kind, frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)

@@ -25,6 +25,8 @@ from worldreel.shared import files
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError, UnreadInput
 
+pytestmark = pytest.mark.slow
+
 FLOW = Dis().load()
 SCRIPT = """
 import json, os, pathlib, sys, time, urllib.error
@@ -104,7 +106,6 @@ def test_external_model_output_is_resized_to_the_clip_with_poses_relative_to_the
     assert np.array_equal(labeled.dynamic.mask, labeled.instances.ids > 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "arrays", "from_model"),
     [
@@ -123,7 +124,6 @@ def test_labels_that_an_external_model_writes_are_used_and_the_rest_are_estimate
     assert {name for name, source in sources.items() if "my_model" in source} == from_model
 
 
-@pytest.mark.slow
 def test_external_scene_flow_is_rescaled_with_the_depth_and_its_gaps_are_filled(command):
     """The fake model writes the depth 2 and the scene flow (0.25, 0, 0.5), which is NaN in the first frame."""
     bare = labeling.bare(scene.clip("lateral", frames=5, height=96, width=128, focal=120.0))
@@ -248,7 +248,6 @@ def test_out_of_memory_is_recognized_in_the_traceback_from_an_older_protocol_mod
         External(command=(sys.executable, "-c", script)).load()(clip, FLOW)
 
 
-@pytest.mark.slow
 def test_external_model_is_restarted_if_it_was_killed_between_clips(command, clip, tmp_path):
     model = External(command=command()).load()
     model(clip, FLOW)
@@ -261,7 +260,6 @@ def test_external_model_is_restarted_if_it_was_killed_between_clips(command, cli
     assert model(clip, FLOW).cameras is not None
 
 
-@pytest.mark.slow
 def test_external_model_process_exits_when_its_parent_is_killed(command, tmp_path):
     code = (
         "from worldreel.annotate.external.process import ModelProcess as P; "
@@ -283,7 +281,6 @@ def is_running(pid):
         return False
 
 
-@pytest.mark.slow
 def test_external_model_inherits_the_users_pythonpath_without_worldreel_or_ray_entries(command, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(("/of/the/user", "/ray/_ray_pkg_0123/train")))
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
@@ -363,7 +360,6 @@ class MapAnything:
 """
 
 
-@pytest.mark.slow
 def test_map_anything_depth_and_intrinsics_are_mapped_back_to_the_uncropped_frame(package):
     """The fake MapAnything sees a focal length of 600 px, and returns the red channel as depth."""
     package("mapanything/models.py", MAP_ANYTHING)

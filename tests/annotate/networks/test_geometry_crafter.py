@@ -23,6 +23,8 @@ from worldreel.annotate.networks.svd_unet import SVDUNet
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def networks() -> gc.Networks:
@@ -132,7 +134,6 @@ def test_prior_maps_match_the_official_outputs():
     assert official.error(torch.cat((maps.center, maps.focal), dim=1), "pipe_prior_intr") < 2e-6
 
 
-@pytest.mark.slow
 def test_geometry_crafter_pipeline_matches_the_official_outputs_at_each_step(networks):
     frames = official.images("pipe_frames").float() / 255
 
@@ -176,7 +177,6 @@ def test_unet_and_vae_normalization_layers_have_the_official_epsilons():
             assert norm.eps == (1e-5 if "temporal" in name else 1e-6), name
 
 
-@pytest.mark.slow
 def test_unet_matches_diffusers_when_all_frames_share_one_clip_embedding():
     """The UNet of diffusers repeats one embedding for all frames, whereas ours takes one for each frame."""
     from diffusers import UNetSpatioTemporalConditionModel
@@ -322,7 +322,6 @@ def test_windowed_diffusion_covers_all_frames_and_keeps_the_first_window_outside
     assert torch.equal(whole[: 4 - overlap], first[: 4 - overlap])
 
 
-@pytest.mark.slow
 def test_classifier_free_guidance_changes_the_sampled_latents():
     networks = tiny_networks(12)
     encoded = gc.Encoded(
@@ -464,7 +463,6 @@ def clip_of(frames: int, height: int, width: int) -> AnnotatedClip:
     return AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="a.mp4", frames=np.arange(frames))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("variant", "frames", "size"), [("determ", 3, (61, 91)), ("diff", 3, (64, 64)), ("determ", 1, (66, 120))]
 )
@@ -492,7 +490,6 @@ def test_geometry_crafter_depth_is_reproducible(variant, in_channels):
     assert np.array_equal(first.raw_depth.z, second.raw_depth.z)
 
 
-@pytest.mark.slow
 def test_geometry_crafter_gives_no_depth_or_focal_length_if_no_pixel_is_valid(networks, monkeypatch):
     decode = gc.decode
     monkeypatch.setattr(gc, "decode", lambda *a, **k: invalidate_all_pixels(decode(*a, **k)))
@@ -530,7 +527,6 @@ def test_overlap_as_long_as_the_window_is_rejected():
         GeometryCrafter(window=20, overlap=20)
 
 
-@pytest.mark.slow
 def test_geometry_crafter_runs_from_half_precision_checkpoints_in_low_memory_mode(tmp_path, monkeypatch):
     """Tiny versions of all networks are saved in the official file formats, and loaded one at a time."""
     from safetensors.torch import save_file

@@ -10,7 +10,6 @@ from pyarrow import parquet
 import worldreel
 from tests.support import jointed
 from tests.support.curation import ALL, curate_recipe, judge
-from tests.support.tiers import slow_except
 from tests.support.wrong_labels import write_run
 from worldreel.curate import measure, select
 from worldreel.curate.verdicts.explain import explain
@@ -19,7 +18,9 @@ from worldreel.train.config import Reading, Size
 from worldreel.train.data import reader
 from worldreel.train.data.stream import Stream
 
-OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]
+pytestmark = pytest.mark.slow
+
+OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0", "report.previews=0"]
 
 
 def estimated(clip: AnnotatedClip) -> AnnotatedClip:
@@ -41,7 +42,7 @@ def receding(clip: AnnotatedClip, *instances: int) -> AnnotatedClip:
     return clip.with_(motion=replace(motion, scene_flow=(motion.scene_flow + away).astype(np.float32)))
 
 
-@pytest.mark.parametrize("seed", slow_except(range(15), 2))
+@pytest.mark.parametrize("seed", range(15))
 def test_ground_truth_of_articulated_motion_passes_every_quality_check(seed: int, tmp_path: Path) -> None:
     height, width = ((64, 96), (96, 144))[seed % 2]
     truth = jointed.scene(seed, height=height, width=width, far_walkers=seed % 4 // 2).clip
@@ -53,7 +54,6 @@ def test_ground_truth_of_articulated_motion_passes_every_quality_check(seed: int
     assert row["quality"] > 0.9
 
 
-@pytest.mark.slow
 def test_wrong_motion_of_a_small_object_excludes_only_that_objects_scene_flow(tmp_path: Path) -> None:
     truth = estimated(jointed.scene(0, far_walkers=2).clip)
     assert 10 < (truth.motion.instances == 2).sum((1, 2)).max() < 0.01 * truth.rgb[0, ..., 0].size

@@ -14,6 +14,8 @@ from worldreel.pipelines.engine import shard_statistics
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.shared import config, shards
 
+pytestmark = pytest.mark.slow
+
 
 def annotate(folder: Path, *options: str, redo: bool = False) -> Summary:
     """Labels the videos in `folder/videos`, which have 8 fps, with one shard for each video."""

@@ -48,6 +48,8 @@ from worldreel.shared.shards import codecs
 from worldreel.shared.shards.selection import read_selection
 from worldreel.shared.video import Video
 
+pytestmark = pytest.mark.slow
+
 _NAMES = ("a", "b", "c", "d", "e", "f")
 
 
@@ -83,7 +85,6 @@ def _journal(out: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (out / "journal.jsonl").read_text().splitlines()]
 
 
-@pytest.mark.slow
 def test_scheduler_never_sleeps_between_the_tasks_of_a_single_worker(
     one_video: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,7 +94,6 @@ def test_scheduler_never_sleeps_between_the_tasks_of_a_single_worker(
     assert not waits
 
 
-@pytest.mark.slow
 def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path, tmp_path: Path) -> None:
     for name in _NAMES[::2]:
         (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a random time
@@ -107,7 +107,6 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
     assert len([name for name in expected_files if name.endswith(".tar")]) == 3
 
 
-@pytest.mark.slow
 def test_annotate_writes_a_complete_dataset_and_starts_no_worker_when_repeated(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     first = run_annotate(videos, out)
@@ -128,7 +127,6 @@ def test_annotate_writes_a_complete_dataset_and_starts_no_worker_when_repeated(v
     assert run_annotate(videos, out, start_pool=no_pool) == first  # there is nothing to do
 
 
-@pytest.mark.slow
 def test_scores_from_a_video_list_are_stored_in_the_index_and_used_by_curate(videos: Path, tmp_path: Path) -> None:
     """The scores are also stored for a video that cannot be opened."""
     (videos / "broken.mp4").write_bytes(b"no video")
@@ -170,7 +168,6 @@ def test_added_videos_go_into_new_shards_and_leave_existing_shards_unchanged(one
     assert len(after) == len(before) + 2
 
 
-@pytest.mark.slow
 def test_crashes_and_invalid_videos_fail_only_their_own_clips_and_store_the_reason(
     one_video: Path, tmp_path: Path
 ) -> None:
@@ -200,7 +197,6 @@ def test_crashes_and_invalid_videos_fail_only_their_own_clips_and_store_the_reas
     assert "last words" in crashes[0]["log"]
 
 
-@pytest.mark.slow
 def test_retry_option_labels_only_the_failed_clips_and_matches_a_fresh_run(one_video: Path, tmp_path: Path) -> None:
     quick.video(one_video / "once_raise_g.mp4", 7)
     (one_video / "zz.mp4").write_text("no video at all")
@@ -229,7 +225,6 @@ def film(tmp_path: Path) -> Path:
     return quick.video(tmp_path / "in" / "film.mp4", 1, frames=32)
 
 
-@pytest.mark.slow
 def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,7 +251,6 @@ def test_first_labeled_clips_can_be_viewed_while_their_video_is_still_being_cut(
     assert seen[0].id == seen[1].id in {row["clip_id"] for row in _rows(out)}
 
 
-@pytest.mark.slow
 def test_resuming_after_an_interrupt_during_cutting_writes_identical_shards(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -290,7 +284,6 @@ def test_video_whose_cutting_crashes_near_the_end_keeps_its_earlier_clips(
     assert run_annotate(film.parent, tmp_path / "out") == summary
 
 
-@pytest.mark.slow
 def test_damaged_range_of_a_video_is_reported_in_the_index_log_status_and_curation(
     one_video: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -351,7 +344,6 @@ def test_annotate_rejects_a_changed_recipe_unless_redo_is_given(
     assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
 
 
-@pytest.mark.slow
 def test_new_stage_version_warns_on_resume_and_is_applied_by_redo(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -442,7 +434,6 @@ def test_annotate_fails_with_the_reasons_if_no_video_gives_a_clip(tmp_path: Path
     assert _count_statuses(tmp_path / "out") == {"failed": 2}
 
 
-@pytest.mark.slow
 def test_annotate_aborts_if_most_recent_tasks_fail_in_the_same_way(tmp_path: Path) -> None:
     for number in range(10):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
@@ -461,7 +452,6 @@ def test_missing_weights_stop_annotate_without_marking_clips_failed(videos: Path
     assert not (tmp_path / "out" / "failures").exists()
 
 
-@pytest.mark.slow
 def test_tiny_memory_budget_runs_exactly_one_task_at_a_time(videos: Path, tmp_path: Path) -> None:
     recipe = quick.recipe(in_flight_gib=1e-6)
     pool = ThreadPool(recipe, 3)
@@ -541,7 +531,6 @@ class FailingClipPool(ThreadPool):
         return super()._do(number, task)
 
 
-@pytest.mark.slow
 def test_storage_retry_timeout_restarts_after_a_failure_of_another_kind(one_video: Path, tmp_path: Path) -> None:
     recipe = quick.recipe(storage_patience_s=1.0)
     kinds = ["storage", "exception", "storage"]
@@ -612,7 +601,6 @@ def test_annotate_gives_up_only_after_a_worker_is_killed_ten_times_during_startu
             run()
 
 
-@pytest.mark.slow
 def test_clip_is_retried_without_concurrent_clips_after_its_machine_ran_out_of_memory(
     videos: Path, tmp_path: Path
 ) -> None:
@@ -675,7 +663,6 @@ def _start_annotate_process(source: Path, out: Path) -> "subprocess.Popen[str]":
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-@pytest.mark.slow
 def test_killing_the_scheduler_twice_loses_no_clip_and_changes_no_shard(one_video: Path, tmp_path: Path) -> None:
     """The clips that were in progress are not marked as failed, and no finished clip is labeled twice."""
     quick.video(one_video / "scheduler_g.mp4", 7)
@@ -706,7 +693,6 @@ def test_annotate_rejects_a_dataset_that_another_command_has_locked(videos: Path
         run_annotate(videos, tmp_path / "out")
 
 
-@pytest.mark.slow
 def test_annotate_reads_from_and_writes_to_a_bucket_through_a_private_scratch_folder(
     videos: Path, tmp_path: Path, bucket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

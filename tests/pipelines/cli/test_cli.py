@@ -10,10 +10,11 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
-from tests.support import videos
-from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL, refusal, terminal_output, worldreel
+from tests.support import scene, videos
+from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL, TINY, refusal, terminal_output, worldreel
+from worldreel.curate.checks import Checks
 from worldreel.pipelines import cli
-from worldreel.shared.shards import read_clips
+from worldreel.shared.shards import codecs, read_clips
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -26,6 +27,24 @@ def command(*arguments):
         capture_output=True,
         text=True,
     )
+
+
+@pytest.mark.usefixtures("without_plots")
+def test_one_tiny_video_passes_from_annotate_to_generate(tmp_path):
+    """This is the smoke test of `make test`. The next test checks the results more closely."""
+    clip = scene.tiny("orbit")
+    (tmp_path / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, 24.0))
+    no_checks = (f"--set=checks.{name}=null" for name in Checks.model_fields)
+    no_splits = ("--set=splits.validation=0", "--set=splits.test=0")
+    image = first_frame(clip, tmp_path / "first.png")
+
+    worldreel("annotate", tmp_path / "video.mp4", tmp_path / "data", "--inline", *TINY, KNOWN_FOCAL)
+    worldreel("curate", tmp_path / "data", "--set=report.previews=0", *no_checks, *no_splits)
+    worldreel("train", tmp_path / "data", tmp_path / "run", *ONE_STEP_EACH)
+    worldreel("generate", tmp_path / "run", tmp_path / "made", "--image", image, "--steps=1", "--guidance=1")
+
+    (generated,) = read_clips(tmp_path / "made")
+    assert np.isfinite(generated.pointmap()).all()
 
 
 def test_annotate_curate_train_generate_and_evaluate_work_end_to_end(trained, tmp_path):

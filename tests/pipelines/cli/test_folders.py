@@ -28,8 +28,6 @@ from worldreel.shared.output import kinds
 
 pytestmark = pytest.mark.usefixtures("without_plots")
 
-pytestmark = pytest.mark.slow  # building the folders of all commands takes most of the time
-
 ROOT = Path(__file__).parents[3]
 TRAIN = shlex.join(ONE_STEP_EACH)
 ONE_CLIP = shlex.join((*SMALL, KNOWN_FOCAL, "--set=cut.max_clips_per_shot=1"))

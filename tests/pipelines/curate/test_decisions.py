@@ -16,6 +16,8 @@ from worldreel.pipelines.curate import decisions
 from worldreel.shared import shards
 from worldreel.shared.files import url_secrets, web
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
@@ -34,7 +36,6 @@ def review(**marks: str | None) -> str:
     return "--reviews=reviews.json"
 
 
-@pytest.mark.slow
 def test_curate_reuses_the_previous_options_until_a_recipe_replaces_them(out: str) -> None:
     assert curate_and_list_kept(out, "--set=licences.commercial_ok=true") == {"a", "b"}
     worldreel("curate", out, "--dry-run", "--fresh")
@@ -48,7 +49,6 @@ def test_curate_reuses_the_previous_options_until_a_recipe_replaces_them(out: st
     assert curate_and_list_kept(out, "--recipe=default") == {"a", "b", "private"}
 
 
-@pytest.mark.slow
 def test_manual_reviews_persist_after_their_file_is_deleted_or_the_recipe_changes(
     out: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -65,7 +65,6 @@ def test_manual_reviews_persist_after_their_file_is_deleted_or_the_recipe_change
         assert curate_and_list_kept(out, *arguments) == {"private", "bad"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("revoke", ["--fresh", "--set=reviews=null"])
 def test_manual_reviews_can_be_revoked_singly_or_all_at_once(out: str, revoke: str) -> None:
     curate_and_list_kept(out, review(a="drop", b="drop", bad="keep"))
@@ -81,7 +80,6 @@ def test_reviews_of_an_earlier_release_are_recovered_from_its_selection(out: str
     assert curate_and_list_kept(out) == {"b", "private"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", ["", "keep: [", "keep: never"])
 def test_curate_rejects_damaged_saved_options_and_suggests_fresh(out: str, text: str) -> None:
     curate_and_list_kept(out)
@@ -103,7 +101,6 @@ class Signed(Handler):
             self.send(403, b"", {})
 
 
-@pytest.mark.slow
 def test_curate_does_not_store_the_signatures_of_signed_urls(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with ThreadingHTTPServer(("127.0.0.1", 0), Signed) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -138,7 +135,6 @@ def test_curate_warns_about_an_obsolete_threshold(
     assert "without effect since: checks.network_depth.depth_agreement" in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("listed", ["clip_id", "source"])
 @pytest.mark.parametrize("removed", ["clip_id", "source"])
 def test_drop_list_may_name_clips_that_were_since_removed_from_the_dataset(

@@ -15,6 +15,8 @@ from worldreel.pipelines.curate import decisions
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import selection
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def out(tmp_path: Path) -> str:
@@ -52,7 +54,6 @@ def test_content_filter_drops_a_clip_while_a_label_error_leaves_it_partly_usable
     assert read_used_clip_ids(out) == set(left)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "text", "left"),
     [

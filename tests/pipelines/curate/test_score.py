@@ -23,6 +23,8 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import current
 
+pytestmark = pytest.mark.slow
+
 STORE = shards.Store(codec="plain")
 
 
@@ -78,7 +80,6 @@ def test_a_complete_clip_is_not_read(tmp_path: Path, read_ids: list[str]) -> Non
     assert read_ids == []
 
 
-@pytest.mark.slow
 def test_a_dataset_that_was_just_labeled_is_complete(annotated: Path, tmp_path: Path, read_ids: list[str]) -> None:
     score.add_scores(str(shutil.copytree(annotated / "data", tmp_path / "out")), workers=1)
 
@@ -273,7 +274,6 @@ def test_a_worker_refuses_to_start_without_a_plug_in_of_the_main_process(tmp_pat
         score.Scorer(folder=str(tmp_path), versions=versions)
 
 
-@pytest.mark.slow
 def test_scoring_retries_a_plug_in_check_after_its_code_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

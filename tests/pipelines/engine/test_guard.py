@@ -18,6 +18,8 @@ from worldreel.pipelines.engine.tasks import Done, Failure, Outcome, Task, Worke
 from worldreel.pipelines.engine.workers import guard as guards
 from worldreel.pipelines.engine.workers.guard import Guard
 
+pytestmark = pytest.mark.slow
+
 ROOT = str(Path(__file__).resolve().parents[3])
 
 
@@ -63,7 +65,6 @@ def guard() -> Iterator[Guard]:
         ("device_a", 60.0, "crash", "AcceleratorError: an illegal memory access", "misbehave"),
     ],
 )
-@pytest.mark.slow
 def test_supervisor_reports_worker_errors_crashes_hangs_and_oom_and_then_runs_the_next_task(
     guard: Guard, name: str, timeout_s: float, kind: str, message: str, log: str
 ) -> None:
@@ -140,12 +141,10 @@ def test_worker_killed_during_startup_is_reported_as_a_failed_start(monkeypatch:
 
 
 @pytest.mark.parametrize("name", ["storage_a", "step_a"])
-@pytest.mark.slow
 def test_task_does_not_time_out_while_it_waits_for_storage_or_makes_progress(guard: Guard, name: str) -> None:
     assert isinstance(guard.run(_task(name, timeout_s=1.0)), Done)  # takes two seconds
 
 
-@pytest.mark.slow
 def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard, tmp_path: Path) -> None:
     assert isinstance(guard.run(_task("child", 2.0, to=str(tmp_path / "child.txt"))), Failure)
     child, folder = (tmp_path / "child.txt").read_text().split()
@@ -153,7 +152,6 @@ def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard,
     assert not Path(folder).exists()
 
 
-@pytest.mark.slow
 def test_worker_process_exits_when_its_parent_is_killed() -> None:
     code = (
         "from worldreel.pipelines.engine.workers.guard import Guard; "
@@ -171,7 +169,6 @@ def test_worker_process_exits_when_its_parent_is_killed() -> None:
     _wait_for_exit(worker)
 
 
-@pytest.mark.slow
 def test_worker_process_is_replaced_after_the_configured_number_of_tasks() -> None:
     guard = Guard(_worker(recycle_after=1))
     answers = [guard.run(_task("fine")) for _ in range(2)]
@@ -200,7 +197,6 @@ def test_worker_can_cut_videos_first_and_loads_its_models_only_for_a_labeling_ta
         ({"hang": True}, "timeout", "loading made no progress for 3 s (fleet.start_timeout_s)"),
     ],
 )
-@pytest.mark.slow
 def test_error_or_timeout_while_loading_models_is_reported_as_a_failed_start(
     arguments: dict[str, Any], kind: str, message: str
 ) -> None:
@@ -245,7 +241,6 @@ def test_worker_does_not_import_python_files_from_the_working_directory(
         guard.close()
 
 
-@pytest.mark.slow
 def test_a_worker_reuses_the_memory_of_earlier_clips_and_gives_it_back_when_idle() -> None:
     guard = Guard(_worker())
     try:
@@ -258,7 +253,6 @@ def test_a_worker_reuses_the_memory_of_earlier_clips_and_gives_it_back_when_idle
         guard.close()
 
 
-@pytest.mark.slow
 def test_worker_and_its_model_server_load_a_skipped_labeling_stage_when_a_task_needs_it() -> None:
     worker = _worker(arguments={"skipped_stages": ("cameras", "depth")})
     worker = replace(worker, factory="tests.support.workers.skipping:SkippingWorker")

@@ -20,6 +20,8 @@ from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.sources import Entry
 from worldreel.shared import files, shards
 
+pytestmark = pytest.mark.slow
+
 RECIPE = quick.recipe(videos_per_shard=2, clips_per_shard=2)
 
 
@@ -53,7 +55,6 @@ def test_short_videos_are_labeled_before_a_long_one_and_each_shard_is_packed_whe
     assert done == ["annotate b", "pack b", "annotate c", "pack c", *long_video_shard * 3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.release)])
 def test_annotate_killed_at_any_point_leaves_readable_clips_and_resumes_to_identical_shards(
     videos: Path, tmp_path: Path, step: int
@@ -74,7 +75,6 @@ def test_annotate_killed_at_any_point_leaves_readable_clips_and_resumes_to_ident
     assert len(readable_counts) > 3
 
 
-@pytest.mark.slow
 def test_expected_clip_count_accounts_for_the_duration_of_videos_not_yet_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
