@@ -1,11 +1,13 @@
 """The safetensors files of a checkpoint, on a disk or in a bucket.
 
-Of a bucket's file, a rank reads only its own rows.
+Of a bucket's file, a rank reads only its own rows. It reads short ranges in blocks, which saves a request for each
+bias and step counter.
 """
 
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,8 @@ from ....shared.files.paths import AnyPath, BucketPath
 
 _LENGTH_BYTES = 8
 """A file begins with the length of its JSON header, in this many bytes."""
+_BLOCK_BYTES = 2**18
+"""Downloading this much takes less time than waiting for the answer to a request."""
 
 
 def write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> None:
@@ -50,6 +54,8 @@ class _BucketFile:
         self._header = json.loads(files.read_range(path, _LENGTH_BYTES, length))
         self._metadata = self._header.pop("__metadata__")
         self._data_offset = _LENGTH_BYTES + length
+        self._data_bytes = max((entry["data_offsets"][1] for entry in self._header.values()), default=0)
+        self._read_block = lru_cache(maxsize=8)(self._download_block)
 
     def metadata(self) -> dict[str, str]:
         return self._metadata
@@ -58,18 +64,28 @@ class _BucketFile:
         return list(self._header)
 
     def get_slice(self, name: str) -> "_BucketTensor":
-        return _BucketTensor(self._path, self._data_offset, self._header[name])
+        return _BucketTensor(self, self._header[name])
 
     def get_tensor(self, name: str) -> Tensor:
         return self.get_slice(name)[:]
 
+    def read(self, offset: int, length: int) -> bytes:
+        """Reads a range of the data that follows the header."""
+        if length > _BLOCK_BYTES:
+            return files.read_range(self._path, self._data_offset + offset, length)
+        skipped = offset % _BLOCK_BYTES
+        blocks = map(self._read_block, range(offset - skipped, offset + length, _BLOCK_BYTES))
+        return b"".join(blocks)[skipped : skipped + length]
+
+    def _download_block(self, offset: int) -> bytes:
+        return files.read_range(self._path, self._data_offset + offset, min(_BLOCK_BYTES, self._data_bytes - offset))
+
 
 class _BucketTensor:
-    """A lazy tensor of a safetensors file in a bucket. Slicing it downloads only the requested rows."""
+    """A lazy tensor of a safetensors file in a bucket. Slicing it downloads the requested rows."""
 
-    def __init__(self, path: BucketPath, data_offset: int, entry: dict[str, Any]) -> None:
-        self._path = path
-        self._data_offset = data_offset
+    def __init__(self, file: _BucketFile, entry: dict[str, Any]) -> None:
+        self._file = file
         self._entry = entry
 
     def get_shape(self) -> list[int]:
@@ -81,7 +97,7 @@ class _BucketTensor:
         start, stop, _ = rows.indices(num_rows)
         begin, end = self._entry["data_offsets"]
         row_bytes = (end - begin) // num_rows
-        data = files.read_range(self._path, self._data_offset + begin + start * row_bytes, (stop - start) * row_bytes)
+        data = self._file.read(begin + start * row_bytes, (stop - start) * row_bytes)
 
         entry = self._entry | {"shape": [stop - start, *row_shape], "data_offsets": [0, len(data)]}
         header = json.dumps({"rows": entry}).encode()
