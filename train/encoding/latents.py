@@ -55,7 +55,7 @@ def encode(vae: VideoVAE, video: Float[Tensor, "B T H W 3"]) -> Moments:
 def decode(vae: VideoVAE, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor, "B T H W 3"]:
     """Decodes a latent into a video, whose values are in -1..1 or slightly beyond."""
     latent = latent.transpose(1, 2).to(vae.dtype) / _scaling_factor(vae)
-    with _without_autocast(vae):
+    with _without_autocast(latent.dtype):
         return vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1)
 
 
@@ -114,16 +114,17 @@ def _encode_unscaled(
 ) -> tuple[Tensor, Tensor]:
     """Encodes videos, and returns the posterior's mean and standard deviation, unscaled and in the VAE's precision."""
     chunks = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
-    with _without_autocast(vae):
-        posteriors = [vae.encode(chunk.to(vae.dtype)).latent_dist for chunk in chunks]
+    dtype = vae.dtype  # diffusers searches all modules for it
+    with _without_autocast(dtype):
+        posteriors = [vae.encode(chunk.to(dtype)).latent_dist for chunk in chunks]
     mean = torch.cat([posterior.mean for posterior in posteriors])
     std = torch.cat([posterior.std for posterior in posteriors])
     return mean.transpose(1, 2).contiguous(), std.transpose(1, 2).contiguous()
 
 
-def _without_autocast(vae: VideoVAE) -> AbstractContextManager[Any]:
+def _without_autocast(dtype: torch.dtype) -> AbstractContextManager[Any]:
     """Turns autocast off for a VAE that was frozen in half precision: it would keep the largest maps in float32."""
-    return nullcontext() if vae.dtype == torch.float32 else torch.autocast("cuda", enabled=False)
+    return nullcontext() if dtype == torch.float32 else torch.autocast("cuda", enabled=False)
 
 
 def _scaled_moments(vae: VideoVAE, mean: Tensor, std: Tensor) -> Moments:
