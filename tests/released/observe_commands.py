@@ -130,12 +130,27 @@ def observe_plugins(role: str) -> dict[str, Any]:
     installed = read("plugins.yaml")
     losses = installed["worldreel.losses"]
     options = [f"phases.0.stage.decoding.{name}.weight=0.5" for name in losses]
-    options += [f"phases.{index}.steps=3" for index in range(3)]
+    options += [f"phases.{index}.steps=2" for index in range(3)]
+    options += ["batch=2", "parallel.micro_batch=2", "logging.every=1"]
     options += [f"model.conditions.{name}={{}}" for name in installed.get("worldreel.conditions", ())]
     options += [f"augmentations.{name}={{}}" for name in installed.get("worldreel.augmentations", ())]
-    status = run("train", "data", f"{role}/run", "--recipe=train.yaml", *(f"--set={option}" for option in options))
+    # The annotated clip has too little parallax for usable depth. Without the room, all decoder losses would be 0.
+    status = run(
+        "train", "data", "rooms:1", f"{role}/run", "--recipe=train.yaml", *(f"--set={option}" for option in options)
+    )
     weights = {name: one for name, one in describe_files(f"{role}/run/model").items() if name.endswith(".safetensors")}
-    return seen | {"train with plug-ins": {"status": status, "weights": weights}}
+    return seen | {"train with plug-ins": {"status": status, "weights": weights, "losses": read_losses(f"{role}/run")}}
+
+
+def read_losses(run_folder: str) -> dict[str, list[float]]:
+    """The logged values of each loss of each stage, under names such as `decoder.depth`."""
+    losses: dict[str, list[float]] = {}
+    for path in Path(run_folder).glob("metrics.jsonl"):  # a refused run has none
+        for line in map(json.loads, path.read_text().splitlines()):
+            for name, value in line.items():
+                if name.startswith("loss."):
+                    losses.setdefault(line["phase"] + name.removeprefix("loss"), []).append(value)
+    return losses
 
 
 def observe_command_line(command: Any) -> dict[str, Any]:

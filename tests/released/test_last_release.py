@@ -204,6 +204,14 @@ def test_commands_and_plugins_give_the_same_results_as_in_the_last_release(comma
     assert_only_intended("commands", differences)
 
 
+def test_every_loss_contributes_to_the_training_that_is_compared(commands) -> None:
+    """A loss without labels is 0 in both versions, whatever has changed in it."""
+    for side in commands:
+        losses = side["train with plug-ins"]["losses"]
+        assert {"decoder.depth", "decoder.scene_flow", "generator.diffusion_geometry", "joint.cameras"} <= losses.keys()
+        assert [name for name, values in losses.items() if not any(values)] == []
+
+
 def test_a_stage_whose_labels_change_has_a_new_version(seen) -> None:
     """Otherwise `--redo` keeps the labels of the release, and they differ from those of a new dataset folder."""
     labels = seen[1]["labels"]
