@@ -5,9 +5,7 @@ in the second stage, and FOLDER/plain the same without validation, previews, lat
 Runs that must fail leave what each rank reported in FOLDER/NAME-RANK.txt.
 """
 
-import os
 import shutil
-import subprocess
 import sys
 import threading
 from pathlib import Path
@@ -15,11 +13,17 @@ from unittest.mock import patch
 
 import torch
 
-from tests.support.training import ranks
+from tests.support.processes import forked
+from tests.support.training import ranks, runs
 from worldreel.shared.errors import InputError, StorageError
-from worldreel.shared.process import heap
+from worldreel.train import loop
 from worldreel.train.config import ModelConfig, Size
 from worldreel.train.config.recipes import PAPER
+from worldreel.train.data import reader
+from worldreel.train.encoding import latents
+from worldreel.train.run.callbacks import previews
+from worldreel.train.step import parallel
+from worldreel.train.step.costs import flops
 
 NUM_RANKS = 2
 STEPS = 2
@@ -47,8 +51,8 @@ PLAIN = FULL.changed(logging=FULL.logging.changed(validate_every=0, sample_every
 DAMAGED = ranks.quick(("generator", 6), batch=2)
 """Two epochs. The storage of the second rank fails in the fourth step."""
 CURED = ranks.DIVERGING.changed(phases=ranks.quick(("generator", 2), ("generator", 2)).phases)
-OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 11), batch=2, reading=ranks.BASE.reading.changed(memory_gb=1))
-"""Four epochs, so that in some steps only one rank remembers the latent of its sample."""
+OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 5), batch=2, reading=ranks.BASE.reading.changed(memory_gb=1))
+"""Two epochs. In the fourth step only one rank remembers the latent of its sample, because the other's is damaged."""
 
 
 def launch(root: Path, damaged: Path, folder: Path) -> None:
@@ -56,28 +60,22 @@ def launch(root: Path, damaged: Path, folder: Path) -> None:
 
     `root` is an intact dataset folder, and `damaged` is one with a corrupted clip. The runs are written to `folder`.
     """
+    forked.run(_run_accelerate, str(root), str(damaged), str(folder))
+
+
+def _run_accelerate(*folders: str) -> None:
+    from accelerate.commands.launch import launch_command, launch_command_parser
+
     options = f"--multi_gpu --num_processes={NUM_RANKS} --num_machines=1 --mixed_precision=no --dynamo_backend=no"
-    launcher = [str(Path(sys.executable).with_name("accelerate")), "launch", *options.split(), "--main_process_port=0"]
-    path = os.pathsep.join((str(Path(__file__).parents[3]), os.environ["PYTHONPATH"]))
-    environment = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": path}
-    result = subprocess.run(
-        [*launcher, __file__, root, damaged, folder], env=environment, capture_output=True, text=True
-    )
-    assert result.returncode == 0, result.stderr[-5000:]
+    arguments = launch_command_parser().parse_args([*options.split(), "--main_process_port=0", __file__, *folders])
+    # Accelerate passes these options on to torchrun, whose ranks then inherit the imported trainer.
+    arguments.start_method = "fork"
+    arguments.run_path = True
+    launch_command(arguments)
 
 
 def main(root: str, damaged: str, folder: str) -> None:
     """Runs every scenario as one of the two ranks, and leaves the results in `folder` for the tests to check."""
-    heap.keep()
-    with heap.freeze_after_loading():
-        from tests.support.training import runs, shortcuts
-        from worldreel.train import loop
-        from worldreel.train.data import reader
-        from worldreel.train.encoding import latents
-        from worldreel.train.run.callbacks import previews
-        from worldreel.train.run.monitoring import log
-        from worldreel.train.step import parallel
-        from worldreel.train.step.costs import flops
 
     def fail(recipe, name):
         try:
@@ -106,11 +104,8 @@ def main(root: str, damaged: str, folder: str) -> None:
         return plain(self, item)
 
     torch.set_num_threads(1)
-    shortcuts.install()
     previews.NUM_STEPS = 1
-    log.Log.draw = lambda _: None
     flops.decoder_forward = lambda *_: 1.0  # only the logged speed needs it, and counting takes a second
-    os.fsync = lambda _: None
     with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port
         for name in [name for name in ranks.RECIPES if name != "odd"]:
             assert loop.train(ranks.RECIPES[name], root, f"{folder}/{name}").finished
