@@ -1,7 +1,9 @@
 """With this folder in PYTHONPATH, every process that imports torch has the simulated GPU of `second_device`."""
 
 import importlib.machinery
+import runpy
 import sys
+from pathlib import Path
 
 
 class _AfterTorch:
@@ -23,3 +25,5 @@ class _AfterTorch:
 
 
 sys.meta_path.insert(0, _AfterTorch())
+# Python runs only the first file of this name, so this one hides the suite's other one.
+runpy.run_path(str(Path(__file__).parents[1] / "processes" / "startup" / "sitecustomize.py"))

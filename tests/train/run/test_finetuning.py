@@ -24,10 +24,15 @@ def generate(to, *run):
     return clip.rgb, clip.depth.z, clip.cameras.world_from_cam, clip.flow.forward, clip.motion.scene_flow, clip.fps
 
 
+@pytest.fixture(scope="module")
+def generated_by_base(tmp_path_factory):
+    return generate(tmp_path_factory.mktemp("base"))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("recipe", "options"), [("finetune", ["parallel.micro_batch=1"]), ("tiny", [BASE])])
 def test_finetuning_with_a_negligible_learning_rate_generates_the_same_clip_as_the_base(
-    root, tmp_path, recipe, options
+    root, generated_by_base, tmp_path, recipe, options
 ):
     no_learning = [f"phases.{index}.{option}" for index in range(3) for option in ("steps=1", "learning_rate=1.0e-20")]
     sets = [f"--set={option}" for option in (*options, *no_learning, "batch=1", "preflight=false")]
@@ -36,7 +41,7 @@ def test_finetuning_with_a_negligible_learning_rate_generates_the_same_clip_as_t
     assert "Trained 3 steps" in worldreel(*command)
     assert "is finished" in worldreel(*command)
 
-    for tuned, base in zip(generate(tmp_path / "tuned", tmp_path / "run"), generate(tmp_path / "base")):
+    for tuned, base in zip(generate(tmp_path / "tuned", tmp_path / "run"), generated_by_base):
         np.testing.assert_allclose(tuned, base, atol=1e-6)
 
 
