@@ -44,6 +44,7 @@ def verdicts(folder: Path, recipe: Any) -> dict[str, tuple[float, bool]]:
     return {row["clip_id"]: (row["weight"], "scene_flow" in row["trusted"]) for row in rows}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "clip", "verdict"),
     [

@@ -29,7 +29,7 @@ OLDER = (
     "808721d",
     "ff3c33c",
 )
-"""The releases that are left to `make test-slow`."""
+"""The releases whose tests are all left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
 
 
@@ -66,6 +66,7 @@ def _options(recipe: Any, path: str = "") -> list[tuple[str, Any]]:
     return [option for name in names for option in _options(recipe[name], f"{path}.{name}".lstrip("."))]
 
 
+@pytest.mark.slow
 def test_dataset_of_an_earlier_release_can_be_resumed_curated_and_published(release: Path, tmp_path: Path) -> None:
     dataset_folder = shutil.copytree(release / "out", tmp_path / "out")
     assert "1 labeled" in worldreel("status", dataset_folder)
@@ -101,6 +102,7 @@ def test_model_of_an_earlier_release_still_generates_the_same_depth_and_cameras(
     assert then.id in worldreel("evaluate", "model", release / "generated", KNOWN_FOCAL)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_plots")
 def test_training_run_of_an_earlier_release_can_be_published_and_continued(release: Path, tmp_path: Path) -> None:
     run_folder = shutil.copytree(release / "run", tmp_path / "run")

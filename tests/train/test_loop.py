@@ -70,6 +70,7 @@ def test_training_writes_its_recipe_logs_checkpoints_and_model(three_stage_run):
     assert load(loop.TrainRecipe, three_stage_run / "recipe.yaml") == ranks.recipe(preflight=True)
 
 
+@pytest.mark.slow
 def test_training_logs_the_metrics_of_every_step(three_stage_run):
     metrics = read(three_stage_run / "metrics.jsonl")
 
@@ -81,6 +82,7 @@ def test_training_logs_the_metrics_of_every_step(three_stage_run):
         assert line["grad_norm"] > 0
 
 
+@pytest.mark.slow
 def test_exported_model_loads_with_its_saved_decoder_weights(three_stage_run):
     exported = world_model.load(three_stage_run / "model")
 
@@ -223,6 +225,7 @@ def test_second_ctrl_c_interrupts_training_immediately(root, tmp_path):
     forked.run(interrupt_twice, root, tmp_path)
 
 
+@pytest.mark.slow
 def test_gradient_accumulation_matches_one_large_batch(root, reference_run, tmp_path, monkeypatch):
     """Losses and gradient norms agree, and the gradient is clipped once in each optimizer step."""
     norms = []
@@ -352,6 +355,7 @@ def test_memory_estimate_reflects_8_bit_adam_offloading_and_preview_length():
     assert 64 * 96 * 9 * 3 * 2 < preview_bytes[9] < preview_bytes[17]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["copy", "no_update"])
 def test_training_fails_at_the_first_step_if_the_optimizer_misses_a_parameter(root, tmp_path, monkeypatch, fault):
     """The optimizer holds a copy of the last tensor, or it holds the tensor and leaves it as it is."""
@@ -433,6 +437,7 @@ def test_training_continues_if_a_preview_runs_out_of_memory(root, reference_run,
     assert losses(tmp_path) == losses(reference_run)[:2]
 
 
+@pytest.mark.slow
 def test_8_bit_adam_resumes_exactly_and_stays_close_to_32_bit_adam(root, reference_run, tmp_path):
     pytest.importorskip("torchao")
     adam = Adam(warmup_steps=3, bits=8)
@@ -467,6 +472,7 @@ def test_stop_event_ends_training_after_the_current_step(root, tmp_path):
     assert (outcome.step, outcome.finished) == (1, False)
 
 
+@pytest.mark.slow
 def test_no_checkpoint_is_saved_after_an_error_during_the_weight_update(small, tmp_path, monkeypatch):
     def fail(self, step):
         if step == 1:
@@ -478,6 +484,7 @@ def test_no_checkpoint_is_saved_after_an_error_during_the_weight_update(small, t
     assert not list_committed(tmp_path / "checkpoints")
 
 
+@pytest.mark.slow
 def test_the_optimizer_of_a_phase_is_freed_before_the_next_phase(small, tmp_path, monkeypatch):
     build, alive = optimizer.build, weakref.WeakSet()
 
@@ -491,6 +498,7 @@ def test_the_optimizer_of_a_phase_is_freed_before_the_next_phase(small, tmp_path
     assert train(ranks.quick(("generator", 1), ("generator", 1)), small, tmp_path).finished
 
 
+@pytest.mark.slow
 def test_clip_marked_as_damaged_is_skipped_even_if_it_is_readable(small, tmp_path, before_step):
     def mark_damaged(trainer, _):
         trainer.state.record.damaged[trainer.loader.data.stream[0].clip_id] = 0

@@ -54,6 +54,7 @@ def test_read_clips_loads_only_the_requested_labels(out: Path) -> None:
     assert all(clip.cameras is not None and clip.depth is None for clip in clips)
 
 
+@pytest.mark.slow
 def test_read_clips_rejects_an_unknown_label_or_a_missing_folder(out: Path) -> None:
     with pytest.raises(InputError, match="labels has 'poses'"):
         worldreel.read_clips(out, labels=["poses"])
@@ -99,6 +100,7 @@ def test_label_function_labels_a_uint8_array_as_one_clip_and_rejects_floats() ->
         worldreel.label(truth.rgb / 255)
 
 
+@pytest.mark.slow
 def test_clip_dataset_with_a_distributed_sampler_yields_each_clip_once(out: Path) -> None:
     with pytest.warns(UserWarning, match="13 frames are shortened to 9"):
         dataset = worldreel.ClipDataset(out)
@@ -113,6 +115,7 @@ def test_clip_dataset_with_a_distributed_sampler_yields_each_clip_once(out: Path
     assert sorted(seen) == sorted(clip.id for clip in worldreel.read_clips(out, kept=True))
 
 
+@pytest.mark.slow
 def test_resized_depth_and_cameras_reproduce_the_resized_flow_of_static_pixels(out: Path) -> None:
     with (
         pytest.warns(match="enlarged"),
@@ -128,11 +131,13 @@ def test_resized_depth_and_cameras_reproduce_the_resized_flow_of_static_pixels(o
     assert torch.quantile((flow - item["flow"]).norm(dim=-1)[~item["dynamic"][:-1]], 0.8) < 0.05
 
 
+@pytest.mark.slow
 def test_clip_dataset_rejects_more_frames_than_any_clip_has(out: Path) -> None:
     with pytest.raises(InputError, match="has no clip that fits"):
         worldreel.ClipDataset(out, frames=17)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*are shortened")
 def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None:
     full_item = worldreel.ClipDataset(out)[3]
@@ -146,11 +151,13 @@ def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None
         assert all(np.array_equal(item[name], full_item[name]) for name in item)
 
 
+@pytest.mark.slow
 def test_clip_dataset_rejects_a_string_in_place_of_a_list_of_labels(out: Path) -> None:
     with pytest.raises(InputError, match="labels is 'rgb', expected a list"):
         worldreel.ClipDataset(out, labels="rgb")
 
 
+@pytest.mark.slow
 def test_stream_gives_each_clip_to_exactly_one_worker_of_one_rank(
     out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,6 +184,7 @@ def test_stream_gives_each_clip_to_exactly_one_worker_of_one_rank(
         next(iter(clips))
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:This DataLoader will create")
 def test_stream_with_more_ranks_than_clips_works_only_with_a_fixed_epoch_length(
     out: Path, monkeypatch: pytest.MonkeyPatch
@@ -212,6 +220,7 @@ def test_stream_continues_across_epochs_and_shuffles_reproducibly(out: Path, num
         assert read(3, shuffle=True) == shuffled != read(0, shuffle=True, seed=2)
 
 
+@pytest.mark.slow
 def test_a_dataset_works_after_a_change_of_directory(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(out.parent)
     dataset, stream = (make(out.name, frames=9) for make in (worldreel.ClipDataset, worldreel.stream_clips))
@@ -250,6 +259,7 @@ def test_loaders_raise_if_clips_were_relabeled_after_curation(annotated: Path, t
             use()
 
 
+@pytest.mark.slow
 def test_loaders_warn_how_many_clips_are_upscaled(out: Path) -> None:
     message = r"3 of 4 clips are enlarged \(from 48x64 to 64x64\).*cut.height=64 --set cut.width=64"
     for make in (worldreel.ClipDataset, worldreel.stream_clips):

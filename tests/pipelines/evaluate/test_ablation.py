@@ -150,6 +150,7 @@ def test_a_generated_clip_without_geometry_is_scored_by_psnr_alone():
     assert set(arms.measure_generated(clip, examples.batch("many_moving"), decoder=True)) == {"PSNR"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("gate", "static_error"), [(True, 0), (False, 0.1 * 3**0.5)])
 def test_evaluation_zeroes_static_scene_flow_only_if_the_model_enables_gating(gate, static_error, monkeypatch):
     batch = examples.batch("many_moving")
@@ -242,6 +243,7 @@ def test_ablation_variants_inherit_the_base_recipe_and_override_only_their_own_o
         arms.make_arm_recipe(base.changed(phases=base.phases[:2]), "full", 0)
 
 
+@pytest.mark.slow
 def test_ablation_refuses_an_empty_test_split(tmp_path):
     root = corpus.write(tmp_path, height=32, width=48)
     with pytest.raises(InputError, match="the test split has no clip to evaluate"):

@@ -203,6 +203,7 @@ def test_mask_error_counts_missed_moving_pixels():
     assert errors.mean() == pytest.approx(1 - true.motion.dynamic[0].mean())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["out/shards", "out/shards/*.tar"])
 def test_the_gain_is_measured_if_the_shards_of_a_curated_dataset_are_named(tmp_path, pattern):
     dataset_folder, true = _curated(tmp_path, _clip("a", 0.06, FLAGGED))

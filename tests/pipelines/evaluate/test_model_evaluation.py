@@ -147,6 +147,7 @@ def test_psnr_compares_frames_of_the_same_time_and_size():
     assert baselines.measure_psnr(slower, true)["PSNR"] > baselines.measure_psnr(too_fast, true)["PSNR"] + 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["nothing", "video", "recipe", "network"])
 def test_a_resumed_evaluation_reuses_metrics_unless_the_video_recipe_or_network_changed(
     change, network, tmp_path, monkeypatch

@@ -140,21 +140,25 @@ def test_a_finished_sweep_is_plotted_without_training(
     assert (resumed.folder / "sweep.png").stat().st_size > 1000
 
 
+@pytest.mark.slow
 def test_all_points_have_the_same_measures(resumed: Resumed) -> None:
     everything, strict, _ = (row["measures"] for row in resumed.rows)
     assert everything != strict
     assert everything.keys() == strict.keys() > {"depth log-RMSE scaled", "camera angle", "mask IoU"}
 
 
+@pytest.mark.slow
 def test_held_out_clips_are_not_trained_on(resumed: Resumed) -> None:
     assert sources(resumed.folder / "points" / "000", "train") == {"v0", "v1"}
     assert sources(resumed.folder / "points" / "000", "validation") == {"v2", "v3"}
 
 
+@pytest.mark.slow
 def test_the_table_is_printed(resumed: Resumed) -> None:
     assert "| strictness 0 | 2 | 1 |" in resumed.printed
 
 
+@pytest.mark.slow
 def test_a_sweep_is_refused_when_its_recipe_has_changed(out: str, resumed: Resumed) -> None:
     with pytest.raises(InputError, match="holds a sweep with another recipe"):
         sweep.sweep(out, str(resumed.folder), load(SweepRecipe, resumed.recipe, ["seeds=[1]"]))
@@ -206,6 +210,7 @@ def test_sweep_skips_training_for_settings_that_select_the_same_clips_or_none(ou
     assert json.loads((tmp_path / "points" / "001" / "result.json").read_text()) == same
 
 
+@pytest.mark.slow
 def test_a_control_run_trains_on_equally_many_random_clips(resumed: Resumed) -> None:
     control = resumed.rows[-1]
     assert (control["label"], control["control"]) == ("strictness 1, as many at random", True)
@@ -240,6 +245,7 @@ def filmed(out: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_a_decoder_reads_the_labels_and_is_scored_against_the_ground_truth(out: str, filmed: Path) -> None:
     windows = RealWindows(out, str(filmed), ["v*"], Size(frames=9, height=32, width=48))
     assert windows.measure(predict_constant) == pytest.approx({"depth log-RMSE scaled": 0, "d1.25 scaled": 1}, abs=1e-6)

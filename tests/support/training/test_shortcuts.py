@@ -49,6 +49,7 @@ def test_adam_gives_the_same_weights(monkeypatch):
     assert torch.equal(weights, train_sharded_layer())
 
 
+@pytest.mark.slow
 def test_cached_shapes_give_the_same_peak_memory():
     arguments = examples.built(), Size(frames=25, height=16, width=32), torch.float32
 

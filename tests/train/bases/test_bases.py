@@ -233,6 +233,7 @@ def test_camera_conditioned_model_without_a_path_generates_the_same_video_in_dif
     assert (output.frames - ours.clamp(0, 1).movedim(-1, 2)).abs().mean() < 1e-4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "change", "sentence"),
     [

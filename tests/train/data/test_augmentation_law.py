@@ -11,7 +11,6 @@ import pyarrow.parquet as pq
 import pytest
 import torch
 
-from tests.support.tiers import slow_except
 from tests.support.training import examples
 from tests.support.training.augmentations import Darken, WithDarken
 from worldreel.shared import shards
@@ -96,8 +95,9 @@ WAYS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("forked_workers")
-@pytest.mark.parametrize("way", slow_except(list(WAYS), "memory"))
+@pytest.mark.parametrize("way", WAYS)
 def test_augmented_samples_do_not_depend_on_caching_workers_ranks_or_resuming(root, stream, by_hand, way):
     config, loader_options = WAYS[way]
     models = replace(examples.built(), clean_latents={})

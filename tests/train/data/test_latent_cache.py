@@ -131,6 +131,7 @@ def fill_cache(folder, root, gates="") -> LatentCache:
     return cache
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stage", "more"),
     [

@@ -15,6 +15,7 @@ from worldreel.train.data import targets
 FILTERED = WindowExclusions(instances=(1,), pixels=PixelFilter(edge_px=2, residual_px=3, cycle_px=3, uncertainty=0.5))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exclusions", [WindowExclusions(), FILTERED])
 @pytest.mark.parametrize("start", [0, 8])
 def test_decoding_only_every_fourth_frame_gives_the_same_targets_as_decoding_all(start, exclusions):

@@ -170,6 +170,7 @@ def test_exactly_the_losses_that_need_an_excluded_label_are_zero(excluded, maske
     assert {name for name, loss in losses.items() if loss == 0} - {"smooth_flow"} == masked
 
 
+@pytest.mark.slow
 def test_camera_translation_is_not_supervised_without_depth_to_give_it_a_scale(tmp_path):
     batch = _batch(_write_dataset(tmp_path, _clip(), _partly_usable_row("depth")))
     farther = batch.world_from_cam.clone()
@@ -230,6 +231,7 @@ def test_latent_cache_preserves_overlay_masking_and_keys_entries_by_excluded_lab
     assert len(list(tmp_path.glob("cache/*/*.clip"))) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows_in_memory", [100, 0])
 def test_partly_usable_clips_are_sampled_by_their_weight_only_if_partial_clips_is_set(
     rows_in_memory, tmp_path, monkeypatch
@@ -260,6 +262,7 @@ def test_partly_usable_clips_are_sampled_by_their_weight_only_if_partial_clips_i
         Stream(_write_dataset(tmp_path / "none", _clip(), _partly_usable_row("depth")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keep", [False, True])
 def test_motion_descriptions_are_appended_to_captions_with_the_configured_probability(keep, tmp_path):
     root = _write_dataset(tmp_path, _clip(), MOTION)
@@ -309,12 +312,14 @@ def test_text_embedding_cache_covers_every_prompt_that_training_samples(tmp_path
     assert loop.train(recipe.changed(model=model), root, str(tmp_path / "run")).finished
 
 
+@pytest.mark.slow
 def test_the_model_card_counts_the_licences_of_partial_clips(tmp_path):
     root = _write_dataset(tmp_path / "out", _clip().with_(licence="CC-BY-4.0"), _partly_usable_row("depth"))
     loop.train(ranks.generator(1, batch=1, partial_clips=True), root, str(tmp_path / "run"))
     assert "CC-BY-4.0" in publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"), dry_run=True)
 
 
+@pytest.mark.slow
 def test_training_warns_if_clips_lack_captions_or_motion_descriptions(tmp_path):
     root = _write_dataset(tmp_path / "out", _clip(), {"caption": ""})
     loop.train(ranks.generator(1, batch=1, motion_words=0.5), root, str(tmp_path / "run"))

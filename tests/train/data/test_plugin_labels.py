@@ -64,6 +64,7 @@ def read_in_every_way(root, stream, stage, folder):
     assert batch.encoded is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["condition", "loss"])
 @pytest.mark.parametrize("label", FIELDS)
 def test_plugin_receives_the_labels_it_declares_with_and_without_cached_latents(small, tmp_path, kind, label):

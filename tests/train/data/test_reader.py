@@ -255,6 +255,7 @@ def test_long_clips_are_sampled_at_every_valid_start_frame(root):
     assert set(starts) == {0, 4, 8}
 
 
+@pytest.mark.slow
 def test_keeping_samples_in_memory_reads_each_clip_once_and_changes_no_batch(root, monkeypatch):
     stream = Stream(root, batch=2, sizes=[SIZE], splits=ALL)  # clips as long as the size, so all start at frame 0
     expected = collect_samples(reader.batches(samples(root, stream, last=9)))
@@ -288,6 +289,7 @@ def test_memory_cache_changes_no_batch_and_decodes_each_clip_once_if_all_fit(roo
     assert len(decoded) == (stream.num_clips if fits else 18)
 
 
+@pytest.mark.slow
 def test_disk_cache_repairs_truncated_entries_and_works_after_the_shards_are_deleted(root, tmp_path):
     copy = tmp_path / "copy"
     shutil.copytree(root, copy)

@@ -82,6 +82,7 @@ def test_sampling_prefers_frame_ranges_with_usable_depth_and_flow_even_without_s
     assert {sample.unusable_labels for sample in samples} == {frozenset({"scene_flow"})}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("micro_batch", [1, 5])
 @torch.no_grad()
 def test_accumulated_loss_is_the_mean_over_only_the_samples_that_have_its_labels(out, micro_batch):
@@ -147,6 +148,7 @@ def test_dry_run_names_the_pixel_filter_as_the_cause_of_unsupervised_pixels(tmp_
     )
 
 
+@pytest.mark.slow
 def test_training_saves_an_image_of_the_targets_of_its_first_samples(trained):
     image = cv2.imread(str(trained / "run" / "targets.png"))
     columns = np.array_split(image, 8, axis=1)
@@ -154,6 +156,7 @@ def test_training_saves_an_image_of_the_targets_of_its_first_samples(trained):
     assert all(column.std() > 20 for column in columns)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("open_clips", [ClipDataset, stream_clips])
 def test_python_api_returns_the_same_per_pixel_loss_weights_as_the_trainer(open_clips, tmp_path):
     example = unreliable.make()

@@ -38,6 +38,7 @@ def test_vectorized_clip_lookup_equals_indexing_the_stream(small, seed):
     assert stream.rows_at(positions).tolist() == [stream[position].row for position in positions.tolist()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_ranks_together_list_each_distinct_sample_once_at_its_first_use(small, seed):
     """Three ranks divide the clips among themselves, to encode the samples' latents before training."""

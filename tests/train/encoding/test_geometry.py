@@ -30,6 +30,7 @@ def video_of(batch: sample.Batch) -> np.ndarray:
     return geometry_video(batch, LatentConfig())[0][0].numpy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("option", PixelFilter.model_fields)
 def test_pixel_filter_changes_only_loss_weights_and_no_target_values(option, seed):

@@ -1,5 +1,6 @@
 """The small VAE of rooms can start as a cosine transform."""
 
+import pytest
 import torch
 
 from worldreel.annotate.datasets.synthetic import rooms
@@ -13,6 +14,7 @@ from worldreel.train.models import world_model
 DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 
 
+@pytest.mark.slow
 def test_dct_initialized_vae_reconstructs_a_video_without_training(tmp_path):
     video = normalize_rgb(torch.from_numpy(rooms.clip(0).rgb))[None]
     vae = world_model.build(DCT).vae

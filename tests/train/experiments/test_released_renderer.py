@@ -48,6 +48,7 @@ def model(tmp_path_factory) -> Path:
     return model
 
 
+@pytest.mark.slow
 def test_model_from_an_earlier_release_still_generates_the_same_clip(model):
     """The numbers are those that 4adf171 generates with this model."""
     image = scene.tiny("orbit").rgb[0]
@@ -58,6 +59,7 @@ def test_model_from_an_earlier_release_still_generates_the_same_clip(model):
     )
 
 
+@pytest.mark.slow
 def test_finetuning_loads_the_renderer_weights_of_the_base_and_rejects_another_resolution(model):
     loaded = world_model.load(model)
     config = loaded.config.changed(base=str(model))

@@ -24,6 +24,7 @@ def predict_clean_latents(
     return diffusion.x0_of(noisy, v, models.alpha_bar[t : t + 1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("base", "sees_pure_noise"), [("rooms", True), ("rooms2", False)])
 def test_small_base_model_keeps_its_variant_and_predictions_after_saving_and_loading(base, sees_pure_noise, tmp_path):
     """The variants differ at the last timestep, where only `rooms` depends on the noise."""

@@ -54,6 +54,7 @@ def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:
     return metrics.psnr(torch.from_numpy(clip.rgb[1:]), torch.from_numpy(true.rgb[1:]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", range(4))
 def test_interpolated_masks_and_scene_flow_of_an_upscaled_clip_match_the_ground_truth(upscaled, true, key):
     masks = [clip.motion.dynamic[4 * key] for clip in (upscaled, true)]
@@ -87,6 +88,7 @@ def test_touching_objects_are_split_only_if_they_move_in_different_directions():
     assert sorted(int(part.sum()) for part in inbetween.split_into_objects(mask, scene_flow)) == [100, 200]
 
 
+@pytest.mark.slow
 def test_warping_sharpens_the_video_and_keeps_the_labels(upscaled, true):
     sharp = warping.sharpen(upscaled, true.rgb[0])
     assert np.array_equal(sharp.rgb[0], true.rgb[0])

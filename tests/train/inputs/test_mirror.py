@@ -135,6 +135,7 @@ def test_a_sample_is_not_mirrored_if_its_caption_could_become_false(small, capti
     assert prompts_in_training(small, caption) == {(caption, False)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "caption",
     [

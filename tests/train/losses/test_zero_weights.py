@@ -88,6 +88,7 @@ def test_the_flow_loss_of_a_motion_branch_ignores_targets_without_weight():
     torch.testing.assert_close(wrong, right, rtol=1e-5, atol=1e-9)
 
 
+@pytest.mark.slow
 def test_the_losses_of_the_renderer_ignore_targets_without_weight():
     models = examples.built(renderer=True)
     with torch.no_grad():

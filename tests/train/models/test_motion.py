@@ -67,6 +67,7 @@ def test_flow_loss_penalizes_a_wrong_direction_more_than_a_wrong_scale():
     assert supervised.flow(-batch.key_flow, batch) > 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("frames", "height", "width"), [(3, 6, 8), (5, 2, 2)])
 def test_motion_branch_gives_float32_outputs_and_finite_nonzero_gradients_under_autocast(frames, height, width):
     torch.manual_seed(0)

@@ -480,6 +480,7 @@ def test_run_resumes_correctly_and_loses_no_file_if_files_vanish_and_are_later_r
             assert rates == [step.rate for step in interrupted.trainer.weights[: len(rates)]]
 
 
+@pytest.mark.slow
 def test_checkpoints_and_model_restored_after_a_rewind_are_preserved_but_not_used(scripted, tmp_path, monkeypatch):
     interrupted = InterruptedRun(scripted(tmp_path, MirroredTrainer))
     run = interrupted.run

@@ -138,6 +138,7 @@ def test_model_exported_from_a_checkpoint_is_refreshed_after_that_step_is_retrai
     assert_equal(export_weights(2), weights(run))
 
 
+@pytest.mark.slow
 def test_model_exported_from_a_checkpoint_has_the_ema_weights(small, tmp_path):
     train(quick(("generator", 2), adam={"ema_decay": 0.5}), small, tmp_path)
     assert_equal(load_file(export.folder(tmp_path, 2) / "transformer" / world_model.WEIGHTS), weights(tmp_path))
@@ -302,12 +303,14 @@ def finetuning_config(base_folder: Path, **options) -> ModelConfig:
     return origin.inherit(quick(("joint", 1), model={"base": str(base_folder), **options})).model
 
 
+@pytest.mark.slow
 def test_finetuning_inherits_model_options_except_lora_rank_and_seed(saved_base):
     base, folder = saved_base
 
     assert finetuning_config(folder) == base.config.changed(base=str(folder), lora_rank=0, seed=0)
 
 
+@pytest.mark.slow
 def test_finetuning_loads_the_base_weights(saved_base):
     base, folder = saved_base
 
@@ -318,6 +321,7 @@ def test_finetuning_loads_the_base_weights(saved_base):
         assert_equal(getattr(model, name).state_dict(), getattr(base, name).state_dict())
 
 
+@pytest.mark.slow
 def test_finetuning_rejects_a_different_decoder_size(saved_base, tmp_path):
     base, folder = saved_base
     copy = shutil.copytree(folder, tmp_path / "base")

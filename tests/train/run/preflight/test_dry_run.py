@@ -74,6 +74,7 @@ def test_dry_run_counts_synthetic_clips_without_rendering_them(tmp_path):
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_dry_run_rejects_options_that_conflict_with_an_existing_run(trained):
     message = refusal("train", trained / "data", trained / "run", "--dry-run", "--set", "batch=6")
     assert "was trained with batch=" in message
