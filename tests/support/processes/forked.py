@@ -78,6 +78,15 @@ def start_afresh(folder: Path, path: Sequence[Path]) -> None:
     sys.meta_path[:] = [finder for finder in sys.meta_path if not finder.__module__.startswith("worldreel")]
 
 
+def schedule_as_batch_job() -> None:
+    """Keeps this process's new threads from preempting others when they wake up. Call it before joining other ranks.
+
+    On a busy machine, gloo's collectives then take a third less CPU time.
+    """
+    if sys.platform == "linux":
+        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+
 def _main(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:
     os.environ.clear()  # the server has the environment of the test that first needed it
     os.environ.update(environment)

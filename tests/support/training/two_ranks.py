@@ -104,6 +104,7 @@ def main(root: str, damaged: str, folder: str) -> None:
         return plain(self, item)
 
     torch.set_num_threads(1)
+    forked.schedule_as_batch_job()
     previews.NUM_STEPS = 1
     flops.decoder_forward = lambda *_: 1.0  # only the logged speed needs it, and counting takes a second
     with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port

@@ -251,6 +251,7 @@ def train_as_rank(rank, disk, root, run, function, name):
     The process is killed when `files.<function>` is called with an S3 address that contains `name`.
     """
     os.environ["XDG_CACHE_HOME"] = str(disk / str(rank))
+    forked.schedule_as_batch_job()
     dist.init_process_group("gloo", init_method=(disk / "ranks").as_uri(), rank=rank, world_size=2)
     original = getattr(files, function)
 
