@@ -84,6 +84,7 @@ def test_dataset_of_an_earlier_release_can_be_resumed_curated_and_published(rele
     assert "Labeled 1 clip" in worldreel("annotate", release / "videos", dataset_folder, "--inline")
 
 
+@pytest.mark.slow
 def test_model_of_an_earlier_release_still_generates_the_same_depth_and_cameras(release: Path, tmp_path: Path) -> None:
     run_folder = release / "run"
     generated_folder = tmp_path / "made"
@@ -120,6 +121,7 @@ def test_training_run_of_an_earlier_release_can_be_published_and_continued(relea
     assert (run_folder / "events.jsonl").read_text().count("resumes with corrected targets") == has_other_targets
 
 
+@pytest.mark.slow
 def test_renamed_video_is_recognized_and_can_be_removed_in_a_dataset_of_an_earlier_release(
     release: Path, tmp_path: Path
 ) -> None:

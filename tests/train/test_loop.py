@@ -141,6 +141,7 @@ def test_training_survives_temporary_throttling_by_the_dataset_bucket(root, refe
     assert losses(tmp_path) == losses(reference_run)
 
 
+@pytest.mark.slow
 def test_second_trainer_on_a_locked_run_folder_is_rejected_and_deletes_nothing(root, tmp_path):
     with write(tmp_path, kinds.TRAINING, working=WORKING):
         (tmp_path / "checkpoints" / "00000001.partial").mkdir(parents=True)
@@ -261,6 +262,7 @@ def test_training_on_an_uncurated_folder_tells_the_user_to_run_curate(tmp_path):
         train(ranks.BASE, tmp_path, tmp_path / "run")
 
 
+@pytest.mark.slow
 def test_nan_gradient_stops_training_and_reports_the_clips_of_the_batch(root, tmp_path, monkeypatch):
     monkeypatch.setattr(parallel, "clip", lambda *_: torch.tensor(float("nan")))
     with pytest.raises(InputError, match="At step 0, the gradient is not finite for the clips") as refusal:

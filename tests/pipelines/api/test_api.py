@@ -62,6 +62,7 @@ def test_read_clips_rejects_an_unknown_label_or_a_missing_folder(out: Path) -> N
         worldreel.read_clips(out / "missing")
 
 
+@pytest.mark.slow
 def test_requesting_depth_confidence_also_loads_the_depth(tmp_path: Path) -> None:
     clip = scene.tiny("orbit")
     depth = replace(clip.depth, confidence=np.full(clip.shape, 0.5, np.float32))

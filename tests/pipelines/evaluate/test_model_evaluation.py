@@ -191,6 +191,7 @@ def test_listing_videos_gives_unique_ids_and_warns_about_other_files(tmp_path, c
     assert f"not measured: 1 file without the suffix of a video, such as {tmp_path}/2.gif" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_real_clips_come_from_the_test_set_that_shares_most_names_with_the_generated_clips(tmp_path):
     out = str(corpus.write(tmp_path, height=32, width=48))
     ids = shards.read_index(out)["clip_id"].to_pylist()

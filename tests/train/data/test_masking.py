@@ -161,6 +161,7 @@ def test_corrupting_a_label_that_curate_excluded_changes_no_gradient(label, tmp_
     ],
 )
 @torch.no_grad()
+@pytest.mark.slow
 def test_exactly_the_losses_that_need_an_excluded_label_are_zero(excluded, masked, tmp_path):
     batch = _batch(_write_dataset(tmp_path, _clip(), _partly_usable_row(excluded)))
     noise = Noise(seed=0, positions=(0,))

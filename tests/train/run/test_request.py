@@ -114,6 +114,7 @@ def test_finished_run_accepts_a_new_dataset_only_with_permission_and_additional_
     assert "| CC0-1.0 | 12 |" in card
 
 
+@pytest.mark.slow
 def test_finished_run_without_checkpoints_is_not_retrained_and_cannot_be_extended(small, run):
     shutil.rmtree(run / "checkpoints")
     assert "is finished" in worldreel("train", small, run)
