@@ -18,7 +18,7 @@ import torch
 import typer
 
 from tests.support import ray_home, type_checks
-from tests.support.servers import minio
+from tests.support.servers import bucket_server, minio
 from tests.support.time_budget import TimeBudget
 
 torch.set_num_threads(1)
@@ -243,15 +243,11 @@ def s3_server() -> Iterator[str]:
             yield endpoint
         return
 
-    code = (
-        "from moto.server import ThreadedMotoServer as S; s = S(ip_address='127.0.0.1', port=0); s.start();"
-        "print(); print(s.get_host_and_port()[1], flush=True); import threading; threading.Event().wait()"
-    )
-    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as server:
+    command = [sys.executable, "-P", bucket_server.__file__]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:
         try:
             assert server.stdout is not None
-            port = next(int(line) for line in server.stdout if line.strip().isdigit())
-            yield f"http://127.0.0.1:{port}"
+            yield next(server.stdout).strip()
         finally:
             server.kill()
 

@@ -37,11 +37,11 @@ class BucketServer:
 @contextmanager
 def serve(address: str = "127.0.0.1") -> Iterator[BucketServer]:
     """Runs an in-memory S3 server in a thread, and yields a handle that lists its requests and can inject failures."""
-    from moto.server import DomainDispatcherApplication, create_backend_app
+    from moto.server import create_backend_app
     from werkzeug.serving import make_server
 
     bucket = BucketServer()
-    storage = DomainDispatcherApplication(create_backend_app)
+    storage = create_backend_app("s3")  # the server for all services spends half of each request choosing one
 
     def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Any:
         """Logs an S3 request, applies the injected error or delay, and passes it to moto unless it has failed."""
@@ -72,3 +72,9 @@ def serve(address: str = "127.0.0.1") -> Iterator[BucketServer]:
         server.shutdown()
         thread.join()
         server.server_close()
+
+
+if __name__ == "__main__":  # prints the endpoint, and serves until the process is killed
+    with serve() as running_server:
+        print(running_server.environment["AWS_ENDPOINT_URL"], flush=True)
+        threading.Event().wait()
