@@ -94,3 +94,16 @@ def test_loaded_clip_has_a_full_resolution_logo_mask_unless_masking_is_off(tmp_p
     assert mask[covered].all()
     assert mask.mean() < 2 * covered.mean()
     assert load_clip(span, cut.changed(layout={"mask_overlays": False})).overlay is None
+
+
+@pytest.mark.slow
+def test_loaded_clip_has_a_mask_of_its_webcam_inset_unless_edits_are_ignored(tmp_path: Path) -> None:
+    frames = panning(21, 240, 368)
+    frames[:, :90, :92] = panning(1, 90, 92, seed=3)
+    frames[:, :45, 89] = 255  # this edge hides the inset from the search for other overlays
+    cut = Cut(frames=21, height=240, width=368)
+    uri = videos.write(tmp_path / "a.mp4", frames, fps=8, options={"preset": "ultrafast", "crf": "0"})
+    (span,) = screen_and_cut(video.probe(uri), cut, Screen())
+
+    assert load_clip(span, cut).overlay[:, :90, :92].all()
+    assert load_clip(span, cut.changed(edits=False)).overlay is None

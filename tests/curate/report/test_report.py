@@ -14,6 +14,7 @@ import pytest
 from tests.support import scene
 from worldreel.curate import measure
 from worldreel.curate.config import CurateRecipe
+from worldreel.curate.report import clip_page
 from worldreel.curate.report.summary import Summary
 from worldreel.curate.select import curate as select
 from worldreel.curate.verdicts.explain import explain
@@ -91,10 +92,13 @@ def test_report_reuses_clip_previews_and_deletes_those_no_longer_shown(
 ) -> None:
     curation.curate(out, ALL)
     before = sorted((Path(out) / "report" / "clips").iterdir())
+    (page,) = Path(out).glob("report/clips/drifting-*.html")
+    assert "The scale of depth drifts" in page.read_text()
     monkeypatch.setattr(shards, "read_clip", lambda *_: pytest.fail("a shard was read again"))
 
     curation.curate(out, curate_recipe(ALL, ["checks.scale_drift=null"]))
     assert sorted((Path(out) / "report" / "clips").iterdir()) == before
+    assert "The scale of depth drifts" not in page.read_text()
 
     curation.curate(out, curate_recipe(ALL, ["report.previews=1"]))
     assert len(list((Path(out) / "report" / "clips").iterdir())) == 3
@@ -191,3 +195,9 @@ def test_curate_fails_but_still_writes_the_report_if_no_clip_is_kept(out: str) -
 def test_kept_duration_has_no_exponent(hours: float, text: str) -> None:
     summary = Summary(kept_frames=Counter({8.0: round(hours * 3600 * 8)}))
     assert summary.kept_duration == (text, "hours")
+
+
+@pytest.mark.parametrize(("label", "title"), [("depth", "No depth"), ("flow", "No flow"), ("motion", "No masks")])
+def test_preview_has_a_blank_panel_only_for_the_missing_label(label: str, title: str) -> None:
+    _, titles = clip_page.mosaic(scene.tiny("orbit").with_(**{label: None}), 32)
+    assert [shown for shown in titles if shown.startswith("No ")] == [title]

@@ -51,8 +51,11 @@ PLAIN = FULL.changed(logging=FULL.logging.changed(validate_every=0, sample_every
 DAMAGED = ranks.quick(("generator", 6), batch=2)
 """Two epochs. The storage of the second rank fails in the fourth step."""
 CURED = ranks.DIVERGING.changed(phases=ranks.quick(("generator", 2), ("generator", 2)).phases)
-OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 5), batch=2, reading=ranks.BASE.reading.changed(memory_gb=1))
-"""Two epochs. In the fourth step only one rank remembers the latent of its sample, because the other's is damaged."""
+OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 7), batch=2, reading=ranks.BASE.reading.changed(memory_gb=1))
+"""In the fourth step only one rank remembers the latent of its sample, because the other's is damaged.
+
+The decoder needs more steps than there are clips (six), or else a rank keeps nothing in memory.
+"""
 
 
 def launch(root: Path, damaged: Path, folder: Path) -> None:

@@ -379,3 +379,13 @@ def test_mixture_weights_apply_across_several_dataset_folders(small, root, tmp_p
     assert "100 % from 6 clips of a, 0 %" in stream.describe_shares()
     with pytest.raises(InputError, match="mixture names neither it nor a dataset of it"):
         checks.open_selection(quick(("generator", 1), mixture={small.name: 1}), dataset_folders)
+
+
+@pytest.mark.slow
+def test_resumed_run_does_not_draw_its_first_targets_again(small, run, tmp_path):
+    dataset_folder = shutil.copytree(small, tmp_path / "copy")  # tests turn the image off for `small` itself
+    (run / "targets.png").unlink()
+
+    worldreel("train", dataset_folder, run, "--set=phases.1.steps=2")
+
+    assert not (run / "targets.png").exists()

@@ -73,3 +73,9 @@ def test_upsampling_by_the_renderer_adds_no_transformer_flops() -> None:
     small = Size(frames=9, height=64, width=96)
     large = Size(frames=17, height=128, width=192)
     assert per_sample(fine, {"dit"}, large) == per_sample(plain, {"dit"}, small)
+
+
+@pytest.mark.slow
+def test_decoder_flops_include_the_motion_branch():
+    size = Size(frames=9, height=64, width=96)
+    assert decoder_forward(SIZES["tiny"].changed(motion_branch=8), size) > decoder_forward(SIZES["tiny"], size)
