@@ -91,7 +91,7 @@ def test_documented_plugin_commands_use_the_custom_dataset_depth_model_check_and
 
     code = "from worldreel.pipelines import cli\n"
     code += f"for line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
-    printed = forked.run_script(code, place, [place / "site", PLUGINS])
+    printed, _ = forked.run_script(code, place, [place / "site", PLUGINS])
 
     assert manual.matches(dry_run.output, printed), printed
     assert "CC-BY-4.0" in printed

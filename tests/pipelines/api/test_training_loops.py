@@ -48,7 +48,7 @@ def test_two_ranks_cover_all_clips_per_epoch_in_equal_steps_with_torch_accelerat
     program = [str(path) for path in (Path(__file__).with_name("two_ranks.py"), out, tmp_path)]
     torchrun = f"import lightning; from torch.distributed import run; run.main({options + program})"
 
-    printed = forked.run_script(torchrun, tmp_path)
+    _, stderr = forked.run_script(torchrun, tmp_path)
 
     rank0, rank1 = (json.loads((tmp_path / f"{rank}.json").read_text()) for rank in (0, 1))
     assert len(rank0["cases"]) == 33
@@ -59,7 +59,7 @@ def test_two_ranks_cover_all_clips_per_epoch_in_equal_steps_with_torch_accelerat
             assert set(rank0_ids + rank1_ids) == set(clips), case
             assert len(rank0_ids) == len(rank1_ids), case
             assert len(rank0_ids + rank1_ids) <= len(clips) + -len(clips) % step, case
-    assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in printed
+    assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in stderr
     assert "dispatch_batches=False" in rank0["text"]
 
 

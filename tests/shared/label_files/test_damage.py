@@ -65,15 +65,17 @@ def assert_right_values(label_format: str, path: Path, depth: np.ndarray) -> Non
             assert_array_equal(7 * instances.ids + 3 * instances.sky, MASKS[frames])
 
 
-def assert_right_or_refused(label_format: str, path: Path, damaged_path: Path) -> None:
+def assert_right_or_refused(label_format: str, path: Path, damaged_path: Path) -> bool:
+    """Returns whether the file was refused."""
     try:
         assert_right_values(label_format, path, DEPTH)
     except InputError as error:
         message = str(error)
     else:
-        return
+        return False
     assert message.startswith(str(damaged_path))
     assert "unexpected error" not in message
+    return True
 
 
 def damage_bytes(content: bytes, rng: random.Random) -> bytes:
@@ -121,6 +123,7 @@ def damage_text(text: str, rng: random.Random) -> str:
 @pytest.mark.parametrize(("label_format", "file"), NPZ_FILES + IMAGE_ZIPS)
 def test_damaged_bytes_give_the_right_values_or_a_refusal(tmp_path, label_format, file):
     rng = random.Random(label_format + file)
+    num_refused = 0
     for compression, num_cases in CASES_BY_COMPRESSION.items():
         path = write_sample(label_format, tmp_path)
         repack(tmp_path / file, compression)
@@ -129,7 +132,8 @@ def test_damaged_bytes_give_the_right_values_or_a_refusal(tmp_path, label_format
 
         for _ in range(num_cases):
             (tmp_path / file).write_bytes(damage_bytes(content, rng))
-            assert_right_or_refused(label_format, path, tmp_path / file)
+            num_refused += assert_right_or_refused(label_format, path, tmp_path / file)
+    assert num_refused
 
 
 @pytest.mark.parametrize(("label_format", "file"), NPZ_FILES)

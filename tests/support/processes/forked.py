@@ -47,21 +47,21 @@ def run(function: Callable[..., object], *arguments: object, code: int = 0) -> N
     assert process.exitcode == code, f"exit code {process.exitcode}, expected {code}; see the captured stderr"
 
 
-def run_script(script: str, folder: Path, path: Sequence[Path] = ()) -> str:
-    """Runs Python code in the working directory `folder`, asserts that it succeeds, and returns all that it printed.
+def run_script(script: str, folder: Path, path: Sequence[Path] = ()) -> tuple[str, str]:
+    """Runs Python code in the working directory `folder`, asserts that it succeeds, and returns its stdout and stderr.
 
     Only libraries stay loaded. The code imports worldreel anew, which then finds the plug-ins in the folders of `path`.
     """
-    with tempfile.NamedTemporaryFile("r") as log, started(_execute, script, folder, path, log.name) as process:
+    with tempfile.TemporaryDirectory() as logs, started(_execute, script, folder, path, logs) as process:
         process.join()
-        printed = log.read()
-    assert process.exitcode == 0, printed
-    return printed
+        stdout, stderr = (Path(logs, descriptor).read_text() for descriptor in "12")
+    assert process.exitcode == 0, stdout + stderr
+    return stdout, stderr
 
 
-def _execute(script: str, folder: Path, path: Sequence[Path], log: str) -> None:
-    with open(log, "a") as file:
-        for descriptor in (1, 2):
+def _execute(script: str, folder: Path, path: Sequence[Path], logs: str) -> None:
+    for descriptor in (1, 2):
+        with open(f"{logs}/{descriptor}", "a") as file:
             os.dup2(file.fileno(), descriptor)
     start_afresh(folder, path)
     exec(script, {"__name__": "__main__"})
