@@ -254,10 +254,10 @@ class TaskRunner:
                 raise files.StorageError(f"{self._source}: is gone") from None
             raise
 
-    def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
+    def _cut(self, *, entry: dict[str, Any], to: str, dataset_folder: str | None = None) -> dict[str, Any]:
         """Cuts a video into clips, writes their list to the URI `to`, and saves the video's SHA-256 beside it.
 
-        Clips that the user removed from the dataset `out` are omitted. Returns the clips, and a description of any
+        Clips that the user removed from `dataset_folder` are omitted. Returns the clips, and a description of any
         footage that could not be used.
         """
         video_entry = Entry(**entry)
@@ -268,7 +268,7 @@ class TaskRunner:
 
         if sha256 := video_entry.hash_content():
             write_source_hash(to.rpartition("/")[0], video_entry, sha256)
-        is_wanted = self._read_removed(out).clip_filter(video_entry.uri, sha256)
+        is_wanted = self._read_removed(dataset_folder).clip_filter(video_entry.uri, sha256)
         unused = self._clip_source(video_entry.dataset).cut(video_entry, to, is_wanted)
         return {"clips": cut_list.read(to)} | ({"unused": unused} if unused else {})
 

@@ -199,7 +199,7 @@ class OpenBatch:
                 self._finish_cut(key, has_failed=key in self._packed)
             else:
                 arguments = CutArguments(
-                    entry=self._arguments[key], to=cut_uri(self.folder, key), out=self._folders.out
+                    entry=self._arguments[key], to=cut_uri(self.folder, key), dataset_folder=self._folders.out
                 )
                 tasks += self._add_task("cut", key, key, arguments)
         return tasks

@@ -17,9 +17,9 @@ _LONG_JOB_S = 30.0
 class Display:
     """Shows the progress bar of `annotate`, and prints each warning that arises during the work once."""
 
-    def __init__(self, out: str) -> None:
-        """Prepares the progress bar for labeling videos into the dataset folder `out`."""
-        self._dataset_folder = out
+    def __init__(self, dataset_folder: str) -> None:
+        """Prepares the progress bar for labeling videos into `dataset_folder`."""
+        self._dataset_folder = dataset_folder
         self._bar = messages.ProgressBar()
         self._started_at = time.monotonic()
         self._updated_at = float("-inf")

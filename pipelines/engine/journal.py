@@ -28,9 +28,9 @@ class Journal:
     A storage error does not stop the work: up to `_MAX_LINES` events wait for the next flush, and later ones are lost.
     """
 
-    def __init__(self, out: str) -> None:
-        self._dataset_folder = out
-        self._is_in_bucket = files.is_remote(out) or mounts.is_mounted(out)
+    def __init__(self, dataset_folder: str) -> None:
+        self._dataset_folder = dataset_folder
+        self._is_in_bucket = files.is_remote(dataset_folder) or mounts.is_mounted(dataset_folder)
         self._lines: list[bytes] = []
         self._flushed_at = time.monotonic()
 
@@ -63,10 +63,10 @@ class Journal:
         self._lines[:count] = [text[written:]] if written < len(text) else []
 
 
-def record(out: str, event: str, **facts: Any) -> None:
-    """Adds one event to the journal of `out`, if that is a dataset folder and can be written."""
-    if files.exists(files.join(out, "recipe.yaml")):
-        journal = Journal(out)
+def record(dataset_folder: str, event: str, **facts: Any) -> None:
+    """Adds one event to the journal of `dataset_folder`, if that holds a dataset and can be written."""
+    if files.exists(files.join(dataset_folder, "recipe.yaml")):
+        journal = Journal(dataset_folder)
         journal.write(event, **facts)
         journal.flush()
 

@@ -17,7 +17,7 @@ class CutArguments(TypedDict):
     """The fields of the video's `Entry`."""
     to: str
     """The URI for the list of clips."""
-    out: NotRequired[str]
+    dataset_folder: NotRequired[str]
     """The dataset folder. Clips that the user has removed from it are not listed again."""
 
 

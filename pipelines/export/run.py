@@ -185,7 +185,7 @@ def export_all(
             with CpuWorkers(
                 Exporter,
                 {
-                    "out": dataset_folder,
+                    "dataset_folder": dataset_folder,
                     "to": target.folder,
                     "format_name": format_name,
                     "size": size,

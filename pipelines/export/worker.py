@@ -70,12 +70,12 @@ class Exporter:
     The files go to a temporary folder first. The main process decides when they are moved to their destination.
     """
 
-    def __init__(self, *, out: str, to: str, format_name: str, size: str, motion: bool) -> None:
-        self._origin = SourceDataset(out)
+    def __init__(self, *, dataset_folder: str, to: str, format_name: str, size: str, motion: bool) -> None:
+        self._origin = SourceDataset(dataset_folder)
         self._export_folder = to
         self._read = functools.partial(read_kept, self._origin.shards)
         self._format = load_format(format_name, motion=motion)
-        self._sources = SourceReader(out)
+        self._sources = SourceReader(dataset_folder)
         self._size: SizeChoice = parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:
