@@ -151,7 +151,7 @@ def _predict_clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
         # With imported labels, clips can use only the frames that have a camera pose.
         if entry.label_file:
             labels = label_files.open_labels(entry.label_file, with_depth=getattr(recipe.source, "depth", True))
-            match = label_files.match_frames(labels, seconds, start=entry.poses_start, step=entry.poses_step)
+            match = entry.match_frames(labels, probed)
             seconds = seconds[np.intersect1d(match.frames, used_frames)]
             used_frames = range(len(seconds))
     except ValueError:

@@ -94,7 +94,7 @@ class LabelImporter:
             )
 
         with blaming(labels.uri):
-            match = label_files.match_frames(labels, video.seconds, start=entry.poses_start, step=entry.poses_step)
+            match = entry.match_frames(labels, video)
         if note := match.note or _describe_partial_range(match.frames, video, entry):
             self._warn(
                 f"{labels.uri}: {note}", summary="More label files do not cover exactly the frames of their videos."
@@ -142,6 +142,7 @@ class LabelImporter:
             clip.with_(scores={**clip.scores, **labels.scores}),
             cameras,
             origin=entry.label_file,
+            convention=labels.convention,
             z=z,
             instances=instances,
             scale_source=matched.scale_source,
@@ -150,11 +151,11 @@ class LabelImporter:
 
     def _open(self, entry: Entry) -> LabelFile:
         uris = label_files.files_of(entry.label_file)
-        return self._open_cached(entry.label_file, tuple(map(stamps.read, uris)))
+        return self._open_cached(entry.label_file, entry.poses_convention, tuple(map(stamps.read, uris)))
 
-    def _open_version(self, uri: str, file_stamps: tuple[str, ...]) -> LabelFile:
+    def _open_version(self, uri: str, convention: str, file_stamps: tuple[str, ...]) -> LabelFile:
         """`file_stamps` is only a cache key, so that changed files are opened again."""
-        return label_files.open_labels(uri, with_depth=self._options.depth)
+        return label_files.open_labels(uri, with_depth=self._options.depth).with_convention(convention)
 
     def _warn(self, message: str, *, summary: str) -> None:
         """Reports a problem of one file. Once several files have had that problem, it reports only the `summary`."""

@@ -600,7 +600,7 @@ def _version(entry: Entry) -> str:
     """Returns a text that changes if the video or its imported labels may have changed."""
     if not entry.label_file:
         return entry.stamp
-    labels = (entry.label_file, *entry.label_stamps, entry.poses_start, entry.poses_step, entry.camera)
+    labels = (entry.label_file, *entry.label_stamps, *entry.pose_options, entry.camera)
     return f"{entry.stamp} {labels!a}"
 
 

@@ -21,9 +21,7 @@ def has_same_labels(stored: DatasetContents, video: StoredVideo, new_entry: Entr
     if not old_entry.label_file or not new_entry.label_file:
         return old_entry.label_file == new_entry.label_file
 
-    old_options = (old_entry.poses_start, old_entry.poses_step, old_entry.camera)
-    new_options = (new_entry.poses_start, new_entry.poses_step, new_entry.camera)
-    if old_options != new_options:
+    if (old_entry.pose_options, old_entry.camera) != (new_entry.pose_options, new_entry.camera):
         return False
     if not old_entry.label_uris and not new_entry.label_uris:  # the labels are in the video's own file
         return True
@@ -60,5 +58,5 @@ def find_lost_file(old_entry: Entry, new_entry: Entry) -> str | None:
 def with_labels_of(entry: Entry, other: Entry) -> Entry:
     """Returns the entry with the label files of another one."""
     entry = origins.copy_value(other, entry, "label_file")
-    names = ("poses_start", "poses_step", "label_stamps", "signed_label_file")
+    names = ("poses_start", "poses_step", "poses_time", "poses_convention", "label_stamps", "signed_label_file")
     return replace(entry, **{name: getattr(other, name) for name in names})

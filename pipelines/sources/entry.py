@@ -12,7 +12,7 @@ from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.files import stamps
 from ...shared.shards.index import SCORE
-from ...shared.video import Video, hash_content
+from ...shared.video import Video, frame_folder, hash_content, is_frame_folder
 from .ranges import advise_renaming
 
 IsRecorded = Callable[[str], bool]
@@ -62,6 +62,10 @@ class Entry:
     poses_start: int | None = None
     poses_step: int | None = None
     """The frame of the label file's first pose, and the number of frames between two poses, if a list gives them."""
+    poses_time: float | None = None
+    """The time of the video's first frame on the clock of the poses, if a list gives it."""
+    poses_convention: str = ""
+    """The words with which a list says how the poses are stored, such as `opengl wxyz`."""
     label_stamps: Sequence[str] = field(default=(), compare=False)
     """A stamp for each of `label_uris`, from when they were last listed."""
     signed_label_file: str = field(default="", repr=False)
@@ -77,9 +81,32 @@ class Entry:
     def to_json(self) -> dict[str, Any]:
         """The fields that are set, as the manifest stores them."""
         fields = {name: value for name, value in vars(self).items() if value}
-        if self.poses_start == 0:  # unlike an empty cell, it decides how poses are matched to frames
-            fields["poses_start"] = 0
+        for name in ("poses_start", "poses_time"):
+            if getattr(self, name) == 0:  # unlike an empty cell, it decides how poses are matched to frames
+                fields[name] = getattr(self, name)
         return fields
+
+    @property
+    def pose_options(self) -> list[object]:
+        """How the label file's poses are read and matched to frames. Unused newer options change no stored hash."""
+        options: list[object] = [self.poses_start, self.poses_step]
+        if self.poses_time is not None or self.poses_convention:
+            options += [self.poses_time, self.poses_convention]
+        return options
+
+    def match_frames(self, labels: label_files.LabelFile, video: Video) -> label_files.FrameMatch:
+        """Finds the pose of each of the video's frames in its label file. Raises InputError if that is not clear."""
+        name_numbers = None
+        if labels.seconds is not None and video.is_folder and is_frame_folder(video.uri):  # and not an npz file
+            name_numbers = frame_folder.read_numbers(frame_folder.list_frames(video.uri))
+        return label_files.match_frames(
+            labels,
+            video.seconds,
+            self.poses_start,
+            self.poses_step,
+            first_timestamp=self.poses_time,
+            name_numbers=name_numbers,
+        )
 
     @property
     def label_uris(self) -> list[str]:
@@ -98,7 +125,7 @@ class Entry:
                 hashes.append(hash_content(uri))
             except files.NotFound:
                 hashes.append(None)
-        return digest([hashes, self.poses_start, self.poses_step], size=8)
+        return digest([hashes, *self.pose_options], size=8)
 
     def hash_content(self) -> str | None:
         """Returns a SHA-256 that identifies the content of the video, COLMAP or nerfstudio capture, or dataset scene.

@@ -1,7 +1,7 @@
 """The content of a label file, whatever its format."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 import numpy as np
@@ -14,10 +14,11 @@ from ..files.read_errors import blaming
 from ..geometry import poses
 from ..scale import ScaleSource
 from . import image_geometry
+from .conventions import PoseConvention
 from .image_geometry import Size
 from .maps import FrameMaps, to_instances
 
-LabelFormat = Literal["vipe", "megasam", "depth_anything_3", "worldreel", "realestate10k", "tum"]
+LabelFormat = Literal["vipe", "megasam", "depth_anything_3", "worldreel", "realestate10k", "tum", "kitti"]
 Positions = np.ndarray | Sequence[float | int]
 """Indices into the poses of a file. The position 2.5 lies halfway between the poses 2 and 3."""
 FitMap = Callable[[np.ndarray], np.ndarray]
@@ -38,10 +39,14 @@ class LabelFile:
     format: LabelFormat
     world_from_cam: Float64[np.ndarray, "N 4 4"]
     """The poses, in the file's own world frame and unit."""
+    convention: PoseConvention = field(default_factory=PoseConvention)
+    """How the numbers in the file were read to get these poses."""
     numbers: Int64[np.ndarray, " N"]
     """The frame number of each pose, in ascending order. They count only the frames that the tool processed."""
     seconds: Float64[np.ndarray, " N"] | None = None
     """The time of each pose, if the format has times."""
+    ticks_per_second: float = 1.0
+    """The unit in which the file gives these times."""
     intrinsics: Float64[np.ndarray, "N 4"] | None = None
     """fx, fy, cx, cy as fractions of the width and height of the labeled images, if the format has them."""
     size: Size | None = None
@@ -72,6 +77,11 @@ class LabelFile:
     @property
     def all_maps(self) -> list[FrameMaps]:
         return [maps for maps in (self.depth, self.masks) if maps is not None]
+
+    def with_convention(self, words: str) -> "LabelFile":
+        """Reads the poses in the convention that words such as `opengl wxyz` state, and otherwise as before."""
+        stated = self.convention.with_words(words)
+        return replace(self, world_from_cam=self.convention.reread(self.world_from_cam, stated), convention=stated)
 
     def find_complete_poses(self) -> Bool[np.ndarray, " N"]:
         """Marks the poses whose frames have every kind of map that the file provides: depth, masks, or both."""

@@ -1,11 +1,12 @@
 """Decides which frame of a video each pose of a label file belongs to."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 from jaxtyping import Float64, Int64
 
 from ..errors import InputError
+from .clocks import find_ticks_per_second, may_be_counter, usual_step
 from .label_file import LabelFile
 
 MAX_INTERPOLATED_SECONDS = 0.25
@@ -31,7 +32,13 @@ class FrameMatch:
 
 
 def match_frames(
-    labels: LabelFile, video_seconds: Float64[np.ndarray, " F"], start: int | None = None, step: int | None = None
+    labels: LabelFile,
+    video_seconds: Float64[np.ndarray, " F"],
+    start: int | None = None,
+    step: int | None = None,
+    *,
+    first_timestamp: float | None = None,
+    name_numbers: Float64[np.ndarray, " F"] | None = None,
 ) -> FrameMatch:
     """Matches the frames of a video to the camera poses in a label file that another tool wrote.
 
@@ -42,11 +49,21 @@ def match_frames(
         video_seconds: The time of every frame of the video, starting at 0.
         start: The frame of the first pose, if the user gave it.
         step: The number of frames from one pose to the next, if the user gave it.
+        first_timestamp: The time of the video's first frame on the clock of the poses, if the user gave it.
+        name_numbers: The number in the name of each frame, if the video is a folder of images.
 
     Raises:
         InputError: If it is not clear which frames the poses belong to, or if fewer than two frames have labels.
     """
-    pose_seconds, notes = _place_poses(labels, video_seconds, start, step)
+    if first_timestamp is not None:
+        pose_seconds = _place_by_first_timestamp(labels, video_seconds, first_timestamp)
+        notes = []
+    elif step is None and (named_seconds := _read_shared_clock(labels, name_numbers)) is not None:
+        pose_seconds = _read_sorted_seconds(labels)
+        video_seconds = named_seconds
+        notes = [] if start is None else ["has the clock of the frames' names, so `poses_start` is not used"]
+    else:
+        pose_seconds, notes = _place_poses(labels, video_seconds, start, step)
     positions = _find_positions(pose_seconds, video_seconds)
 
     is_labeled = ~np.isnan(positions)
@@ -55,6 +72,8 @@ def match_frames(
         is_labeled = np.isin(positions, np.flatnonzero(is_complete))
         if not is_complete.all():
             notes.append(_describe_missing_maps(labels, is_complete))
+    elif num_skipped := _count_frames_in_gaps(is_labeled):
+        notes.append(_describe_gaps(labels, num_skipped, step))
 
     frames = np.flatnonzero(is_labeled)
     if len(frames) < 2:
@@ -63,6 +82,67 @@ def match_frames(
             f"least 2. {_ADVICE}"
         )
     return FrameMatch(frames=frames, positions=positions[frames], note="; ".join(notes))
+
+
+def _place_by_first_timestamp(labels: LabelFile, video_seconds: np.ndarray, first_timestamp: float) -> np.ndarray:
+    """Returns the time of each pose in the video, given the time of the video's first frame in the file's unit."""
+    if labels.seconds is None:
+        raise InputError(f"{labels.uri}: has no times, so `poses_time` cannot be used. {_ADVICE}")
+
+    pose_seconds = _read_sorted_seconds(labels) - first_timestamp / labels.ticks_per_second
+    if pose_seconds[-1] <= 0 or pose_seconds[0] >= video_seconds[-1]:
+        first, last = labels.seconds[[0, -1]] * labels.ticks_per_second
+        raise InputError(
+            f"{labels.uri}: has the times {first:.2f} to {last:.2f}, which miss a video that begins at "
+            f"{first_timestamp:.2f}. Give `poses_time` on the same clock and in the same unit."
+        )
+    return pose_seconds
+
+
+def _read_shared_clock(labels: LabelFile, name_numbers: np.ndarray | None) -> np.ndarray | None:
+    """Returns the time of each frame in seconds, if the frames are named by the clock that the poses use.
+
+    Times that begin near 0 do not count, because any two such clocks overlap. Equal counts need no clock.
+    """
+    if labels.seconds is None or name_numbers is None or len(name_numbers) == len(labels.numbers):
+        return None
+    seconds = name_numbers / find_ticks_per_second(name_numbers)
+    if may_be_counter(seconds) or seconds[0] <= np.ptp(seconds):
+        return None
+    is_covered = (seconds >= labels.seconds.min()) & (seconds <= labels.seconds.max())
+    return seconds if is_covered.any() else None
+
+
+def _count_frames_in_gaps(is_labeled: np.ndarray) -> int:
+    return int((np.diff(np.flatnonzero(is_labeled)) - 1).sum())
+
+
+def _describe_gaps(labels: LabelFile, num_skipped: int, step: int | None) -> str:
+    note = f"has poses more than {MAX_INTERPOLATED_SECONDS} s apart, so {num_skipped} frames between them are left out."
+    if step is None and labels.seconds is not None and (np.diff(labels.seconds) == 1).all():
+        return f"{note} If its times count frames instead of seconds, give `poses_step`"
+    return f"{note} To use them, save a pose for every frame, or let the recipe estimate the cameras"
+
+
+def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | None) -> LabelFile:
+    """Takes the times of a trajectory for frame numbers, if they are whole numbers that only then fit the video.
+
+    Raises InputError if they fit it neither as seconds nor as frames.
+    """
+    seconds = labels.seconds
+    if seconds is None or labels.ticks_per_second != 1 or not may_be_counter(seconds):
+        return labels
+    numbers = seconds if start is None else seconds - seconds[0]
+    if np.ptp(numbers) <= video_seconds[-1] + 1:
+        return labels
+
+    if numbers[0] < 0 or numbers[-1] > max(len(video_seconds), len(numbers)):
+        raise InputError(
+            f"{labels.uri}: has the times {seconds[0]:.0f} to {seconds[-1]:.0f}, which fit the video's "
+            f"{len(video_seconds)} frames neither as seconds nor as frame numbers. If they are milliseconds, divide "
+            f"them by 1000. {_ADVICE}"
+        )
+    return replace(labels, numbers=numbers.astype(np.int64), seconds=None)
 
 
 def _describe_missing_maps(labels: LabelFile, is_complete: np.ndarray) -> str:
@@ -85,6 +165,9 @@ def _place_poses(
     file's frame numbers are used or, if they do not fit the video's length, its timestamps. Poses after the video's end
     may be left out.
     """
+    has_pose_per_frame = start is None and abs(len(labels.numbers) - len(video_seconds)) <= 1
+    if step is None and not has_pose_per_frame:
+        labels = _read_counter(labels, video_seconds, start)
     if start is not None or step is not None:
         return _place_by_start_and_step(labels, video_seconds, start or 0, step)
 
@@ -93,21 +176,20 @@ def _place_poses(
 
     # ViPE's frame numbers may have gaps, so it is the last number that must fit the length of the video.
     frames_after_last_pose = num_frames - 1 - int(labels.numbers[-1])
-    if -1 <= frames_after_last_pose <= max(1, _usual_step(labels.numbers)):
+    if -1 <= frames_after_last_pose <= max(1, usual_step(labels.numbers)):
         notes = [] if len(labels.numbers) == num_frames else [f"{counts}; both are counted from the first frame"]
         return video_seconds[labels.numbers[labels.numbers < num_frames]], notes
 
     if labels.seconds is None:
         raise InputError(f"{labels.uri}: {counts}. {_ADVICE}")
     first, last = labels.seconds.min(), labels.seconds.max()
-    margin = (1 + _TIME_TOLERANCE) * _usual_step(video_seconds)
+    margin = (1 + _TIME_TOLERANCE) * usual_step(video_seconds)
     if first < -margin or last > video_seconds[-1] + margin:
         raise InputError(
             f"{labels.uri}: {counts}, and the poses' times from {first:.2f} to {last:.2f} s do not lie within the "
-            f"video. {_ADVICE}"
+            f"video. {_ADVICE} Or give the time of the video's first frame in `poses_time`."
         )
-    _check_time_order(labels.uri, labels.seconds)
-    return labels.seconds, []
+    return _read_sorted_seconds(labels), []
 
 
 def _place_by_start_and_step(
@@ -124,9 +206,8 @@ def _place_by_start_and_step(
         raise InputError(f"{labels.uri}: `poses_step` is {step}, expected 1 to the video's {num_frames} frames")
 
     if step is None and labels.seconds is not None:
-        _check_time_order(labels.uri, labels.seconds)
-        pose_seconds = labels.seconds - labels.seconds[0] + video_seconds[start]
-        num_late = (pose_seconds > video_seconds[-1] + _usual_step(video_seconds)).sum()
+        pose_seconds = _read_sorted_seconds(labels) - labels.seconds[0] + video_seconds[start]
+        num_late = (pose_seconds > video_seconds[-1] + usual_step(video_seconds)).sum()
     else:
         frames = start + labels.numbers * (step or 1)
         pose_seconds = video_seconds[frames[frames < num_frames]]
@@ -144,7 +225,7 @@ def _find_positions(pose_seconds: np.ndarray, video_seconds: np.ndarray) -> Floa
     if len(pose_seconds) == 0:
         return np.full(len(video_seconds), np.nan)
     positions = np.interp(video_seconds, pose_seconds, np.arange(len(pose_seconds)))
-    tolerance = _TIME_TOLERANCE * min(_usual_step(video_seconds), _usual_step(pose_seconds))
+    tolerance = _TIME_TOLERANCE * min(usual_step(video_seconds), usual_step(pose_seconds))
 
     nearest = np.rint(positions).astype(np.int64)
     has_own_pose = np.abs(pose_seconds[nearest] - video_seconds) <= tolerance
@@ -155,13 +236,11 @@ def _find_positions(pose_seconds: np.ndarray, video_seconds: np.ndarray) -> Floa
     return np.select((has_own_pose, is_within_short_step), (nearest, positions), np.nan)
 
 
-def _check_time_order(uri: str, seconds: np.ndarray) -> None:
-    backward_steps = np.flatnonzero(np.diff(seconds) < 0)
+def _read_sorted_seconds(labels: LabelFile) -> np.ndarray:
+    """Returns the times of a file that has them. Raises InputError if they go backward."""
+    assert labels.seconds is not None
+    backward_steps = np.flatnonzero(np.diff(labels.seconds) < 0)
     if len(backward_steps):
-        raise InputError(
-            f"{uri}: the time goes backward after {seconds[backward_steps[0]]:.3f} s. Sort the poses by their time."
-        )
-
-
-def _usual_step(values: np.ndarray) -> float:
-    return float(np.median(np.diff(values))) if len(values) > 1 else 0.0
+        seconds = labels.seconds[backward_steps[0]]
+        raise InputError(f"{labels.uri}: the time goes backward after {seconds:.3f} s. Sort the poses by their time.")
+    return labels.seconds

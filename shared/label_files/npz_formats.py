@@ -14,6 +14,7 @@ from ..scale import SCALE_SOURCES
 from ..video import npz_frames
 from . import image_geometry
 from .captions import clean_caption
+from .conventions import PoseConvention
 from .image_geometry import Size
 from .label_file import LabelFile, LabelFormat
 from .maps import SKY, FrameMaps, clear_unknown_depth
@@ -102,7 +103,8 @@ def open_depth_anything_3(arrays: NpzFile) -> LabelFile:
         )
     cam_from_world, intrinsics = _read_cameras(arrays, "extrinsics", "intrinsics")
     depth = _DepthArray(arrays, "depth", len(cam_from_world)) if "depth" in arrays.names else None
-    return _to_label_file(arrays, "depth_anything_3", poses.inverse(cam_from_world), intrinsics, depth)
+    labels = _to_label_file(arrays, "depth_anything_3", poses.inverse(cam_from_world), intrinsics, depth)
+    return replace(labels, convention=PoseConvention(direction="world-to-camera"))
 
 
 def open_export(arrays: NpzFile) -> LabelFile:

@@ -1,8 +1,8 @@
-"""Parses the text files that have one pose in each line: those of RealEstate10K, and TUM trajectories.
+"""Parses the text files that have one pose in each line: those of RealEstate10K, TUM and KITTI.
 
 A line of RealEstate10K has the time in microseconds, fx, fy, cx, cy as fractions of the image, two zeros, and a 3 x 4
 world-to-camera matrix. A line of TUM has the time in seconds, and the camera's position and quaternion, with the real
-part last.
+part last. A line of KITTI has only a 3 x 4 camera-to-world matrix.
 """
 
 import itertools
@@ -16,16 +16,23 @@ from jaxtyping import Float64
 from .. import tables
 from ..errors import InputError
 from ..geometry import poses
-from . import image_geometry
+from . import clocks, image_geometry
+from .conventions import PoseConvention
 from .label_file import LabelFile, LabelFormat
 
 _REALESTATE10K_COLUMNS = 19
 TUM_COLUMNS = 8
-_FORMAT_BY_COLUMNS: dict[int, LabelFormat] = {_REALESTATE10K_COLUMNS: "realestate10k", TUM_COLUMNS: "tum"}
+KITTI_COLUMNS = 12
+_FORMAT_BY_COLUMNS: dict[int, LabelFormat] = {
+    _REALESTATE10K_COLUMNS: "realestate10k",
+    TUM_COLUMNS: "tum",
+    KITTI_COLUMNS: "kitti",
+}
 _MIN_POSE_COLUMNS = 7
 """The fewest numbers that describe a pose: a position and a quaternion."""
 _SAMPLED_LINES = 12
 _MAX_QUATERNION_ERROR = 0.01
+_REAL_PART_FIRST = re.compile(r"\bq[_.]?w\W+q[_.]?x\W+q[_.]?y\W+q[_.]?z\b", re.IGNORECASE)
 _VIDEO_ADDRESS = re.compile(r"https?://\S+|\S+\.mp4")
 """The first line of a RealEstate10K file."""
 
@@ -51,7 +58,7 @@ def is_pose_text(text: str) -> bool:
 
 
 def text_format(text: str) -> LabelFormat | None:
-    """Recognizes a RealEstate10K file or a TUM trajectory by the start of its text, even if a few lines are damaged."""
+    """Recognizes the format of a pose file by the start of its text, even if a few lines are damaged."""
     if not is_pose_text(text):
         return None
     frequencies = Counter(count for count in _count_numbers_by_line(text) if count)
@@ -77,36 +84,61 @@ def is_realestate10k_text(text: str) -> bool:
 
 
 def open_text(uri: str) -> LabelFile:
-    """Reads a RealEstate10K file or a TUM trajectory. Raises InputError for any other text."""
+    """Reads a pose file of RealEstate10K, TUM or KITTI. Raises InputError for any other text."""
     rows = tables.numbers(uri, is_header=_is_title)
     label_format = _FORMAT_BY_COLUMNS.get(rows.shape[1])
     if label_format is None:
         raise InputError(
             f"{uri}: has {rows.shape[1]} numbers in a line, expected the {_REALESTATE10K_COLUMNS} of a RealEstate10K "
-            f"pose file or the {TUM_COLUMNS} of a TUM trajectory (time, x y z, qx qy qz qw)"
+            f"pose file, the {KITTI_COLUMNS} of KITTI or the {TUM_COLUMNS} of a TUM trajectory "
+            "(time, x y z, qx qy qz qw)"
         )
     is_finite = np.isfinite(rows).all(axis=1)
     if not is_finite.all():
         raise InputError(f"{uri}: pose {is_finite.argmin() + 1} of {len(rows)} has a number that is not finite")
 
     if label_format == "tum":
-        _check_quaternions(uri, rows[:, 4:])
-        poses.check_positions(uri, rows[:, 1:4])
-        seconds, world_from_cam = parse_tum(rows)
-        intrinsics = None
-    else:
-        microseconds, intrinsics, world_from_cam = parse_realestate10k(uri, rows)
-        seconds = microseconds / 1e6
-        check_fractions(uri, intrinsics)
-        image_geometry.check_plausible(uri, intrinsics)
+        return _open_tum(uri, rows)
+    if label_format == "kitti":
+        return LabelFile(uri=uri, format="kitti", world_from_cam=parse_kitti(uri, rows), numbers=np.arange(len(rows)))
+
+    microseconds, intrinsics, world_from_cam = parse_realestate10k(uri, rows)
+    check_fractions(uri, intrinsics)
+    image_geometry.check_plausible(uri, intrinsics)
     return LabelFile(
         uri=uri,
         format=label_format,
         world_from_cam=world_from_cam,
+        convention=PoseConvention(direction="world-to-camera"),
         numbers=np.arange(len(rows)),
-        seconds=seconds,
+        seconds=microseconds / 1e6,
+        ticks_per_second=1e6,
         intrinsics=intrinsics,
     )
+
+
+def _open_tum(uri: str, rows: Float64[np.ndarray, "N 8"]) -> LabelFile:
+    """Reads a TUM trajectory. Its header is believed if it puts the real part of the quaternions first."""
+    _check_quaternions(uri, rows[:, 4:])
+    poses.check_positions(uri, rows[:, 1:4])
+    timestamps, world_from_cam = parse_tum(rows)
+    ticks_per_second = clocks.find_ticks_per_second(timestamps)
+    labels = LabelFile(
+        uri=uri,
+        format="tum",
+        world_from_cam=world_from_cam,
+        convention=PoseConvention(quaternion="xyzw"),
+        numbers=np.arange(len(rows)),
+        seconds=timestamps / ticks_per_second,
+        ticks_per_second=ticks_per_second,
+    )
+    first_lines = itertools.islice(tables.lines(uri), _SAMPLED_LINES)
+    return labels.with_convention("wxyz") if any(map(_REAL_PART_FIRST.search, first_lines)) else labels
+
+
+def parse_kitti(uri: str, rows: Float64[np.ndarray, "N 12"]) -> Float64[np.ndarray, "N 4 4"]:
+    """Converts lines of a KITTI trajectory to camera-to-world matrices, which must be rigid."""
+    return poses.validate(uri, rows.reshape(-1, 3, 4))
 
 
 def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:

@@ -32,13 +32,18 @@ def find_sequences(names: Iterable[str]) -> dict[str, frame_names.Numbered]:
     return {pattern: numbered for pattern, numbered in sequences.items() if pattern}
 
 
+def read_numbers(names: Iterable[str]) -> Float64[np.ndarray, " F"]:
+    """Returns the counter or the time in the name of each image of a sequence, in ascending order."""
+    (numbered,) = find_sequences(names).values()
+    return np.array(list(numbered.values()), np.float64)
+
+
 def steps_between(names: Iterable[str]) -> Float64[np.ndarray, " S"]:
     """Derives the time between consecutive images of a sequence, in frames, from the numbers in their file names.
 
     The typical difference counts as one frame. For example, the numbers 0, 5, 10 and 20 give the steps 1, 1 and 2.
     """
-    (numbered,) = find_sequences(names).values()
-    steps = np.diff(list(numbered.values()))
+    steps = np.diff(read_numbers(names))
     if not steps.any():
         return np.ones_like(steps)
     ratios = steps / np.quantile(steps[steps > 0], 0.5, method="lower")

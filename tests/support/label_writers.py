@@ -97,6 +97,19 @@ def write_tum(path: Path, world_from_cam, seconds) -> Path:
     return path
 
 
+def write_trajectory(path: Path, world_from_cam, convention: str, header: str = "") -> Path:
+    """Writes the eight columns of TUM, with a counter as the time, in a convention such as `opengl wxyz`."""
+    matrices = np.array(world_from_cam)
+    if "opengl" in convention:
+        matrices[:, :3, 1:3] *= -1
+    if "world-to-camera" in convention:
+        matrices = np.linalg.inv(matrices)
+    x, y, z, w = Rotation.from_matrix(matrices[:, :3, :3]).as_quat().T
+    quaternions = (w, x, y, z) if "wxyz" in convention else (x, y, z, w)
+    np.savetxt(path, np.column_stack((range(len(matrices)), matrices[:, :3, 3], *quaternions)), header=header)
+    return path
+
+
 def write_mp4(path: Path, rgb, fps: float = 24) -> Path:
     """Encodes frames of even height and width with little loss."""
     with av.open(str(_with_parent(path)), "w") as container:

@@ -14,6 +14,7 @@ from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.label_files.captions import clean_caption
 from ....shared.video import Video
+from ...cameras.pose_fit import check_poses
 from ...ingest import sampling
 from ...ingest.cut import Cut, Span, build_spans, clip_size
 from ...ingest.screen import phash
@@ -21,7 +22,6 @@ from ..dataset import Facts, Field, Frame, Scene
 from . import dynamics, estimates
 from .fitting import LabelResizer
 from .flows import Fields, Flows
-from .inverted_poses import refuse_inverted
 
 _TIME_BASE = Fraction(1, 1_000_000)
 Arrays = dict[str, np.ndarray | None]
@@ -123,7 +123,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         if facts.is_estimated:
             clip = estimates.mark_imported(clip, world_from_cam[0])
         if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
-            refuse_inverted(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
+            check_poses(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
 
     flows = flows.complete(clip, static=facts.static)
     return _add_motion_labels(flows.store(clip, source), arrays, flows, scene, source)

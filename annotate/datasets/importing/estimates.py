@@ -8,8 +8,9 @@ from jaxtyping import Float32, Float64
 from ....shared import scale
 from ....shared.clip import IMPORTED, AnnotatedClip, Cameras, Depth, Instances
 from ....shared.geometry import poses
+from ....shared.label_files.conventions import PoseConvention
 from ... import provenance
-from .inverted_poses import refuse_inverted
+from ...cameras.pose_fit import check_poses
 
 
 def attach(
@@ -17,6 +18,7 @@ def attach(
     cameras: Cameras,
     *,
     origin: str,
+    convention: PoseConvention | None = None,
     z: Float32[np.ndarray, "T H W"] | None = None,
     instances: Instances | None = None,
     scale_source: scale.ScaleSource = "arbitrary",
@@ -28,17 +30,18 @@ def attach(
         clip: The frames.
         cameras: One camera per frame, in the label file's world frame. The poses are made relative to the first.
         origin: The label file, which an error names.
+        convention: How its poses were read, if the user can state another way.
         z: The depth in the unit of the poses, with 0 where it is unknown.
         instances: The sky, and the objects that may move. A later stage decides which of them do.
         scale_source: Where the unit of the poses comes from. It replaces `cameras.metric`.
         refine: Whether triangulation may correct the depth. Otherwise it only decides the depth's confidence.
 
     Raises:
-        InputError: If the poses fit the frames much better when they are inverted.
+        InputError: If the poses clearly do not fit the frames.
     """
     if instances is not None:
         clip = clip.with_(instances=replace(instances, source=cameras.source))
-    refuse_inverted(clip, cameras, origin)
+    check_poses(clip, cameras, origin, convention)
     clip = mark_imported(clip, cameras.world_from_cam[0])
 
     metric = scale_source != "arbitrary"

@@ -33,9 +33,8 @@ def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
         return poses.inverse(poses.pose(poses.rotation(rows[:, :4]), rows[:, 4:]))
 
     rows = tables.numbers(uri)
-    if rows.shape[1] == 12:
-        bottom_rows = np.broadcast_to(np.array([0.0, 0, 0, 1]), (len(rows), 1, 4))
-        return poses.validate(uri, np.concatenate((rows.reshape(-1, 3, 4), bottom_rows), axis=1))
+    if rows.shape[1] == text_formats.KITTI_COLUMNS:
+        return text_formats.parse_kitti(uri, rows)
 
     if rows.shape[1] != text_formats.TUM_COLUMNS:
         expected = "8 (TUM: time, x y z, qx qy qz qw), 12 (KITTI) or the images.txt of COLMAP"

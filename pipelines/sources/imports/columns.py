@@ -8,12 +8,12 @@ from typing import Any
 from ....shared import files, label_files, tables
 from ....shared.errors import InputError
 from ....shared.files.read_errors import blaming, left_to_worker
+from ....shared.label_files import conventions
 from .. import rows
 from ..columns import read_number
 
 _FILE_COLUMNS = ("poses", "posefile")
-_FRAME_COLUMNS = {"posesstart": ("poses_start", 0), "posesstep": ("poses_step", 1)}
-"""The field of an entry and its smallest value, by the normalized name of its column."""
+_OPTION_COLUMNS = ("posesstart", "posesstep", "posestime", "posesconvention")
 _MAX_FRAME = 2**31
 _CELLS_EXAMINED = 20
 _TEXT_SUFFIXES = (".txt", ".tum")
@@ -23,7 +23,7 @@ _normalize = functools.lru_cache(maxsize=1024)(tables.column_name)
 
 
 class PoseColumns:
-    """Reads the camera pose columns of a table of videos: `poses` or `pose_file`, `poses_start` and `poses_step`.
+    """Reads the camera pose columns of a table of videos: `poses` or `pose_file`, and options such as `poses_step`.
 
     Lists also use the name `poses` for other things, such as the skeletons of people. A column is therefore read only
     if one of its first cells may name a file with camera poses. It is then read in every row.
@@ -42,7 +42,7 @@ class PoseColumns:
         self._names_label_files: dict[str, bool] = {}
 
     def read(self, row: tables.Row) -> dict[str, Any]:
-        """Reads the path of a video's camera pose file from a table row, and the first frame and stride of its poses.
+        """Reads the path of a video's camera pose file from a table row, and the options for reading it.
 
         Returns them as fields of `Entry`, or {} if the row names no file. Raises InputError if a cell is invalid.
         """
@@ -55,9 +55,19 @@ class PoseColumns:
 
         fields: dict[str, Any] = {"label_file": self._locate(path)}
         for name in row.cells:
-            if _normalize(name) in _FRAME_COLUMNS:
-                field, minimum = _FRAME_COLUMNS[_normalize(name)]
-                fields[field] = _read_frame_count(row, name, minimum)
+            match _normalize(name):
+                case "posesstart":
+                    fields["poses_start"] = _read_frame_count(row, name, minimum=0)
+                case "posesstep":
+                    fields["poses_step"] = _read_frame_count(row, name, minimum=1)
+                case "posestime":
+                    fields["poses_time"] = read_number(row, name, "")
+                case "posesconvention":
+                    fields["poses_convention"] = _read_convention(row, name)
+
+        has_frame_option = fields.get("poses_start") is not None or fields.get("poses_step")
+        if has_frame_option and fields.get("poses_time") is not None:
+            raise InputError(f"{row.where}: gives `poses_time` beside `poses_start` or `poses_step`; leave one empty")
         return fields
 
     def find_file_column(self, row: tables.Row) -> str | None:
@@ -66,7 +76,7 @@ class PoseColumns:
 
     def was_read(self, column: str) -> bool:
         """Tells whether `read` has used a column."""
-        if _normalize(column) in _FRAME_COLUMNS:
+        if _normalize(column) in _OPTION_COLUMNS:
             return any(self._names_label_files.values())
         return self._names_label_files.get(column, False)
 
@@ -90,7 +100,7 @@ class PoseColumns:
             rows.warn_once(
                 f"{self._list_uri} {column}",
                 f"{self._list_uri}: the column {column} is not read, because it names no files of ViPE, MegaSaM, "
-                "Depth Anything 3, RealEstate10K, TUM or `worldreel export`. The recipe estimates the cameras.",
+                "Depth Anything 3, RealEstate10K, TUM, KITTI or `worldreel export`. The recipe estimates the cameras.",
             )
         return False
 
@@ -121,3 +131,11 @@ def _read_frame_count(row: tables.Row, column: str, minimum: int) -> int | None:
     if not value.is_integer() or not minimum <= value < _MAX_FRAME:
         raise InputError(f"{row.where}: {column} is {value:g}, expected a whole number of frames, at least {minimum}")
     return int(value)
+
+
+def _read_convention(row: tables.Row, column: str) -> str:
+    """Returns the cell's words in one spelling and order, so that retyping them labels no video again."""
+    try:
+        return " ".join(sorted(conventions.parse_words(str(row.cells[column])).values()))
+    except InputError as error:
+        raise InputError(f"{row.where}: column {column} {error}") from None

@@ -123,7 +123,11 @@ def test_origin_of_an_imported_metric_scale_survives_shard_encoding(scale_source
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "is_poor_fit"), [("static", False), ("lateral", True)])
 def test_constant_imported_poses_are_flagged_as_a_poor_fit_if_the_camera_moves(kind, is_poor_fit):
-    clip = labeling.label(imported(render(kind), np.tile(np.eye(4), (13, 1, 1))), until="camera_flags")
+    """The poses are exchanged after the import, which would refuse them in so clear a case."""
+    clip = imported(render(kind))
+    constant_cameras = replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (13, 1, 1)))
+
+    clip = labeling.label(clip.with_(cameras=constant_cameras), until="camera_flags")
 
     assert ("poor_fit" in clip.cameras.flags) == is_poor_fit
 

@@ -91,3 +91,60 @@ def test_unsorted_times_are_refused(tmp_path):
 def test_start_or_step_outside_the_video_is_rejected(tmp_path, columns):
     with pytest.raises(InputError, match=r"poses_start|poses_step"):
         match_frames(file_with_depth(tmp_path, range(10)), VIDEO_SECONDS, **columns)
+
+
+def file_with_times(folder, frames, timestamps):
+    return open_labels(str(writers.write_tum(folder / "a.txt", true_poses(frames), timestamps)))
+
+
+@pytest.mark.parametrize("start", [None, 0])
+@pytest.mark.parametrize(("pose_unit", "name_unit"), [(1, 1), (1e9, 1e9), (1, 1e9), (1e3, 1e6)])
+def test_frames_that_are_named_by_their_time_get_the_pose_of_that_time(tmp_path, pose_unit, name_unit, start):
+    pose_frames = np.arange(-100, 90, 0.3)
+    labels = file_with_times(tmp_path, pose_frames, (UNIX_TIME + pose_frames / FPS) * pose_unit)
+    uneven_frames = np.arange(40) * 1.2 + [0.1, 0.25] * 20
+
+    match = match_frames(labels, VIDEO_SECONDS, start, name_numbers=(UNIX_TIME + uneven_frames / FPS) * name_unit)
+
+    assert_allclose(labels.poses_at(match.positions), true_poses(uneven_frames), atol=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("names", "first_time"), [(VIDEO_SECONDS, 0), (np.arange(100.0, 140), 100), (VIDEO_SECONDS + 9, 50)]
+)
+def test_names_that_are_not_on_the_clock_of_the_poses_leave_the_start_frame_in_force(tmp_path, names, first_time):
+    labels = tum_file(tmp_path, range(8, 30), first_time - 8 / FPS)
+    assert_covers(labels, range(8, 30), start=8, name_numbers=names)
+
+
+@pytest.mark.parametrize("unit", [1, 1e9])
+def test_time_of_the_first_frame_places_poses_that_begin_before_the_video(tmp_path, unit):
+    frames = np.arange(-50, 90, 0.5)
+    labels = file_with_times(tmp_path, frames, (UNIX_TIME + frames / FPS) * unit)
+
+    assert_covers(labels, range(40), first_timestamp=UNIX_TIME * unit)
+    with pytest.raises(InputError, match="same clock"):
+        match_frames(labels, VIDEO_SECONDS, first_timestamp=0.0)
+
+
+@pytest.mark.parametrize("ticks_per_frame", [1, 1e6 / FPS, 1e9 / FPS], ids=["counter", "microseconds", "nanoseconds"])
+def test_other_units_of_time_are_recognized_even_if_a_pose_is_missing(tmp_path, ticks_per_frame):
+    frames = np.delete(np.arange(8, 30), 5)
+    assert_covers(file_with_times(tmp_path, frames, (frames - 3) * ticks_per_frame), range(8, 30), start=8)
+
+
+def test_times_that_fit_neither_as_seconds_nor_as_frames_are_named_as_the_cause(tmp_path):
+    with pytest.raises(InputError, match="milliseconds"):
+        match_frames(file_with_times(tmp_path, range(20), range(0, 660, 33)), VIDEO_SECONDS, start=0)
+
+
+def test_whole_seconds_that_fit_the_video_stay_seconds_and_their_gap_is_reported(tmp_path):
+    match = match_frames(tum_file(tmp_path, [0, 30]), VIDEO_SECONDS, start=0)
+
+    assert match.frames.tolist() == [0, 30]
+    assert "29 frames between them are left out" in match.note
+
+
+def test_kitti_trajectory_has_a_pose_for_each_frame(tmp_path):
+    np.savetxt(tmp_path / "00.txt", true_poses(range(40))[:, :3].reshape(-1, 12), "%.6e")
+    assert_covers(open_labels(str(tmp_path / "00.txt")), range(40))

@@ -1,5 +1,6 @@
 """`annotate` stores imported labels with their values, whichever way they are given."""
 
+import cv2
 import numpy as np
 import pytest
 
@@ -225,3 +226,32 @@ def test_depth_without_a_valid_value_is_reported(tmp_path):
     output = annotate(f"npz:{tmp_path}/in", tmp_path / "out")
 
     assert "a.npz: has no valid depth for frames 0 to 4" in output
+
+
+def test_stating_the_convention_that_a_refusal_names_imports_the_true_path(tmp_path):
+    truth = ground_truth()
+    label_writers.write_mp4(tmp_path / "walk.mp4", truth.rgb, FPS)
+    label_writers.write_trajectory(tmp_path / "path.txt", truth.cameras.world_from_cam, "world-to-camera")
+    (tmp_path / "list.csv").write_text("video,poses,fx\nwalk.mp4,path.txt,90\n")
+    assert "`world-to-camera opencv xyzw`" in annotate(tmp_path / "list.csv", tmp_path / "out", code=1)
+
+    (tmp_path / "list.csv").write_text("video,poses,fx,poses_convention\nwalk.mp4,path.txt,90,W2C\n")
+    annotate(tmp_path / "list.csv", tmp_path / "out")
+
+    assert_same_path_up_to_scale(only_clip(tmp_path / "out"), truth.cameras.world_from_cam)
+
+
+@pytest.mark.parametrize(("source", "first_time", "cell"), [("rgb", 1.3e9, ""), ("walk.mp4", 0, "0")])
+def test_poses_that_begin_before_the_footage_are_matched_by_their_clock(tmp_path, source, first_time, cell):
+    truth = ground_truth()
+    seconds = first_time + np.arange(-3, 5) / FPS
+    label_writers.write_tum(tmp_path / "path.txt", truth.cameras.world_from_cam[[4, 4, 4, *range(5)]], seconds)
+    label_writers.write_mp4(tmp_path / "walk.mp4", truth.rgb, FPS)
+    (tmp_path / "rgb").mkdir()
+    for time, rgb in zip(seconds[3:], truth.rgb):
+        cv2.imwrite(f"{tmp_path}/rgb/{time:.6f}.png", rgb[..., ::-1])
+    (tmp_path / "list.csv").write_text(f"video,poses,fx,poses_time\n{source},path.txt,90,{cell}\n")
+
+    annotate(tmp_path / "list.csv", tmp_path / "out")
+
+    assert_same_path_up_to_scale(only_clip(tmp_path / "out"), truth.cameras.world_from_cam)

@@ -1,8 +1,7 @@
-"""Detects imported poses that are world-to-camera instead of camera-to-world, or the reverse. It needs no depth.
+"""Tracks corners between pairs of a clip's frames, and measures how well camera poses explain them without depth.
 
-Corners are tracked between pairs of frames. A pair of poses explains a track if a static point in front of both cameras
-could have made it. The epipolar distance would not do, because a straight path and its inverse share their epipolar
-lines.
+A pair of poses explains a track if a static point in front of both cameras could have made it. The epipolar distance
+would not do, because a straight path and its inverse share their epipolar lines.
 """
 
 from dataclasses import dataclass
@@ -11,14 +10,13 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float64
 
-from ....shared import camera
-from ....shared.clip import AnnotatedClip, Cameras
-from ....shared.errors import InputError
-from ....shared.geometry import poses
+from ...shared import camera
+from ...shared.clip import AnnotatedClip, Cameras
+from ...shared.geometry import poses
 
 _LONG_SIDE_PX = 384
 """Larger frames are reduced to this size, at which the thresholds in pixels hold."""
-_FRAME_GAPS = (1, 2, 2, 4, 4, 8)
+_FRAME_GAPS = (1, 2, 2, 4, 4, 8, 12, 16)
 """How far apart the frames of each pair are. A fast camera needs short gaps, and a slow one needs long gaps."""
 _MAX_CORNERS = 200
 _MAX_ROUND_TRIP_PX = 0.5
@@ -28,18 +26,10 @@ _STILL_PX, _STILL_SHARE = 0.3, 0.2
 The camera may then be fixed, and the slightest drift of the poses could explain a passing object as a very near static
 one.
 """
-_ERROR_RATIO, _ERROR_MARGIN_PX = 3.0, 1.0
-"""A track votes against the poses, or their inverses, if their error exceeds ratio * the other's error + margin."""
-_MIN_VOTES, _MIN_VOTE_SHARE, _MIN_MAJORITY = 30, 0.25, 6.0
-"""The evidence that is needed to reject poses as inverted.
-
-The tracks that favor the inverse must reach this number, this share of all tracks, and this multiple of those that
-favor the given poses. The majority is large because a vehicle that overtakes the camera favors the inverse too.
-"""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class _CornerTracks:
+class CornerTracks:
     """The viewing rays of some corners in two frames, as unit vectors in the coordinates of each frame's camera."""
 
     first: int
@@ -49,34 +39,18 @@ class _CornerTracks:
     focal_px: float
 
     @property
+    def motion_px(self) -> Float64[np.ndarray, " N"]:
+        return self.focal_px * np.linalg.norm(self.second_rays - self.first_rays, axis=-1)
+
+    @property
     def shows_camera_motion(self) -> bool:
-        moved_px = self.focal_px * np.linalg.norm(self.second_rays - self.first_rays, axis=-1)
-        return bool(np.count_nonzero(moved_px < _STILL_PX) < _STILL_SHARE * len(moved_px))
+        return bool(np.count_nonzero(self.motion_px < _STILL_PX) < _STILL_SHARE * len(self.first_rays))
 
 
-def refuse_inverted(clip: AnnotatedClip, cameras: Cameras, origin: str) -> None:
-    """Raises InputError if imported camera poses seem inverted (world-to-camera mixed up with camera-to-world).
-
-    Tracked corners vote on whether the poses or their inverses explain the frames better. The poses must still be in
-    the world frame of their file `origin`, because their inverses depend on that frame.
-    """
-    pairs = [_track_corners(clip, cameras, first, second) for first, second in _choose_pairs(len(clip.rgb))]
-    pairs = [tracks for tracks in pairs if tracks.shows_camera_motion]
-    if not pairs:
-        return
-
-    inverses = poses.inverse(cameras.world_from_cam)
-    errors_px = np.concatenate([_measure_errors(tracks, cameras.world_from_cam) for tracks in pairs])
-    inverted_errors_px = np.concatenate([_measure_errors(tracks, inverses) for tracks in pairs])
-
-    for_inverse = np.count_nonzero(errors_px > _ERROR_RATIO * inverted_errors_px + _ERROR_MARGIN_PX)
-    for_given = np.count_nonzero(inverted_errors_px > _ERROR_RATIO * errors_px + _ERROR_MARGIN_PX)
-    if for_inverse >= max(_MIN_VOTES, _MIN_VOTE_SHARE * len(errors_px), _MIN_MAJORITY * for_given):
-        raise InputError(
-            f"{origin}: the poses seem to be inverted. In frames {clip.frames[0]} to {clip.frames[-1]}, {for_inverse} "
-            f"tracked points fit the inverted poses much better, and {for_given} fit the given ones much better. "
-            "Check whether the file's format expects camera-to-world or world-to-camera poses, and write it again."
-        )
+def track_moving_pairs(clip: AnnotatedClip, cameras: Cameras) -> list[CornerTracks]:
+    """Tracks corners in pairs of frames, and returns the pairs in which the camera clearly moves."""
+    pairs = (_track_corners(clip, cameras, first, second) for first, second in _choose_pairs(len(clip.rgb)))
+    return [tracks for tracks in pairs if tracks.shows_camera_motion]
 
 
 def _choose_pairs(num_frames: int) -> list[tuple[int, int]]:
@@ -89,7 +63,7 @@ def _choose_pairs(num_frames: int) -> list[tuple[int, int]]:
     return sorted(pairs)
 
 
-def _track_corners(clip: AnnotatedClip, cameras: Cameras, first: int, second: int) -> _CornerTracks:
+def _track_corners(clip: AnnotatedClip, cameras: Cameras, first: int, second: int) -> CornerTracks:
     """Tracks the corners of the background with Lucas-Kanade, and keeps those that can be tracked back."""
     reduction = min(1.0, _LONG_SIDE_PX / max(clip.shape[1:]))
     height, width = (round(side * reduction) for side in clip.shape[1:])
@@ -110,7 +84,7 @@ def _track_corners(clip: AnnotatedClip, cameras: Cameras, first: int, second: in
         start, end = (uv.reshape(-1, 2)[is_reliable].astype(np.float64) for uv in (corners, moved))
 
     intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], (height, width))
-    return _CornerTracks(
+    return CornerTracks(
         first=first,
         second=second,
         first_rays=_normalize(camera.rays(start + camera.CENTER, intrinsics[first])),
@@ -131,7 +105,7 @@ def _find_background(clip: AnnotatedClip, frame: int) -> Bool[np.ndarray, "H W"]
     return background
 
 
-def _measure_errors(tracks: _CornerTracks, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, " N"]:
+def measure_errors(tracks: CornerTracks, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, " N"]:
     """Measures how well camera poses explain corners that were tracked between two frames, without knowing their depth.
 
     Returns each corner's reprojection error in pixels, at the positive depth that minimizes it.
