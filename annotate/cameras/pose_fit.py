@@ -122,5 +122,5 @@ def _advise_stating(conventions: list[PoseConvention]) -> str:
     advice = f"Name the file in a list of videos, and set its column `poses_convention` to `{best}`."
     if others:
         alternatives = " or ".join(f"`{other}`" for other in others)
-        advice += f" These frames cannot tell that from {alternatives}, so check what your tool writes."
-    return advice
+        advice += f" These frames cannot tell that from {alternatives}."
+    return f"{advice} If your tool does not write that, check the focal length."

@@ -152,7 +152,7 @@ def classify_text(text: str, uri: str) -> tuple[str, str]:
     rows.warn_once(
         f"{uri.rpartition('/')[0]} poses",
         f"{uri}: holds camera poses, but not in the format of RealEstate10K, so such files are not used. To import a "
-        "TUM trajectory, write a list of videos with the columns `poses` and `fx`.",
+        "TUM or KITTI trajectory, write a list of videos with the columns `poses` and `fx`.",
     )
     return "", ""
 

@@ -3,8 +3,8 @@
 import numpy as np
 from jaxtyping import Float64
 
-_MIN_STEP_SECONDS = 0.0009
-"""Poses are assumed to come at no more than about 1 kHz."""
+_MIN_STEP_SECONDS = 0.0039
+"""Poses are assumed to come at no more than about 250 Hz, unless they have Unix times."""
 _UNIX_SECONDS = (1e9, 3e9)
 """The Unix times of the years 2001 to 2065."""
 
@@ -25,6 +25,8 @@ def find_ticks_per_second(timestamps: Float64[np.ndarray, " N"]) -> float:
 
 def may_be_counter(timestamps: Float64[np.ndarray, " N"]) -> bool:
     """Tells whether timestamps are ascending whole numbers, which some tools use to count frames."""
+    if _UNIX_SECONDS[0] <= timestamps[0] <= _UNIX_SECONDS[1]:
+        return False
     return bool((timestamps % 1 == 0).all() and (np.diff(timestamps) > 0).all())
 
 

@@ -13,6 +13,8 @@ MAX_INTERPOLATED_SECONDS = 0.25
 """The longest step between two poses within which frames get an interpolated pose."""
 _TIME_TOLERANCE = 0.1
 """Times that differ by less than this share of a step are the same, because files round their times."""
+_MAX_NAMED_FPS = 250
+"""Names that would mean a higher rate are in another unit, such as the ticks of a video file."""
 _ADVICE = (
     "In a list of videos, give the frame of the first pose in the column `poses_start`, and the number of frames from "
     "one pose to the next in `poses_step`."
@@ -55,10 +57,13 @@ def match_frames(
     Raises:
         InputError: If it is not clear which frames the poses belong to, or if fewer than two frames have labels.
     """
+    named_seconds = _read_named_seconds(name_numbers)
     if first_timestamp is not None:
+        if named_seconds is not None:  # the rate of a folder is only assumed
+            video_seconds = named_seconds - named_seconds[0]
         pose_seconds = _place_by_first_timestamp(labels, video_seconds, first_timestamp)
         notes = []
-    elif step is None and (named_seconds := _read_shared_clock(labels, name_numbers)) is not None:
+    elif step is None and named_seconds is not None and _shares_clock(labels, named_seconds):
         pose_seconds = _read_sorted_seconds(labels)
         video_seconds = named_seconds
         notes = [] if start is None else ["has the clock of the frames' names, so `poses_start` is not used"]
@@ -99,18 +104,25 @@ def _place_by_first_timestamp(labels: LabelFile, video_seconds: np.ndarray, firs
     return pose_seconds
 
 
-def _read_shared_clock(labels: LabelFile, name_numbers: np.ndarray | None) -> np.ndarray | None:
-    """Returns the time of each frame in seconds, if the frames are named by the clock that the poses use.
+def _read_named_seconds(name_numbers: np.ndarray | None) -> np.ndarray | None:
+    """Returns the time of each frame in seconds, if the frames are named by their time."""
+    if name_numbers is None:
+        return None
+    seconds = name_numbers / find_ticks_per_second(name_numbers)
+    return None if may_be_counter(seconds) or usual_step(seconds) < 1 / _MAX_NAMED_FPS else seconds
+
+
+def _shares_clock(labels: LabelFile, seconds: np.ndarray) -> bool:
+    """Tells whether the times in the frames' names are on the clock that the poses use.
 
     Times that begin near 0 do not count, because any two such clocks overlap. Equal counts need no clock.
     """
-    if labels.seconds is None or name_numbers is None or len(name_numbers) == len(labels.numbers):
-        return None
-    seconds = name_numbers / find_ticks_per_second(name_numbers)
-    if may_be_counter(seconds) or seconds[0] <= np.ptp(seconds):
-        return None
+    if labels.seconds is None or len(seconds) == len(labels.numbers):
+        return False
+    if min(seconds[0], labels.seconds[0]) <= np.ptp(seconds):
+        return False
     is_covered = (seconds >= labels.seconds.min()) & (seconds <= labels.seconds.max())
-    return seconds if is_covered.any() else None
+    return bool(is_covered.any())
 
 
 def _count_frames_in_gaps(is_labeled: np.ndarray) -> int:
@@ -120,7 +132,7 @@ def _count_frames_in_gaps(is_labeled: np.ndarray) -> int:
 def _describe_gaps(labels: LabelFile, num_skipped: int, step: int | None) -> str:
     note = f"has poses more than {MAX_INTERPOLATED_SECONDS} s apart, so {num_skipped} frames between them are left out."
     if step is None and labels.seconds is not None and (np.diff(labels.seconds) == 1).all():
-        return f"{note} If its times count frames instead of seconds, give `poses_step`"
+        return f"{note} If its times count frames instead of seconds, match them with `poses_start` and `poses_step`"
     return f"{note} To use them, save a pose for every frame, or let the recipe estimate the cameras"
 
 
@@ -136,6 +148,14 @@ def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | Non
     if np.ptp(numbers) <= video_seconds[-1] + 1:
         return labels
 
+    # With about one pose for each frame, a counter only serves to show which pose is missing.
+    if start is None and abs(len(numbers) - len(video_seconds)) <= 1:
+        if np.ptp(numbers) != len(video_seconds) - 1:
+            return labels
+        numbers = numbers - numbers[0]
+
+    if numbers[0] == 1 and numbers[-1] == len(video_seconds):  # the tool counts from 1
+        numbers = numbers - 1
     if numbers[0] < 0 or numbers[-1] > max(len(video_seconds), len(numbers)):
         raise InputError(
             f"{labels.uri}: has the times {seconds[0]:.0f} to {seconds[-1]:.0f}, which fit the video's "
@@ -165,8 +185,7 @@ def _place_poses(
     file's frame numbers are used or, if they do not fit the video's length, its timestamps. Poses after the video's end
     may be left out.
     """
-    has_pose_per_frame = start is None and abs(len(labels.numbers) - len(video_seconds)) <= 1
-    if step is None and not has_pose_per_frame:
+    if step is None:
         labels = _read_counter(labels, video_seconds, start)
     if start is not None or step is not None:
         return _place_by_start_and_step(labels, video_seconds, start or 0, step)

@@ -132,8 +132,12 @@ def _open_tum(uri: str, rows: Float64[np.ndarray, "N 8"]) -> LabelFile:
         seconds=timestamps / ticks_per_second,
         ticks_per_second=ticks_per_second,
     )
-    first_lines = itertools.islice(tables.lines(uri), _SAMPLED_LINES)
-    return labels.with_convention("wxyz") if any(map(_REAL_PART_FIRST.search, first_lines)) else labels
+    return labels.with_convention("wxyz") if has_real_part_first(uri) else labels
+
+
+def has_real_part_first(uri: str) -> bool:
+    """Tells whether the header of a trajectory names the parts of its quaternions in the order qw qx qy qz."""
+    return any(map(_REAL_PART_FIRST.search, itertools.islice(tables.lines(uri), _SAMPLED_LINES)))
 
 
 def parse_kitti(uri: str, rows: Float64[np.ndarray, "N 12"]) -> Float64[np.ndarray, "N 4 4"]:

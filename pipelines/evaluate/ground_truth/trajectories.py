@@ -39,5 +39,7 @@ def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
     if rows.shape[1] != text_formats.TUM_COLUMNS:
         expected = "8 (TUM: time, x y z, qx qy qz qw), 12 (KITTI) or the images.txt of COLMAP"
         raise InputError(f"{uri}: lines of {rows.shape[1]} numbers, expected {expected}")
+    if text_formats.has_real_part_first(uri):
+        rows[:, 4:] = np.roll(rows[:, 4:], -1, axis=1)
     _, world_from_cam = text_formats.parse_tum(rows)
     return world_from_cam

@@ -10,6 +10,7 @@ from scipy.spatial.transform import Rotation
 from tests.support import scene
 from tests.support.label_writers import write_trajectory
 from worldreel.annotate.cameras.pose_fit import check_poses
+from worldreel.pipelines.evaluate.ground_truth import trajectories
 from worldreel.shared.errors import InputError
 from worldreel.shared.label_files import open_labels
 
@@ -76,3 +77,8 @@ def test_poses_that_fit_in_no_convention_are_refused_unless_the_camera_is_fixed(
 @pytest.mark.parametrize(("degrees", "first_frame"), [(0.4, 0), (20, 8)], ids=["jitter", "lost near the end"])
 def test_poses_that_are_only_slightly_or_partly_wrong_are_left_to_curation(degrees, first_frame):
     check(shaken(degrees, first_frame))
+
+
+def test_evaluation_believes_the_header_of_a_trajectory_too(tmp_path):
+    path = write_trajectory(tmp_path / "path.txt", true_poses(), "wxyz", header="time x y z qw qx qy qz")
+    np.testing.assert_allclose(trajectories.read(str(path)), true_poses(), atol=1e-9)

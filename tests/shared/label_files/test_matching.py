@@ -148,3 +148,54 @@ def test_whole_seconds_that_fit_the_video_stay_seconds_and_their_gap_is_reported
 def test_kitti_trajectory_has_a_pose_for_each_frame(tmp_path):
     np.savetxt(tmp_path / "00.txt", true_poses(range(40))[:, :3].reshape(-1, 12), "%.6e")
     assert_covers(open_labels(str(tmp_path / "00.txt")), range(40))
+
+
+def test_counter_is_not_taken_for_the_clock_of_the_names(tmp_path):
+    assert_covers(file_with_times(tmp_path, range(39), range(39)), range(39), name_numbers=VIDEO_SECONDS + 10)
+
+
+def test_start_frame_stays_in_force_if_the_times_of_the_poses_begin_at_zero(tmp_path):
+    assert_covers(tum_file(tmp_path, range(90)), range(40), start=0, name_numbers=VIDEO_SECONDS + 2)
+
+
+def test_step_overrides_the_clock_of_the_names(tmp_path):
+    labels = tum_file(tmp_path, range(0, 40, 2), UNIX_TIME + 0.5)
+    assert_covers(labels, range(39), step=2, name_numbers=VIDEO_SECONDS + UNIX_TIME)
+
+
+@pytest.mark.parametrize(
+    ("names", "frame_step"),
+    [(UNIX_TIME + VIDEO_SECONDS * 2, 2), (np.arange(40.0) * 2, 1), (np.arange(40.0) * 3003, 1)],
+    ids=["times", "counter", "ticks of a video"],
+)
+def test_times_in_the_names_replace_the_assumed_rate_after_the_first_frame(tmp_path, names, frame_step):
+    match = match_frames(tum_file(tmp_path, range(100)), VIDEO_SECONDS, first_timestamp=10 / FPS, name_numbers=names)
+    assert_allclose(match.positions, 10 + np.arange(40) * frame_step)
+
+
+def test_whole_unix_seconds_are_no_counter_even_if_they_outlast_the_video(tmp_path):
+    assert_covers(tum_file(tmp_path, range(0, 300, FPS), UNIX_TIME), [0, 30], start=0)
+
+
+def test_counter_from_one_to_the_number_of_frames_begins_at_the_first_frame(tmp_path):
+    frames = np.delete(np.arange(40), [5, 6, 7])
+    assert_covers(file_with_times(tmp_path, frames, frames + 1), range(40))
+
+
+def test_time_of_the_first_frame_is_in_microseconds_for_realestate10k(tmp_path):
+    frames = np.arange(-10, 50)
+    path = writers.write_realestate10k(tmp_path / "a.txt", true_poses(frames), (8, 8, 4, 4), (8, 8), 5 + frames / FPS)
+    assert_covers(open_labels(str(path)).with_convention("w2c"), range(40), first_timestamp=5e6)
+
+
+def test_stating_the_direction_of_depth_anything_3_changes_nothing(tmp_path):
+    assert_covers(file_with_depth(tmp_path, range(40)).with_convention("w2c"), range(40))
+
+
+def test_counter_shows_which_single_pose_is_missing(tmp_path):
+    frames = np.delete(np.arange(40), 5)
+    assert_covers(file_with_times(tmp_path, frames, frames), range(40))
+
+
+def test_microseconds_of_keyframes_are_not_taken_for_nanoseconds(tmp_path):
+    assert_covers(file_with_times(tmp_path, [0, 30], [0, 1e6]), [0, 30])

@@ -196,3 +196,9 @@ def test_checking_many_label_files_in_a_bucket_needs_no_request_per_file(bucket,
 
     assert present[0] not in (stamps.ABSENT, stamps.UNREACHABLE)
     assert {*present[1:], *absent} == {stamps.ABSENT}
+
+
+def test_poses_time_beside_a_start_of_zero_fails_its_row(tmp_path):
+    listing = listing_of_table(tmp_path, "video,poses,poses_start,poses_time\na.mp4,a.txt,0,5\nb.mp4,b.txt,,5\n")
+
+    assert [(entry.file_name, entry.poses_time) for entry in listing] == [("b.mp4", 5)]
