@@ -13,8 +13,6 @@ MAX_INTERPOLATED_SECONDS = 0.25
 """The longest step between two poses within which frames get an interpolated pose."""
 _TIME_TOLERANCE = 0.1
 """Times that differ by less than this share of a step are the same, because files round their times."""
-_MAX_NAMED_FPS = 250
-"""Names that would mean a higher rate are in another unit, such as the ticks of a video file."""
 _ADVICE = (
     "In a list of videos, give the frame of the first pose in the column `poses_start`, and the number of frames from "
     "one pose to the next in `poses_step`."
@@ -57,13 +55,13 @@ def match_frames(
     Raises:
         InputError: If it is not clear which frames the poses belong to, or if fewer than two frames have labels.
     """
-    named_seconds = _read_named_seconds(name_numbers)
+    named_seconds = _read_named_seconds(labels, name_numbers)
     if first_timestamp is not None:
         if named_seconds is not None:  # the rate of a folder is only assumed
             video_seconds = named_seconds - named_seconds[0]
         pose_seconds = _place_by_first_timestamp(labels, video_seconds, first_timestamp)
         notes = []
-    elif step is None and named_seconds is not None and _shares_clock(labels, named_seconds):
+    elif step is None and named_seconds is not None and _shares_clock(labels, named_seconds, start):
         pose_seconds = _read_sorted_seconds(labels)
         video_seconds = named_seconds
         notes = [] if start is None else ["has the clock of the frames' names, so `poses_start` is not used"]
@@ -104,23 +102,26 @@ def _place_by_first_timestamp(labels: LabelFile, video_seconds: np.ndarray, firs
     return pose_seconds
 
 
-def _read_named_seconds(name_numbers: np.ndarray | None) -> np.ndarray | None:
+def _read_named_seconds(labels: LabelFile, name_numbers: np.ndarray | None) -> np.ndarray | None:
     """Returns the time of each frame in seconds, if the frames are named by their time."""
     if name_numbers is None:
         return None
-    seconds = name_numbers / find_ticks_per_second(name_numbers)
-    return None if may_be_counter(seconds) or usual_step(seconds) < 1 / _MAX_NAMED_FPS else seconds
+    ticks = find_ticks_per_second(name_numbers)
+    if ticks == 1e6 and labels.ticks_per_second != ticks and name_numbers[0] <= np.ptp(name_numbers):
+        return None  # the ticks of a video file look like microseconds
+    seconds = name_numbers / ticks
+    return None if may_be_counter(seconds) else seconds
 
 
-def _shares_clock(labels: LabelFile, seconds: np.ndarray) -> bool:
+def _shares_clock(labels: LabelFile, seconds: np.ndarray, start: int | None) -> bool:
     """Tells whether the times in the frames' names are on the clock that the poses use.
 
-    Times that begin near 0 do not count, because any two such clocks overlap. Equal counts need no clock.
+    Times that begin near 0 must agree exactly, because any two such clocks overlap. Equal counts need no clock.
     """
     if labels.seconds is None or len(seconds) == len(labels.numbers):
         return False
     if min(seconds[0], labels.seconds[0]) <= np.ptp(seconds):
-        return False
+        return start is None and bool(np.isin(labels.seconds, seconds).all())
     is_covered = (seconds >= labels.seconds.min()) & (seconds <= labels.seconds.max())
     return bool(is_covered.any())
 
@@ -185,10 +186,14 @@ def _place_poses(
     file's frame numbers are used or, if they do not fit the video's length, its timestamps. Poses after the video's end
     may be left out.
     """
+    had_times = labels.seconds is not None
     if step is None:
         labels = _read_counter(labels, video_seconds, start)
     if start is not None or step is not None:
-        return _place_by_start_and_step(labels, video_seconds, start or 0, step)
+        pose_seconds, notes = _place_by_start_and_step(labels, video_seconds, start or 0, step)
+        if had_times and labels.seconds is None:
+            notes.append("has times that are read as frame numbers. If they are seconds, use `poses_time` instead")
+        return pose_seconds, notes
 
     num_frames = len(video_seconds)
     counts = f"has {len(labels.numbers)} poses, but the video has {num_frames} frames"

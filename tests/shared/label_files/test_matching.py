@@ -199,3 +199,19 @@ def test_counter_shows_which_single_pose_is_missing(tmp_path):
 
 def test_microseconds_of_keyframes_are_not_taken_for_nanoseconds(tmp_path):
     assert_covers(file_with_times(tmp_path, [0, 30], [0, 1e6]), [0, 30])
+
+
+def test_reading_whole_seconds_as_a_counter_is_noted_and_can_be_overridden(tmp_path):
+    labels = tum_file(tmp_path, range(0, 300, FPS))
+
+    assert "`poses_time`" in match_frames(labels, VIDEO_SECONDS, start=0).note
+    assert_covers(labels, [0, 30], first_timestamp=0.0)
+
+
+def test_ticks_of_a_slow_video_in_the_names_are_not_taken_for_microseconds(tmp_path):
+    assert_covers(tum_file(tmp_path, range(90)), range(40), first_timestamp=0.0, name_numbers=np.arange(40.0) * 6000)
+
+
+def test_poses_with_exactly_the_times_of_the_names_are_matched_by_them_even_near_zero(tmp_path):
+    names = np.arange(40) * 2e7
+    assert_covers(file_with_times(tmp_path, range(0, 40, 2), names[::2]), range(39), name_numbers=names)
