@@ -137,6 +137,18 @@ def test_at_most_one_of_several_simultaneous_writers_gets_the_lock(
     start = threading.Barrier(3)
     finish = threading.Barrier(4)
     holders = list[int]()
+    list_locks = lock._list_locks
+    listing_threads = set()
+
+    def list_together(place: str):
+        """Makes the writers in a bucket meet, however fast the server is."""
+        if threading.get_ident() not in listing_threads:
+            listing_threads.add(threading.get_ident())
+            start.wait(60)
+        return list_locks(place)
+
+    if "://" in folder:
+        monkeypatch.setattr(lock, "_list_locks", list_together)
 
     def write() -> None:
         start.wait()
