@@ -96,9 +96,9 @@ def copy_clips(target: Output, kind: Kind, key: str, rows: list[IndexRow]) -> di
     fingerprint = config.digest(repr(rows))
     name = f"{rows[0]['shard'].partition('.')[0]}.{fingerprint[:8]}"
     items = ((row["clip_id"], shards.read_members(target.uri("shards"), row), row) for row in rows)
-    target.reserve(current.files_of(name))
-    shards.write_shard(target.uri("shards"), name, items, names=PUBLISHED_NAMES if kind is kinds.PUBLICATION else {})
-    return {f"shards/{name}": current.result_of(name, fingerprint, facts=target.results[key].facts)}
+    member_names = PUBLISHED_NAMES if kind is kinds.PUBLICATION else {}
+    result = shards.add_shard(target, name, items, fingerprint, names=member_names)
+    return {f"shards/{name}": replace(result, facts=target.results[key].facts)}
 
 
 def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_passes: bool) -> None:

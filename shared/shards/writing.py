@@ -56,15 +56,20 @@ def write_shard(
 
 
 def add_shard(
-    target: Output, name: str, items: Iterable[tuple[str, Members, ColumnValues]], fingerprint: str
+    target: Output,
+    name: str,
+    items: Iterable[tuple[str, Members, ColumnValues]],
+    fingerprint: str,
+    *,
+    names: Mapping[str, str] = MappingProxyType({}),
 ) -> RecordEntry:
     """Writes a new shard into a dataset folder. Readers ignore it until the result is passed to `target.commit`.
 
     `fingerprint` is a hash of the shard's inputs. Include its first characters in `name`: finished shards are never
-    overwritten, so new content needs a new name.
+    overwritten, so new content needs a new name. For `items` and `names`, see `write_shard`.
     """
     target.reserve(current.files_of(name))
-    write_shard(target.uri("shards"), name, items)
+    write_shard(target.uri("shards"), name, items, names=names)
     return current.result_of(name, fingerprint)
 
 

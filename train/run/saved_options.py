@@ -1,7 +1,6 @@
 """Reads the options that an existing run has saved. They apply wherever a later command sets no other value."""
 
 import logging
-import os
 from contextlib import suppress
 
 from ...shared import config, output
@@ -10,6 +9,7 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.output import kinds
+from ...shared.process import messages
 from ..config import TrainRecipe
 
 log = logging.getLogger(__name__)
@@ -47,5 +47,5 @@ def fill(recipe: TrainRecipe, run_folder: str) -> TrainRecipe:
 
 
 def log_on_first_rank(sentence: str) -> None:
-    if os.environ.get("RANK", "0") == "0":
+    if messages.is_first_rank():
         log.info(sentence)

@@ -73,9 +73,12 @@ class PublishedClips:
 
     def _read_shard(self, tar: str) -> list[IndexRow]:
         """Lists the clips of a published shard, from the tar itself if its index is missing or may be ignored."""
-        if _has_index_file(tar):
-            with suppress(InputError) if self._redo else nullcontext():
-                return shards.read_stored_index(tar, deletion.COLUMNS).to_pylist()
+        try:
+            return shards.read_stored_index(tar, deletion.COLUMNS).to_pylist()
+        except InputError:
+            if not self._redo and _has_index_file(tar):
+                raise
+
         try:
             return lone_tars.rebuild_index(tar).to_pylist()
         except InputError:
