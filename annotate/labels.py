@@ -9,6 +9,7 @@ from jaxtyping import Bool, Float32
 
 from ..shared.clip import (
     IMPORTED,
+    REFINED,
     AnnotatedClip,
     Cameras,
     Clip,
@@ -30,6 +31,15 @@ class Attached:
     """The region's mask on a coarse grid, the same for all frames; None if there is no such region."""
     is_certain: bool = False
     """False if the region may instead be the background of a fixed camera that films a train or a turntable."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class RawCameras:
+    """The cameras of another tool, in any world frame, before they are compared with the video."""
+
+    cameras: Cameras
+    refine: bool
+    """Whether bundle adjustment may change them."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -85,6 +95,7 @@ class Labels:
     raw_depth: RawDepth | None = None
     instances: Instances | None = None
     attached: Attached | None = None
+    raw_cameras: RawCameras | None = None
     cameras: Cameras | None = None
     camera_flags: tuple[str, ...] | None = None
     dynamic: Dynamic | None = None
@@ -158,6 +169,7 @@ LABELS = {
     "raw_depth": LabelSpec(("raw_depth",), is_stored=False),
     "instances": LabelSpec(("instances",), is_stored=False),
     "attached": LabelSpec((), is_stored=False),
+    "raw_cameras": LabelSpec((), is_stored=False),
     "cameras": LabelSpec(("cameras",)),
     "camera_flags": LabelSpec(("cameras",)),
     "dynamic": LabelSpec(("motion",)),
@@ -184,11 +196,17 @@ class Inputs(AnnotatedClip):
     """The input of a labeling stage: a clip with the labels that the stage asked for, and those from its dataset."""
 
     attached: Attached | None = None
+    raw_cameras: RawCameras | None = None
     raw_scene_flow: RawSceneFlow | None = None
 
     @classmethod
     def from_labels(cls, clip: Clip, labels: Labels) -> "Inputs":
-        return cls(**vars(compose(clip, labels)), attached=labels.attached, raw_scene_flow=labels.raw_scene_flow)
+        return cls(
+            **vars(compose(clip, labels)),
+            attached=labels.attached,
+            raw_cameras=labels.raw_cameras,
+            raw_scene_flow=labels.raw_scene_flow,
+        )
 
 
 def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
@@ -230,7 +248,7 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
     """Returns the labels that a clip already has from its dataset or from imported files, before any stage runs.
 
     Incomplete labels become inputs for the stages that complete them: depth that was imported or has no cameras becomes
-    `raw_depth`, and scene flow with gaps becomes `raw_scene_flow`.
+    `raw_depth`, cameras to refine become `raw_cameras`, and scene flow with gaps becomes `raw_scene_flow`.
     """
     labels = Labels.from_clip(clip)
     if IMPORTED in clip.scores:
@@ -259,6 +277,8 @@ def _mark_as_unchecked(imported: Labels) -> Labels:
     """
     # Cameras without flags are tested for degenerate motion.
     labels = replace(imported, camera_flags=None)
+    if REFINED in imported.scores and imported.cameras is not None:
+        labels = replace(labels, cameras=None, raw_cameras=RawCameras(cameras=imported.cameras, refine=True))
     depth = imported.depth
     if depth is None:
         return labels
@@ -277,6 +297,8 @@ def list_present(labels: Labels) -> set[str]:
     names = LABELS.keys() & labels.by_name()
     if labels.key_flow is None:
         names.discard("flow")
+    if "cameras" in names:
+        names.add("raw_cameras")
     if "depth" in names:
         names.add("raw_depth")
     if "dynamic" in names or has_measured_geometry(labels):

@@ -7,8 +7,8 @@ from typing import Any
 from ..shared.config import Config, digest
 from ..shared.errors import InputError
 from .annotator import Annotator
-from .cameras.attached_stage import ATTACHED
 from .cameras.flags import FLAGS
+from .cameras.stages import ATTACHED, GIVEN_CAMERAS
 from .depth.stage import ALIGNMENT
 from .labels import LABELS
 from .stage import Stage
@@ -23,6 +23,8 @@ def of_recipe(recipe: Config) -> "Plan":
     Raises InputError if a required label has no source, a label or score has two, or the stages form a cycle.
     """
     recipe_stages = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
+    if any("raw_cameras" in stage.provides for stage in recipe_stages):
+        recipe_stages.append(GIVEN_CAMERAS)
     return Plan.from_stages([*recipe_stages, *FIXED_STAGES])
 
 
@@ -47,6 +49,11 @@ class Plan:
         """
         provided = {label for other in self.stages if not other.is_fallback for label in other.provides}
         return (*stage.provides, *(label for label in stage.offers if label not in provided))
+
+    @property
+    def can_refine_cameras(self) -> bool:
+        """Whether a stage refines given cameras. None does if a plug-in estimates the cameras."""
+        return any("raw_cameras" in (*stage.requires, *stage.uses) for stage in self.stages)
 
     def before(self, stage: Stage) -> tuple[Stage, ...]:
         return self.stages[: self.stages.index(stage)]
@@ -79,6 +86,8 @@ class Plan:
 
     def replaced_by(self, label_names: Collection[str]) -> tuple[str, ...]:
         """Returns the names of the stages that can be skipped if every clip already comes with the named labels."""
+        if "cameras" in label_names:
+            label_names = (*label_names, "raw_cameras")
         names = [stage.name for stage in self.stages if set(stage.provides).issubset(label_names)]
 
         # Without a detector, there is no stage `instances`. The name then stands for the use of SAM by another stage.

@@ -33,7 +33,7 @@ from .corpus.ranking import Corpus
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import EvaluationSets, ScoreSample, Summary
-from .verdicts import clip_lists, quality, removed_duplicates, reviews, rules, unjudged
+from .verdicts import clip_lists, jitter, quality, removed_duplicates, reviews, rules, unjudged
 from .verdicts.rules import FAIL, JUDGED, JudgedTable
 
 BATCH = 50_000
@@ -160,6 +160,7 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
         *((*stored.COLUMNS, SCORE + "bitrate") if recipe.duplicates else ()),
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
         *rules.columns(recipe),
+        *jitter.COLUMNS,
         *quality.COLUMNS,
         *unjudged.COLUMNS,
         *scale.COLUMNS,

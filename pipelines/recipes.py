@@ -112,9 +112,15 @@ class AnnotateRecipe(Config):
     def plan(self) -> Plan:
         return of_recipe(self)
 
+    @property
+    def refines_imported_cameras(self) -> bool:
+        return isinstance(self.source, ImportOptions | SpatialVID) and self.source.refine_cameras
+
     @model_validator(mode="after")
     def _has_a_plan(self) -> "AnnotateRecipe":
-        of_recipe(self)
+        plan = of_recipe(self)
+        if self.refines_imported_cameras and not plan.can_refine_cameras:
+            raise InputError("source.refine_cameras needs worldreel's own solver. Add `--set cameras.kind=flow_ba`.")
         return self
 
 

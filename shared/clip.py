@@ -23,6 +23,8 @@ KEY_STRIDE = 4
 
 The `key_` labels belong to frames 0, 4, ..., which are the last frames of the video VAE's causal groups.
 """
+REFINED = "has_refined_cameras"
+"""The score that marks imported cameras which bundle adjustment was allowed to change."""
 IMPORTED = "has_imported_cameras"
 """The score that marks a clip whose cameras another tool has estimated. Its depth and masks may be imported too."""
 

@@ -132,11 +132,37 @@ class State:
         """The longest focal length over the shortest."""
         return float((self.log_focal.max() - self.log_focal.min()).exp())
 
+    @property
+    def centers(self) -> Float[Tensor, "K 3"]:
+        """The positions of the cameras in the world."""
+        return -(self.rotation.mT @ self.translation[..., None])[..., 0]
+
     def cam_from_world(self) -> Float[Tensor, "K 4 4"]:
         pose = torch.eye(4).to(self.rotation).repeat(len(self.rotation), 1, 1)
         pose[:, :3, :3] = self.rotation
         pose[:, :3, 3] = self.translation
         return pose
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class PosePrior:
+    """Poses from another source, which decide whatever the flow leaves open. Their unit and origin do not matter."""
+
+    world_from_cam: Float[Tensor, "K 4 4"]
+    sigma: float
+    """Their standard deviation, in radians and in median depths, as if they were measured once for each grid point."""
+
+    def only(self, frames: list[int]) -> "PosePrior":
+        return replace(self, world_from_cam=self.world_from_cam[frames])
+
+    def residuals(self, state: State) -> Float[Tensor, "K 6"]:
+        """Returns the updates (v, w) that would move each camera to its prior, after scaling that to the state."""
+        centers = state.centers - state.centers.mean(0)
+        wanted = self.world_from_cam[:, :3, 3] - self.world_from_cam[:, :3, 3].mean(0)
+        scale = (centers * wanted).sum().clamp(min=0) / wanted.square().sum().clamp(min=1e-30)
+        shifts = (state.rotation @ (centers - scale * wanted)[..., None])[..., 0]
+        turns = logarithm((state.rotation @ self.world_from_cam[:, :3, :3]).mT)
+        return torch.cat((shifts, turns), 1)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -155,6 +181,7 @@ class SolverSettings:
     """The keyframes' frame numbers. If set, each free keyframe gets its own focal length, smoothed over time."""
     prior_sigma: float | None = None
     """Relative standard deviation of the problem's prior on inverse depth; None: it is not used."""
+    pose_prior: PosePrior | None = None
     damping: float = 1e-6
     """Levenberg damping, relative to the diagonal of the cameras' Hessian.
 
@@ -552,7 +579,7 @@ def _free_columns(num_keys: int, settings: SolverSettings) -> Int[Tensor, " F"]:
 
 
 def _regularize(normal: NormalEquations, problem: Problem, state: State, settings: SolverSettings) -> NormalEquations:
-    """Adds the regularizers to the normal equations: priors on focal length and depth, and smooth zoom and depth."""
+    """Adds the regularizers to the normal equations: the priors, and the smoothness of zoom and depth."""
     hessian = normal.hessian.clone()
     gradient = normal.gradient.clone()
     depths = normal.depths
@@ -565,6 +592,11 @@ def _regularize(normal: NormalEquations, problem: Problem, state: State, setting
         mean_jacobian[-1] = 1
         hessian += mean_jacobian[:, None] * mean_jacobian / std**2
         gradient += mean_jacobian * (mean - state.log_focal.mean()) / std**2
+
+    if settings.pose_prior is not None:
+        weight = len(problem.points) / settings.pose_prior.sigma**2
+        hessian.diagonal()[:-1].view(-1, PARAMS_PER_KEYFRAME)[:, :6] += weight
+        gradient[:-1].view(-1, PARAMS_PER_KEYFRAME)[:, :6] += weight * settings.pose_prior.residuals(state)
 
     if settings.zoom_frames is not None:
         bending = _bending(hessian.new_tensor(settings.zoom_frames)) / ZOOM_SIGMA**2

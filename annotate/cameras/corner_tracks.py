@@ -4,7 +4,9 @@ A pair of poses explains a track if a static point in front of both cameras coul
 would not do, because a straight path and its inverse share their epipolar lines.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
 import cv2
 import numpy as np
@@ -18,6 +20,7 @@ _LONG_SIDE_PX = 384
 """Larger frames are reduced to this size, at which the thresholds in pixels hold."""
 _FRAME_GAPS = (1, 2, 2, 4, 4, 8, 12, 16)
 """How far apart the frames of each pair are. A fast camera needs short gaps, and a slow one needs long gaps."""
+_STEP_FRAMES = 4
 _MAX_CORNERS = 200
 _MAX_ROUND_TRIP_PX = 0.5
 _STILL_PX, _STILL_SHARE = 0.3, 0.2
@@ -47,9 +50,16 @@ class CornerTracks:
         return bool(np.count_nonzero(self.motion_px < _STILL_PX) < _STILL_SHARE * len(self.first_rays))
 
 
-def track_moving_pairs(clip: AnnotatedClip, cameras: Cameras) -> list[CornerTracks]:
-    """Tracks corners in pairs of frames, and returns the pairs in which the camera clearly moves."""
-    pairs = (_track_corners(clip, cameras, first, second) for first, second in _choose_pairs(len(clip.rgb)))
+def track_moving_pairs(clip: AnnotatedClip, cameras: Cameras, keys: np.ndarray | None = None) -> list[CornerTracks]:
+    """Tracks corners in pairs of frames, and returns the pairs in which the camera clearly moves.
+
+    With `keys`, only the frames at these indices are paired. They may be far apart, so corners are tracked in steps.
+    """
+    if keys is None:
+        routes = _choose_pairs(len(clip.rgb))
+    else:
+        routes = [(*range(keys[a], keys[b], _STEP_FRAMES), int(keys[b])) for a, b in _choose_pairs(len(keys))]
+    pairs = (_track_corners(clip, cameras, route) for route in routes)
     return [tracks for tracks in pairs if tracks.shows_camera_motion]
 
 
@@ -63,24 +73,29 @@ def _choose_pairs(num_frames: int) -> list[tuple[int, int]]:
     return sorted(pairs)
 
 
-def _track_corners(clip: AnnotatedClip, cameras: Cameras, first: int, second: int) -> CornerTracks:
-    """Tracks the corners of the background with Lucas-Kanade, and keeps those that can be tracked back."""
+def _track_corners(clip: AnnotatedClip, cameras: Cameras, route: Sequence[int]) -> CornerTracks:
+    """Tracks the background's corners through the frames `route`, and keeps those that can be tracked back."""
+    first, second = route[0], route[-1]
     reduction = min(1.0, _LONG_SIDE_PX / max(clip.shape[1:]))
     height, width = (round(side * reduction) for side in clip.shape[1:])
-    before, after = (
+    images = [
         cv2.resize(cv2.cvtColor(clip.rgb[t], cv2.COLOR_RGB2GRAY), (width, height), interpolation=cv2.INTER_AREA)
-        for t in (first, second)
-    )
+        for t in route
+    ]
     background = cv2.resize(_find_background(clip, first).astype(np.uint8), (width, height))
 
     # The minimum distance keeps one richly textured object from getting most of the corners.
-    corners = cv2.goodFeaturesToTrack(before, _MAX_CORNERS, 0.005, max(height, width) / 32, mask=background)
+    corners = cv2.goodFeaturesToTrack(images[0], _MAX_CORNERS, 0.005, max(height, width) / 32, mask=background)
     start = end = np.zeros((0, 2))
     if corners is not None:
-        moved, is_found, _ = cv2.calcOpticalFlowPyrLK(before, after, corners, corners.copy())
-        returned, is_found_again, _ = cv2.calcOpticalFlowPyrLK(after, before, moved, moved.copy())
-        round_trip_px = np.linalg.norm(returned - corners, axis=-1).ravel()
-        is_reliable = (is_found.ravel() > 0) & (is_found_again.ravel() > 0) & (round_trip_px < _MAX_ROUND_TRIP_PX)
+        moved = corners
+        is_reliable = np.ones(len(corners), bool)
+        for before, after in pairwise(images):
+            previous = moved
+            moved, is_found, _ = cv2.calcOpticalFlowPyrLK(before, after, previous, previous.copy())
+            returned, is_found_again, _ = cv2.calcOpticalFlowPyrLK(after, before, moved, moved.copy())
+            round_trip_px = np.linalg.norm(returned - previous, axis=-1).ravel()
+            is_reliable &= (is_found.ravel() > 0) & (is_found_again.ravel() > 0) & (round_trip_px < _MAX_ROUND_TRIP_PX)
         start, end = (uv.reshape(-1, 2)[is_reliable].astype(np.float64) for uv in (corners, moved))
 
     intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], (height, width))

@@ -15,7 +15,7 @@ from torch import Tensor
 
 from ...shared.camera import world_from_cam
 from . import bundle, degenerate, epipolar, false_travel, initialization, keyframes, search, steady, zoom
-from .bundle import SolverSettings, State
+from .bundle import PosePrior, SolverSettings, State
 from .focal import Focal
 from .search import Solution
 from .views import COARSE, FINE, Views
@@ -106,7 +106,7 @@ def _solve_from_prior(views: Views, focal: Focal) -> Solution:
     # The second pass weakens the prior according to the parallax that the first one found.
     for sigma in (PRIOR_SIGMA, None):
         settings = focal.free_in(
-            SolverSettings(iterations=12, prior_sigma=sigma or _prior_sigma(views, solution), tolerance=1e-3)
+            SolverSettings(iterations=12, prior_sigma=sigma or choose_prior_sigma(views, solution), tolerance=1e-3)
         )
         solution = Solution.of(
             problem, *bundle.solve(epipolar.reweight(problem, solution.static), solution.state, settings)
@@ -114,7 +114,7 @@ def _solve_from_prior(views: Views, focal: Focal) -> Solution:
     return solution
 
 
-def _prior_sigma(views: Views, solution: Solution) -> float:
+def choose_prior_sigma(views: Views, solution: Solution) -> float:
     """Returns the depth prior's relative standard deviation, which grows with the clip's parallax."""
     return PRIOR_SIGMA * max(1.0, degenerate.parallax_spread(views.far, solution.state) / FADE_PX)
 
@@ -126,7 +126,7 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
     """
     coarse = views.coarse
     fine = views.fine
-    settings = SolverSettings(iterations=12, prior_sigma=_prior_sigma(views, solution))
+    settings = SolverSettings(iterations=12, prior_sigma=choose_prior_sigma(views, solution))
     if (zooming := zoom.fit_while_moving(views, solution, focal, settings)) is not None:
         solution = zooming
         settings = replace(settings, zoom_frames=views.keys)
@@ -136,14 +136,14 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
         return _solve_rotating(views, tripod, replace(focal, px=tripod.state.focal, source="self_calibrated"))
 
     # Refine on the fine grid. The focal length stays free only if the flow could calibrate it.
-    static = _resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
-    state = replace(state, inverse_depth=_resize_grid(state.inverse_depth, coarse.grid, fine.grid))
+    static = resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
+    state = replace(state, inverse_depth=resize_grid(state.inverse_depth, coarse.grid, fine.grid))
     settings = replace(settings, iterations=6)
     if final_focal is not focal:
         settings = focal.free_in(settings)
     state, _ = bundle.solve(epipolar.reweight(fine, static), state, settings)
 
-    estimated = _solve_all_frames(views, state, static, FINE, settings, final_focal)
+    estimated = solve_all_frames(views, state, static, FINE, settings, final_focal)
     return estimated.with_flag("tracking_lost") if degenerate.loses_tracking(fine, state) else estimated
 
 
@@ -162,7 +162,7 @@ def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady
     if not is_steady:
         state, _, focal = focal.solve(inliers, state, settings)
 
-    estimated = _solve_all_frames(views, state, solution.static, COARSE, settings, focal)
+    estimated = solve_all_frames(views, state, solution.static, COARSE, settings, focal)
     estimated.world_from_cam[:, :3, 3] = 0
 
     # A steady camera was recognized by comparing frames directly, so lost tracking does not matter.
@@ -171,18 +171,19 @@ def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady
     return estimated
 
 
-def _solve_all_frames(
+def solve_all_frames(
     views: Views,
     state: State,
     static: Float[Tensor, "K N"],
     long_side_points: int,
     settings: SolverSettings,
     focal: Focal,
+    pose_prior: PosePrior | None = None,
 ) -> CameraEstimate:
     """Estimates the cameras of the frames between the keyframes, and returns the cameras of the whole clip.
 
     Each frame is fitted to up to four nearby keyframes, which stay fixed. `static` weights a grid of points in each
-    keyframe, and `long_side_points` is the grid's size along the image's long side.
+    keyframe, and `long_side_points` is the grid's size along the image's long side. `pose_prior` covers all frames.
     """
     keys = views.keys
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))
@@ -192,6 +193,7 @@ def _solve_all_frames(
         free = torch.arange(len(keys) + len(between)) >= len(keys)
         resect = SolverSettings(iterations=8, free=free, translations=settings.translations, depths=False)
         resect = replace(resect, zoom_frames=settings.zoom_frames and [*keys, *between])
+        resect = replace(resect, pose_prior=pose_prior and pose_prior.only([*keys, *between]))
         state, _ = bundle.solve(problem, _interpolate_poses(state, keys, between), resect)
 
     order = np.argsort([*keys, *between])
@@ -214,7 +216,7 @@ def _interpolate_poses(state: State, keys: list[int], between: list[int]) -> Sta
     share = ((times - key_times[a]) / (key_times[b] - key_times[a]))[:, None]
 
     rotation = bundle.rotate(share * bundle.logarithm(state.rotation[b] @ state.rotation[a].mT)) @ state.rotation[a]
-    centers = -(state.rotation.mT @ state.translation[..., None])[..., 0]
+    centers = state.centers
     translation = -(rotation @ torch.lerp(centers[a], centers[b], share)[..., None])[..., 0]
     return replace(
         state,
@@ -225,8 +227,6 @@ def _interpolate_poses(state: State, keys: list[int], between: list[int]) -> Sta
     )
 
 
-def _resize_grid(
-    values: Float[Tensor, "K n"], grid: tuple[int, int], new_grid: tuple[int, int]
-) -> Float[Tensor, "K N"]:
+def resize_grid(values: Float[Tensor, "K n"], grid: tuple[int, int], new_grid: tuple[int, int]) -> Float[Tensor, "K N"]:
     """Interpolates values bilinearly from one grid to another."""
     return F.interpolate(values.view(-1, 1, *grid), size=new_grid, mode="bilinear", align_corners=False).flatten(1)

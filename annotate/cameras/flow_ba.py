@@ -18,11 +18,11 @@ from ..networks.weights import device_of
 
 class FlowBA(Annotator):
     """Estimates cameras by dense bundle adjustment on optical flow. It needs no weights, and starts from a depth
-    network's output if the recipe has one."""
+    network's output if the recipe has one. If that network also predicts cameras, it refines those."""
 
     provides: ClassVar = ("cameras",)
     requires: ClassVar = ("flow", "attached")
-    uses: ClassVar = ("raw_depth", "instances", "dynamic")
+    uses: ClassVar = ("raw_cameras", "raw_depth", "instances", "dynamic")
     scores: ClassVar = ()
     is_fallback: ClassVar[bool] = True
     version: ClassVar[int] = 11
@@ -37,6 +37,17 @@ class FlowBA(Annotator):
 
     def load(self) -> Annotate:
         return _LoadedFlowBA(self)
+
+    def known_intrinsics(self, clip: AnnotatedClip) -> np.ndarray | None:
+        """Returns the intrinsics that came with the clip, else those of the configured field of view, else None."""
+        fov = self.horizontal_fov_deg
+        if clip.known_intrinsics is not None or fov is None:
+            return clip.known_intrinsics
+        _, height, width = clip.shape
+        if (source := clip.source_map) is not None:  # the angle is that of the source frame, which the clip may crop
+            return source.clip_intrinsics(source.intrinsics_of_fov(fov), (height, width))
+        focal_px = width / 2 / math.tan(math.radians(fov) / 2)
+        return np.array([focal_px, focal_px, width / 2, height / 2])
 
 
 @dataclass(frozen=True)
@@ -54,12 +65,18 @@ class _LoadedFlowBA:
         from . import attached
         from .estimate import estimate
         from .focal import Focal
+        from .given import adopt_cameras
         from .views import Views
 
-        views = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus))
+        device = device_of(self.config.gpus)
+        known_intrinsics = self.config.known_intrinsics(clip)
+        if clip.raw_cameras is not None:
+            calibrated_clip = replace(clip, known_intrinsics=known_intrinsics)
+            return adopt_cameras(calibrated_clip, flow, self.config.long_side_px, device)
+
+        views = Views.of(clip, flow, self.config.long_side_px, device)
         raw = clip.raw_depth
         size = views.pairs.size
-        known_intrinsics = self._known_intrinsics(clip)
         assert clip.attached is not None
         has_attached = clip.attached.is_certain
         if has_attached:
@@ -90,14 +107,3 @@ class _LoadedFlowBA:
             focal_rel_ci=estimated.focal.rel_sigma,
         )
         return Labels(cameras=cameras)
-
-    def _known_intrinsics(self, clip: AnnotatedClip) -> np.ndarray | None:
-        """Returns the intrinsics that came with the clip, else those of the configured field of view, else None."""
-        fov = self.config.horizontal_fov_deg
-        if clip.known_intrinsics is not None or fov is None:
-            return clip.known_intrinsics
-        _, height, width = clip.shape
-        if (source := clip.source_map) is not None:  # the angle is that of the source frame, which the clip may crop
-            return source.clip_intrinsics(source.intrinsics_of_fov(fov), (height, width))
-        focal_px = width / 2 / math.tan(math.radians(fov) / 2)
-        return np.array([focal_px, focal_px, width / 2, height / 2])

@@ -5,6 +5,9 @@ depth. It refuses poses only on clear evidence, and leaves smaller errors to `cu
 the size at which the corners are tracked.
 """
 
+from collections.abc import Sequence
+from dataclasses import dataclass
+
 import numpy as np
 
 from ...shared.clip import AnnotatedClip, Cameras
@@ -34,37 +37,76 @@ _CONTRADICTING_SHARE = 0.85
 """This share of a pair's tracks must contradict its poses, because most tracks may lie on moving objects."""
 
 
+@dataclass(frozen=True, eq=False)
+class TrackedClip:
+    """The evidence that one clip gives about its poses."""
+
+    frames: str
+    """Names the clip's frames in messages."""
+    pairs: list[CornerTracks]
+    world_from_cam: np.ndarray
+
+    @classmethod
+    def of(cls, clip: AnnotatedClip, cameras: Cameras, keys: np.ndarray | None = None) -> "TrackedClip":
+        """Tracks corners through a clip.
+
+        Args:
+            clip: The frames. Its masks, if it has any, keep moving objects from being tracked.
+            cameras: The cameras, still in the world frame of their tool, because the other readings depend on it.
+            keys: The indices of the frames whose poses are given, if these are not all.
+        """
+        frames = f"frames {clip.frames[0]} to {clip.frames[-1]}"
+        return cls(frames, track_moving_pairs(clip, cameras, keys), cameras.world_from_cam)
+
+
 def check_poses(clip: AnnotatedClip, cameras: Cameras, origin: str, convention: PoseConvention | None = None) -> None:
-    """Raises InputError if given poses clearly fit the frames in another convention, or clearly in none.
+    """Applies `check_clips` to a single clip."""
+    check_clips([TrackedClip.of(clip, cameras)], origin, convention)
+
+
+def check_clips(clips: Sequence[TrackedClip], origin: str, convention: PoseConvention | None = None) -> None:
+    """Raises InputError if the poses of one video clearly fit its frames in another convention, or clearly in none.
+
+    A file has one convention, so one clip can decide for those that cannot tell, unless another contradicts it.
 
     Args:
-        clip: The frames. Its masks, if it has any, keep moving objects from being tracked.
-        cameras: The cameras, still in the world frame of their file, because the other readings depend on that frame.
-        origin: The file, which the error names.
-        convention: How the file was read. It is None for a dataset, whose convention the user cannot state.
+        clips: Some of the video's clips.
+        origin: The file or the model, which the error names.
+        convention: How the file was read. It is None if the user cannot state another convention.
     """
-    pairs = track_moving_pairs(clip, cameras)
-    if not pairs:
-        return
-
-    frames = f"frames {clip.frames[0]} to {clip.frames[-1]}"
     assumed = convention or PoseConvention()
-    better = _find_better_conventions(pairs, cameras.world_from_cam, assumed)
-    if not better and not _is_contradicted(pairs, cameras.world_from_cam):
-        return
+    clips = [clip for clip in clips if clip.pairs]
+    for clip in clips:
+        better = _find_better_conventions(clip.pairs, clip.world_from_cam, assumed)
+        better = [other for other in better if not any(_rules_out(witness, other, assumed) for witness in clips)]
+        if better:
+            raise InputError(_describe_misfit(clip, better, origin, convention))
+    if clips and all(_is_contradicted(clip.pairs, clip.world_from_cam) for clip in clips):
+        raise InputError(_describe_misfit(clips[0], [], origin, convention))
 
+
+def _rules_out(clip: TrackedClip, other: PoseConvention, assumed: PoseConvention) -> bool:
+    other_errors_px = _measure_all(clip.pairs, assumed.reread(clip.world_from_cam, other))
+    return _wins_vote(_measure_all(clip.pairs, clip.world_from_cam), other_errors_px)
+
+
+def _describe_misfit(
+    clip: TrackedClip, better: list[PoseConvention], origin: str, convention: PoseConvention | None
+) -> str:
+    frames = clip.frames
+    assumed = convention or PoseConvention()
     mismatch = (
         f"{origin}: the poses do not fit {frames} of the video, and no common convention makes them fit closely. Check "
         "that they belong to these frames and to the camera itself, and that the focal length is right."
     )
     if not better:
-        raise InputError(mismatch)
+        return mismatch
 
     changes = " and to ".join(assumed.describe_changes(better[0]))
-    advice = _advise_stating(better) if convention else "Check whether the file was converted, and write it again."
-    if _fits(pairs, assumed.reread(cameras.world_from_cam, better[0]), _CLOSE_FIT):
-        raise InputError(f"{origin}: the poses seem to {changes}, because {frames} then fit much better. {advice}")
-    raise InputError(f"{mismatch} If all that holds, the poses seem to {changes}. {advice}")
+    advice = _advise_stating(better) if convention else "Correct the script that wrote or converted them."
+    if _fits(clip.pairs, assumed.reread(clip.world_from_cam, better[0]), _CLOSE_FIT):
+        return f"{origin}: the poses seem to {changes}, because {frames} then fit much better. {advice}"
+    return f"{mismatch} If all that holds, the poses seem to {changes}. {advice}"
 
 
 def _find_better_conventions(

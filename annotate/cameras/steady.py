@@ -73,7 +73,7 @@ def find_still_background(
     share is weighted by texture, and is the 20th percentile over the frame pairs.
     """
     column, row = points.long().T.cpu().numpy()
-    windows = [_window_moments(frame) for frame in frames]
+    windows = [measure_windows(frame) for frame in frames]
     textures = [torch.from_numpy(_cornerness(moments)[row, column]) for moments in windows]
     pairs = [(i, j) for i, j in itertools.combinations(range(len(frames)), 2) if j - i > 1]
     same = torch.stack(
@@ -98,7 +98,7 @@ class Moments(NamedTuple):
     variance: Float32[np.ndarray, "H W"]
 
 
-def _window_moments(frame: UInt8[np.ndarray, "H W 3"]) -> Moments:
+def measure_windows(frame: UInt8[np.ndarray, "H W 3"]) -> Moments:
     gray = cv2.GaussianBlur(cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY).astype(np.float32), (0, 0), 1)
     mean = cv2.blur(gray, (WINDOW_PX, WINDOW_PX))
     return Moments(gray, mean, np.maximum(cv2.blur(gray * gray, (WINDOW_PX, WINDOW_PX)) - mean * mean, 0))

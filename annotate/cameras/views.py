@@ -6,7 +6,7 @@ from functools import cached_property
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool, Float, Float32, Int64
+from jaxtyping import Bool, Float, Float32, Int64, Shaped
 from torch import Tensor
 
 from ...shared.clip import AnnotatedClip
@@ -36,6 +36,8 @@ class Views:
     pairs: PairFlows
     weight: Float32[np.ndarray, "T h w"] | None = None
     """How much each pixel counts, 0 to 1; None: all alike."""
+    is_textured: Bool[np.ndarray, "T h w"] | None = None
+    """If given, only flow that starts and ends at these pixels counts."""
     prior: Float32[np.ndarray, "T h2 w2"] | None = None
     """A network's inverse depth; 0 where it is not known."""
     known_intrinsics: Float[np.ndarray, "*frames 4"] | None = None
@@ -116,13 +118,20 @@ class Views:
         if self.weight is not None:
             weight = self.at_points(self.weight, frames, problem)
             problem = replace(problem, weight=problem.weight * weight[problem.edges[:, 0]])
+        if self.is_textured is not None:
+            starts_well = self.at_points(self.is_textured, frames, problem)[problem.edges[:, 0]]
+            column, row = (
+                problem.target.numpy().clip(0, np.array(self.pairs.size[::-1]) - 1).astype(int).transpose(2, 0, 1)
+            )
+            ends_well = torch.from_numpy(self.is_textured[np.array(frames)[edges[:, 1:]], row, column])
+            problem = replace(problem, weight=problem.weight * (starts_well & ends_well))
         if self.prior is not None:
             problem = replace(problem, prior=self.at_points(self.prior, frames, problem))
         return problem.to(self.device)
 
     def at_points(
-        self, maps: Float32[np.ndarray, "T h w"], frames: list[int], problem: Problem
-    ) -> Float[Tensor, "K N"]:
+        self, maps: Shaped[np.ndarray, "T h w"], frames: list[int], problem: Problem
+    ) -> Shaped[Tensor, "K N"]:
         """Samples per-frame maps of any resolution at the problem's grid points."""
         scale = np.array(maps.shape[:0:-1]) / self.pairs.size[::-1]
         column, row = (problem.points.cpu().numpy() * scale).astype(int).T

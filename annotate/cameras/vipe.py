@@ -27,9 +27,10 @@ class Vipe(Annotator):
     own Python environment."""
 
     licence: ClassVar[str] = "AGPL-3.0 AND CC-BY-NC-4.0"
-    provides: ClassVar = ("cameras",)
+    provides: ClassVar = ("raw_cameras",)
     offers: ClassVar = ("raw_depth", "instances")
     scores: ClassVar = ("lens_distortion_px",)
+    version: ClassVar[int] = 2
     supports_smoke_test: ClassVar[bool] = False
 
     kind: Literal["vipe"] = "vipe"

@@ -1,8 +1,8 @@
 """An external model's side of the protocol in docs/external-models.md. It needs only the standard library.
 
-Each message is one line of JSON. A request has id, image_dir, out and fps, and for flow also pairs. The script first
-answers `ready` or `fatal`, and then `done` or `error` for each request. Standard output carries only these lines;
-whatever libraries print goes to standard error.
+Each message is one line of JSON. A request has id, image_dir, out and fps. It also has pairs for flow, and intrinsics
+if the user gave a calibration. The script first answers `ready` or `fatal`, and then `done` or `error` for each
+request. Standard output carries only these lines; whatever libraries print goes to standard error.
 """
 
 import contextlib

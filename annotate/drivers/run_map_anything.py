@@ -18,11 +18,11 @@ def load():
 
 def annotate(model, request):
     """Runs MapAnything on a request's frames, and saves their metric depth and cameras to `labels.npz`."""
-    from mapanything.utils.image import load_images
     from PIL import Image
 
     images = sorted(map(str, pathlib.Path(request["image_dir"]).glob("*.png")))
-    views = model.infer(load_images(images), use_amp=True, amp_dtype="bf16", apply_mask=True, mask_edges=False)
+    inputs = _load_inputs(images, request.get("intrinsics"))
+    views = model.infer(inputs, use_amp=True, amp_dtype="bf16", apply_mask=True, mask_edges=False)
 
     def stacked(name):
         return np.stack([view[name][0].float().cpu().numpy() for view in views])
@@ -40,6 +40,18 @@ def annotate(model, request):
         # MapAnything counts pixel coordinates from the center of the first pixel
         intrinsics=np.stack((k[:, 0, 0], k[:, 1, 1], k[:, 0, 2] + 0.5, k[:, 1, 2] + 0.5), axis=1),
     )
+
+
+def _load_inputs(images, intrinsics):
+    """Loads the frames as MapAnything's views, together with the user's calibration if there is one."""
+    from mapanything.utils import image as loading
+    from PIL import Image
+
+    if intrinsics is None:
+        return loading.load_images(images)
+    fx, fy, cx, cy = intrinsics
+    k = np.array(((fx, 0, cx - 0.5), (0, fy, cy - 0.5), (0, 0, 1)), np.float32)
+    return loading.preprocess_inputs([{"img": np.array(Image.open(path)), "intrinsics": k.copy()} for path in images])
 
 
 def _crop(frame_size, map_size):

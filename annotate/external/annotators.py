@@ -16,7 +16,7 @@ from ...shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError, report_unread
 from .. import drivers
 from ..annotator import Annotate, Annotator, FlowModel, PairFlow
-from ..labels import Dynamic, Labels, RawSceneFlow
+from ..labels import Dynamic, Labels, RawCameras, RawSceneFlow
 from ..networks.sharing import shareable
 from ..stage import Stage
 
@@ -29,7 +29,7 @@ _Model = Callable[[Clip, float | None, dict[str, Any]], Arrays]
 
 _MAIN_ARRAYS = {
     "raw_depth": "z",
-    "cameras": "world_from_cam",
+    "raw_cameras": "world_from_cam",
     "instances": "instances",
     "dynamic": "dynamic",
     "raw_scene_flow": "scene_flow",
@@ -91,13 +91,17 @@ class External(_ExternalModel):
     writes are used too, unless the recipe has another network for them."""
 
     provides: ClassVar = tuple(_MAIN_ARRAYS)
+    version: ClassVar[int] = 2
+
+    refine_cameras: bool = True
+    """Whether bundle adjustment on the optical flow removes the jitter from the model's cameras."""
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         """Defines the step of the labeling pipeline that runs this external model.
 
         `key` names the label that the model must produce: "depth" or "cameras". Its other outputs are optional.
         """
-        required_label = "raw_depth" if key == "depth" else key
+        required_label = f"raw_{key}"
         offers = tuple(label for label in self.provides if label != required_label)
         load = partial(self.load, _MAIN_ARRAYS[required_label])
         version = self.version + _SCRIPT_REVISIONS.get(self.name().removeprefix("run_"), 0)
@@ -108,7 +112,7 @@ class External(_ExternalModel):
 
     def load(self, needed: str | None = None) -> Annotate:
         """Starts the script, which must write the array `needed` for each clip. Raises InputError if it cannot load."""
-        return _ExternalLabeler(self.start_model(), self.name(), self.timeout_s, needed)
+        return _ExternalLabeler(self.start_model(), self.name(), self.timeout_s, needed, self.refine_cameras)
 
 
 class ExternalFlow(_ExternalModel):
@@ -151,13 +155,21 @@ class _ExternalLabeler:
     source: str
     timeout_s: float | None
     needed: str | None
+    refine_cameras: bool
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Runs the external model on the clip's frames, and converts the arrays that it writes into labels.
 
         Raises InputError if the required array is missing, and warns about arrays that are not used.
         """
-        unlabeled_clip = Clip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
+        unlabeled_clip = Clip(
+            id=clip.id,
+            rgb=clip.rgb,
+            fps=clip.fps,
+            source=clip.source,
+            frames=clip.frames,
+            known_intrinsics=clip.known_intrinsics,
+        )
         arrays = self.model(unlabeled_clip, self.timeout_s, {})
         if self.needed is not None and self.needed not in arrays:
             raise InputError(f"{clip.id}: {self.source} wrote {', '.join(arrays) or 'nothing'}, expected {self.needed}")
@@ -169,9 +181,10 @@ class _ExternalLabeler:
         output = _ModelOutput(clip, arrays, self.source)
         raw_depth = output.depth() if "z" in arrays else None
         instances = output.instances() if "instances" in arrays else None
+        cameras = output.cameras() if "world_from_cam" in arrays else None
         return Labels(
             raw_depth=raw_depth,
-            cameras=output.cameras() if "world_from_cam" in arrays else None,
+            raw_cameras=cameras and RawCameras(cameras=cameras, refine=self.refine_cameras),
             instances=instances,
             dynamic=output.dynamic(instances) if "dynamic" in arrays else None,
             raw_scene_flow=output.scene_flow(raw_depth) if "scene_flow" in arrays else None,
@@ -192,7 +205,7 @@ class _ModelOutput:
         return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
 
     def cameras(self) -> Cameras:
-        """Returns the model's cameras, with poses relative to the first one and intrinsics in the clip's pixels."""
+        """Returns the model's cameras, with poses in its own world frame and intrinsics in the clip's pixels."""
         from ...shared.camera import world_from_cam
 
         num_frames = len(self.clip.rgb)
@@ -204,7 +217,7 @@ class _ModelOutput:
             corner, size = self._read_crop()
             intrinsics = intrinsics * np.tile(size / self.arrays["z"].shape[:0:-1], 2) + (0, 0, *corner)
         return Cameras(
-            world_from_cam=world_from_cam(np.linalg.inv(poses)),
+            world_from_cam=world_from_cam(np.linalg.inv([np.eye(4), *poses]))[1:],  # exactly rigid, in the same world
             intrinsics=intrinsics,
             metric=self._is_metric(),
             source=self.source,

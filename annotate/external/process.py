@@ -96,6 +96,9 @@ class ModelProcess:
         shutil.rmtree(output_folder, ignore_errors=True)  # a failed attempt may have left it behind
         output_folder.mkdir()
 
+        if clip.known_intrinsics is not None:
+            extra_fields["intrinsics"] = clip.known_intrinsics.tolist()
+
         self.num_clips += 1
         release_gpu_memory()  # earlier stages may have left most of the GPU reserved for this process
         try:

@@ -16,7 +16,7 @@ from ...shared.geometry import poses
 from ...shared.label_files import vipe
 from ...shared.label_files.maps import FrameMaps, to_instances
 from ...shared.label_files.vipe_zips import DepthZip, MaskZip
-from ..labels import Labels
+from ..labels import Labels, RawCameras
 
 _MIN_FOCAL, _MAX_FOCAL = 0.2, 10.0
 """The range of plausible focal lengths, as multiples of the image's longer side."""
@@ -44,7 +44,8 @@ def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
     if files.exists(paths.masks):
         masks = _read_maps(MaskZip(paths.masks), clip)
         instances = to_instances(masks, vipe.read_phrases(paths), source)
-    return Labels(cameras=cameras, raw_depth=raw_depth, instances=instances, scores=scores)
+    raw_cameras = RawCameras(cameras=cameras, refine=False)  # ViPE has run its own bundle adjustment
+    return Labels(raw_cameras=raw_cameras, raw_depth=raw_depth, instances=instances, scores=scores)
 
 
 def _read_poses(uri: str, clip: Clip) -> Float64[np.ndarray, "T 4 4"]:

@@ -46,7 +46,9 @@ class ClipListWriter:
     The first clips of a long video can thus be labeled while the rest is still being split.
     """
 
-    def __init__(self, uri: str, dataset: str) -> None:
+    def __init__(self, uri: str, dataset: str, margin_frames: int = 0) -> None:
+        """`margin_frames` is how far beyond its ends the worker that labels a clip may have to decode."""
+        self._margin_frames = margin_frames
         self._uri = uri
         self._dataset = dataset
         self._spans: list[Span] = []
@@ -69,8 +71,8 @@ class ClipListWriter:
         """Writes one JSON file that describes these clips and their source video."""
         # Timestamps are stored only for the frame range of the clips that will be labeled.
         kept_spans = [span for span in spans if not span.reason]
-        first = min((int(span.frames[0]) for span in kept_spans), default=0)
-        end = max((int(span.frames[-1]) + 1 for span in kept_spans), default=0)
+        first = min((max(int(span.frames[0]) - self._margin_frames, 0) for span in kept_spans), default=0)
+        end = max((int(span.frames[-1]) + 1 + self._margin_frames for span in kept_spans), default=0)
         video_fields = {f.name: getattr(video, f.name) for f in fields(video)}
         video_fields |= {"time_base": str(video.time_base), "pts": video.pts[first:end].tolist()}
 

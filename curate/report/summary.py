@@ -14,6 +14,7 @@ from ...shared.shards.kept import kept_lengths
 from ..check import OUTCOMES
 from ..checks.image import is_listed_score
 from ..verdicts.explain import complaint
+from ..verdicts.jitter import count_jittering
 from ..verdicts.rules import JudgedTable
 
 _VALUE = r"( is )\S+(, )|(?:looks like|footage of) .*"
@@ -57,6 +58,8 @@ class Summary:
     """The number of kept clips for each scale source."""
     complaints: dict[str, list[str]] = field(default_factory=dict)
     """The plain explanations for each outcome and threshold, under keys such as `fail image.luminance`."""
+    jittering: int = 0
+    """The number of clips that fail because their imported cameras jitter."""
     outdated: int = 0
     """The number of clips whose verdict could change if the scores of a newer release were measured."""
     kept_frames: Counter[float] = field(default_factory=Counter)
@@ -85,6 +88,7 @@ class Summary:
         annotated = judged.annotated()
         failures = judged.count_failures()
         self.found += len(judged.table)
+        self.jittering += count_jittering(judged)
         _add_counts(self.status, judged.table["status"])
         partly_used = judged.table.filter(pc.greater(pc.utf8_length(judged.table["unused"]), 0))  # pyright: ignore[reportAttributeAccessIssue]
         self.partly_used |= dict(zip(partly_used["source"].to_pylist(), partly_used["unused"].to_pylist()))

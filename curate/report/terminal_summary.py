@@ -110,6 +110,11 @@ def notes(summary: Summary, out: str) -> Iterator[str]:
             "Some clips are stored in several shards. "
             f"Each is used once, which leaves out {number(repeated, 'repeat')}."
         )
+    if summary.jittering:
+        yield (
+            f"The imported cameras of {number(summary.jittering, 'clip')} are excluded because they jitter from frame "
+            "to frame. To refine them, repeat `annotate` with `--redo --set source.refine_cameras=true`."
+        )
     yield from dict.fromkeys(filter(None, map(advice, sorted(summary.failed_by | summary.flagged_by))))
     for source in scale.SCALE_SOURCES:
         if count := summary.scale_sources[source]:

@@ -39,6 +39,13 @@ def predict(source: str, recipe: recipes.AnnotateRecipe, video_folder: str | Non
 
 
 def _predict(listing: sources.Listing, recipe: recipes.AnnotateRecipe) -> frozenset[str]:
+    labels = _ask_source(listing, recipe)
+    if "cameras" in labels and recipe.refines_imported_cameras:
+        return labels - {"cameras"} | {"raw_cameras"}
+    return labels
+
+
+def _ask_source(listing: sources.Listing, recipe: recipes.AnnotateRecipe) -> frozenset[str]:
     if not isinstance(recipe.source, Capture | SpatialVID):
         return listing.given_labels()
     try:

@@ -10,7 +10,8 @@ import bisect
 import functools
 import json
 from collections import Counter
-from dataclasses import asdict, dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, field, replace
 
 import numpy as np
 
@@ -31,9 +32,16 @@ from ..sources.imports.resampling import LabelResampler
 _FORMATS_WITH_ESTIMATED_FOCAL = ("vipe", "megasam", "depth_anything_3")
 _MAX_TRAVEL_PER_DEPTH = 1e12
 """Depth counts as unknown if the camera travels this many times as far, because its parallax could overflow."""
+_SAME_CALIBRATION = 1e-3
+"""Intrinsics that differ by less than this share are the same, because people round them."""
+_MAX_LEADING_FRAMES = 32
+"""The most frames that are decoded to connect one end of a clip with the next keyframe outside it."""
 _VIDEOS_KEPT = 8
 _MAX_WARNINGS = 5
 """A worker names this many files with the same problem. In a large dataset, most files may have it."""
+
+LoadFrames = Callable[[np.ndarray], AnnotatedClip]
+"""Decodes any frames of a clip's video, cropped and resized like the clip."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,10 +55,38 @@ class MatchedLabels:
     """The frames of the video that clips may use."""
     positions: list[float]
     """For each of `frames`, the index of its pose in the file. A fraction means that the pose is interpolated."""
+    keyframes: list[int] = field(default_factory=list)
+    """See `FrameMatch.keyframes`."""
     has_intrinsics: bool
+    """Whether the file's intrinsics count. They do not if the user gave a calibration."""
     scale_source: ScaleSource
     licences: list[str]
     content_hash: str
+
+    @property
+    def longest_gap(self) -> int:
+        """The most frames from one keyframe to the next."""
+        return int(np.diff(np.searchsorted(self.frames, self.keyframes)).max(initial=0))
+
+    def positions_of(self, frames: np.ndarray) -> np.ndarray:
+        return np.array([self.positions[bisect.bisect_left(self.frames, frame)] for frame in frames])
+
+    def extend_to_keyframes(self, frames: np.ndarray) -> tuple[np.ndarray, np.ndarray | None]:
+        """Adds the keyframes that a clip's frames must be solved against, and some frames on the way to them.
+
+        Returns all these frames, and the indices of the keyframes among them, or None if no frame needs solving.
+        """
+        keyframes = np.array(self.keyframes, np.int64)
+        unposed = np.setdiff1d(frames, keyframes)
+        if not len(keyframes) or not len(unposed):
+            return frames, None
+
+        after = np.searchsorted(keyframes, unposed)
+        extended = np.union1d(frames, keyframes[np.union1d(after - 1, after)])
+        for first, last in (extended[0], frames[0]), (frames[-1], extended[-1]):
+            count = min((last - first) // np.diff(frames).max(initial=1), _MAX_LEADING_FRAMES)
+            extended = np.union1d(extended, np.linspace(first, last, count + 1).round().astype(np.int64))
+        return extended, np.flatnonzero(np.isin(extended, keyframes))
 
     def write(self, cut_uri: str) -> None:
         files.write_whole(_uri_beside(cut_uri), json.dumps(asdict(self)).encode())
@@ -72,13 +108,14 @@ def _read_matched(uri: str, stamp: str) -> MatchedLabels:
 class LabelImporter:
     """Imports the camera poses, depth and masks that another tool, such as ViPE, has estimated for a video."""
 
-    def __init__(self, source_options: object) -> None:
+    def __init__(self, source_options: object, *, can_refine_cameras: bool = True) -> None:
+        self._can_refine_cameras = can_refine_cameras
         self._options = source_options if isinstance(source_options, ImportOptions) else ImportOptions()
         self._exports = ExportRecords()
         self._num_warnings = Counter[str]()
         self._open_cached = functools.lru_cache(maxsize=_VIDEOS_KEPT)(self._open_version)
 
-    def match(self, entry: Entry, video: Video) -> MatchedLabels:
+    def match(self, entry: Entry, video: Video, *, is_calibrated: bool = False) -> MatchedLabels:
         """Validates a video's imported label file, and matches the video's frames to its camera poses.
 
         Raises InputError if the label file is damaged, or does not fit the video.
@@ -86,16 +123,13 @@ class LabelImporter:
         labels = self._open(entry)
         labels.verify()
         labels.window((video.height, video.width))  # it refuses labels of another shape
-        if labels.intrinsics is None and not entry.camera:
+        if labels.intrinsics is None and not is_calibrated:
             raise InputError(f"{labels.uri}: has poses, but no intrinsics. Add the column `fx` or `fov` to the list.")
-        if labels.intrinsics is not None and entry.camera:
-            report_unread(
-                "A calibration in the list is not used for videos whose label files have their own intrinsics."
-            )
 
         with blaming(labels.uri):
             match = entry.match_frames(labels, video)
-        if note := match.note or _describe_partial_range(match.frames, video, entry):
+        notes = match.note, _describe_partial_range(match.frames, video, entry)
+        if note := "; ".join(filter(None, notes)):
             self._warn(
                 f"{labels.uri}: {note}", summary="More label files do not cover exactly the frames of their videos."
             )
@@ -108,25 +142,48 @@ class LabelImporter:
         return MatchedLabels(
             frames=match.frames.tolist(),
             positions=match.positions.tolist(),
-            has_intrinsics=labels.intrinsics is not None,
+            keyframes=match.keyframes.tolist(),
+            has_intrinsics=not is_calibrated,
             scale_source=scale_source,
             licences=[self._options.licence] if self._options.licence else licences,
             content_hash=entry.hash_labels(),
         )
 
-    def attach(self, clip: AnnotatedClip, entry: Entry, matched: MatchedLabels) -> AnnotatedClip:
+    def check_video(self, entry: Entry, matched: MatchedLabels, clips: Sequence[tuple[np.ndarray, LoadFrames]]) -> None:
+        """Raises InputError if some clips of a video, given by their frames, show that its poses are misread."""
+        from ...annotate.cameras.pose_fit import TrackedClip, check_clips  # not at the top: it imports torch
+
+        labels = self._open(entry)
+        tracked_clips = []
+        for clip_frames, load_frames in clips:
+            frames, keys = matched.extend_to_keyframes(clip_frames)
+            clip = _add_masks(load_frames(frames), labels, matched)
+            tracked_clips.append(TrackedClip.of(clip, _read_cameras(labels, matched, clip), keys))
+        check_clips(tracked_clips, entry.label_file, labels.convention)
+
+    def attach(
+        self, clip: AnnotatedClip, entry: Entry, matched: MatchedLabels, load_frames: LoadFrames
+    ) -> AnnotatedClip:
         """Returns the clip with the imported cameras, depth and masks of its frames, resampled to its pixels."""
         from ...annotate.datasets.importing import estimates  # not at the top: it imports torch
 
-        assert clip.source_map is not None
         labels = self._open(entry)
-        positions = np.array([matched.positions[bisect.bisect_left(matched.frames, frame)] for frame in clip.frames])
-        resampler = LabelResampler(clip.source_map, clip.shape[1:], labels.window(clip.source_map.source_size))
-        cameras = _read_cameras(labels, positions, clip)
+        clip = _add_masks(clip, labels, matched)
+        cameras = _find_cameras(labels, matched, clip, load_frames, entry.label_file)
 
-        z = instances = None
+        # Poses that were estimated for other intrinsics than the user's must be solved again.
+        refine_cameras = self._options.refine_cameras
+        calibration = clip.known_intrinsics
+        if calibration is not None and not matched.has_intrinsics:
+            if self._can_refine_cameras and not np.allclose(cameras.intrinsics, calibration, rtol=_SAME_CALIBRATION):
+                refine_cameras = True
+                report_unread("Your calibration replaces the intrinsics in the label files, and refines their poses.")
+            else:
+                cameras = replace(cameras, intrinsics=np.tile(calibration, (len(clip.rgb), 1)), focal_source="given")
+
+        z = None
         if labels.depth:
-            z = labels.read_depth(positions, fit=resampler.depth)
+            z = labels.read_depth(matched.positions_of(clip.frames), fit=_resampler(clip, labels).depth)
             travel = np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).max()
             z[z < travel / _MAX_TRAVEL_PER_DEPTH] = 0
             if not z.any():
@@ -136,17 +193,13 @@ class LabelImporter:
                     "To estimate the depth of all videos instead, add `--redo --set source.depth=false`.",
                     summary="More label files have no valid depth for a clip.",
                 )
-        if labels.has_masks:
-            instances = labels.read_instances(positions, fit=resampler.mask, source=labels.format)
         return estimates.attach(
             clip.with_(scores={**clip.scores, **labels.scores}),
             cameras,
-            origin=entry.label_file,
-            convention=labels.convention,
             z=z,
-            instances=instances,
             scale_source=matched.scale_source,
             refine=self._options.refine,
+            refine_cameras=refine_cameras,
         )
 
     def _open(self, entry: Entry) -> LabelFile:
@@ -163,11 +216,44 @@ class LabelImporter:
         report_unread(message if self._num_warnings[summary] <= _MAX_WARNINGS else summary)
 
 
-def _read_cameras(labels: LabelFile, positions: np.ndarray, clip: AnnotatedClip) -> Cameras:
-    """Reads a clip's cameras from an imported label file, and converts the intrinsics to the clip's pixels.
+def _resampler(clip: AnnotatedClip, labels: LabelFile) -> LabelResampler:
+    assert clip.source_map is not None
+    return LabelResampler(clip.source_map, clip.shape[1:], labels.window(clip.source_map.source_size))
 
-    `positions` has, for each frame, the index of its pose in the file. The poses keep the file's world frame.
-    """
+
+def _add_masks(clip: AnnotatedClip, labels: LabelFile, matched: MatchedLabels) -> AnnotatedClip:
+    """Adds the file's sky and objects, if it has masks. A later stage decides which of the objects move."""
+    if not labels.has_masks:
+        return clip
+    instances = labels.read_instances(matched.positions_of(clip.frames), fit=_resampler(clip, labels).mask)
+    return clip.with_(instances=instances)
+
+
+def _find_cameras(
+    labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip, load_frames: LoadFrames, origin: str
+) -> Cameras:
+    """Reads a clip's cameras, tests them against its frames, and solves those that lie between keyframes."""
+    # not at the top: they import torch
+    from ...annotate.cameras.between_keyframes import solve_between_keyframes
+    from ...annotate.cameras.pose_fit import TrackedClip, check_clips
+
+    frames, keys = matched.extend_to_keyframes(clip.frames)
+    extended_clip = clip if keys is None else load_frames(frames)
+    cameras = _read_cameras(labels, matched, extended_clip)
+    check_clips([TrackedClip.of(extended_clip, cameras, keys)], origin, labels.convention)
+    if keys is None:
+        return cameras
+
+    cameras = solve_between_keyframes(extended_clip, cameras, keys)
+    is_in_clip = np.isin(frames, clip.frames)
+    return replace(
+        cameras, world_from_cam=cameras.world_from_cam[is_in_clip], intrinsics=cameras.intrinsics[is_in_clip]
+    )
+
+
+def _read_cameras(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip) -> Cameras:
+    """Reads a clip's cameras in the world frame of their file, and converts the intrinsics to the clip's pixels."""
+    positions = matched.positions_of(clip.frames)
     source_map = clip.source_map
     assert source_map is not None
     source_intrinsics = labels.intrinsics_at(positions, source_map.source_size)

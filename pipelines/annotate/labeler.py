@@ -9,6 +9,8 @@ import numpy as np
 import torch
 
 from ...annotate.annotator import Annotator
+from ...annotate.cameras.flow_ba import FlowBA
+from ...annotate.external.annotators import External
 from ...annotate.plan import Plan
 from ...annotate.provenance import ReadEarlier
 from ...annotate.runner import Runner
@@ -61,6 +63,8 @@ class Labeler:
         """
         if self._skipped and (unloaded := self._runner.find_unloaded(clip)):
             raise StagesNotLoaded(unloaded)
+        if isinstance(self._recipe.depth, External) and isinstance(self._recipe.cameras, FlowBA):
+            clip = clip.with_(known_intrinsics=self._recipe.cameras.known_intrinsics(clip))  # the model may use them
         clip = self._runner(clip, clock, earlier)
         clip = clip.with_(scores=measure.scores(clip))
         clock.lap("scores")
@@ -90,7 +94,8 @@ class Labeler:
         if "instances" in self._skipped:  # a recipe without a detector has no stage of this name
             given_labels.add("instances")
         clip = _add_placeholder_labels(trial_clip(), given_labels)
-        if not self._recipe.cameras.supports_smoke_test:
+        # A model's cameras need not fit the flat wall of the trial.
+        if not self._recipe.cameras.supports_smoke_test or isinstance(self._recipe.depth, External):
             clip = clip.with_(cameras=_make_static_cameras(clip))
 
         try:

@@ -2,6 +2,7 @@
 
 import functools
 import itertools
+import math
 import os
 import socket
 import warnings
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import cv2
 import numpy as np
 
+from ...annotate.cameras.flow_ba import FlowBA
 from ...annotate.datasets.dataset import Dataset, Footage
 from ...annotate.datasets.readers.capture import open_for_cutting
 from ...annotate.ingest import cut as cutting
@@ -39,6 +41,9 @@ from .importer import LabelImporter, MatchedLabels
 if TYPE_CHECKING:
     from .labeler import Labeler
 
+
+_TESTED_CLIPS = 8
+"""The most clips of a video on which its imported poses are tested before any clip is labeled."""
 
 IsWanted = Callable[[cutting.Span], bool]
 
@@ -87,42 +92,63 @@ class VideoClips:
         source_video = video.probe(
             entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
         )
-        clips = cut_list.ClipListWriter(to, entry.dataset)
+        camera = self._find_calibration(entry)
+        matched = None
+        if entry.label_file:
+            matched = self._importer.match(entry, source_video, is_calibrated=camera is not None)
+            matched.write(to)
+
+        untested_spans: list[cutting.Span] = []
+        clips = cut_list.ClipListWriter(to, entry.dataset, matched.longest_gap if matched else 0)
 
         def add_wanted_clips(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
-
-        camera = KnownCamera.from_json(entry.camera) if entry.camera else None
-        labeled_frames = None
-        if entry.label_file:
-            matched = self._importer.match(entry, source_video)
-            matched.write(to)
-            labeled_frames = np.array(matched.frames, np.int64)
-            if matched.has_intrinsics:
-                camera = None
 
         start, end = entry.time_range(source_video)
         source_video = cutting.find_clips(
             source_video,
             self._cut,
             self._recipe.screen,
-            add_wanted_clips,
+            untested_spans.extend if matched else add_wanted_clips,
             start=start,
             end=end,
             camera=camera,
             tag=entry.tag,
-            labeled_frames=labeled_frames,
+            labeled_frames=np.array(matched.frames, np.int64) if matched else None,
             undistort=not self._keeps_frames,
         )
+        if matched:
+            self._check_poses(entry, matched, untested_spans)
+            add_wanted_clips(untested_spans)
         clips.close(source_video)
         return source_video.unused
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
         span = cut_list.read_span(cut_uri, number)
-        clip = AnnotatedClip.of(
-            cutting.load_clip(span, self._cut, undistort=not self._keeps_frames), scores=span.scores
-        )
+        clip = self.load_frames(span, span.frames)
         return clip if self._footage is None else self._footage.complete(clip, span.video)
+
+    def load_frames(self, span: cutting.Span, frames: np.ndarray) -> AnnotatedClip:
+        """Decodes any frames of a clip's video, cropped and resized like the clip."""
+        clip = cutting.load_clip(replace(span, frames=frames), self._cut, undistort=not self._keeps_frames)
+        return AnnotatedClip.of(clip, scores=span.scores)
+
+    def _find_calibration(self, entry: Entry) -> KnownCamera | None:
+        """Returns the list's calibration. An import skips the solver, so it takes the solver's field of view here."""
+        if entry.camera:
+            return KnownCamera.from_json(entry.camera)
+        solver = self._recipe.cameras
+        if entry.label_file and isinstance(solver, FlowBA) and solver.horizontal_fov_deg:
+            return KnownCamera(fov=solver.horizontal_fov_deg)
+        return None
+
+    def _check_poses(self, entry: Entry, matched: MatchedLabels, spans: list[cutting.Span]) -> None:
+        """Refuses a whole video whose poses are misread. A single clip is tested only once, when it is labeled."""
+        spans = [span for span in spans if not span.reason]
+        if len(spans) > 1:
+            sample = spans[:: math.ceil(len(spans) / _TESTED_CLIPS)]
+            clips = [(span.frames, functools.partial(self.load_frames, span)) for span in sample]
+            self._importer.check_video(entry, matched, clips)
 
 
 class SceneClips:
@@ -213,7 +239,7 @@ class TaskRunner:
         self._previous_cache_keys = previous_cache_keys or {}
         self._read_removed = functools.cache(Blocklist)
         self._clip_source = functools.cache(functools.partial(create_clip_source, recipe=self._recipe))
-        self._importer = LabelImporter(self._recipe.source)
+        self._importer = LabelImporter(self._recipe.source, can_refine_cameras=self._recipe.plan.can_refine_cameras)
         self._labeler = self._load(threads, skipped_stages) if annotates else None
 
     def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labeler":
@@ -292,7 +318,9 @@ class TaskRunner:
         licences: set[str] = set()
         if video_entry.label_file:
             matched = MatchedLabels.read(cut_uri)
-            clip = self._importer.attach(clip, video_entry, matched)
+            assert isinstance(source, VideoClips)
+            load_frames = functools.partial(source.load_frames, cut_list.read_span(cut_uri, number))
+            clip = self._importer.attach(clip, video_entry, matched, load_frames)
             work_key += HASH_SEPARATOR + matched.content_hash
             licences.update(matched.licences)
         clock.lap("decode")

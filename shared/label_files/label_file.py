@@ -156,10 +156,10 @@ class LabelFile:
         assert self.depth is not None
         return self._read_maps(self.depth, positions, fit)
 
-    def read_instances(self, positions: Positions, fit: FitMap | None = None, source: str = "") -> Instances:
-        """Reads the instance masks at these integer pose indices. `source` defaults to the name of the file format."""
+    def read_instances(self, positions: Positions, fit: FitMap | None = None) -> Instances:
+        """Reads the instance masks at these integer pose indices."""
         assert self.masks is not None
-        return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, source or self.format)
+        return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, self.format)
 
     def _check_aspect_ratio(self, subject: str, size: Size, video_size: Size) -> None:
         if not image_geometry.can_be_resized(video_size, size, _ROUNDING_PX.get(self.format, 1)):

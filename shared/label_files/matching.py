@@ -11,6 +11,8 @@ from .label_file import LabelFile
 
 MAX_INTERPOLATED_SECONDS = 0.25
 """The longest step between two poses within which frames get an interpolated pose."""
+MAX_SOLVED_SECONDS = 5.0
+"""The longest step between two keyframes within which frames are solved. A longer one may hide a loss of tracking."""
 _TIME_TOLERANCE = 0.1
 """Times that differ by less than this share of a step are the same, because files round their times."""
 _ADVICE = (
@@ -27,6 +29,8 @@ class FrameMatch:
     """The numbers of the frames that clips may use, in ascending order."""
     positions: Float64[np.ndarray, " M"]
     """The index of each frame's pose in the file. It has a fractional part if the pose must be interpolated."""
+    keyframes: Int64[np.ndarray, " K"]
+    """If some poses are too far apart to interpolate, the frames that have a pose. The others must then be solved."""
     note: str = ""
     """What the user should know about the match, as words that can follow the name of the label file."""
 
@@ -42,7 +46,7 @@ def match_frames(
 ) -> FrameMatch:
     """Matches the frames of a video to the camera poses in a label file that another tool wrote.
 
-    A frame between two poses that are close in time gets an interpolated pose, unless the file has depth or masks.
+    A frame between two poses is used too, unless the file has depth or masks.
 
     Args:
         labels: The label file.
@@ -67,16 +71,22 @@ def match_frames(
         notes = [] if start is None else ["has the clock of the frames' names, so `poses_start` is not used"]
     else:
         pose_seconds, notes = _place_poses(labels, video_seconds, start, step)
-    positions = _find_positions(pose_seconds, video_seconds)
+    positions = _find_positions(pose_seconds, video_seconds, MAX_SOLVED_SECONDS)
+    can_interpolate = ~np.isnan(_find_positions(pose_seconds, video_seconds, MAX_INTERPOLATED_SECONDS))
 
-    is_labeled = ~np.isnan(positions)
+    # A frame can only be solved against keyframes that the video shows.
+    margin = usual_step(video_seconds) / 2
+    is_shown = (pose_seconds >= video_seconds[0] - margin) & (pose_seconds <= video_seconds[-1] + margin)
+    can_solve = ~np.isnan(_find_positions(pose_seconds[is_shown], video_seconds, MAX_SOLVED_SECONDS))
+
+    is_labeled = (can_interpolate | can_solve) & ~np.isnan(positions)
     if labels.has_depth or labels.has_masks:
         is_complete = labels.find_complete_poses()
         is_labeled = np.isin(positions, np.flatnonzero(is_complete))
         if not is_complete.all():
             notes.append(_describe_missing_maps(labels, is_complete))
     elif num_skipped := _count_frames_in_gaps(is_labeled):
-        notes.append(_describe_gaps(labels, num_skipped, step))
+        notes.append(_describe_gaps(num_skipped))
 
     frames = np.flatnonzero(is_labeled)
     if len(frames) < 2:
@@ -84,7 +94,13 @@ def match_frames(
             f"{labels.uri}: has labels for only {len(frames)} of the video's {len(video_seconds)} frames, expected at "
             f"least 2. {_ADVICE}"
         )
-    return FrameMatch(frames=frames, positions=positions[frames], note="; ".join(notes))
+
+    keyframes = frames[:0]
+    if not can_interpolate[frames].all():
+        nearest = np.rint(np.interp(pose_seconds, video_seconds[frames], np.arange(len(frames))))
+        keyframes = frames[np.unique(nearest.astype(np.int64))]
+        notes.append(_describe_keyframes(labels, len(frames) - len(keyframes), step))
+    return FrameMatch(frames=frames, positions=positions[frames], keyframes=keyframes, note="; ".join(notes))
 
 
 def _place_by_first_timestamp(labels: LabelFile, video_seconds: np.ndarray, first_timestamp: float) -> np.ndarray:
@@ -130,11 +146,18 @@ def _count_frames_in_gaps(is_labeled: np.ndarray) -> int:
     return int((np.diff(np.flatnonzero(is_labeled)) - 1).sum())
 
 
-def _describe_gaps(labels: LabelFile, num_skipped: int, step: int | None) -> str:
-    note = f"has poses more than {MAX_INTERPOLATED_SECONDS} s apart, so {num_skipped} frames between them are left out."
+def _describe_gaps(num_skipped: int) -> str:
+    return (
+        f"has poses more than {MAX_SOLVED_SECONDS:g} s apart, so {num_skipped} frames between them are left out. "
+        "To use them, save a pose for every frame, or let the recipe estimate the cameras"
+    )
+
+
+def _describe_keyframes(labels: LabelFile, num_solved: int, step: int | None) -> str:
+    note = f"has poses only for keyframes, so the {num_solved} frames between them are solved from the video"
     if step is None and labels.seconds is not None and (np.diff(labels.seconds) == 1).all():
-        return f"{note} If its times count frames instead of seconds, match them with `poses_start` and `poses_step`"
-    return f"{note} To use them, save a pose for every frame, or let the recipe estimate the cameras"
+        return f"{note}. If its times count frames instead of seconds, match them with `poses_start` and `poses_step`"
+    return note
 
 
 def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | None) -> LabelFile:
@@ -241,10 +264,10 @@ def _place_by_start_and_step(
     return pose_seconds, notes
 
 
-def _find_positions(pose_seconds: np.ndarray, video_seconds: np.ndarray) -> Float64[np.ndarray, " F"]:
+def _find_positions(pose_seconds: np.ndarray, video_seconds: np.ndarray, max_step: float) -> Float64[np.ndarray, " F"]:
     """Matches video frames to poses by time, and returns a fractional pose index for each frame.
 
-    The index is NaN if the frame has no pose of its own, and does not lie between two poses that are close in time.
+    The index is NaN if the frame has no pose of its own, and does not lie between two poses at most `max_step` apart.
     """
     if len(pose_seconds) == 0:
         return np.full(len(video_seconds), np.nan)
@@ -256,7 +279,7 @@ def _find_positions(pose_seconds: np.ndarray, video_seconds: np.ndarray) -> Floa
 
     # Before the first pose and after the last, both neighbors are the same pose, so the step is 0.
     steps = pose_seconds[np.ceil(positions).astype(np.int64)] - pose_seconds[np.floor(positions).astype(np.int64)]
-    is_within_short_step = (steps > 0) & (steps <= MAX_INTERPOLATED_SECONDS + tolerance)
+    is_within_short_step = (steps > 0) & (steps <= max_step + tolerance)
     return np.select((has_own_pose, is_within_short_step), (nearest, positions), np.nan)
 
 

@@ -5,11 +5,13 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
+from scipy.spatial.transform import Rotation
 
 from worldreel.annotate.plan import Plan
 from worldreel.annotate.runner import Runner
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared.clip import AnnotatedClip, Clip
+from worldreel.shared.geometry import poses
 
 
 def bare(clip: Clip, **labels: Any) -> AnnotatedClip:
@@ -36,3 +38,16 @@ def rotation_deg(a: np.ndarray, b: np.ndarray) -> np.ndarray:
     """Returns the angles between the rotations of two stacks of poses."""
     trace = (a[:, :3, :3].mT @ b[:, :3, :3]).trace(axis1=1, axis2=2)
     return np.degrees(np.arccos(np.clip((trace - 1) / 2, -1, 1)))
+
+
+def jittered(world_from_cam: np.ndarray, degrees: float) -> np.ndarray:
+    """Adds a feed-forward network's noise to the poses of a test scene: for each degree, 1 % of its depth of 6 m."""
+    noise = np.random.default_rng(0).normal(0, degrees / 3**0.5, (2, len(world_from_cam), 3))
+    return world_from_cam @ poses.pose(Rotation.from_rotvec(noise[0], degrees=True).as_matrix(), 0.06 * noise[1])
+
+
+def step_errors(world_from_cam: np.ndarray, truth: np.ndarray) -> np.ndarray:
+    """Returns the mean errors of the rotation and of the translation from frame to frame, without any alignment."""
+    steps, true_steps = (np.linalg.inv(path[:-1]) @ path[1:] for path in (world_from_cam, truth))
+    shifts = np.linalg.norm((steps - true_steps)[:, :3, 3], axis=1)
+    return np.array((rotation_deg(steps, true_steps).mean(), shifts.mean()))

@@ -6,42 +6,32 @@ import numpy as np
 from jaxtyping import Float32, Float64
 
 from ....shared import scale
-from ....shared.clip import IMPORTED, AnnotatedClip, Cameras, Depth, Instances
+from ....shared.clip import IMPORTED, REFINED, AnnotatedClip, Cameras, Depth
 from ....shared.geometry import poses
-from ....shared.label_files.conventions import PoseConvention
 from ... import provenance
-from ...cameras.pose_fit import check_poses
 
 
 def attach(
     clip: AnnotatedClip,
     cameras: Cameras,
     *,
-    origin: str,
-    convention: PoseConvention | None = None,
     z: Float32[np.ndarray, "T H W"] | None = None,
-    instances: Instances | None = None,
     scale_source: scale.ScaleSource = "arbitrary",
     refine: bool = False,
+    refine_cameras: bool = False,
 ) -> AnnotatedClip:
-    """Returns the clip with imported cameras, and with the depth and the masks that came with them.
+    """Returns the clip with imported cameras, and with the depth that came with them.
 
     Args:
         clip: The frames.
         cameras: One camera per frame, in the label file's world frame. The poses are made relative to the first.
-        origin: The label file, which an error names.
-        convention: How its poses were read, if the user can state another way.
         z: The depth in the unit of the poses, with 0 where it is unknown.
-        instances: The sky, and the objects that may move. A later stage decides which of them do.
         scale_source: Where the unit of the poses comes from. It replaces `cameras.metric`.
         refine: Whether triangulation may correct the depth. Otherwise it only decides the depth's confidence.
-
-    Raises:
-        InputError: If the poses clearly do not fit the frames.
+        refine_cameras: Whether bundle adjustment may correct the cameras.
     """
-    if instances is not None:
-        clip = clip.with_(instances=replace(instances, source=cameras.source))
-    check_poses(clip, cameras, origin, convention)
+    if refine_cameras:
+        clip = clip.with_(scores={REFINED: 1.0})
     clip = mark_imported(clip, cameras.world_from_cam[0])
 
     metric = scale_source != "arbitrary"

@@ -52,6 +52,8 @@ class SpatialVID(Choice):
     refine: bool = False
     """If true, the imported depth is corrected by triangulation, like that of a depth network. If false, it keeps its
     values, and gets a low weight where it contradicts the parallax."""
+    refine_cameras: bool = False
+    """Whether bundle adjustment on the optical flow removes the jitter from imported cameras. They keep their unit."""
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
     about: ClassVar[About] = About(
         title="SpatialVID and SpatialVID-HQ",
@@ -92,7 +94,9 @@ class SpatialVID(Choice):
         Depth and motion masks are added only if all frames of the clip are annotated. Missing labels are reported, and
         left to be estimated. If the option `labels` is false, nothing is added.
         """
-        from ..importing import estimates  # imported late: listing the dataset needs no torch
+        # imported late: listing the dataset needs no torch
+        from ...cameras.pose_fit import check_poses
+        from ..importing import estimates
 
         paths = _AnnotationPaths.for_video(clip.source)
         if self.labels is False:
@@ -114,7 +118,8 @@ class SpatialVID(Choice):
             _report_missing("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
 
         cameras = _interpolate_cameras(clip, annotated, resizer, video, self.kind)
-        return estimates.attach(clip, cameras, origin=pose_file, z=z, refine=self.refine)
+        check_poses(clip, cameras, pose_file)
+        return estimates.attach(clip, cameras, z=z, refine=self.refine, refine_cameras=self.refine_cameras)
 
 
 @dataclass(frozen=True, kw_only=True)

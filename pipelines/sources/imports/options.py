@@ -16,6 +16,8 @@ class ImportOptions(Config):
     """Whether to import depth maps. If false, only cameras and masks are imported, and the recipe estimates depth."""
     refine: bool = False
     """Whether to correct imported depth by triangulation, like that of worldreel's own depth networks."""
+    refine_cameras: bool = False
+    """Whether bundle adjustment on the optical flow removes the jitter from imported cameras. They keep their unit."""
     licence: str | None = None
     """The licence of the imported labels, which is stored in `annotator_licences`. With null, ViPE's labels get the
     licence of ViPE's networks, an export of worldreel keeps its licences, and other labels get `unknown`."""

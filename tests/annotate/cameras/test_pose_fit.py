@@ -9,7 +9,7 @@ from scipy.spatial.transform import Rotation
 
 from tests.support import scene
 from tests.support.label_writers import write_trajectory
-from worldreel.annotate.cameras.pose_fit import check_poses
+from worldreel.annotate.cameras.pose_fit import TrackedClip, check_clips, check_poses
 from worldreel.pipelines.evaluate.ground_truth import trajectories
 from worldreel.shared.errors import InputError
 from worldreel.shared.label_files import open_labels
@@ -82,3 +82,25 @@ def test_poses_that_are_only_slightly_or_partly_wrong_are_left_to_curation(degre
 def test_evaluation_believes_the_header_of_a_trajectory_too(tmp_path):
     path = write_trajectory(tmp_path / "path.txt", true_poses(), "wxyz", header="time x y z qw qx qy qz")
     np.testing.assert_allclose(trajectories.read(str(path)), true_poses(), atol=1e-9)
+
+
+def track(world_from_cam, kind: str = "orbit", keys=None) -> TrackedClip:
+    return TrackedClip.of(render(kind), replace(render(kind).cameras, world_from_cam=world_from_cam), keys)
+
+
+@pytest.mark.parametrize("spoil", [np.linalg.inv, lambda _: shaken(10)])
+def test_one_clip_refuses_its_video_unless_another_one_fits(spoil):
+    wrong = track(spoil(true_poses()))
+    with pytest.raises(InputError):
+        check_clips([track(true_poses(), "static"), wrong], "path.txt")
+    check_clips([wrong, track(true_poses())], "path.txt")
+
+
+def test_only_the_poses_of_keyframes_are_tested():
+    keys = np.array((0, 5, 12))
+    world_from_cam = shaken(10)
+    world_from_cam[keys] = true_poses()[keys]
+
+    check_clips([track(world_from_cam, keys=keys)], "path.txt")
+    with pytest.raises(InputError, match="inverted"):
+        check_clips([track(np.linalg.inv(world_from_cam), keys=keys)], "path.txt")

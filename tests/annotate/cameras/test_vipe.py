@@ -46,9 +46,9 @@ def test_vipe_cameras_depth_and_masks_are_converted_to_worldreel_conventions(opt
     clip = options.load()(a_clip(), FLOW)
 
     focal = fake.FOCAL_OF_WIDTH * W
-    np.testing.assert_allclose(clip.cameras.world_from_cam[0], np.eye(4))
-    np.testing.assert_allclose(clip.cameras.world_from_cam[:, 0, 3], fake.STEP_X * np.arange(T), atol=1e-6)
-    np.testing.assert_allclose(clip.cameras.intrinsics, np.tile((focal, focal, W / 2, H / 2), (T, 1)))
+    np.testing.assert_allclose(clip.raw_cameras.cameras.world_from_cam[0], np.eye(4))
+    np.testing.assert_allclose(clip.raw_cameras.cameras.world_from_cam[:, 0, 3], fake.STEP_X * np.arange(T), atol=1e-6)
+    np.testing.assert_allclose(clip.raw_cameras.cameras.intrinsics, np.tile((focal, focal, W / 2, H / 2), (T, 1)))
 
     ground_truth = np.stack([fake.depth(i, H, W) for i in range(T)]).astype(np.float32)
     assert not clip.raw_depth.valid[:, 0, :2].any()  # infinity, and the floor of inverse depth
@@ -92,14 +92,14 @@ def test_vipe_failures_raise_specific_errors_and_the_next_clip_still_succeeds(op
         with pytest.raises(kind, match=message):
             session(a_clip(name), FLOW)
 
-    assert session(a_clip(), FLOW).cameras.source == "vipe-default"
+    assert session(a_clip(), FLOW).raw_cameras.cameras.source == "vipe-default"
 
 
 def test_vipe_falls_back_to_a_lighter_configuration_after_out_of_memory_or_failed_depth_alignment(options):
     session = options.load()
     assert session(a_clip("oom"), FLOW).raw_depth.source == "vipe-no_vda"
     poses_only = session(a_clip("align"), FLOW)
-    assert poses_only.cameras is not None
+    assert poses_only.raw_cameras is not None
     assert poses_only.raw_depth is None
 
 
@@ -108,9 +108,9 @@ def test_vipe_wide_angle_camera_is_approximated_by_a_pinhole_and_its_distortion_
 
     focal = fake.FOCAL_OF_WIDTH * W
     corner = np.array([W / 2, H / 2])
-    np.testing.assert_allclose(clip.cameras.intrinsics[:, :2], focal / (1 + fake.XI), rtol=1e-6)
+    np.testing.assert_allclose(clip.raw_cameras.cameras.intrinsics[:, :2], focal / (1 + fake.XI), rtol=1e-6)
 
-    ray = np.append(corner / clip.cameras.intrinsics[0, :2], 1)
+    ray = np.append(corner / clip.raw_cameras.cameras.intrinsics[0, :2], 1)
     seen = focal * ray[:2] / (ray[2] + fake.XI * np.linalg.norm(ray))
     assert clip.scores["lens_distortion_px"] == pytest.approx(np.linalg.norm(seen - corner), rel=1e-4)
 
@@ -221,7 +221,7 @@ def test_real_vipe_config_loader_accepts_every_preset_and_rejects_unknown_overri
     monkeypatch.chdir(tmp_path)
 
     for preset, settings in vipe_weights.PRESETS.items():
-        assert options.changed(preset=preset).load()(a_clip(), FLOW).cameras.source == f"vipe-{preset}"
+        assert options.changed(preset=preset).load()(a_clip(), FLOW).raw_cameras.cameras.source == f"vipe-{preset}"
         assert fake.starts(options.python)[-1] == settings
 
     documented = options.changed(dense_depth=False, overrides=("pipeline.slam.ba.dense_disp_alpha=0.01",))

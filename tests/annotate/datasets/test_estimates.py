@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from tests.support import curation, labeling, scene
+from worldreel.annotate.cameras.pose_fit import check_poses
 from worldreel.annotate.datasets.importing import estimates
 from worldreel.curate import measure
 from worldreel.shared import shards
@@ -27,11 +28,13 @@ def render(kind: str = "lateral") -> AnnotatedClip:
     return scene.clip(kind, frames=13, height=120, width=160, focal=150.0)
 
 
-def imported(truth: AnnotatedClip, world_from_cam: np.ndarray | None = None, **labels) -> AnnotatedClip:
+def imported(truth: AnnotatedClip, world_from_cam: np.ndarray | None = None, instances=None, **labels) -> AnnotatedClip:
     cameras = replace(truth.cameras, source="tool")
     if world_from_cam is not None:
         cameras = replace(cameras, world_from_cam=world_from_cam)
-    return estimates.attach(labeling.bare(truth), cameras, origin="walk.npz", **labels)
+    clip = labeling.bare(truth, instances=instances and replace(instances, source="tool"))
+    check_poses(clip, cameras, "walk.npz")
+    return estimates.attach(clip, cameras, **labels)
 
 
 def depth_with_wrong_patch() -> np.ndarray:

@@ -89,7 +89,7 @@ def clip():
     return AnnotatedClip(id="clip", rgb=rgb, fps=8.0, source="made", frames=np.arange(5))
 
 
-def test_external_model_output_is_resized_to_the_clip_with_poses_relative_to_the_first(command, clip):
+def test_external_model_output_is_resized_to_the_clip(command, clip):
     """The fake model writes maps at half resolution with infinite depth in the top row, and poses from x = 5 on."""
     labeled = External(command=command()).load()(clip, FLOW)
 
@@ -98,8 +98,8 @@ def test_external_model_output_is_resized_to_the_clip_with_poses_relative_to_the
     assert not labeled.raw_depth.valid[:, :2].any()  # infinity, enlarged
     assert (labeled.raw_depth.z[:, 2:] == 2).all()
 
-    np.testing.assert_allclose(labeled.cameras.world_from_cam[:, 0, 3], np.arange(5), atol=1e-9)
-    np.testing.assert_allclose(labeled.cameras.intrinsics[0], (60, 60, 32, 24))
+    np.testing.assert_allclose(labeled.raw_cameras.cameras.world_from_cam[:, 0, 3], 5 + np.arange(5), atol=1e-9)
+    np.testing.assert_allclose(labeled.raw_cameras.cameras.intrinsics[0], (60, 60, 32, 24))
 
     assert labeled.instances.classes == ["bird"]
     assert labeled.instances.ids[:, :2].all()
@@ -199,7 +199,7 @@ def test_external_model_failure_raises_the_matching_error_and_the_next_clip_stil
         model(clip.with_(id=failure), FLOW)
 
     model.timeout_s = None
-    assert model(clip, FLOW).cameras is not None
+    assert model(clip, FLOW).raw_cameras is not None
 
 
 WRAPPING_SCRIPT = """
@@ -257,7 +257,7 @@ def test_external_model_is_restarted_if_it_was_killed_between_clips(command, cli
     os.kill(start["pid"], 9)
     os.waitid(os.P_PID, start["pid"], os.WEXITED | os.WNOWAIT)
 
-    assert model(clip, FLOW).cameras is not None
+    assert model(clip, FLOW).raw_cameras is not None
 
 
 def test_external_model_process_exits_when_its_parent_is_killed(command, tmp_path):
@@ -345,6 +345,11 @@ from PIL import Image
 def load_images(paths):  # as MapAnything treats 720x480
     return [np.array(Image.open(path).resize((518, 345), Image.BILINEAR).crop((0, 4, 518, 340))) for path in paths]
 
+GIVEN = []
+def preprocess_inputs(views):
+    GIVEN.append(views[0]["intrinsics"])
+    return [view["img"] for view in views]
+
 class Tensor:
     def __init__(self, array):
         self.numpy = lambda: array
@@ -355,6 +360,7 @@ class MapAnything:
     to = lambda self, device: self
     def infer(self, images, **options):
         k = np.array([[600 * 518 / 720, 0, 259 - 0.5], [0, 600 * 345 / 480, 172.5 - 4 - 0.5], [0, 0, 1]])
+        k = GIVEN[0] if GIVEN else k
         views = [{"depth_z": image[..., :1], "intrinsics": k, "camera_poses": np.eye(4)} for image in images]
         return [{name: [Tensor(array)] for name, array in view.items()} for view in views]
 """
@@ -370,10 +376,22 @@ def test_map_anything_depth_and_intrinsics_are_mapped_back_to_the_uncropped_fram
 
     labeled = External(command=(sys.executable, "map_anything.py")).load()(frames, FLOW)
 
-    np.testing.assert_allclose(labeled.cameras.intrinsics[0], (600, 600, 360, 240), atol=1e-6)
+    np.testing.assert_allclose(labeled.raw_cameras.cameras.intrinsics[0], (600, 600, 360, 240), atol=1e-6)
     z = labeled.raw_depth.z[0, :, 300]
     np.testing.assert_allclose(np.flatnonzero(z > 100)[[0, -1]], (20, 459), atol=1)
     assert np.flatnonzero(z > 0)[[0, -1]].tolist() == [6, 472]  # the model has not seen the rows beyond
+
+
+def test_map_anything_receives_the_calibration(package, clip):
+    package("mapanything/models.py", MAP_ANYTHING)
+    package("mapanything/utils/image.py", "from mapanything.models import preprocess_inputs")
+    calibration = np.array((70.0, 71, 30, 25))
+
+    labeled = External(command=(sys.executable, "map_anything.py")).load()(
+        clip.with_(known_intrinsics=calibration), FLOW
+    )
+
+    np.testing.assert_allclose(labeled.raw_cameras.cameras.intrinsics[0], calibration)
 
 
 @pytest.mark.parametrize("option", ["flow.kind=dis", "flow.kind=sea_raft", "flow={kind: external, command: [driver]}"])

@@ -73,8 +73,19 @@ def test_start_frame_without_a_step_shifts_the_pose_timestamps(tmp_path):
     assert_covers(tum_file(tmp_path, range(7, 60, 2), UNIX_TIME), range(7, 40), start=7)
 
 
-def test_a_long_gap_between_poses_is_not_interpolated(tmp_path):
-    assert_covers(tum_file(tmp_path, [2, 4, 11, 19, 22]), [*range(2, 12), *range(19, 23)])
+@pytest.mark.parametrize(("frames", "keyframes"), [([2, 4, 11, 19, 22], [2, 4, 11, 19, 22]), ([2, 4, 11, 18, 22], [])])
+def test_poses_are_keyframes_if_a_gap_is_too_long_to_interpolate(tmp_path, frames, keyframes):
+    match = match_frames(tum_file(tmp_path, frames), VIDEO_SECONDS)
+
+    assert match.frames.tolist() == list(range(2, 23))
+    assert match.keyframes.tolist() == keyframes
+
+
+def test_frames_in_a_gap_that_is_too_long_to_solve_are_left_out_and_counted(tmp_path):
+    match = match_frames(tum_file(tmp_path, [1, 20, 180, 190]), np.arange(200) / FPS)
+
+    assert match.frames.tolist() == [*range(1, 21), *range(180, 191)]
+    assert "159 frames between them are left out" in match.note
 
 
 def test_poses_after_the_end_of_the_video_are_noted(tmp_path):
@@ -141,8 +152,8 @@ def test_times_that_fit_neither_as_seconds_nor_as_frames_are_named_as_the_cause(
 def test_whole_seconds_that_fit_the_video_stay_seconds_and_their_gap_is_reported(tmp_path):
     match = match_frames(tum_file(tmp_path, [0, 30]), VIDEO_SECONDS, start=0)
 
-    assert match.frames.tolist() == [0, 30]
-    assert "29 frames between them are left out" in match.note
+    assert match.keyframes.tolist() == [0, 30]
+    assert "29 frames between them are solved" in match.note
 
 
 def test_kitti_trajectory_has_a_pose_for_each_frame(tmp_path):
@@ -174,7 +185,7 @@ def test_times_in_the_names_replace_the_assumed_rate_after_the_first_frame(tmp_p
 
 
 def test_whole_unix_seconds_are_no_counter_even_if_they_outlast_the_video(tmp_path):
-    assert_covers(tum_file(tmp_path, range(0, 300, FPS), UNIX_TIME), [0, 30], start=0)
+    assert_covers(tum_file(tmp_path, range(0, 300, FPS), UNIX_TIME), range(31), start=0)
 
 
 def test_counter_from_one_to_the_number_of_frames_begins_at_the_first_frame(tmp_path):
@@ -198,14 +209,14 @@ def test_counter_shows_which_single_pose_is_missing(tmp_path):
 
 
 def test_microseconds_of_keyframes_are_not_taken_for_nanoseconds(tmp_path):
-    assert_covers(file_with_times(tmp_path, [0, 30], [0, 1e6]), [0, 30])
+    assert_covers(file_with_times(tmp_path, [0, 30], [0, 1e6]), range(31))
 
 
 def test_reading_whole_seconds_as_a_counter_is_noted_and_can_be_overridden(tmp_path):
     labels = tum_file(tmp_path, range(0, 300, FPS))
 
     assert "`poses_time`" in match_frames(labels, VIDEO_SECONDS, start=0).note
-    assert_covers(labels, [0, 30], first_timestamp=0.0)
+    assert_covers(labels, range(31), first_timestamp=0.0)
 
 
 def test_ticks_of_a_slow_video_in_the_names_are_not_taken_for_microseconds(tmp_path):

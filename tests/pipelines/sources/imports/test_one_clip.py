@@ -68,7 +68,7 @@ def import_clip(importer: LabelImporter, entry: Entry, first_frame: int) -> Anno
         frames=first_frame + np.arange(5),
         source_map=SourceMap.centered(SIZE, SIZE),
     )
-    return importer.attach(clip, entry, MatchedLabels.read(entry.uri))
+    return importer.attach(clip, entry, MatchedLabels.read(entry.uri), load_frames=pytest.fail)
 
 
 @pytest.mark.parametrize("kind", ["npz", "no depth", "vipe", "text"])

@@ -1,0 +1,25 @@
+"""The stages around the cameras that have no options."""
+
+from ..stage import Stage, lazy_loader
+
+ATTACHED = Stage(
+    name="attached",
+    kind="streaming",
+    load=lazy_loader("worldreel.annotate.cameras.attached:find_attached"),
+    provides=("attached",),
+    requires=("flow",),
+    uses=("raw_depth", "instances", "dynamic"),
+    is_fallback=True,
+    version=4,
+)
+"""Finds the regions that are attached to the camera. Cameras, their flags and the motion masks all read its result."""
+
+GIVEN_CAMERAS = Stage(
+    name="given_cameras",
+    kind="flow_ba",
+    load=lazy_loader("worldreel.annotate.cameras.given:adopt_cameras"),
+    provides=("cameras",),
+    requires=("flow", "attached", "raw_cameras"),
+    uses=("raw_depth", "instances", "dynamic"),
+)
+"""Follows a model that takes the place of `FlowBA`, which otherwise tests and refines given cameras itself."""
