@@ -1,5 +1,6 @@
 """Maps a clip's pixels to those of its source video, and reads the clip's frames from there at any size."""
 
+import functools
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -15,11 +16,15 @@ from .geometry.resize import Resize, Size, covering_size
 
 Box = tuple[int, int, int, int]
 """Left, top, right and bottom in pixels; right and bottom are not included."""
+Window = tuple[float, float, float, float]
+"""Left, top, width and height in pixels."""
 
 MAX_FOV_DEG = 110.0
 """The widest field of view along the long side of undistorted frames. Beyond it, stretched borders dominate."""
 _MIN_UNDISTORTED_SHARE = 0.25
 """The least share of the source's pixels that undistorted frames must show."""
+_GRID = np.dstack(np.meshgrid(np.linspace(0, 1, 33), np.linspace(0, 1, 33)))
+"""The points at which a view is tested and measured, as shares of its width and height."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -32,7 +37,7 @@ class SourceMap:
     source_size: Size
     crop: Box
     """The part of the source frame that shows the scene: without bars or padding, and one eye of stereo."""
-    window: tuple[float, float, float, float]
+    window: Window
     """The left, top, width and height of the region that the clip shows.
 
     With distortion, these are coordinates in the undistorted image, which is that of a pinhole with `intrinsics`.
@@ -92,21 +97,14 @@ class SourceMap:
         """
         assert self.intrinsics is not None
         fx, fy, cx, cy = self.intrinsics
-        left, top, right, bottom = self.crop
-        grid = np.stack(np.meshgrid(np.linspace(0, size[1], 33), np.linspace(0, size[0], 33)), -1)
 
         # Narrow the view in steps of 1 % until a grid of its pixels lands inside the crop.
         for tan_half_fov in math.tan(math.radians(MAX_FOV_DEG / 2)) * 0.99 ** np.arange(400):
             x, y = float(tan_half_fov * size[1] / max(size)), float(tan_half_fov * size[0] / max(size))
             window = cx - x * fx, cy - y * fy, 2 * x * fx, 2 * y * fy
             view = replace(self, window=window, distortion_model=model, distortion=coefficients)
-
-            uv = view.to_source(grid, size)
-            across = np.diff(uv, axis=1)[:-1]
-            down = np.diff(uv, axis=0)[:, :-1]
-            areas = across[..., 0] * down[..., 1] - across[..., 1] * down[..., 0]  # negative where the model folds back
-            if ((uv >= (left, top)) & (uv <= (right, bottom))).all() and (areas > 0).all():
-                if areas.sum() >= _MIN_UNDISTORTED_SHARE * (right - left) * (bottom - top):
+            if view._is_filled():
+                if view.shown_share >= _MIN_UNDISTORTED_SHARE:
                     return view
                 break
 
@@ -114,6 +112,39 @@ class SourceMap:
             f"undistorted frames would show less than {_MIN_UNDISTORTED_SHARE:.0%} of the video; "
             "check its intrinsics and distortion"
         )
+
+    def widened(self) -> "SourceMap":
+        """Returns the mapping to a view of the whole crop, whatever its aspect ratio.
+
+        An undistorted frame has curved edges, so its view is the rectangle inside them, up to `MAX_FOV_DEG`.
+        """
+        left, top, right, bottom = self.crop
+        if self.intrinsics is None or self.distortion_model is None:
+            return replace(self, window=(left, top, right - left, bottom - top))
+
+        # Undistort the outermost pixels. Those that a pinhole cannot see become NaN, which `fmax` and `fmin` ignore.
+        focal, center = np.reshape(self.intrinsics, (2, 2))
+        uv = _GRID * (right - left - 1, bottom - top - 1) + (left + 0.5, top + 0.5)
+        edges = np.stack((uv[:, 0], uv[0], uv[:, -1], uv[-1]))
+        xy = distortions.undistort((edges - center) / focal, self.distortion_model, self.distortion)
+        limit = math.tan(math.radians(MAX_FOV_DEG / 2))
+        start = np.fmax.reduce((xy[0, :, 0], xy[1, :, 1]), axis=1, initial=-limit)
+        end = np.fmin.reduce((xy[2, :, 0], xy[3, :, 1]), axis=1, initial=limit)
+        widest = np.concatenate((start * focal + center, (end - start) * focal))
+
+        # A strong distortion may fold back inside that rectangle, which then shrinks toward the present window.
+        views = (replace(self, window=tuple(window)) for window in np.linspace(widest, self.window, 100).tolist())
+        return max(self, next(filter(SourceMap._is_filled, views), self), key=lambda view: view.shown_share)
+
+    def reframed(self, region: Window, size: Size) -> "SourceMap":
+        """Returns the mapping to a region of a clip frame of `size`. The region may reach beyond that frame."""
+        window = np.divide(region, np.tile(size[::-1], 2)) * np.tile(self.window[2:], 2) + (*self.window[:2], 0, 0)
+        return replace(self, window=tuple(window.tolist()))
+
+    def locate(self, window: Window, size: Size) -> Window:
+        """Converts a window of the source to pixels of a clip frame of `size`. This is the inverse of `reframed`."""
+        region = np.subtract(window, (*self.window[:2], 0, 0)) / np.tile(self.window[2:], 2) * np.tile(size[::-1], 2)
+        return tuple(region.tolist())
 
     def to_source(self, uv: Float64[np.ndarray, "*batch 2"], size: Size) -> Float64[np.ndarray, "*batch 2"]:
         """Converts pixel coordinates in a clip frame of `size` to pixel coordinates in the source video."""
@@ -164,7 +195,8 @@ class SourceMap:
         centers = np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5
         sample_uv = (self.to_source(centers, size) - (left, top)) * (width / (right - left), height / (bottom - top))
         x, y = np.round(sample_uv[0, 0] - 0.5).astype(int).tolist()
-        is_slice = np.abs(sample_uv - centers - (x, y)).max() < 1e-6
+        is_inside = 0 <= x <= width - size[1] and 0 <= y <= height - size[0]
+        is_slice = is_inside and np.abs(sample_uv - centers - (x, y)).max() < 1e-6
         map_x, map_y = (np.ascontiguousarray(sample_uv[..., axis] - 0.5, np.float32) for axis in (0, 1))
 
         def resample(rgb: np.ndarray) -> np.ndarray:
@@ -191,6 +223,24 @@ class SourceMap:
         """The size at which the clip's frames have the resolution of the source."""
         return round(self.window[3]), round(self.window[2] * self.pixel_aspect)
 
+    @property
+    def shown_share(self) -> float:
+        """The share of the crop's area that the clip shows."""
+        left, top, right, bottom = self.crop
+        return float(_measure_cells(self.to_source(_GRID, (1, 1))).sum()) / ((right - left) * (bottom - top))
+
+    def _is_filled(self) -> bool:
+        """Returns whether the view lies inside the crop, and shows no part of it twice."""
+        uv = self.to_source(_GRID, (1, 1))
+        return bool(((uv >= self.crop[:2]) & (uv <= self.crop[2:])).all() and (_measure_cells(uv) > 0).all())
+
+
+def _measure_cells(uv: Float64[np.ndarray, "H W 2"]) -> np.ndarray:
+    """Returns the area of each cell of a distorted grid. It is negative where the distortion folds back."""
+    across = np.diff(uv, axis=1)[:-1]
+    down = np.diff(uv, axis=0)[:, :-1]
+    return across[..., 0] * down[..., 1] - across[..., 1] * down[..., 0]
+
 
 @runtime_checkable
 class CutFromVideo(Protocol):
@@ -208,6 +258,18 @@ class CutFromVideo(Protocol):
     def source_map(self) -> SourceMap | None: ...
 
 
+def find_map(clip: CutFromVideo, probe: Callable[[str], videos.Video]) -> SourceMap:
+    """Returns where a clip lies in its source video. Raises InputError if it has no map and no readable video."""
+    if clip.source_map is not None:
+        return clip.source_map
+    if videos.is_frame_folder(clip.source):
+        raise InputError(
+            f"{clip.source}: is a scene of a dataset, but the original frames can be read again only from a video"
+        )
+    video = probe(clip.source)  # earlier releases stored no map, and cropped only at the center
+    return SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
+
+
 def load_frames(
     clip: CutFromVideo, size: Size | None = None, *, probe: Callable[[str], videos.Video] = videos.probe
 ) -> UInt8[np.ndarray, "T H W 3"]:
@@ -217,14 +279,9 @@ def load_frames(
     need scaling. Raises InputError if the source is gone, is a scene of a dataset, or has another frame size or timing
     than before. Its pixels are not compared.
     """
-    mapping = clip.source_map
-    if mapping is None and videos.is_frame_folder(clip.source):
-        raise InputError(
-            f"{clip.source}: is a scene of a dataset, but the original frames can be read again only from a video"
-        )
+    probe = functools.cache(probe)
+    mapping = find_map(clip, probe)
     video = probe(clip.source)
-    if mapping is None:  # earlier releases stored no map, and cropped only at the center
-        mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
 
     # The timestamp of the clip's first frame shows whether the frame numbers still mean the same frames.
     first = int(clip.frames[0]) if mapping.first_frame is None else mapping.first_frame

@@ -140,3 +140,31 @@ def test_clip_corners_map_to_the_center_crop_of_the_source() -> None:
 
 def test_center_crop_accounts_for_non_square_pixels():
     assert SourceMap.centered((100, 100), (50, 50), pixel_aspect=2.0).window == (25, 0, 50, 100)
+
+
+def test_bars_count_neither_as_shown_nor_as_left_out() -> None:
+    mapping = SourceMap.centered((140, 200), (50, 75), crop=(0, 20, 200, 120))
+
+    assert mapping.shown_share == pytest.approx(0.75)
+    assert mapping.widened().window == (0, 20, 200, 100)
+
+
+@pytest.mark.parametrize(
+    ("model", "k1", "focal", "min_share"),
+    [
+        ("radial_tangential", 0.1, 300, 0.95),
+        ("radial_tangential", -0.1, 300, 0.95),
+        ("radial_tangential", -0.3, 220, 0.6),  # the polynomial folds back inside the frame
+        ("fisheye", 0, 130, 0.6),
+    ],
+)
+def test_widened_pinhole_view_shows_more_without_empty_or_mirrored_borders(model, k1, focal, min_share) -> None:
+    size = (90, 90)
+    camera = replace(SourceMap.centered((180, 320), size), intrinsics=(focal, focal, 155, 92))
+
+    wide = camera.undistorted(model, (k1,), size).widened()
+
+    uv = wide.to_source(np.dstack(np.indices(size)[::-1]) + 0.5, size)
+    assert ((uv >= 0) & (uv <= (320, 180))).all()
+    assert (np.diff(uv[..., 0], axis=1) > 0).all()
+    assert min_share < wide.shown_share < 1
