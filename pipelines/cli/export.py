@@ -40,13 +40,14 @@ def export(
         ),
     ] = "export",
     format_: Annotated[
-        Literal["realestate10k", "vipe", "npz", "tapvid3d", "control", "colmap", "nerfstudio"] | None,
+        Literal["realestate10k", "vipe", "npz", "tapvid3d", "control", "colmap", "colmap-pinhole", "nerfstudio"] | None,
         typer.Option(
             "--format",
             metavar="NAME",
             help="The format to write: "
             "realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), tapvid3d (point "
-            "tracks), control (videos for VACE and Cosmos-Transfer), colmap, or nerfstudio.",
+            "tracks), control (videos for VACE and Cosmos-Transfer), colmap, colmap-pinhole (the same with "
+            "undistorted frames, for Gaussian splatting), or nerfstudio.",
         ),
     ] = None,
     kept: Kept = False,
@@ -57,7 +58,9 @@ def export(
         typer.Option(
             metavar="SIZE",
             help="The resolution of the export. WIDTHxHEIGHT resizes and crops at the center, `source` is the "
-            "resolution of the source video, and `stored` is that of the shards. "
+            "resolution of the source video, and `stored` is that of the shards. These show only the labeled part of "
+            "the image. For realestate10k, nerfstudio and the COLMAP formats, `whole` or `whole:WIDTHxHEIGHT` adds "
+            "the margins that were cropped for labeling. "
             "The default is `source` with --format, and `stored` without it.",
         ),
     ] = None,

@@ -39,6 +39,8 @@ class Provenance:
     """The split of each sequence, by its name."""
     summary_hash: str = ""
     """See `descriptions.hash_summary`. It lets a repeated export skip reading most descriptions."""
+    cropping: list[int] = field(default_factory=list)
+    """The `Cropping` of the frames, for a repeated export to report. Earlier releases did not record it."""
     num_frames: int = 0
     has_index: bool = True
     has_source_frames: bool = True

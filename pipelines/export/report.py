@@ -12,6 +12,8 @@ from . import descriptions
 from .deletion import show_deleted
 from .descriptions import DESCRIPTIONS, Description
 from .folder import SPLITS
+from .framing import Cropping, SizeChoice, show_cropping
+from .sequence import Format
 
 REDO_ADVICE = "or add --redo to replace the existing files"
 _MAX_SHOWN = 10
@@ -35,6 +37,9 @@ class ExportReport:
     method_notes: dict[str, str] = field(default_factory=dict)
     """Why the clips of a shot were not solved together, by the shot's name."""
     scale_sources: Counter[scale.ScaleSource] = field(default_factory=Counter)
+    croppings: Counter[Cropping] = field(default_factory=Counter)
+    distorted: int = 0
+    """The number of clips whose frames keep the lens distortion of their shot."""
     outdated: dict[str, str] = field(default_factory=dict)
     """Why the existing files of each clip were not replaced, by its ID."""
     unwanted_files: list[str] = field(default_factory=list)
@@ -56,7 +61,7 @@ class ExportReport:
         for name in names:
             self.captions.pop(name, None)
 
-    def add(self, description: Description, *, is_new: bool) -> None:
+    def add(self, description: Description, cropping: Cropping, *, is_new: bool) -> None:
         """Counts an exported clip or shot, and collects the captions and warnings from its JSON metadata.
 
         `is_new` is False if the files were already up to date.
@@ -68,17 +73,21 @@ class ExportReport:
             count = len(sequence["clips"])
             self.held_out += count * (sequence["split"] not in (None, "train"))
             self.scale_sources[sequence["scale_source"]] += count
+            self.croppings[cropping] += count
             if is_new:
                 self.new += count
             else:
                 self.old += count
 
-            if method_note := sequence.get("world", {}).get("note"):
-                self.method_notes[sequence["world"]["name"]] = method_note
+            world = sequence.get("world", {})
+            if world.get("lens_k1") and not world.get("undistorted"):
+                self.distorted += count
+            if method_note := world.get("note"):
+                self.method_notes[world["name"]] = method_note
             if len(self.notes) <= _MAX_SHOWN:
                 self.notes += (f"{sequence['name']}: {note}" for note in sequence["notes"])
 
-    def show(self, to: str) -> None:
+    def show(self, to: str, format_: Format, size: SizeChoice) -> None:
         """Prints the summary and the warnings of an export. Raises InputError if the export is incomplete or empty."""
         existing = f"; {self.old:,} already there" if self.old else ""
         messages.result(f"Exported {number(self.new, 'clip')} to {to}{existing}.")
@@ -90,6 +99,9 @@ class ExportReport:
         self.show_deletions()
 
         self._show_warnings(to)
+        show_cropping(self.croppings, size, allows_whole=format_.allows_whole)
+        if self.distorted and "cameras" in format_.requires:
+            show_distortion(self.distorted)
         if self.method_notes:
             messages.note(*_format_reasons(self.method_notes))
         show_units(self.scale_sources)
@@ -163,6 +175,15 @@ class ExportReport:
 def show_filtered(reasons: Counter[str]) -> None:
     """Prints how many clips the user's filters left out, for each reason."""
     messages.result(*(f"Left out {number(count, 'clip')}: {reason}." for reason, count in reasons.most_common()))
+
+
+def show_distortion(num_clips: int) -> None:
+    """Says that exported cameras have lens distortion, and how to get pinholes instead."""
+    messages.note(
+        f"The cameras of {number(num_clips, 'clip')} have lens distortion (the model OPENCV). "
+        "nerfstudio and gsplat read it, but the original Gaussian splatting code does not.",
+        "For undistorted frames with a pinhole camera, export to a new folder with `--format colmap-pinhole`.",
+    )
 
 
 def show_units(counts: Mapping[scale.ScaleSource, int]) -> None:

@@ -23,14 +23,15 @@ from . import look, upgrade
 from .deletion import DeletionRule, VideoHashes, show_deleted
 from .folder import ExportFolder, splits_file
 from .formats import single
+from .framing import parse_size, show_cropping
 from .origin import SourceDataset
 from .provenance import Provenance, find_obstacle
-from .report import REDO_ADVICE, ExportReport, show_units
+from .report import REDO_ADVICE, ExportReport, show_distortion, show_units
 from .request import ExportRequest, NoClipPasses
 from .sequence import ExportSequence
 from .source import SourceReader
 from .update import ExportUpdate
-from .worker import Exporter, load_format, parse_size
+from .worker import Exporter, load_format
 
 
 def export(
@@ -46,6 +47,7 @@ def export(
     if files.is_remote(to):
         raise InputError(f"{to}: is not a local folder. To export to a bucket, add --format.")
 
+    size_choice = parse_size(size, allows_whole=False)
     origin = SourceDataset(dataset_folder)
     options_hash = config.digest([size, shot])
     with (
@@ -53,7 +55,7 @@ def export(
         _delete_export_of_removed_clips(target, origin),
     ):
         joined = look.find_shot(dataset_folder, clip_id, join=shot)
-        sequence = ExportSequence(joined, parse_size(size), SourceReader(dataset_folder), even=False, undistort=False)
+        sequence = ExportSequence(joined, size_choice, SourceReader(dataset_folder), even=False, undistort=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
         staging = target.staging()
         single.write(sequence, Path(staging))
@@ -73,6 +75,9 @@ def export(
     show_deleted({clip_id for export in earlier for clip_id in export.clip_ids} - provenance.clip_ids, "this export")
     for note in sequence.notes:
         messages.warning(f"{sequence.name}: {note}")
+    show_cropping({sequence.cropping: len(rows)}, size_choice, allows_whole=False)
+    if sequence.k1:
+        show_distortion(len(rows))
     show_units({sequence.shot.scale_source: len(rows)})
     return Path(to)
 
@@ -145,12 +150,12 @@ def export_all(
     Args:
         dataset_folder: The dataset to export.
         to: The folder or bucket of the export.
-        format_name: The name of a module in `formats`.
+        format_name: The name of a module in `formats`, with hyphens for underscores.
         clip_id: The only clip to export. By default, all clips that pass the filters are exported.
         kept: Whether to export only the clips and frames that `curate` kept.
         commercial: Whether to export only clips whose licences allow commercial use.
         shot: Whether to join consecutive clips.
-        size: `source`, `stored`, or WIDTHxHEIGHT.
+        size: `source`, `stored`, `whole`, WIDTHxHEIGHT, or whole:WIDTHxHEIGHT.
         motion: Whether `npz` files get flow, scene flow and tracks.
         redo: Whether to replace files that came from other options, another dataset, or an input that is now missing.
         workers: The number of worker processes. The default is one per CPU core, as far as memory allows.
@@ -161,8 +166,8 @@ def export_all(
     """
     dataset_folder = files.absolute(dataset_folder)
     format_ = load_format(format_name, motion=motion)
-    pixels = parse_size(size)
-    if format_.has_video and not isinstance(pixels, str) and (pixels[0] % 2 or pixels[1] % 2):
+    size_choice = parse_size(size, allows_whole=format_.allows_whole)
+    if format_.has_video and any(side % 2 for side in size_choice.pixels or ()):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
 
     origin = SourceDataset(dataset_folder)
@@ -206,7 +211,7 @@ def export_all(
             with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
                 _withdraw_clips(origin, ExportFolder(target, settings, format_), request, is_all_filtered)
         raise
-    report.show(to)
+    report.show(to, format_, size_choice)
 
 
 def _withdraw_clips(origin: SourceDataset, folder: ExportFolder, request: ExportRequest, is_all_filtered: bool) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8
@@ -13,11 +13,11 @@ from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
 from ...shared.process import heartbeat
 from ...shared.shards.kept import longest_kept_range
-from ...shared.source_map import Size
+from ...shared.source_map import SourceMap
+from .framing import PaddedResize, SizeChoice, choose_view, measure_cropping
 from .shots import Shot
 from .source import SourceReader
 
-SizeChoice = Size | Literal["source", "stored"]
 PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.sky", "motion.instances")
 
 
@@ -66,7 +66,12 @@ class Frame:
 
     @property
     def unknown(self) -> Bool[np.ndarray, "H W"]:
-        return self._or_zeros(self.clip.motion and self.clip.motion.unknown, bool)
+        """The mask of pixels whose motion is unknown. It includes the margins that were cropped for labeling."""
+        motion = self.clip.motion
+        unknown = self._or_zeros(motion and motion.unknown, bool)
+        if motion and isinstance(self.view, PaddedResize):
+            unknown |= ~self.view.nearest(np.ones(self.view.source, bool))
+        return unknown
 
     @property
     def may_move(self) -> Bool[np.ndarray, "H W"]:
@@ -101,13 +106,14 @@ class ExportSequence:
             shot: The clips to export.
             size: The size of the exported frames.
             sources: Reads the frames from the source video, unless the size is `stored`.
-            even: Whether to crop the size `source` or `stored` to even numbers, which H.264 video needs.
+            even: Whether to crop the frames to an even width and height, which H.264 video needs.
             undistort: Whether to remove the lens distortion that was estimated when the clips were joined.
         """
         self.shot = shot
         self.k1 = 0.0 if undistort else shot.world.piece.k1
         """The radial distortion of the exported frames, in OpenCV's model."""
         self._undistort = undistort
+        self._undistortion = shot.world.undistortion if undistort else None
 
         self.name = shot.name
         self.num_frames = shot.num_frames
@@ -126,17 +132,19 @@ class ExportSequence:
                 f"this shot joins clips that have different frame rates; the whole shot is exported at {self.fps:g} fps"
             )
 
-        self._sources = None if size == "stored" else sources
-        stored_size = full_size = first_clip.shape[1:]
+        self._sources = None if size.is_stored else sources
+        stored_size = first_clip.shape[1:]
+        stored_map = first_clip.source_map or SourceMap.centered(stored_size, stored_size)
         try:
-            full_size = self._sources.frames(first_clip.cut(0, 0), None).shape[1:3] if self._sources else stored_size
+            stored_map = self._sources.find_map(first_clip) if self._sources else stored_map
         except InputError as error:
             self._fall_back_to_stored_frames(error)
-        if isinstance(size, str):
-            cropped_size = (full_size[0] // 2 * 2, full_size[1] // 2 * 2) if even else full_size
-            self.view = Resize(stored_size, full_size, cropped_size)
-        else:
-            self.view = Resize.covering(stored_size, size)
+
+        # Undistortion keeps the size of the labeled region, but it moves the margins around that region.
+        exported_map = self._undistortion.extend_source_map(stored_map) if self._undistortion else stored_map
+        mapping = exported_map if size.is_whole else stored_map
+        self.view = choose_view(size, stored_size, mapping if self._sources else None, even=even)
+        self.cropping = measure_cropping(size, self.view, stored_map, exported_map)
 
     @property
     def has_source_frames(self) -> bool:
@@ -170,13 +178,14 @@ class ExportSequence:
         """Reads the RGB frames for exporting a clip, from the original video if possible.
 
         With `--size stored`, it returns the dataset's own copy of the frames instead. If the original is unreadable, it
-        adds a warning and uses that copy from then on.
+        adds a warning and uses that copy from then on. That copy cannot continue whole frames, so these fail instead.
         """
         if self._sources is None:
             return clip.rgb
+        if isinstance(self.view, PaddedResize):
+            return self._sources.frames_of_region(clip, self.view.region, self.view.resized, self._undistortion)
         try:
-            undistortion = self.shot.world.undistortion if self._undistort else None
-            return self._sources.frames(clip, self.view.resized, undistortion)
+            return self._sources.frames(clip, self.view.resized, self._undistortion)
         except InputError as error:
             self._fall_back_to_stored_frames(error)
             return clip.rgb
@@ -200,6 +209,8 @@ class Format:
     has_video: bool = True
     undistorts: bool = True
     """Whether a shot's lens distortion is removed. A format that can store it, or has no cameras, keeps the frames."""
+    allows_whole: bool = False
+    """Whether the format is of use with frames whose margins have no labels, as with `--size whole`."""
     version: int = 2
     """A part of every sequence's fingerprint. Raise it if the same labels and options give other files than before."""
     lists: Mapping[str, Callable[[str, str], dict[str, Any]]] = field(default_factory=dict)

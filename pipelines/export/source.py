@@ -1,6 +1,7 @@
 """Reads the frames of clips again from their source videos."""
 
 import functools
+from dataclasses import replace
 
 import cv2
 import numpy as np
@@ -10,7 +11,7 @@ from ...shared import files, source_map, video
 from ...shared.clip import Clip
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
-from ...shared.source_map import Size
+from ...shared.source_map import Size, SourceMap, Window
 from ..engine import manifest
 from .shots.lens import Undistortion
 
@@ -35,9 +36,7 @@ class SourceReader:
         self._sign(source)
         return stamps.read(source)
 
-    def frames(
-        self, clip: Clip, size: Size | None, undistortion: Undistortion | None = None
-    ) -> UInt8[np.ndarray, "T H W 3"]:
+    def frames(self, clip: Clip, size: Size, undistortion: Undistortion | None = None) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads a clip's frames from its source video. `undistortion` is the one that was applied to the clip.
 
         Raises InputError if the video cannot be read, or if the clip's first frame differs from the stored one.
@@ -54,6 +53,22 @@ class SourceReader:
         if cv2.absdiff(source_thumbnail, stored_thumbnail).mean() > _MAX_DIFFERENCE:
             raise InputError(f"{clip.source}: this video has changed since clip {clip.id} was cut from it")
         return rgb
+
+    def find_map(self, clip: Clip) -> SourceMap:
+        """Returns where a clip lies in its source video. Raises InputError if that cannot be read or has changed."""
+        self.frames(clip.cut(0, 0), clip.shape[1:])
+        return source_map.find_map(clip, self._probe)
+
+    def frames_of_region(
+        self, clip: Clip, region: Window, size: Size, undistortion: Undistortion | None
+    ) -> UInt8[np.ndarray, "T H W 3"]:
+        """Works like `frames`, but reads a region that is given in the clip's pixels and may reach beyond them."""
+        self.frames(clip.cut(0, 0), clip.shape[1:], undistortion)  # checks that the video has not changed
+        mapping = source_map.find_map(clip, self._probe)
+        if undistortion and clip.source_map is None:
+            mapping = undistortion.extend_source_map(mapping)
+        reframed = replace(clip, source_map=mapping.reframed(region, clip.shape[1:]))
+        return source_map.load_frames(reframed, size, probe=self._probe)
 
     def _sign(self, source: str) -> None:
         if files.is_web(source):

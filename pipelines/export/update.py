@@ -23,6 +23,7 @@ from . import commit_queue, descriptions, shots, upgrade
 from .deletion import OTHER_VIDEO, DeletionRule, VideoHashes
 from .descriptions import Description, key_of
 from .folder import ExportFolder
+from .framing import Cropping
 from .origin import SourceDataset
 from .provenance import Provenance, find_obstacle
 from .report import ExportReport
@@ -239,6 +240,7 @@ class ExportUpdate:
             # Fill in the hashes that an earlier release did not record.
             self._existing[key] = replace(existing, label_hashes=new.label_hashes, options_hash=new.options_hash)
 
+        new = replace(new, cropping=existing.cropping)
         if self._request.clip_id:  # the clip remains a part of the export that chose it
             new = replace(new, request=existing.request)
         if not self._folder.target.is_whole(result):
@@ -290,6 +292,7 @@ class ExportUpdate:
         plan.provenance = replace(
             plan.provenance,
             label_hashes=answer.get("label_hashes", plan.provenance.label_hashes),
+            cropping=answer.get("cropping", plan.provenance.cropping),
             has_source_frames=descriptions.has_source_frames(description),
         )
 
@@ -325,7 +328,7 @@ class ExportUpdate:
             self._current_keys.add(key)
         if not descriptions.has_source_frames(description):
             self._ids_without_source |= plan.provenance.clip_ids
-        self._report.add(description, is_new=bool(staged_files))
+        self._report.add(description, Cropping(*plan.provenance.cropping), is_new=bool(staged_files))
 
     def _fail(self, plan: _ExportPlan, reason: str) -> None:
         """Reports the clips of a group as failed. Their existing files stay."""

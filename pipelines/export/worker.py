@@ -2,7 +2,6 @@
 
 import functools
 import itertools
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
@@ -10,15 +9,15 @@ from pathlib import Path
 from typing import Any, TypedDict, cast
 
 from ...shared import files, output
-from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards.kept import read_kept
 from ...shared.shards.row_types import IndexRow
 from ..engine.tasks import Task
 from . import commit_queue, descriptions, shots
 from .descriptions import Description
+from .framing import Cropping, parse_size
 from .origin import SourceDataset
-from .sequence import ExportSequence, Format, MissingLabels, SizeChoice
+from .sequence import ExportSequence, Format, MissingLabels
 from .source import SourceReader
 
 
@@ -76,14 +75,15 @@ class Exporter:
         self._read = functools.partial(read_kept, self._origin.shards)
         self._format = load_format(format_name, motion=motion)
         self._sources = SourceReader(dataset_folder)
-        self._size: SizeChoice = parse_size(size)
+        self._size = parse_size(size, allows_whole=self._format.allows_whole)
 
     def __call__(self, task: Task) -> dict[str, Any]:
         """Runs one export task: it exports clips, updates only their metadata, or moves committed files into place.
 
         Returns:
             The clips' JSON metadata as `description` and their `staged_files` by name, or an empty dict for a move.
-            An export adds the `label_hashes`, and `is_source_missing`: whether this machine lacks a local source video.
+            An export adds the `label_hashes`, its `cropping`, and `is_source_missing`: whether this machine lacks a
+            local source video.
         """
         if commit_queue.is_move(task):
             commit_queue.move_files(task)
@@ -99,7 +99,7 @@ class Exporter:
         else:
             arguments = cast(ExportArguments, task.arguments)
             answer["label_hashes"] = self._origin.hash_labels_by_id(arguments["solved_rows"])
-            description = self._export(arguments, stager)
+            description, answer["cropping"] = self._export(arguments, stager)
             source = arguments["rows"][0]["source"]
             answer["is_source_missing"] = "source_stamp" in description and _is_missing_from_disk(source)
 
@@ -109,24 +109,28 @@ class Exporter:
                 (scratch / descriptions.key_of(task.key)).write_bytes(descriptions.encode(description))
         return answer | {"description": description, "staged_files": stager.staged_files}
 
-    def _export(self, arguments: ExportArguments, stager: _Stager) -> dict[str, Any]:
-        """Writes one clip, or several consecutive ones, in the export format, and returns JSON metadata about them.
+    def _export(self, arguments: ExportArguments, stager: _Stager) -> tuple[Description, list[int]]:
+        """Writes one clip, or several consecutive ones, in the export format.
+
+        Returns their JSON metadata, and the `Cropping` of the sequence that leaves out most of the source's image.
 
         Clips that lack a label which the format needs are skipped, and listed under `left_out`. If the original video
         is needed but unreadable, its fingerprint is recorded under `source_stamp`.
         """
         description: dict[str, Any] = {"sequences": []}
+        cropping = Cropping()
         for shot in shots.join_clips(arguments["solved_rows"], self._read, arguments["rows"]):
             sequence = ExportSequence(
                 shot, self._size, self._sources, even=self._format.has_video, undistort=self._format.undistorts
             )
             try:
                 description["sequences"].append(self._write_sequence(sequence, stager))
+                cropping = max(cropping, sequence.cropping, key=sum)
             except MissingLabels as error:
                 description.setdefault("left_out", {}).update({row["clip_id"]: str(error) for row in shot.rows})
-            if self._size != "stored" and not sequence.has_source_frames:
+            if not self._size.is_stored and not sequence.has_source_frames:
                 description["source_stamp"] = self._sources.stamp(sequence.source)
-        return description
+        return description, list(cropping)
 
     def _recaption(self, description: dict[str, Any], stager: _Stager) -> None:
         if self._format.recaption is None:
@@ -191,17 +195,5 @@ def _is_missing_from_disk(source: str) -> bool:
 
 
 def load_format(name: str, *, motion: bool) -> Format:
-    module = import_module(f"worldreel.pipelines.export.formats.{name}")
+    module = import_module(f"worldreel.pipelines.export.formats.{name.replace('-', '_')}")
     return module.FORMAT if motion else module.WITHOUT_MOTION
-
-
-def parse_size(text: str) -> SizeChoice:
-    """Parses `--size`. It returns `source` and `stored` unchanged, and WIDTHxHEIGHT as (height, width)."""
-    if text == "source" or text == "stored":
-        return text
-    match = re.fullmatch(r"(\d{2,4})x(\d{2,4})", text)
-    if match is None or min(int(match[1]), int(match[2])) < 16:
-        raise InputError(
-            f"--size {text}: expected source, stored, or WIDTHxHEIGHT from 16 to 9999 pixels, such as 1280x720"
-        )
-    return int(match[2]), int(match[1])

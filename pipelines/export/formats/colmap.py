@@ -68,11 +68,11 @@ def _write_clips(
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Writes each clip to COLMAP's three text files, and yields its 3-D points and their colors.
 
-    Each image has its own camera.
+    Images with the same intrinsics share a camera.
     """
     first_image = 1
     first_point = 1
-    height, width = sequence.view.size
+    camera_ids: dict[str, int] = {}
     for clip in sequence.clips():
         assert clip.cameras is not None
         tracked = points.build_sparse_cloud(clip, sequence.view, sequence.k1)
@@ -81,16 +81,15 @@ def _write_clips(
         for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):
             image_id = first_image + t
             in_frame = slice(frame_starts[t], frame_starts[t + 1])
-            intrinsics = writers.format_numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
-            if sequence.k1:
-                cameras.write(f"{image_id} OPENCV {width} {height} {intrinsics} {sequence.k1:.9g} 0 0 0\n")
-            else:
-                cameras.write(f"{image_id} PINHOLE {width} {height} {intrinsics}\n")
+            lens = _format_camera(sequence, clip.cameras.intrinsics[t])
+            if lens not in camera_ids:
+                camera_ids[lens] = len(camera_ids) + 1
+                cameras.write(f"{camera_ids[lens]} {lens}\n")
 
             quaternion = Rotation.from_matrix(cam_from_world[:3, :3]).as_quat(scalar_first=True)
             images.write(
                 f"{image_id} {writers.format_numbers((*quaternion, *cam_from_world[:3, 3]))} "
-                f"{image_id} {image_name(image_id - 1)}\n"
+                f"{camera_ids[lens]} {image_name(image_id - 1)}\n"
             )
             observed = zip(tracked.uv[in_frame].tolist(), (first_point + tracked.point[in_frame]).tolist())
             images.write(" ".join(f"{u:.2f} {v:.2f} {point}" for (u, v), point in observed) + "\n")
@@ -112,4 +111,13 @@ def _write_clips(
         yield tracked.p_world, tracked.color
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False)
+def _format_camera(sequence: ExportSequence, stored_intrinsics: np.ndarray) -> str:
+    """Returns a line of `cameras.txt` without the camera's ID."""
+    height, width = sequence.view.size
+    intrinsics = writers.format_numbers(sequence.view.intrinsics(stored_intrinsics))
+    if sequence.k1:
+        return f"OPENCV {width} {height} {intrinsics} {sequence.k1:.9g} 0 0 0"
+    return f"PINHOLE {width} {height} {intrinsics}"
+
+
+FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=3)

@@ -9,6 +9,7 @@ from ..sequence import ExportSequence, Format, Frame
 from . import colmap, ply, points, writers
 
 OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
+_INTRINSICS = ("fl_x", "fl_y", "cx", "cy")
 DEPTH_PNG_SCALE = 1000.0
 """The factor from depth to 16-bit PNG values that nerfstudio expects. Depth that does not fit is written as 0."""
 
@@ -25,6 +26,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
 def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path) -> None:
     """Writes a nerfstudio dataset's images and masks and, if those labels exist, its depth and `transforms.json`."""
     entries = []
+    lenses = set()
     has_depth = sequence.has("depth")
     has_cameras = sequence.has("cameras")
     for frame in frames:
@@ -38,15 +40,18 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
             entry["depth_file_path"] = f"depth/{name}"
         if has_cameras:
             entry["transform_matrix"] = (frame.world_from_cam @ OPENCV_FROM_OPENGL).tolist()
-            entries.append(entry | dict(zip(("fl_x", "fl_y", "cx", "cy"), frame.intrinsics.tolist())))
+            entries.append(entry | dict(zip(_INTRINSICS, frame.intrinsics.tolist())))
+            lenses.add(tuple(frame.intrinsics.tolist()))
 
     if has_cameras:
         height, width = sequence.view.size
         header = {"camera_model": "OPENCV", "w": width, "h": height, "ply_file_path": colmap.POINT_CLOUD}
         header["scale_source"] = sequence.shot.scale_source
+        if len(lenses) == 1:  # some readers look for the intrinsics only here, and others only in the frames
+            header |= dict(zip(_INTRINSICS, lenses.pop()))
         if sequence.k1:
             header |= {"k1": sequence.k1, "k2": 0.0, "p1": 0.0, "p2": 0.0}
         writers.write_json(folder / "transforms.json", header | {"frames": entries})
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False)
+FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=3)

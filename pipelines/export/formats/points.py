@@ -97,5 +97,6 @@ def _sample(flow: Float32[np.ndarray, "H W 2"], uv: Float64[np.ndarray, "N 2"]) 
 
 
 def _is_inside(uv: Float64[np.ndarray, "N 2"], view: Resize) -> np.ndarray:
-    u, v = view.pixels(uv).T
-    return (u >= 0) & (u < view.size[1]) & (v >= 0) & (v < view.size[0])
+    """Returns which pixels lie inside both the stored and the exported frames. Either may show more than the other."""
+    exported_uv = view.pixels(uv)
+    return np.all((uv >= 0) & (uv < view.source[::-1]) & (exported_uv >= 0) & (exported_uv < view.size[::-1]), axis=1)

@@ -49,5 +49,8 @@ def _for_videox_fun(name: str, caption: str) -> dict[str, str]:
 
 
 FORMAT = Format(
-    write=write, requires=("cameras",), lists={"annotations.json": _for_cameractrl, "metadata.json": _for_videox_fun}
+    write=write,
+    requires=("cameras",),
+    allows_whole=True,
+    lists={"annotations.json": _for_cameractrl, "metadata.json": _for_videox_fun},
 )

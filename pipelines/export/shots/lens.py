@@ -77,7 +77,7 @@ class Undistortion:
             flow=clip.flow and self.resample_flow(clip.flow),
             key_flow=clip.key_flow and self.resample_flow(clip.key_flow),
             motion=self._resample_label(clip.motion),
-            source_map=clip.source_map and self._extend_source_map(clip.source_map),
+            source_map=clip.source_map and self.extend_source_map(clip.source_map),
         )
 
     def resample_rgb(self, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
@@ -122,7 +122,7 @@ class Undistortion:
         end_offsets = sample_image(self._offsets, self._stored_uv + vectors, cv2.INTER_LINEAR)
         return self._zoom * (vectors + end_offsets - start_offsets)
 
-    def _extend_source_map(self, source_map: SourceMap) -> SourceMap:
+    def extend_source_map(self, source_map: SourceMap) -> SourceMap:
         """Adds the lens undistortion to `source_map`, which says how a clip was cropped and resized from its video.
 
         Frames that are later read from the original video are then undistorted in the same way as the clip.

@@ -242,6 +242,22 @@ def test_colmap_export_has_static_points_with_a_small_reprojection_error(export:
     assert_reprojects(rgb, poses, [image.camera.params for image in images], depth, static)
 
 
+@pytest.mark.parametrize(("focals", "num_cameras"), [((60, 60, 60), 1), ((60, 61, 60), 2)])
+def test_frames_share_a_camera_unless_the_lens_zooms(tmp_path: Path, focals: tuple[int, ...], num_cameras: int) -> None:
+    clip = scene.tiny().cut(0, 2)
+    intrinsics = np.array([(focal, focal, 32, 24) for focal in focals], float)
+    out = shot.store([clip.with_(cameras=replace(clip.cameras, intrinsics=intrinsics))], tmp_path / "out")
+
+    worldreel("export", out, "--to", tmp_path / "to")
+
+    model = pycolmap.Reconstruction(str(tmp_path / "to" / "sparse" / "0"))
+    transforms = json.loads((tmp_path / "to" / "transforms.json").read_text())
+    assert model.num_cameras() == num_cameras
+    assert np.array_equal([model.images[t + 1].camera.params for t in range(3)], intrinsics)
+    assert transforms.get("fl_x") == (60 if num_cameras == 1 else None)
+    assert tuple(frame["fl_x"] for frame in transforms["frames"]) == focals
+
+
 @pytest.mark.slow
 def test_colmap_observations_stay_inside_cropped_images(export: Export) -> None:
     model = pycolmap.Reconstruction(str(export("colmap", "--size=160x40") / NAME / "sparse" / "0"))

@@ -13,7 +13,7 @@ import pycolmap
 import pytest
 
 from tests.support import shot
-from tests.support.command import worldreel
+from tests.support.command import terminal_output
 from worldreel import read_clips, read_shots
 from worldreel.annotate.joining import solve
 from worldreel.pipelines.export import look
@@ -48,8 +48,8 @@ def k1(request: pytest.FixtureRequest, dataset: Path):
         yield request.param
 
 
-def export(dataset: Path, to: Path, *options: str) -> None:
-    worldreel("export", dataset, "--shot", "--workers=1", "--to", to, *options)
+def export(dataset: Path, to: Path, *options: str) -> str:
+    return terminal_output("export", dataset, "--shot", "--workers=1", "--to", to, *options)
 
 
 def opencv_matrix(intrinsics: np.ndarray) -> np.ndarray:
@@ -57,9 +57,11 @@ def opencv_matrix(intrinsics: np.ndarray) -> np.ndarray:
     return np.array([[fx, 0, cx - 0.5], [0, fy, cy - 0.5], [0, 0, 1]])
 
 
-def opencv_undistort(image: np.ndarray, k1: float, pinhole: np.ndarray) -> np.ndarray:
+def opencv_undistort(
+    image: np.ndarray, k1: float, pinhole: np.ndarray, size: tuple[int, int] | None = None
+) -> np.ndarray:
     lens = opencv_matrix(LENS * len(image) / shot.STORED[0])
-    size = image.shape[1::-1]
+    size = size or image.shape[1::-1]
     maps = cv2.initUndistortRectifyMap(lens, np.array([k1, 0, 0, 0]), None, opencv_matrix(pinhole), size, cv2.CV_32F)
     interpolation = cv2.INTER_CUBIC if image.ndim == 3 else cv2.INTER_LINEAR
     return cv2.remap(image.astype(np.float32), *maps, interpolation)
@@ -105,13 +107,31 @@ def test_undistorted_scene_flow_agrees_with_optical_flow_and_the_next_depth_map(
 def test_colmap_export_has_the_distortion_coefficient_and_points_that_reproject_with_it(
     dataset: Path, k1: float, tmp_path: Path
 ) -> None:
-    export(dataset, tmp_path, "--format=colmap")
+    printed = export(dataset, tmp_path, "--format=colmap")
 
     model = pycolmap.Reconstruction(str(tmp_path / NAME / "sparse" / "0"))
     image = model.images[1]
     errors = [image.project_point(model.points3D[seen.point3D_id].xyz) - seen.xy for seen in image.points2D]
     assert image.camera.params == pytest.approx([*1.5 * LENS, k1, 0, 0, 0])
     assert np.abs(errors).max() < 0.02
+    assert model.num_cameras() == 1
+    assert "--format colmap-pinhole" in printed
+
+
+@pytest.mark.parametrize("size", ["source", "whole"])
+def test_pinhole_export_has_one_camera_whose_frames_are_undistorted_like_opencv(
+    dataset: Path, k1: float, size: str, tmp_path: Path
+) -> None:
+    printed = export(dataset, tmp_path, "--format=colmap-pinhole", f"--size={size}")
+
+    (camera,) = pycolmap.Reconstruction(str(tmp_path / NAME / "sparse" / "0")).cameras.values()
+    assert camera.model.name == "PINHOLE"
+    assert "--format colmap-pinhole" not in printed
+    assert "is lost at the borders" in printed
+    for t, clip in zip((0, 5), read_clips(dataset)):
+        image = cv2.imread(str(tmp_path / NAME / "images" / f"{t:05d}.png"))[..., ::-1]
+        expected = opencv_undistort(source_map.load_frames(clip)[0], k1, camera.params, (camera.width, camera.height))
+        assert np.abs(image - expected).mean() < 2
 
 
 def test_nerfstudio_export_has_the_distortion_coefficient_and_unchanged_frames(
@@ -125,8 +145,9 @@ def test_nerfstudio_export_has_the_distortion_coefficient_and_unchanged_frames(
 
 
 def test_default_export_has_the_distortion_coefficient(dataset: Path, k1: float, tmp_path: Path) -> None:
-    worldreel("export", dataset, "--shot", "--size=stored", "--to", tmp_path)
+    printed = export(dataset, tmp_path, "--size=stored")
 
+    assert "--format colmap-pinhole" in printed
     assert json.loads((tmp_path / "transforms.json").read_text())["k1"] == k1
 
 
