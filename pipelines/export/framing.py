@@ -138,7 +138,9 @@ def measure_cropping(size: SizeChoice, view: Resize, stored: SourceMap, exported
     else:
         labeling = stored.widened().shown_share - stored.shown_share
 
-    final = exported.reframed((*view.corner[::-1], *view.size[::-1]), view.resized) if size.pixels else exported
+    top, left = view.corner
+    height, width = view.size
+    final = exported.reframed((left, top, width, height), view.resized) if size.pixels else exported
     shares = labeling, exported.shown_share - final.shown_share, 1 - exported.shown_share - labeling
     return Cropping(*(max(round(100 * share), 0) for share in shares))
 

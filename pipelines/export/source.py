@@ -8,7 +8,7 @@ import numpy as np
 from jaxtyping import UInt8
 
 from ...shared import files, source_map, video
-from ...shared.clip import Clip
+from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.source_map import Size, SourceMap, Window
@@ -36,7 +36,9 @@ class SourceReader:
         self._sign(source)
         return stamps.read(source)
 
-    def frames(self, clip: Clip, size: Size, undistortion: Undistortion | None = None) -> UInt8[np.ndarray, "T H W 3"]:
+    def frames(
+        self, clip: AnnotatedClip, size: Size, undistortion: Undistortion | None = None
+    ) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads a clip's frames from its source video. `undistortion` is the one that was applied to the clip.
 
         Raises InputError if the video cannot be read, or if the clip's first frame differs from the stored one.
@@ -54,13 +56,13 @@ class SourceReader:
             raise InputError(f"{clip.source}: this video has changed since clip {clip.id} was cut from it")
         return rgb
 
-    def find_map(self, clip: Clip) -> SourceMap:
+    def find_map(self, clip: AnnotatedClip) -> SourceMap:
         """Returns where a clip lies in its source video. Raises InputError if that cannot be read or has changed."""
         self.frames(clip.cut(0, 0), clip.shape[1:])
         return source_map.find_map(clip, self._probe)
 
     def frames_of_region(
-        self, clip: Clip, region: Window, size: Size, undistortion: Undistortion | None
+        self, clip: AnnotatedClip, region: Window, size: Size, undistortion: Undistortion | None
     ) -> UInt8[np.ndarray, "T H W 3"]:
         """Works like `frames`, but reads a region that is given in the clip's pixels and may reach beyond them."""
         self.frames(clip.cut(0, 0), clip.shape[1:], undistortion)  # checks that the video has not changed
