@@ -5,3 +5,24 @@ These options are new.:
   commands:
   - options.worldreel.tools.score.--retry was "absent", is "False"
   - options.worldreel.score.--retry was "absent", is "False"
+
+Frames with the same intrinsics share one camera.:
+  commands:
+  - export colmap.files.ID/sparse/0/cameras.txt was "HASH", is "HASH"
+  - export colmap.files.ID/sparse/0/images.txt was "HASH", is "HASH"
+  - export nerfstudio.files.ID/transforms.json.fl_x was "absent", is 90.27487033662393
+  - export nerfstudio.files.ID/transforms.json.fl_y was "absent", is 90.27487033662393
+  - export nerfstudio.files.ID/transforms.json.cx was "absent", is 48.0
+  - export nerfstudio.files.ID/transforms.json.cy was "absent", is 32.0
+  - export single.files.sparse/0/cameras.txt was "HASH", is "HASH"
+  - export single.files.sparse/0/images.txt was "HASH", is "HASH"
+  - export single.files.transforms.json.fl_x was "absent", is 90.27487033662393
+  - export single.files.transforms.json.fl_y was "absent", is 90.27487033662393
+  - export single.files.transforms.json.cx was "absent", is 48.0
+  - export single.files.transforms.json.cy was "absent", is 32.0
+  - export single again.files.sparse/0/cameras.txt was "HASH", is "HASH"
+  - export single again.files.sparse/0/images.txt was "HASH", is "HASH"
+  - export single again.files.transforms.json.fl_x was "absent", is 90.27487033662393
+  - export single again.files.transforms.json.fl_y was "absent", is 90.27487033662393
+  - export single again.files.transforms.json.cx was "absent", is 48.0
+  - export single again.files.transforms.json.cy was "absent", is 32.0
