@@ -6,13 +6,9 @@ import numpy as np
 from jaxtyping import Float32
 
 from ....annotate.joining.result import Placement
-from ....annotate.joining.seams import sample_nearest
 from ....shared import camera
 from ....shared.clip import KEY_STRIDE, AnnotatedClip
 from .lens import Undistortion
-
-_SAME_SURFACE = 0.05
-"""A point is visible if its depth differs from the depth map by less than this share."""
 
 
 def cut_placement(placement: Placement, frames: slice) -> Placement:
@@ -59,6 +55,12 @@ def place_clip(clip: AnnotatedClip, placement: Placement, lens: Undistortion | N
     return placed
 
 
+def place_frames(clip: AnnotatedClip, placement: Placement, lens: Undistortion | None, frames: slice) -> AnnotatedClip:
+    """Cuts a few frames from a stored clip and moves them into the shot's world, to compare them with another clip."""
+    positions = range(len(clip.rgb))[frames]
+    return place_clip(clip.cut(positions[0], positions[-1]), cut_placement(placement, frames), lens, metric=False)
+
+
 def _place_scene_flow(
     stored_flow: Float32[np.ndarray, "H W 3"],
     frames: tuple[int, int],
@@ -69,7 +71,8 @@ def _place_scene_flow(
     """Updates the scene flow between two frames after their clip was aligned with its neighbors in the video.
 
     `placement` holds the aligned cameras and the corrections of the depth. Both ends of each vector keep their pixel
-    positions, and are unprojected again with these.
+    positions, and are unprojected again with these. They get the same depth factor, because a difference would add
+    motion along the line of sight.
     """
     assert clip.cameras is not None
     assert clip.depth is not None
@@ -86,20 +89,17 @@ def _place_scene_flow(
     end_uv = camera.project(p_end_cam, clip.cameras.intrinsics[end], near=1e-9)
     end_z = p_end_cam[:, 2]
 
-    # A vector that ends beside its object, or behind another surface, must not get that surface's correction.
-    start_factors = placement.depth_factor(start, size)[is_moving]
-    is_end_visible = np.abs(sample_nearest(clip.depth.z[end], end_uv) - end_z) < _SAME_SURFACE * end_z
-    end_factors = np.where(is_end_visible, sample_nearest(placement.depth_factor(end, size), end_uv), start_factors)
+    factors = placement.depth_factor(start, size)[is_moving]
 
     def place_points(t: int, uv: np.ndarray, z: np.ndarray) -> np.ndarray:
         pinhole_uv = uv if lens is None else lens.undistort_points(uv)
         return camera.transform(placement.world_from_cam[t], camera.unproject(pinhole_uv, z, placement.intrinsics[t]))
 
-    corrected = place_points(end, end_uv, end_z * end_factors) - place_points(start, start_uv, start_z * start_factors)
+    corrected = place_points(end, end_uv, end_z * factors) - place_points(start, start_uv, start_z * factors)
 
     # Without depth, as after a pixel filter, a vector can only be rotated and scaled.
     rotation = placement.world_from_cam[start, :3, :3] @ stored_poses[start, :3, :3].T
-    rotated = vectors @ rotation.T * start_factors[:, None]
+    rotated = vectors @ rotation.T * factors[:, None]
     has_depth = (start_z > 0) & (end_z > 0)
 
     scene_flow = np.zeros_like(stored_flow)

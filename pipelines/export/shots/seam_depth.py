@@ -1,8 +1,8 @@
 """Removes the per-pixel jump in depth that remains between two consecutive clips after they are aligned.
 
-The alignment corrects depth by coarse fields that it measures on the static scene. Two clips still disagree about
-details, and about the distance of each moving object. Each clip takes half of that difference, and optical flow
-propagates the correction into the clip while it fades out.
+The alignment corrects depth by coarse fields that it measures on the static scene, and `object_depth` corrects the
+distances of moving objects. Two clips still disagree about details. Each clip takes half of that difference, and
+optical flow propagates the correction into the clip while it fades out.
 """
 
 from dataclasses import dataclass, replace
@@ -18,10 +18,17 @@ from ....shared.clip import AnnotatedClip, Flow
 from ....shared.geometry import warp
 from .lens import sample_image
 
-MEASURING_PARTS = ("cameras", "depth.z", "motion.dynamic", "motion.scene_flow", "motion.scene_flow_valid")
+MEASURING_PARTS = (
+    "cameras",
+    "depth.z",
+    "motion.dynamic",
+    "motion.instances",
+    "motion.scene_flow",
+    "motion.scene_flow_valid",
+)
 BLENDING_PARTS = ("depth.z", "flow.forward", "flow.backward", "motion.dynamic", "motion.instances")
 FADE_FRAMES = 24
-"""The length of the fade. It is long, because the change of an object's correction adds to its scene flow."""
+"""The length of the fade. It is long, because the change of an object's correction moves the tracks on it."""
 MAX_LOG_JUMP = 0.4
 """A larger jump is taken for a false match or a failure of one clip, which must not spread to the other."""
 _SAME_SURFACE = 0.15
@@ -40,11 +47,10 @@ class SeamCorrection:
     after: Field
 
 
-def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> SeamCorrection:
-    """Measures the jump in depth between two consecutive clips, and returns corrections that split it evenly.
+def measure_pixel_jumps(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> tuple[Field, Mask]:
+    """Measures the change of log depth from one clip to the next that the motion of cameras and objects leaves over.
 
-    The corrections are per-pixel log factors for the last frame of `earlier` and the first frame of `later`. Both clips
-    must be in one coordinate frame, and `flow` is the optical flow between those two frames.
+    Returns it for each pixel of the earlier clip's last frame, with a mask of the pixels where it is reliable.
     """
     assert earlier.cameras is not None
     assert later.cameras is not None
@@ -67,10 +73,22 @@ def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow)
     is_measured &= _is_inside_surface(last_z) & sample_image(is_usable_end, end_uv, cv2.INTER_NEAREST)
     is_measured &= last_dynamic == sample_image(first_dynamic, end_uv, cv2.INTER_NEAREST)
     is_measured &= np.abs(jumps) < MAX_LOG_JUMP
+    return jumps, is_measured
+
+
+def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> SeamCorrection:
+    """Measures the jump in depth between two consecutive clips, and returns corrections that split it evenly.
+
+    The corrections are per-pixel log factors for the last frame of `earlier` and the first frame of `later`. Both clips
+    must be in one coordinate frame, and `flow` is the optical flow between those two frames.
+    """
+    _, last_dynamic = _read_frame(earlier, -1)
+    _, first_dynamic = _read_frame(later, 0)
+    jumps, is_measured = measure_pixel_jumps(earlier, later, flow)
     before = _fill_gaps(jumps / 2, is_measured, last_dynamic)
 
     # The later frame gets the opposite correction, warped to its pixels.
-    start_uv = uv + flow.backward[0]
+    start_uv = camera.pixel_centers(*jumps.shape).numpy() + flow.backward[0]
     is_carried = sample_image(is_measured, start_uv, cv2.INTER_NEAREST)
     is_carried &= first_dynamic == sample_image(last_dynamic, start_uv, cv2.INTER_NEAREST)
     after = _fill_gaps(-sample_image(before, start_uv, cv2.INTER_LINEAR), is_carried, first_dynamic)

@@ -7,9 +7,10 @@ import pytest
 
 from tests.pipelines.export.test_shots import clips, joined  # noqa: F401
 from worldreel.pipelines.export import shots
-from worldreel.pipelines.export.shots import seam_depth
+from worldreel.pipelines.export.shots import object_depth, seam_depth
 from worldreel.pipelines.export.shots.placing import place_clip
 from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.labels.tracks.tracker import track
 
 pytestmark = pytest.mark.slow
 
@@ -19,8 +20,11 @@ PATCH = np.s_[8:20, 8:20]
 
 @pytest.fixture(scope="module")
 def exact(clips: list[AnnotatedClip]) -> shots.Shot:  # noqa: F811
-    """Two clips with exact labels."""
-    return joined(clips[:2])[0]
+    """Two clips with exact labels. The first also gets a key scene flow, which extends its first step."""
+    first, second = clips[:2]
+    steps, valid = first.motion.scene_flow[:1], first.motion.scene_flow_valid[:1]
+    motion = replace(first.motion, key_scene_flow=4 * steps, key_scene_flow_valid=valid)
+    return joined([first.with_(motion=motion), second])[0]
 
 
 def with_depth_error(exact: shots.Shot, region: np.ndarray, ratio: float) -> shots.Shot:
@@ -49,12 +53,79 @@ def dynamic(exact: shots.Shot) -> np.ndarray:
     return np.concatenate([clip.motion.dynamic for clip in exact.clips()])
 
 
-def test_a_jump_in_an_objects_distance_is_spread_over_both_clips(exact: shots.Shot, dynamic: np.ndarray) -> None:
+def test_two_clips_meet_halfway_in_an_objects_distance_in_all_their_frames(
+    exact: shots.Shot, dynamic: np.ndarray
+) -> None:
     ratios = depth_of(with_depth_error(exact, dynamic[5:], 1.2)) / depth_of(exact)
 
-    expected = 1.2 ** (np.array([0, 1, 2, 3, 4, 4, 5, 6, 7, 8]) / 8)
-    for ratio, mask, expected_ratio in zip(ratios, dynamic, expected):
-        assert np.quantile(ratio[mask], [0.1, 0.9]) == pytest.approx(expected_ratio, abs=0.01)
+    for ratio, mask in zip(ratios, dynamic):
+        assert np.quantile(ratio[mask], [0.1, 0.9]) == pytest.approx(np.sqrt(1.2), abs=0.01)
+
+
+def with_factors(shot: shots.Shot, ratios: list[float]) -> shots.Shot:
+    """Returns the shot with the solved depth factors of each frame of its first clip multiplied by a ratio."""
+    first, second = shot.world.piece.placements
+    first = replace(first, depth_factors=first.depth_factors * np.float32(ratios)[:, None, None])
+    return replace(shot, world=replace(shot.world, piece=replace(shot.world.piece, placements=[first, second])))
+
+
+def test_noise_in_the_depth_factors_changes_neither_scene_flow_nor_tracks(
+    exact: shots.Shot, dynamic: np.ndarray
+) -> None:
+    without_noise = with_depth_error(exact, dynamic[5:], 1.0)
+    noisy = with_factors(without_noise, [1.02, 0.97, 1.03, 1.0, 0.98])
+    queries = np.argwhere(dynamic[:1])[::20, (0, 2, 1)] + (0, 0.5, 0.5)
+
+    def motions(shot: shots.Shot) -> list[np.ndarray]:
+        clip, later = shot.clips()
+        return [
+            clip.motion.scene_flow[dynamic[:4]],
+            clip.motion.key_scene_flow[dynamic[:1]],
+            shot.measure_seam(clip, later).scene_flow[dynamic[4]],
+            np.diff(track(clip, queries).p_world, axis=0),
+        ]
+
+    for motion, true_motion in zip(motions(noisy), motions(without_noise)):
+        errors = np.linalg.norm(motion - true_motion, axis=-1)
+        assert np.median(errors) < 0.05 * np.median(np.linalg.norm(true_motion, axis=-1))
+
+
+def test_an_object_follows_a_large_drift_of_its_clips_scale(exact: shots.Shot, dynamic: np.ndarray) -> None:
+    placement = with_factors(exact, [0.5, 0.7, 1.0, 1.4, 2.0]).world.piece.placements[0]
+
+    steady = object_depth.steady_placement(placement, exact.world.read(exact.rows[0], None), {})
+
+    assert np.abs(steady.depth_factors / placement.depth_factors - 1).max() < 0.11
+
+
+def test_jumps_of_an_objects_distance_do_not_add_up_along_a_shot() -> None:
+    offsets = object_depth.solve_offsets([object_depth.Jump(index, 1, 1, 0.03) for index in range(99)], 100)
+
+    assert max(abs(of_clip[1]) for of_clip in offsets) < 0.1
+
+
+def test_each_object_gets_its_own_offset_and_the_static_scene_gets_none() -> None:
+    jumps = [object_depth.Jump(0, 1, 2, 0.2), object_depth.Jump(0, 2, 0, -0.1)]
+
+    earlier, later = object_depth.solve_offsets(jumps, 2)
+
+    assert earlier == pytest.approx({1: 0.1, 2: -0.1}, abs=0.01)
+    assert later == pytest.approx({2: -0.1}, abs=0.01)
+
+
+@pytest.mark.parametrize(("name", "stride"), [("scene_flow", 1), ("key_scene_flow", 4)])
+def test_scene_flow_ends_in_the_solved_camera_of_its_last_frame(exact: shots.Shot, name: str, stride: int) -> None:
+    clip = exact.world.read(exact.rows[0], None)
+    placement = exact.world.piece.placements[0]
+    poses = placement.world_from_cam.copy()
+    poses[:, 0, 3] += 0.1 * np.arange(5)
+
+    before, after = (
+        getattr(place_clip(clip, version, None, metric=False).motion, name)[0][clip.motion.dynamic[0]]
+        for version in (placement, replace(placement, world_from_cam=poses))
+    )
+
+    assert np.median(after - before, axis=0) == pytest.approx([0.1 * stride, 0, 0], abs=1e-4)
 
 
 def test_blending_an_objects_depth_between_clips_leaves_the_background_unchanged(
@@ -132,11 +203,8 @@ def test_cache_of_depth_corrections_stays_bounded_in_a_shot_of_many_clips(
     assert len(world._seam_corrections) < 20
 
 
-def test_scene_flow_of_an_occluded_point_ignores_the_depth_correction_of_the_occluder(exact: shots.Shot) -> None:
+def test_scene_flow_ignores_the_depth_correction_of_the_frame_in_which_it_ends(exact: shots.Shot) -> None:
     clip = exact.world.read(exact.rows[0], None)
-    z = clip.depth.z.copy()
-    z[1] /= 10  # something near the camera covers the second frame
-    clip = clip.with_(depth=replace(clip.depth, z=z))
     placement = exact.world.piece.placements[0]
     factors = placement.depth_factors.copy()
     factors[1] *= 1.2
