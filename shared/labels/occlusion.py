@@ -4,7 +4,7 @@ Other frames show the background that an object covers. The object must be neare
 would not be visible. This test needs no parallax, so it works for fixed cameras too. It cannot tell whether the object
 or the background has the wrong depth, and so it corrects neither.
 
-The background is taken from the latent frames only. A reader that decodes only those therefore gets the same result.
+The background is taken from the latent frames. All frames must be decoded, because an object can start or stop in any.
 """
 
 from collections.abc import Iterator
@@ -168,7 +168,7 @@ class _StaticScene:
     """A point cloud of a clip's static background, which tells the depth of what a moving object covers."""
 
     def __init__(self, depth: Depth, cameras: Cameras, motion: Motion) -> None:
-        """Builds the background's point cloud from every fourth frame, without the objects that move in any of them."""
+        """Builds the background's point cloud from every fourth frame, without the objects that move at any time."""
         self.cell_px = max(1, round(max(depth.z.shape[1:]) / GRID_CELLS))
         self._depth = depth
         self._motion = motion
@@ -178,11 +178,16 @@ class _StaticScene:
         self._sources = range(0, len(depth.z), KEY_STRIDE)
 
         # An object may rest in some frames, but it is no background: a parked car can drive off into the distance.
-        moving_ids = [np.unique(_instance_ids(motion, frame)[motion.dynamic[frame]]) for frame in self._sources]
+        frames = range(len(depth.z))
+        moving_ids = [np.unique(_instance_ids(motion, frame)[motion.dynamic[frame]]) for frame in frames]
         self._moving_ids = np.setdiff1d(np.concatenate(moving_ids), [0])
         self._points = {frame: self._sample_points(frame) for frame in self._sources}
-        for frame in self._sources:
-            self._remove_resting_objects(frame)
+
+        moves_without_id = motion.dynamic if motion.instances is None else motion.dynamic & (motion.instances == 0)
+        if moves_without_id.any():
+            moves_without_id = np.stack([_fill_holes(mask, z) for mask, z in zip(moves_without_id, depth.z)])
+            for source in self._sources:
+                self._remove_resting_objects(source, moves_without_id)
 
     def find_hidden_points(self, frame: int, region: Mask) -> _Hits:
         """Returns the static points that land in a region of a frame."""
@@ -227,20 +232,28 @@ class _StaticScene:
         p_cam = camera.unproject(uv, z[rows, columns], self._intrinsics[frame])
         return camera.transform(self._world_from_cam[frame], p_cam)
 
-    def _remove_resting_objects(self, frame: int) -> None:
-        """Removes points from the background point cloud that lie on an object which moves in `frame`.
+    def _remove_resting_objects(self, source: int, moves_without_id: Bool[np.ndarray, "T H W"]) -> None:
+        """Removes the background points of the frame `source` that lie on an object which moves in another frame.
 
-        Such points come from frames in which the object stood still, like a car before it drives off. Only objects
+        The object stood still in `source`, like a car before it drives off or after it has arrived. Only objects
         without an instance ID need this, because the others were left out from the start.
         """
-        moves_without_id = self._motion.dynamic[frame] & (_instance_ids(self._motion, frame) == 0)
-        if not moves_without_id.any():
-            return
-        for source in self._nearest_sources(frame):
-            hits = self._project(self._points[source], frame, moves_without_id)
-            depth_ratio = self._depth.z[frame, hits.rows, hits.columns] / hits.z
-            is_on_object = np.abs(depth_ratio - 1) < SAME_SURFACE
-            self._points[source] = np.delete(self._points[source], hits.indices[is_on_object], axis=0)
+        points = self._points[source]
+        frames = [frame for frame in range(len(moves_without_id)) if source in self._nearest_sources(frame)]
+
+        # A gap says how far behind a point the object that covers it lies, as a share of the point's depth.
+        gaps = np.full((len(frames), len(points)), np.nan, np.float32)
+        for frame, frame_gaps in zip(frames, gaps):
+            hits = self._project(points, frame, moves_without_id[frame])
+            frame_gaps[hits.indices] = self._depth.z[frame, hits.rows, hits.columns] / hits.z - 1
+        is_on_object = (np.abs(gaps) < SAME_SURFACE).any(axis=0)
+
+        # In its last moving frame, an object is still one step from where it stops. A start is the same in reverse.
+        for ordered in (gaps, gaps[::-1]):
+            previous, last, following = ordered[:-2], ordered[1:-1], ordered[2:]
+            is_within_a_step = (last > 0) & (last < previous - last + SAME_SURFACE)
+            is_on_object |= (is_within_a_step & np.isnan(following)).any(axis=0)
+        self._points[source] = points[~is_on_object]
 
     def _nearest_sources(self, frame: int) -> list[int]:
         return sorted(self._sources, key=lambda source: abs(source - frame))[:MAX_SOURCE_FRAMES]
@@ -255,6 +268,24 @@ class _StaticScene:
         indices = np.flatnonzero((p_cam[:, 2] > 0) & (u >= 0) & (u < width) & (v >= 0) & (v < height))
         indices = indices[region[v[indices].astype(int), u[indices].astype(int)]]
         return _Hits(indices, v[indices].astype(int), u[indices].astype(int), p_cam[indices, 2])
+
+
+def _fill_holes(mask: Mask, z: Float32[np.ndarray, "H W"]) -> Mask:
+    """Adds to each region of a motion mask the pixels inside its convex hull that have the region's depth.
+
+    A mask that was derived from optical flow lacks the part of an object that moves along the line of sight.
+    """
+    filled = mask.copy()
+    outlines, _ = cv2.findContours(mask.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)
+    for outline in outlines:
+        left, top, width, height = cv2.boundingRect(outline)
+        box = np.s_[top : top + height, left : left + width]
+        hull = np.zeros((height, width), np.uint8)
+        cv2.drawContours(hull, [cv2.convexHull(outline)], 0, (1,), cv2.FILLED, offset=(-left, -top))
+
+        region_z = np.median(z[box][mask[box] & (hull > 0)])
+        filled[box] |= (hull > 0) & (np.abs(z[box] - region_z) < SAME_SURFACE * region_z)
+    return filled
 
 
 def _instance_ids(motion: Motion, frame: int) -> Int[np.ndarray, "H W"]:

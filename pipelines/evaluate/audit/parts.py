@@ -23,7 +23,7 @@ from ... import sources
 from ...sources import datasets, lists
 from ..ground_truth.sources import annotated_rows
 
-VERSION = 8
+VERSION = 9
 """The version of the audit. Raise it when verdicts change, so that finished parts are audited again."""
 CLIPS_PER_PART = 32
 SCENE_CLIP_FRAMES = 33

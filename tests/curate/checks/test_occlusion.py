@@ -19,7 +19,7 @@ from worldreel.pipelines.curate.score import add_scores
 from worldreel.pipelines.evaluate.audit.diagnose import apply_repairs
 from worldreel.pipelines.evaluate.audit.worker import examine
 from worldreel.shared import shards
-from worldreel.shared.clip import AnnotatedClip, Motion
+from worldreel.shared.clip import AnnotatedClip, Flow, Motion
 from worldreel.shared.labels.occlusion import find_contradictions
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.shards.selection import Frames
@@ -120,6 +120,60 @@ def test_occlusion_check_accepts_a_parked_object_that_drives_away(has_instances:
     motion = replace(clip.motion, dynamic=clip.motion.dynamic & (frames_driven > 0))
 
     assert not find_contradictions(clip.with_(depth=replace(clip.depth, z=z), motion=motion)).mask.any()
+
+
+def waiting_squares(first: int, last: int, step: float, *, has_instances: bool = False) -> AnnotatedClip:
+    """Returns squares that rest, move along the line of sight from frame `first` to frame `last`, and rest again."""
+    clip = before_a_wall(speed_px=0, has_instances=has_instances)
+    frames = np.arange(NUM_FRAMES, dtype=np.float32)[:, None, None]
+    z = clip.depth.z + step * (frames.clip(first, last) - first) * clip.motion.dynamic
+    motion = replace(clip.motion, dynamic=clip.motion.dynamic & (frames >= first) & (frames < last))
+    return clip.with_(depth=replace(clip.depth, z=z), motion=motion)
+
+
+@pytest.mark.parametrize("has_instances", [True, False])
+@pytest.mark.parametrize(
+    "frames_and_step", [(9, 17, 0.5), (0, 7, -0.4), (9, 12, 0.5)], ids=["leaves", "arrives", "hops"]
+)
+def test_occlusion_check_accepts_an_object_that_starts_or_stops_between_latent_frames(
+    frames_and_step: tuple[int, int, float], has_instances: bool
+) -> None:
+    assert not find_contradictions(waiting_squares(*frames_and_step, has_instances=has_instances)).mask.any()
+
+
+def test_occlusion_check_accepts_a_receding_object_whose_mask_lacks_the_pixels_without_flow() -> None:
+    clip = waiting_squares(9, 17, 0.5)
+    clip.motion.dynamic[:13, 31:39, 3:11] = False
+
+    assert not find_contradictions(clip).mask.any()
+
+
+def test_training_accepts_an_object_that_starts_between_latent_frames_if_the_latents_are_cached(dataset: str) -> None:
+    clip = waiting_squares(9, 17, 0.5)
+    stream = Stream(dataset, batch=1)
+    fetched = reader.SampleBytes(members=shards.encode(clip, shards.Store()))
+
+    decoded = reader._decode_clip(stream, stream[0], fetched, range(0, NUM_FRAMES, 4))
+
+    assert decoded.motion.key_scene_flow_valid.all()
+
+
+@pytest.mark.parametrize("is_masked", [True, False])
+def test_an_object_that_starts_between_latent_frames_is_a_rigid_patch_only_if_its_mask_is_missing(
+    is_masked: bool,
+) -> None:
+    clip = before_a_wall(has_instances=False)
+    shifts = (np.arange(NUM_FRAMES) - 9).clip(min=0)
+    is_object = clip.motion.dynamic[shifts]
+    steps = np.float32([3, 0]) * np.diff(shifts[::4]).astype(np.float32)[:, None, None, None]
+    at_keys = is_object[::4, ..., None]
+    clip = clip.with_(
+        depth=replace(clip.depth, z=clip.depth.z[shifts]),
+        key_flow=Flow(forward=at_keys[:-1] * steps, backward=at_keys[1:] * -steps, stride=4, source="exact"),
+        motion=replace(clip.motion, dynamic=is_object & is_masked & (np.arange(NUM_FRAMES) >= 9)[:, None, None]),
+    )
+
+    assert (measure.scores(clip)["rigid_patches"] == 0) == is_masked
 
 
 def test_occlusion_check_compensates_for_a_camera_that_moves_backward() -> None:
