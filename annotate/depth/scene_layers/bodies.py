@@ -205,9 +205,8 @@ def _split_distance_and_shape(log_z: Map, mask: Mask, relief: float, blur: float
     `blur` says how much the depth network blurs edges, from 0 to 1. Above 0, pixels near the mask's boundary are
     ignored, and the offsets are softly clamped to `relief` / `blur`² and smoothed.
     """
-    # With `blur` 0, the whole map counts as interior, because the mask may be too large or too small.
     boundary_distance = cv2.distanceTransform(np.pad(mask.view(np.uint8), 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
-    interior = (boundary_distance >= min(BOUNDARY_PX * blur, boundary_distance.max() / 2)) & np.isfinite(log_z)
+    interior = mask & (boundary_distance >= min(BOUNDARY_PX * blur, boundary_distance.max() / 2)) & np.isfinite(log_z)
     if not interior.any():
         return np.nan, np.full_like(log_z, np.nan)
 

@@ -11,7 +11,7 @@ from tests.support.labeling import bare, label
 from worldreel.annotate.cameras.rough_depth import to_log
 from worldreel.annotate.cameras.triangulate import Triangulation
 from worldreel.annotate.depth import sky
-from worldreel.annotate.depth.scene_layers import correction, distance
+from worldreel.annotate.depth.scene_layers import bodies, correction, distance
 from worldreel.annotate.depth.scene_layers.trust import MAX_FLICKER
 from worldreel.annotate.depth.views import PosedFrames
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
@@ -95,6 +95,31 @@ def test_object_without_network_depth_takes_the_distance_of_an_object_that_it_to
     ids[4:12, 40:] *= 2
     z = align_depth(clip.with_(motion=replace(clip.motion, instances=ids)), truth, [0, 16]).depth.z
     np.testing.assert_allclose(z[ids == 2], 3, rtol=0.05)
+
+
+@pytest.mark.parametrize("blur", [0.0, 0.5])
+@pytest.mark.parametrize("half_width", [3, 30], ids=["thin", "thick"])
+def test_an_object_gets_the_correction_of_the_scene_at_its_own_distance(half_width: int, blur: float) -> None:
+    clip, _ = make_moving_disc_clip(np.full(FRAMES, 4.0))
+    v, u = np.mgrid[:HEIGHT, :WIDTH]
+    is_rod = np.broadcast_to(
+        (np.abs(u - v) < half_width) & (np.minimum(u, v) > 10) & (np.maximum(u, v) < 40), clip.shape
+    )
+    log_z = np.log(np.where(is_rod | (v > 45), 3, 9), dtype=np.float32)
+    network = np.where(log_z > np.log(4), log_z - np.float32(0.3), log_z)  # only the far wall is too near
+    evidence = bodies.DepthEvidence(
+        frames=list(range(FRAMES)),
+        network=network,
+        scales=np.zeros(FRAMES, np.float32),
+        gains=np.where(is_rod, np.float32(np.nan), log_z - network),
+        blur=blur,
+        flicker=0.0,
+    )
+    log_z[is_rod] = np.log(9)
+
+    bodies.paint_object_depth(log_z, is_rod.astype(np.int32), evidence, clip)
+
+    assert np.exp(np.median(log_z[is_rod])) == pytest.approx(3, rel=0.03)
 
 
 def sighting(**overrides: object) -> distance.Sighting:
