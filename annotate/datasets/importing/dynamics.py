@@ -106,7 +106,7 @@ def find_moving(
         return _find_moving_by_flow(clip, flows.forward)
 
     # Each instance is classified as a whole.
-    moves_by_tracks = _classify_instances_by_tracks(instances, tracks) if tracks is not None else {}
+    moves_by_tracks = _classify_instances_by_tracks(clip, instances, tracks) if tracks is not None else {}
     nonrigid_masks = [
         None if flow is None else _differs_from_rigid(clip, flow, t) for t, flow in enumerate(flows.forward)
     ]
@@ -210,7 +210,7 @@ def _propagate_mask_to_last_frame(
 ) -> Bool[np.ndarray, "H W"]:
     """Warps the motion mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
     assert clip.depth is not None
-    starts, ends = find_flow_targets(flow, clip.depth.z[-2])
+    starts, ends = find_flow_targets(flow, clip.depth.z[-2], clip.depth.z[-1])
     warped = np.zeros(clip.shape[1:], bool)
     reached = np.zeros(clip.shape[1:], bool)
     warped[ends] = dynamic[starts]
@@ -232,7 +232,9 @@ def _differs_from_rigid(clip: AnnotatedClip, flow: Field, t: int) -> Bool[np.nda
     return valid & (error > np.maximum(rounding, NOISE_FACTOR * np.quantile(error[valid], 0.25)))
 
 
-def _classify_instances_by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks) -> dict[int, bool]:
+def _classify_instances_by_tracks(
+    clip: AnnotatedClip, instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks
+) -> dict[int, bool]:
     """Returns, by instance ID, whether most of the 3-D point tracks on that instance move.
 
     Instances with too few tracks are left out.
@@ -247,7 +249,7 @@ def _classify_instances_by_tracks(instances: Int32[np.ndarray, "T H W"], project
     tracks = projected.tracks
     start = tracks.p_world[tracks.valid.argmax(0), np.arange(tracks.valid.shape[1])]
     distance = np.where(tracks.valid, np.linalg.norm(tracks.p_world - start, axis=-1), 0).max(0)
-    moves = distance > np.maximum(MIN_TRACK_MOTION_M, MIN_TRACK_MOTION_OF_Z * depth)
+    moves = distance > np.maximum(MIN_TRACK_MOTION_M * _estimate_meter(clip), MIN_TRACK_MOTION_OF_Z * depth)
 
     by_instance = {}
     for number in np.unique(instance[instance > 0]):

@@ -93,7 +93,7 @@ def _fill_with_reversed(clip: AnnotatedClip, flows: Fields, opposite: Fields, st
     """Fills in missing backward flow by inverting the forward flow `opposite` of the same frame pair."""
     z = clip.depth.z if clip.depth is not None else np.ones(clip.shape, np.float32)
     return [
-        flow or (invert_flow(other, z[p * stride]) if other is not None else None)
+        flow or (invert_flow(other, z[p * stride], z[(p + 1) * stride]) if other is not None else None)
         for p, (flow, other) in enumerate(zip(flows, opposite))
     ]
 
@@ -167,12 +167,13 @@ def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
     return Field(values=flow[0].numpy(), valid=valid[0].numpy())
 
 
-def invert_flow(flow: Field, z: Float32[np.ndarray, "H W"]) -> Field:
+def invert_flow(flow: Field, z: Float32[np.ndarray, "H W"], end_z: Float32[np.ndarray, "H W"]) -> Field:
     """Turns forward optical flow into backward flow by splatting.
 
-    Where several pixels land on one target, the smallest depth `z` wins. Targets that no pixel reaches are invalid.
+    Where several pixels land on one target, the nearest wins. `z` and `end_z` are the depth maps of the two frames.
+    Targets that no pixel reaches are invalid.
     """
-    starts, ends = find_flow_targets(flow, z)
+    starts, ends = find_flow_targets(flow, z, end_z)
     values = np.zeros_like(flow.values)
     valid = np.zeros_like(flow.valid)
     values[ends] = -flow.values[starts]
@@ -184,23 +185,29 @@ Pixels = tuple[Int64[np.ndarray, " N"], Int64[np.ndarray, " N"]]
 """Rows and columns."""
 
 
-def find_flow_targets(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
+def find_flow_targets(
+    flow: Field, z: Float32[np.ndarray, "H W"], end_z: Float32[np.ndarray, "H W"]
+) -> tuple[Pixels, Pixels]:
     """Returns the (rows, columns) of source pixels, and the (rows, columns) to which optical flow moves them.
 
     Pixels that leave the image, or that `flow` marks as invalid or occluded, are left out. The others are sorted from
-    far to near, so that near pixels overwrite far ones when they are splatted to the same target.
+    far to near, so that near pixels overwrite far ones when they are splatted to the same target. `z` and `end_z` are
+    the depth maps of the two frames, with 0 where depth is unknown.
     """
     height, width = z.shape
     row, column = np.nonzero(flow.visible)
-    far_first = np.argsort(-z[row, column], kind="stable")
-    row, column = row[far_first], column[far_first]
-
     vector = flow.values[row, column]
     to_column = np.floor(column + 0.5 + vector[:, 0])
     to_row = np.floor(row + 0.5 + vector[:, 1])
     inside = (to_column >= 0) & (to_column < width) & (to_row >= 0) & (to_row < height)
-    ends = to_row[inside].astype(np.int64), to_column[inside].astype(np.int64)
-    return (row[inside], column[inside]), ends
+    row, column = row[inside], column[inside]
+    to_row, to_column = to_row[inside].astype(np.int64), to_column[inside].astype(np.int64)
+
+    # A pixel without depth may be the sky or a near object. It is hidden if its target shows something that has depth.
+    start_z = z[row, column]
+    is_hidden = (start_z <= 0) & (end_z[to_row, to_column] > 0)
+    far_first = np.argsort(-np.where(is_hidden, np.inf, start_z), kind="stable")
+    return (row[far_first], column[far_first]), (to_row[far_first], to_column[far_first])
 
 
 def _chain(steps: Sequence[Field], reverse_steps: Sequence[Field | None]) -> list[Field]:

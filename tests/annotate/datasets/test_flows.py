@@ -8,7 +8,8 @@ import pytest
 from tests.support import scene
 from tests.support.labeling import label
 from tests.support.miniatures import drawing
-from worldreel.annotate.datasets.dataset import Field
+from worldreel.annotate.datasets.dataset import Field, Tracks
+from worldreel.annotate.datasets.importing import dynamics
 from worldreel.annotate.datasets.importing.flows import Flows
 from worldreel.annotate.motion import measured
 from worldreel.shared.clip import AnnotatedClip, Flow
@@ -110,3 +111,36 @@ def test_no_static_point_vanishes_under_pure_camera_rotation() -> None:
     clip = scene.clip("pure_rotation", **SIZE)
 
     assert not measured.find_vanished_points(clip)[~clip.motion.dynamic].any()
+
+
+@pytest.mark.parametrize(("object_z", "background_z"), [(2, 6), (2, 0), (0, 6)], ids=["wall", "sky", "hole"])
+def test_an_object_keeps_its_backward_flow_if_it_or_its_background_has_no_depth(
+    object_z: int, background_z: int
+) -> None:
+    clip = scene.tiny("static", frames=5).cut(0, 1)
+    mask = np.zeros(clip.shape, bool)
+    mask[0, 10:20, 10:20] = mask[1, 10:20, 14:24] = True
+    z = np.where(mask, object_z, background_z).astype(np.float32)
+    clip = clip.with_(depth=replace(clip.depth, z=z, valid=z > 0))
+    forward = Field(values=mask[0, ..., None] * np.float32([4, 0]), valid=np.ones_like(mask[0]))
+
+    (backward,) = Flows([forward], [None]).complete(clip, static=False).backward
+
+    assert np.array_equal(backward.values[..., 0], -4 * mask[1])
+
+
+@pytest.mark.parametrize("unit", [0.001, 1, 1000])
+@pytest.mark.parametrize(("step", "moves"), [(0.05, True), (0.0005, False)])
+def test_tracks_tell_motion_from_noise_in_any_unit(unit: float, step: float, moves: bool) -> None:
+    clip = scene.tiny("static", frames=5)
+    clip = clip.with_(
+        depth=replace(clip.depth, z=clip.depth.z * np.float32(unit), metric=False),
+        cameras=replace(clip.cameras, metric=False),
+    )
+    p_world = clip.pointmap()[0, 24, 20:40] + unit * step * np.arange(5)[:, None, None]
+    is_known = np.ones(p_world.shape[:2], bool)
+    tracks = dynamics.project_tracks(Tracks(p_world=p_world, visible=is_known, valid=is_known), clip, np.eye(4))
+
+    dynamic = dynamics.find_moving(clip, Flows(), np.ones(clip.shape, np.int32), tracks, static=False)
+
+    assert (dynamic == moves).all()
