@@ -57,16 +57,19 @@ class GroundTruthTracks:
 def find_static_scale(clip: AnnotatedClip, truth: GroundTruth) -> float | None:
     """Estimates the factor that converts the clip's unit of length to that of the ground truth.
 
-    It is the median ratio of the depths, without the pixels that `truth.depth_moves` marks as moving. With too little
+    It is the median ratio of the depths, without the pixels that the ground truth marks as moving. With too little
     depth, it is the ratio of the sizes of the camera paths. Returns None if the cameras give no scale either.
     """
     assert clip.depth is not None
     assert clip.cameras is not None
-    if times := list(truth.depth):
-        true_z = stack(truth.depth)
+    # If only some frames have masks, the others cannot tell the static scene from the objects.
+    masks = {**truth.dynamic, **truth.depth_moves}
+    masked_times = [t for t in truth.depth if t in masks]
+    if times := masked_times or list(truth.depth):
+        true_z = stack(truth.depth, times)
         both = clip.depth.valid[times] & (true_z > 0)
-        if truth.depth_moves:
-            both &= ~stack(truth.depth_moves, times)
+        if masked_times:
+            both &= ~stack(masks, times)
         if both.sum() > _MIN_SCALE_PIXELS:
             return float(np.median(true_z[both] / clip.depth.z[times][both]))
 

@@ -9,6 +9,8 @@ from tests.support import scene
 from tests.support.training import examples
 from worldreel.annotate.datasets.synthetic import raycast
 from worldreel.pipelines.evaluate.experiments.filmed import TRACK_ERROR, RealWindows
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.tracks import find_static_scale
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
 from worldreel.train.config import Size
@@ -39,3 +41,16 @@ def test_relative_error_against_point_tracks_is_0_for_exact_scene_flow_and_1_for
     assert windows.measure(examples.truth)[TRACK_ERROR] < 0.04
     still = windows.measure(lambda batch: replace(examples.truth(batch), scene_flow=0 * batch.scene_flow))
     assert still[TRACK_ERROR] == pytest.approx(1)
+
+
+@pytest.mark.parametrize("label", ["dynamic", "depth_moves"])
+@pytest.mark.parametrize(("masked_frames", "expected"), [(range(5), 1), ([2], 1), ([], 0.5)])
+def test_the_static_scale_ignores_the_objects_that_the_ground_truth_marks(label, masked_frames, expected):
+    clip = scene.tiny("static", frames=5)
+    is_object = np.zeros(clip.shape[1:], bool)
+    is_object[:, :48] = True
+    masks = {label: dict.fromkeys(masked_frames, is_object)}
+    truth = GroundTruth(frames=range(5), depth=dict(enumerate(clip.depth.z)), **masks)
+    too_far = clip.with_(depth=replace(clip.depth, z=np.where(is_object, 2 * clip.depth.z, clip.depth.z)))
+
+    assert find_static_scale(too_far, truth) == pytest.approx(expected)
