@@ -15,28 +15,78 @@ _MAX_INTRINSICS_PX = 1e7
 _MIN_FOV_DEG, _MAX_FOV_DEG = 0.5, 170.0
 MAX_OFF_CENTER = 0.15
 """The largest usual distance of a principal point from the image's center, as a share of half a side."""
+_LENS_OFF_CENTER = 0.05
+"""Calibrations of uncropped images stay about this close to the center, so less is no sign of another image size."""
+_CORNER_OFF_CENTER = 0.4
+"""A principal point that is this far off on both axes lies in a corner. Images of twice the size put it at 0.5."""
 _ASPECT_TOLERANCE = 0.03
 """By how much resizing may change an aspect ratio. For example, some pipelines turn 1280 x 720 into 1280 x 704."""
 _MEGASAM_PIXELS = 384 * 512
 _MEGASAM_MULTIPLE = 8
 
 
-def find_image_size(uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: Size | None) -> Size:
+def find_image_size(
+    uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: Size | None, frame_size: Size | None = None
+) -> Size:
     """Infers the image size (height, width) for which another tool computed these intrinsics, given in pixels.
 
-    That is normally `map_size`, the size of the tool's depth maps or masks. If those are missing or seem to have been
-    resized without the intrinsics, the size is taken to be twice the principal point.
+    That is normally `map_size`, the size of the tool's depth maps or masks. It is `frame_size`, the size of the file's
+    own frames, if the principal point fits those clearly better. If both are missing, or were resized without the
+    intrinsics, the size is taken to be twice the principal point.
+
+    Raises InputError if the images were resized, and the principal point cannot be the center of the original ones.
     """
     check_positive(uri, intrinsics)
     cx, cy = np.median(intrinsics[:, 2:], axis=0).tolist()
     centered_size = max(1, round(2 * cy)), max(1, round(2 * cx))
-    if map_size is None:
+    size = map_size or frame_size
+    if size is None:
         return centered_size
+    if frame_size and _off_center(cx, cy, size) > max(_LENS_OFF_CENTER, 2 * _off_center(cx, cy, frame_size)):
+        size = frame_size
 
-    factor_y = 2 * cy / map_size[0]
-    factor_x = 2 * cx / map_size[1]
-    were_maps_resized = abs(factor_x - 1) > MAX_OFF_CENTER and math.isclose(factor_x, factor_y, rel_tol=0.01)
-    return centered_size if were_maps_resized else map_size
+    factors = 2 * cy / size[0], 2 * cx / size[1]
+    were_resized = _off_center(cx, cy, size) > MAX_OFF_CENTER and math.isclose(*factors, rel_tol=0.01)
+    if were_resized and _is_center(cx, cy, centered_size):
+        return centered_size
+    if were_resized or min(factors) > 1 + _CORNER_OFF_CENTER or max(factors) < 1 - _CORNER_OFF_CENTER:
+        raise _unknown_size_error(uri, cx, cy, size)
+    return size
+
+
+def _off_center(cx: float, cy: float, size: Size) -> float:
+    """Returns how far a principal point is from an image's center on the worse axis, as a share of half that side."""
+    return max(abs(2 * cy / size[0] - 1), abs(2 * cx / size[1] - 1))
+
+
+def _is_center(cx: float, cy: float, size: Size) -> bool:
+    """Tells whether a principal point is an image's exact center, apart from the rounding of float32."""
+    return _off_center(cx, cy, size) < 1e-6
+
+
+def _unknown_size_error(uri: str, cx: float, cy: float, size: Size) -> InputError:
+    return InputError(
+        f"{uri}: the principal point ({cx:g}, {cy:g}) is far from the center of the images of {size[1]} x {size[0]} "
+        "pixels, so the intrinsics seem to be for another size. Give them in pixels of these images. In a single npz "
+        "file, you can also divide fx and cx by the width that they are for, and fy and cy by the height."
+    )
+
+
+def settle_guessed_size(uri: str, fractions: Float64[np.ndarray, "N 4"], guess: Size, video_size: Size) -> Size:
+    """Decides whether intrinsics are in pixels of the video, or of the size `guess`, twice their principal point.
+
+    `fractions` are the intrinsics divided by `guess`. Raises InputError if neither size fits them.
+    """
+    cx, cy = (np.median(fractions[:, 2:], axis=0) * guess[::-1]).tolist()
+    is_centered = _is_center(cx, cy, guess)
+
+    # Networks round the sides of a video to multiples of 8, for example 1280 x 720 to 1280 x 704.
+    is_rounded_video = is_centered and not any(side % 8 for side in guess)
+    if _off_center(cx, cy, video_size) <= MAX_OFF_CENTER and not is_rounded_video:
+        return video_size
+    if not is_centered:
+        raise _unknown_size_error(uri, cx, cy, video_size)
+    return guess
 
 
 def to_fractions(

@@ -201,11 +201,13 @@ def _to_label_file(
     depth: FrameMaps | None,
 ) -> LabelFile:
     """Builds a `LabelFile` from an npz file's cameras and depth, and normalizes intrinsics that are given in pixels."""
-    size = depth.size if depth else _read_frame_size(arrays)
+    map_size = depth.size if depth else None
+    frame_size = _read_frame_size(arrays)
+    size = map_size or frame_size
     if (intrinsics[:, 2:] <= 1).all():
         image_geometry.check_plausible(arrays.uri, intrinsics)
     else:
-        size = image_geometry.find_image_size(arrays.uri, intrinsics, size)
+        size = image_geometry.find_image_size(arrays.uri, intrinsics, map_size, frame_size)
         intrinsics = image_geometry.to_fractions(arrays.uri, intrinsics, size)
     return LabelFile(
         uri=arrays.uri,
@@ -219,7 +221,10 @@ def _to_label_file(
 
 
 def _read_frame_size(arrays: NpzFile) -> Size | None:
-    if arrays.names.isdisjoint(npz_frames.ARRAY_NAMES):
+    """Returns the size of the file's frames, or None if it has no usable ones. Its labels can still go with a video."""
+    try:
+        name = npz_frames.find_frames(arrays)
+    except InputError:
         return None
-    _, height, width, _ = arrays.read_header(npz_frames.find_frames(arrays)).shape
+    _, height, width, _ = arrays.read_header(name).shape
     return height, width

@@ -329,3 +329,50 @@ def test_a_camera_path_may_have_a_header_with_many_numbers(tmp_path):
     path.write_text("camera 640 480 500 500 320 240\n0 0.8 1.0 0.5 0.5 0 0 1 0 0 0 0 1 0 0 0 0 1 0\n")
 
     assert text_formats.read_realestate10k_rows(str(path)).shape == (1, 19)
+
+
+@pytest.mark.parametrize("center", [(18.5, 11.1), (19.5, 11.0), (20.7, 12.4)])
+@pytest.mark.parametrize("pixel_ratio", [1, 0.5], ids=["pixels of the frames", "pixels of the depth"])
+def test_an_off_center_principal_point_is_kept_if_depth_is_smaller_than_the_frames(tmp_path, center, pixel_ratio):
+    intrinsics = np.array([36, 34, *center])
+    path = write_export(tmp_path, intrinsics=pixel_ratio * intrinsics, depth=DEPTH[:, ::2, ::2], video=RGB)
+
+    assert_allclose(open_labels(path).intrinsics_at([0], SIZE), [intrinsics])
+
+
+@pytest.mark.parametrize("center", [(18.5, 11.1), (19.5, 11.0), (4.9, 3.2)])
+def test_intrinsics_for_an_unknown_image_size_are_refused(tmp_path, center):
+    with pytest.raises(InputError, match="seem to be for another size"):
+        open_labels(write_export(tmp_path, intrinsics=[36, 34, *center], depth=DEPTH[:, ::2, ::2]))
+
+
+def test_labels_are_read_from_a_file_whose_frames_are_unusable(tmp_path):
+    assert open_labels(write_export(tmp_path, video=RGB.astype(np.float32))).size == SIZE
+
+
+def test_the_principal_point_of_a_cropped_image_is_kept(tmp_path):
+    labels = open_labels(write_export(tmp_path, intrinsics=[36, 34, 9, 10], video=RGB))
+
+    assert_allclose(labels.intrinsics_at([0], SIZE), [[36, 34, 9, 10]])
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ((900, 900, 631.3, 377.1), (900, 900, 631.3, 377.1)),
+        ((900, 900, 624, 351), (900, 900, 624, 351)),
+        ((450, 450, 320, 180), (900, 900, 640, 360)),
+        ((900, 880, 640, 352), (900, 900, 640, 360)),
+    ],
+)
+def test_intrinsics_without_images_are_in_pixels_of_the_video_unless_it_was_resized(tmp_path, given, expected):
+    np.savez(tmp_path / "a.npz", poses=POSES, intrinsics=given)
+
+    assert_allclose(open_labels(tmp_path / "a.npz").intrinsics_at([0], (720, 1280)), [expected])
+
+
+def test_a_calibration_for_another_size_than_the_videos_is_refused(tmp_path):
+    np.savez(tmp_path / "a.npz", poses=POSES, intrinsics=(450, 450, 315.3, 178.1))
+
+    with pytest.raises(InputError, match="seem to be for another size"):
+        open_labels(tmp_path / "a.npz").window((720, 1280))
