@@ -16,6 +16,7 @@ from torch import Tensor
 from ..shared import camera
 from ..shared.clip import AnnotatedClip, Flow, depth_maps
 from ..shared.geometry import warp
+from ..shared.labels.occlusion import SAME_SURFACE
 from ..shared.labels.pixel_filter import REFERENCE_SIDE_PX
 
 NUM_POINTS = 4096
@@ -163,7 +164,37 @@ class View:
         uv = camera.project(p_target, self.intrinsics[start + stride, None])
         z = p_target[..., 2]
         usable = (self.z[start] > 0) & self.static[start] & (z > 0) & warp.in_bounds(uv, self.height, self.width)
+        if stride > 1 and not self.is_depth_estimated:  # estimated masks flicker, which would look like a start
+            is_resting = self._rests_until_next_frame[start]
+            for step in range(1, stride):
+                usable &= ~(is_resting & self._starts_moving(p_cam, start, start + step))
         return Landing(uv=uv, z=z, usable=usable)
+
+    @cached_property
+    def _rests_until_next_frame(self) -> Bool[Tensor, "P N"]:
+        """False where the flow shows that a point already moves, by a pixel or more at the unit of scores."""
+        reprojected = self.landing(1)
+        assert reprojected is not None
+        if 1 not in self.cycle:
+            return self.static[:-1]
+        return self.to_reference * (reprojected.uv - self.uv - self.cycle[1].forward).norm(dim=-1) < 1
+
+    def _starts_moving(self, p_cam: Float64[Tensor, "P N 3"], start: Tensor, later: Tensor) -> Bool[Tensor, "P N"]:
+        """Marks the points of the frames `start` that lie on a moving surface in the frames `later`.
+
+        A mask describes only the step to the next frame, so a static point need not stay in place for longer.
+        """
+        assert self.depth is not None
+        assert self.world_from_cam is not None
+        assert self.intrinsics is not None
+        if self.clip.motion is None:
+            return torch.zeros(p_cam.shape[:2], dtype=torch.bool)
+
+        later_from_start = camera.invert(self.world_from_cam[later]) @ self.world_from_cam[start]
+        p_later = camera.transform(later_from_start[:, None], p_cam)
+        pixels, _ = self.around(later, camera.project(p_later, self.intrinsics[later, None]))
+        is_same_surface = (torch.from_numpy(self.depth[0][pixels]) / p_later[..., 2] - 1).abs() < SAME_SURFACE
+        return (is_same_surface & torch.from_numpy(self.clip.motion.dynamic[pixels])).any(0)
 
     def depth_at(self, frames: Tensor, uv: Float64[Tensor, "P N 2"]) -> Float64[Tensor, "P N"]:
         """Samples depth by interpolating 1/z, which is exact on planes. The result is 0 next to invalid pixels."""

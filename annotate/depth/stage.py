@@ -19,5 +19,5 @@ ALIGNMENT = Stage(
         "network_agreement",
     ),
     is_fallback=True,
-    version=12,
+    version=13,
 )

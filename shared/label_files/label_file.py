@@ -51,6 +51,8 @@ class LabelFile:
     """fx, fy, cx, cy as fractions of the width and height of the labeled images, if the format has them."""
     size: Size | None = None
     """The height and width of the labeled images, if the file reveals them."""
+    is_size_guessed: bool = False
+    """Whether `size` is only twice the principal point. The intrinsics may then be in pixels of the video."""
     intrinsics_uri: str = ""
     """The file that holds the intrinsics, if that is not `uri`."""
     depth: FrameMaps | None = None
@@ -110,8 +112,8 @@ class LabelFile:
             self._check_aspect_ratio(f"{self.depth.uri}: has depth maps", self.depth.size, video_size)
         if self.masks:
             self._check_aspect_ratio(f"{self.masks.uri}: has masks", self.masks.size, video_size)
-        if self.size:
-            self._check_aspect_ratio(f"{self.intrinsics_uri or self.uri}: labels images", self.size, video_size)
+        if size := self._settle_size(video_size):
+            self._check_aspect_ratio(f"{self.intrinsics_uri or self.uri}: labels images", size, video_size)
 
         height, width = video_size
         if self.size and self.format == "megasam":
@@ -145,6 +147,8 @@ class LabelFile:
         positions = self._check_positions(positions)
         indices = np.union1d(np.floor(positions), np.ceil(positions)).astype(np.int64)
         fractions = np.stack([np.interp(positions, indices, column) for column in self.intrinsics[indices].T], axis=1)
+        if self.size and (size := self._settle_size(video_size)):
+            fractions *= np.tile(np.divide(self.size, size)[::-1], 2)
         left, top, width, height = self.window(video_size)
         return fractions * (width, height, width, height) + (0, 0, left, top)
 
@@ -160,6 +164,12 @@ class LabelFile:
         """Reads the instance masks at these integer pose indices."""
         assert self.masks is not None
         return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, self.format)
+
+    def _settle_size(self, video_size: Size) -> Size | None:
+        """Returns the size of the labeled images, after a guess has been compared with the video."""
+        if not self.is_size_guessed or self.size is None or self.intrinsics is None:
+            return self.size
+        return image_geometry.settle_guessed_size(self.uri, self.intrinsics, self.size, video_size)
 
     def _check_aspect_ratio(self, subject: str, size: Size, video_size: Size) -> None:
         if not image_geometry.can_be_resized(video_size, size, _ROUNDING_PX.get(self.format, 1)):

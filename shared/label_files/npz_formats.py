@@ -216,6 +216,8 @@ def _to_label_file(
         numbers=np.arange(len(world_from_cam)),
         intrinsics=intrinsics,
         size=size,
+        # The other tools always put the principal point at the center.
+        is_size_guessed=label_format == "worldreel" and size not in (map_size, frame_size),
         depth=depth,
     )
 

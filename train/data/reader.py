@@ -474,8 +474,8 @@ def _decode_clip(
         return unlabeled.decode(sampled.clip_id, fetched.members, pixels=frames is None or frames.step == 1)
 
     row = stream.row(sampled)
-    if frames is not None and excludes_behind_scene(row):
-        frames = range(0, row["num_frames"], frames.step)  # frames outside the window show the hidden background too
+    if excludes_behind_scene(row):
+        frames = None  # any frame may show the hidden background, or that an object starts to move
     clip = mark_behind_scene(shards.decode(sampled.clip_id, fetched.members, frames), row)
 
     # The selection's caption may have been corrected since the tar was written.

@@ -12,13 +12,13 @@ from ....shared.scale import ScaleSource, least_reliable, source_of_row
 from ....shared.shards import codecs
 from ....shared.shards.kept import longest_kept_range
 from ....shared.shards.row_types import IndexRow
-from . import seam_depth
+from . import object_depth, seam_depth
 from .instances import ShotInstances, link_instances
 from .lens import Undistortion
-from .placing import cut_placement, place_clip
+from .placing import cut_placement, place_clip, place_frames
 from .seam_motion import SeamMotion, measure_seam
 
-VERSION = (solve.VERSION, 3)
+VERSION = (solve.VERSION, 4)
 """A part of the fingerprint of exported shots. Raise the second number if the same solution gives other labels."""
 _MAX_CACHED_SEAMS = 16
 """Exports read a shot several times, but the corrections of a long shot's seams would fill the memory."""
@@ -84,7 +84,15 @@ class World:
         at_start = self._correction_after(index - 1) if index > 0 else None
         at_end = self._correction_after(index) if index + 1 < len(self.rows) else None
         clip = self.read(self.rows[index], seam_depth.BLENDING_PARTS)
+        placement = object_depth.steady_placement(placement, clip, self._object_offsets[index])
         return seam_depth.blend_placement(placement, clip, at_start, at_end)
+
+    @functools.cached_property
+    def _object_offsets(self) -> Sequence[object_depth.Offsets]:
+        """For each clip, the changes of distance with which its moving objects meet those of the neighboring clips."""
+        clips = (self.read(row, seam_depth.MEASURING_PARTS) for row in self.rows)
+        jumps = object_depth.measure_jumps(clips, self.piece.placements, self.flow_after, self.undistortion)
+        return object_depth.solve_offsets(list(jumps), len(self.rows))
 
     def _correction_after(self, index: int) -> seam_depth.SeamCorrection:
         """Measures and caches the correction that removes the jump in depth between clip `index` and the next."""
@@ -99,9 +107,8 @@ class World:
 
     def _read_placed_frames(self, index: int, frames: slice) -> AnnotatedClip:
         clip = self.read(self.rows[index], seam_depth.MEASURING_PARTS)
-        positions = range(len(clip.rgb))[frames]
-        placement = cut_placement(self.piece.placements[index], frames)
-        return place_clip(clip.cut(positions[0], positions[-1]), placement, self.undistortion, metric=False)
+        placement = object_depth.steady_placement(self.piece.placements[index], clip, self._object_offsets[index])
+        return place_frames(clip, placement, self.undistortion, frames)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

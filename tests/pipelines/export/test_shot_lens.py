@@ -81,11 +81,11 @@ def test_npz_export_undistorts_frames_like_opencv_without_empty_corners(
         assert opencv_undistort(np.ones(original.shape), k1, pinhole).min() > 0.5, "a corner is empty"
 
 
-def test_depth_is_corrected_and_then_undistorted(dataset: Path, k1: float) -> None:
+def test_static_depth_is_corrected_and_then_undistorted(dataset: Path, k1: float) -> None:
     frame = next(next(read_shots(dataset)).frames())
 
     tilted = next(read_clips(dataset)).depth.z[0] * cv2.resize(np.float32([[0.9, 1.1]]), shot.STORED[::-1])
-    ratio = frame.depth / opencv_undistort(tilted, k1, frame.intrinsics)
+    ratio = (frame.depth / opencv_undistort(tilted, k1, frame.intrinsics))[~frame.dynamic]
     assert np.quantile(np.abs(ratio / np.median(ratio) - 1), 0.9) < 0.002
 
 
