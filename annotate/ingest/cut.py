@@ -20,7 +20,7 @@ from ...shared.errors import InputError
 from ...shared.source_map import Size, SourceMap
 from ...shared.video import Video
 from ...shared.video.frame_folder import JITTER
-from . import overlays, sampling, video_options, wide_lens
+from . import frame_ranges, overlays, sampling, video_options, wide_lens
 from .layout import SPLIT_SCREEN, Layout
 from .options import Cut
 from .sampling import Frames, Windows
@@ -356,6 +356,7 @@ class _SegmentCutter:
         if len(spans) <= num_held:
             return []
 
+        spans = self._mark_endings(spans, seconds, decided_frames, is_cut=False)
         self._start = bisect_left(self._numbers, spans[-num_held].frames[0])
         self._has_clips = True
         return self._lens.assign(spans, ends_shot=False)[:-num_held]
@@ -375,7 +376,8 @@ class _SegmentCutter:
 
     def _finish_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], end: int, *, is_cut: bool) -> list[Span]:
         """Cuts the current shot, which ends before frame `end`, into clips, and begins the next shot."""
-        spans = self._cut_shot(video, seconds, range(self._start, end), is_cut=is_cut)
+        shot = range(self._start, end)
+        spans = self._mark_endings(self._cut_shot(video, seconds, shot, is_cut=is_cut), seconds, shot, is_cut=is_cut)
         self._start = end
         self._has_clips = False
         self._next_check_seconds = self._seconds + _LONG_SHOT_S
@@ -416,7 +418,33 @@ class _SegmentCutter:
         clips = sampling.choose_clips(times, first, end, self._cut, least_fps) if first < end else None
         if clips is None or not clips.frames:
             clips = sampling.choose_clips(times, 0, len(times), self._cut, least_fps)
-        return [self._score_clip(span) for span in build_spans(video, clips, numbers, self._cut, self._mapping)]
+        spans = map(self._score_clip, build_spans(video, clips, numbers, self._cut, self._mapping))
+        return [
+            _add_timestamps(span, seconds) if window.has_uneven_source else span
+            for span, window in zip(spans, clips.parts)
+        ]
+
+    def _mark_endings(
+        self, spans: list[Span], seconds: Float64[np.ndarray, " N"], shot: range, *, is_cut: bool
+    ) -> list[Span]:
+        """Records a shot's pauses, and the cut that ends it, in the scores of the last clip before each of them."""
+        with_next_frame = slice(shot.start, shot.stop + is_cut)
+        numbers = self._numbers[with_next_frame]
+        endings = {}
+        if is_cut and not self._shots.is_transition(shot.start) and not self._shots.is_transition(shot.stop):
+            endings[numbers[-1]] = sampling.NEXT_CUT
+        if self._cut.bridge_drops is not False:
+            # The picture often jumps at a pause, which then looks like a cut.
+            times = seconds[numbers] + self._shifts[with_next_frame]
+            pauses = frame_ranges.find_pauses(times, sampling.longest_step(self._cut))
+            endings |= {numbers[index]: sampling.NEXT_PAUSE for index in pauses}
+
+        marked = list(spans)
+        for number, name in endings.items():
+            index = bisect_left(spans, number, key=lambda span: span.frames[0]) - 1
+            if index >= 0:
+                marked[index] = replace(marked[index], scores={name: float(number), **marked[index].scores})
+        return marked
 
     def _score_clip(self, span: Span) -> Span:
         """Adds a clip's quality scores and perceptual hash, and a reason to skip it if a score is out of range."""
@@ -517,12 +545,20 @@ def build_spans(
             video=video,
             frames=shot[window.frames],
             fps=window.fps,
-            scores=window.scores,
+            scores={**window.scores, **_score_next_step(window, shot)},
             source_map=mapping,
             reason=window.reason,
         )
         for window in clips.parts
     ]
+
+
+def _score_next_step(window: sampling.Window, shot: Int64[np.ndarray, " N"]) -> dict[str, float]:
+    """Records where the next clip continues this one, unless readers of the index can infer it from the stride."""
+    if window.next_frame is None:
+        return {}
+    steps = np.diff(shot[[*window.frames, window.next_frame]])
+    return {sampling.NEXT_STEP: float(steps[-1])} if steps[-1] > steps.min() else {}
 
 
 def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: SourceMap | None = None) -> str:

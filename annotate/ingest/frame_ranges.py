@@ -23,6 +23,11 @@ _GAP_RATIO = 2.5
 
 It must also be longer than the time step of a clip.
 """
+MAX_DROP_SECONDS = 0.335
+"""A longer time step is a pause, and not a burst of dropped frames. It is a third of a second, plus rounding.
+
+That is about three steps of a default clip. Beyond it, optical flow often loses a handheld camera.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,6 +38,26 @@ class FrameRange:
     end: int
     is_constant: bool
     """Whether the frames have one rate."""
+
+
+def find_pauses(seconds: Seconds, longest_step: float) -> list[int]:
+    """Returns the frames before which the recording pauses. A step of up to `longest_step` seconds is never a pause."""
+    limits = np.maximum(_GAP_RATIO * _local_median_steps(seconds), max(longest_step, MAX_DROP_SECONDS))
+    return (np.flatnonzero(np.diff(seconds) > limits) + 1).tolist()
+
+
+def split_at_pauses(seconds: Seconds, longest_step: float) -> list[FrameRange]:
+    """Splits a shot into frame ranges only where its recording pauses. See `find_pauses`."""
+    return [
+        FrameRange(first=first, end=end, is_constant=len(split(seconds[first:end], 1, longest_step)) == 1)
+        for first, end in pairwise([0, *find_pauses(seconds, longest_step), len(seconds)])
+    ]
+
+
+def usual_fps(seconds: Seconds) -> float:
+    """Returns the rate at which at least two frames were recorded, regardless of frames that were dropped."""
+    steps = np.diff(seconds)
+    return 1 / float(steps[steps <= JITTER * np.median(steps)].mean())
 
 
 def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[FrameRange]:

@@ -71,6 +71,10 @@ class Cut(Config):
     """Whether to crop two opposite black bars of the same width even if their edges are blurred, as in analog or
     enlarged video, or if the scene beside one of them is dark. With null, this is on for a new dataset folder, and an
     existing folder keeps its setting. It is off in a recipe file that does not mention it."""
+    bridge_drops: bool | None = None
+    """Whether clips continue across dropped frames and changes of frame rate, so that only a cut or a pause ends a
+    shot. It has no effect if `max_fps` equals `fps`. With null, this is on for a new dataset folder, and an existing
+    folder keeps its setting. It is off in a recipe file that does not mention it."""
     import_labels: bool | None = None
     """Whether to import the label files that a list names in its column `poses`, and pose files beside videos. With
     null, they are imported, except into a dataset folder that an earlier release began without them."""
@@ -98,6 +102,11 @@ class Cut(Config):
     @property
     def keeps_shots_whole(self) -> bool:
         return self.whole_shots is not False or self.keep_rest == "all"
+
+    @property
+    def bridges_drops(self) -> bool:
+        """Whether a clip may span dropped frames. It could then not have exactly the rate that `max_fps` may demand."""
+        return self.bridge_drops is not False and self.max_fps != self.fps
 
     @property
     def rest_mode(self) -> RestMode:

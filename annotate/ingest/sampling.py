@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import groupby, pairwise
 
 import numpy as np
 from jaxtyping import Int64
@@ -25,6 +25,10 @@ They are the time that a row spans, and the time beside it that is too short for
 """
 UNEVEN = "uneven_steps"
 """The score of a clip whose steps in time differ: the largest difference from their mean, as a share of it."""
+NEXT_CUT, NEXT_PAUSE = "next_cut_frame", "next_pause_frame"
+"""The scores of the last row before a cut or a pause: the number in the source of the first frame after it."""
+NEXT_STEP = "frames_to_next_clip"
+"""The number of source frames from a clip's last frame to the clip that continues it, unless that is its own stride."""
 
 _SAME_RATE = 0.02
 """Frame rates that differ by less than this share count as equal, such as 23.976 and 24."""
@@ -45,6 +49,10 @@ class Window:
     reason: str = ""
     """Why these frames give no clip; empty for a clip."""
     scores: Mapping[str, float] = field(default_factory=dict)
+    next_frame: int | None = None
+    """The first frame of the clip that continues this one, if there is such a clip."""
+    has_uneven_source: bool = False
+    """Whether the clip comes from footage with dropped frames or a changing frame rate."""
 
 
 @dataclass(frozen=True)
@@ -65,15 +73,20 @@ class Windows:
 def choose_clips(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
     """Divides the frames `first` to `end - 1` of a shot into consecutive clips, and lists the frame ranges without one.
 
-    The shot is first split at gaps in its timestamps `seconds` and at changes of frame rate. Each frame range is
-    sampled at the lowest allowed rate at which `cut.frames` frames fit into it. A range that is too short at every rate
-    gives a shorter clip, or none below `cut.min_frames`. If a shot has several ranges, their leftover frames give
-    shorter clips too, because every gap could otherwise cost the length of a clip.
+    The shot is first split at pauses in its timestamps `seconds`. Without `cut.bridge_drops`, it is also split at
+    dropped frames and at changes of frame rate.
+
+    Each frame range is sampled at the lowest allowed rate at which `cut.frames` frames fit into it. A range that is too
+    short at every rate gives a shorter clip, or none below `cut.min_frames`. If a shot has several ranges, their
+    leftover frames give shorter clips too, because every gap could otherwise cost the length of a clip.
 
     `least_fps` is the lowest rate at which optical flow between frames is reliable.
     """
     min_frames = min(cut.min_frames, cut.frames)
-    relative = frame_ranges.split(seconds[first:end], min_frames, (1 + _SAME_RATE) / cut.fps)
+    if cut.bridges_drops:
+        relative = frame_ranges.split_at_pauses(seconds[first:end], longest_step(cut))
+    else:
+        relative = frame_ranges.split(seconds[first:end], min_frames, longest_step(cut))
     ranges = [
         replace(frame_range, first=first + frame_range.first, end=first + frame_range.end) for frame_range in relative
     ]
@@ -97,6 +110,11 @@ def choose_clips(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: fl
     return _add_time_scores(seconds, [window for window in windows if window not in skipped], skipped, cut)
 
 
+def longest_step(cut: Cut) -> float:
+    """Returns the longest time between two frames of a clip at the rate `cut.fps`, in seconds."""
+    return (1 + _SAME_RATE) / cut.fps
+
+
 def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
     """Marks a whole shot as skipped, for a reason other than its timestamps."""
     return _add_time_scores(seconds, [Window(frames=np.arange(len(seconds)), fps=cut.fps, reason=reason)], set(), cut)
@@ -112,29 +130,112 @@ def _cut_frame_range(
     """
     times = seconds[frame_range.first : frame_range.end]
     all_frames = np.arange(frame_range.first, frame_range.end)
-    steps = np.diff(times) if len(times) > 1 else np.array([1 / cut.fps])
     if len(times) < min(cut.min_frames, cut.frames):
         return [Window(frames=all_frames, fps=cut.fps, reason=_TOO_SHORT)]
 
-    source_fps = 1 / float(steps.mean() if frame_range.is_constant else np.median(steps))
-    gapless_fps = source_fps if frame_range.is_constant else 1 / float(steps.max())
+    if cut.bridges_drops and not frame_range.is_constant:
+        windows = _cut_uneven_range(times, cut, least_fps, rest_mode)
+    else:
+        windows = _cut_at_one_rate(times, cut, least_fps, rest_mode, is_constant=frame_range.is_constant)
+    if not windows:
+        return [Window(frames=all_frames, fps=cut.fps, reason=_TOO_SHORT)]
+
+    windows = [replace(window, frames=all_frames[window.frames]) for window in windows]
+    return [*(replace(window, next_frame=int(later.frames[0])) for window, later in pairwise(windows)), windows[-1]]
+
+
+def _cut_at_one_rate(
+    times: Seconds, cut: Cut, least_fps: float, rest_mode: RestMode, *, is_constant: bool
+) -> list[Window]:
+    """Cuts frames into clips that all have the same rate. `is_constant` says whether the frames are evenly spaced."""
+    steps = np.diff(times) if len(times) > 1 else np.array([1 / cut.fps])
+    source_fps = 1 / float(steps.mean() if is_constant else np.median(steps))
+    gapless_fps = source_fps if is_constant else 1 / float(steps.max())
     if gapless_fps < cut.fps * (1 - _SAME_RATE) and cut.max_fps == cut.fps:
         reason = f"too slow: {gapless_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
-        return [Window(frames=all_frames, fps=cut.fps, reason=reason)]
+        return [Window(frames=np.arange(len(times)), fps=cut.fps, reason=reason)]
 
     rates = [fps for fps in _list_candidate_rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
     rates = rates or _list_candidate_rates(gapless_fps, cut)
-    if frame_range.is_constant:
+    if is_constant:
         times = np.arange(len(times)) / source_fps  # without the jitter of the clock
 
     # Take the lowest rate at which a full clip fits, or else the highest.
     usable_rates = [fps for fps in rates if fps >= least_fps] or rates[-1:]
     pickers = [_FramePicker(times, fps, source_fps, cut) for fps in usable_rates]
     picker = next((picker for picker in pickers if picker.pick_clip(0, cut.frames) is not None), pickers[-1])
-    clips = picker.pick_clips(rest_mode)
-    if not clips:
-        return [Window(frames=all_frames, fps=cut.fps, reason=_TOO_SHORT)]
-    return [Window(frames=frame_range.first + frames, fps=picker.fps) for frames in clips]
+    return [Window(frames=frames, fps=picker.fps) for frames in picker.pick_clips(rest_mode)]
+
+
+def _cut_uneven_range(times: Seconds, cut: Cut, least_fps: float, rest_mode: RestMode) -> list[Window]:
+    """Cuts footage with dropped frames or a changing rate into clips that continue each other.
+
+    Each clip is sampled at a rate that suits its part of the footage, and states the mean rate of its frames.
+    """
+    # Take the lowest rate at which a full clip fits, or else the highest.
+    rates = _list_candidate_rates(frame_ranges.usual_fps(times), cut)
+    for min_fps in (least_fps, *(fps * (1 - _SAME_RATE) for fps in rates if fps > least_fps), np.inf):
+        frames = _sample_by_time(times, 0, cut, min_fps)
+        if len(frames) >= cut.frames:
+            break
+
+    clips = [frames[: cut.frames]]
+    while len(frames) > cut.frames:
+        frames = _sample_by_time(times, int(frames[-1]), cut, min_fps)
+        clips.append(frames[: cut.frames])
+    return [
+        Window(frames=frames, fps=_mean_fps(times[frames], cut), has_uneven_source=True)
+        for frames in _settle_leftover(clips, cut, rest_mode)
+    ]
+
+
+def _sample_by_time(times: Seconds, start: int, cut: Cut, min_fps: float) -> Frames:
+    """Picks the frames of the clip that begins at `start`, and the first frame of the next, as far as there are any.
+
+    It takes the frames that are nearest to evenly spaced times, so a dropped frame is replaced by its neighbor.
+    """
+    # The stride decides how far the clip reaches, so the rate of the footage is measured again over that reach.
+    stride = 1
+    for _ in range(2):
+        reach = stride * cut.frames + 1
+        source_fps = frame_ranges.usual_fps(times[: start + reach][-reach:])
+        rates = _list_candidate_rates(source_fps, cut)
+        fps = next((fps for fps in rates if fps >= min_fps), rates[-1])
+        stride = max(round(source_fps / fps), 1)
+
+    all_frames = np.arange(start, min(start + cut.frames + 1, len(times)))
+    is_too_fast = cut.max_fps and _mean_fps(times[all_frames], cut) > cut.max_fps * (1 + _SAME_RATE)
+    if _find_stride(source_fps, fps) == 1 and not is_too_fast:
+        return all_frames
+
+    step = stride / source_fps if _find_stride(source_fps, fps) else 1 / fps
+    wanted = np.arange(times[start], times[-1] + 0.5 / source_fps, step)
+    return np.unique(np.searchsorted((times[:-1] + times[1:]) / 2, wanted))[: cut.frames + 1]
+
+
+def _settle_leftover(clips: list[Frames], cut: Cut, rest_mode: RestMode) -> list[Frames]:
+    """Drops, shortens or lengthens the last clip of unevenly timed footage, as `rest_mode` says, unless it is full."""
+    *full_clips, leftover = clips
+    if len(leftover) == cut.frames:
+        return clips
+    if full_clips and not rest_mode:
+        return full_clips
+
+    if rest_mode != "all":
+        leftover = leftover[: (len(leftover) - 1) // 4 * 4 + 1]
+    elif full_clips and len(leftover) < cut.min_frames:
+        last_frames = np.concatenate(clips[-2:])
+        count = min(cut.min_frames, len(last_frames) // 2)
+        return [*clips[:-2], last_frames[:-count], last_frames[-count:]]
+    return [*full_clips, leftover] if len(leftover) >= cut.min_frames else full_clips
+
+
+def _mean_fps(times: Seconds, cut: Cut) -> float:
+    """Returns the mean rate of a clip's frames. It is rounded within 1 %, so that most clips of a video share one."""
+    if len(times) < 2:
+        return cut.fps
+    fps = (len(times) - 1) / float(times[-1] - times[0])
+    return float(round(fps)) if abs(round(fps) / fps - 1) < 0.01 else round(fps, 3)
 
 
 def _find_stride(source_fps: float, fps: float) -> int | None:
@@ -279,18 +380,17 @@ def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Windo
     scored_windows = []
     for index, window in enumerate(windows):
         scores = {name: values[index] for name, values in sums.items() if values[index] >= ROUNDING_SECONDS}
-        scored_windows.append(replace(window, scores=scores | _uneven_score(seconds, window)))
+        if not window.reason and (unevenness := measure_unevenness(seconds[window.frames])):
+            scores[UNEVEN] = unevenness
+        scored_windows.append(replace(window, scores=scores))
     return Windows(scored_windows)
 
 
-def _uneven_score(seconds: Seconds, window: Window) -> dict[str, float]:
-    """Scores a clip's timing jitter: the largest relative deviation of a frame interval from the mean interval.
-
-    Returns {score name: value}, or {} if the frames are evenly spaced or the clip is skipped.
-    """
-    steps = np.diff(seconds[window.frames])
-    if window.reason or not len(steps):
-        return {}
+def measure_unevenness(seconds: Seconds) -> float:
+    """Returns the largest relative deviation of a time step from the mean step, or 0 for evenly spaced frames."""
+    steps = np.diff(seconds)
+    if not len(steps):
+        return 0.0
     difference = float(np.abs(steps - steps.mean()).max())
     is_uneven = difference > max(_SAME_STEP * steps.mean(), ROUNDING_SECONDS)
-    return {UNEVEN: difference / float(steps.mean())} if is_uneven else {}
+    return difference / float(steps.mean()) if is_uneven else 0.0

@@ -1,11 +1,15 @@
 """Finds the cuts and the gradual transitions between shots, frame by frame."""
 
+import statistics
 from collections import deque
+from typing import Any
 
 import numpy as np
 from jaxtyping import Float32, UInt8
 
 from ...shared.video import Thumbnail, transitions
+from ...shared.video.frame_folder import JITTER
+from .frame_ranges import MAX_DROP_SECONDS
 from .options import Cut
 
 _NEIGHBORS = 2
@@ -23,6 +27,12 @@ _MIN_JUMP = 0.04
 """The least mean amount by which the changes at a cut exceed the noise, as a share of the noise."""
 _MAX_REPEAT_CHANGE = 0.2
 """The largest mean change of color between a coarse frame and its repeat."""
+_FLOW_SIZE = (128, 96)
+_MIN_MATCHED, _MIN_CORRELATION = 1 / 3, 0.6
+"""Two frames show one scene if this share of their pixels has consistent flow, and they then correlate this well.
+
+Unrelated frames of real videos match in up to a fifth of their pixels. The correlation tells flat frames apart.
+"""
 
 
 class ShotDetector:
@@ -34,6 +44,9 @@ class ShotDetector:
         self._transitions = None if cut.transitions is False else TransitionDetector(fps)
         self._cuts: set[int] = set()
         self._last_start = 0
+        self._bridges_drops = cut.bridges_drops
+        self._previous: Thumbnail | None = None
+        self._recent_steps = deque([1 / fps], maxlen=2 * _NEIGHBORS + 1)
         self.num_decided = 0
         """The number of frames of which it is known whether they belong to a transition."""
 
@@ -42,7 +55,7 @@ class ShotDetector:
 
         Detection needs some later frames, so the returned indices lag behind this frame.
         """
-        cuts = self._cut_detector.add(thumbnail.bgr)
+        cuts = self._cut_detector.add(thumbnail.bgr, follows_drop=self._follows_drop(thumbnail))
         if self._transitions is None:
             self.num_decided += 1
             return cuts
@@ -59,6 +72,15 @@ class ShotDetector:
 
     def is_transition(self, index: int) -> bool:
         return self._transitions is not None and self._transitions.inside[index]
+
+    def _follows_drop(self, thumbnail: Thumbnail) -> bool:
+        """Records the time of the next frame, and returns whether the recorder has dropped frames right before it."""
+        previous, self._previous = self._previous, thumbnail
+        if previous is None or not self._bridges_drops:
+            return False
+        step = thumbnail.seconds - previous.seconds
+        self._recent_steps.append(step)
+        return JITTER * statistics.median_low(self._recent_steps) < step <= MAX_DROP_SECONDS
 
     def _collect_boundaries(self, in_transition: list[bool]) -> list[int]:
         """Returns the new shot boundaries in order: hard cuts, and the starts and ends of fades, dissolves and wipes.
@@ -172,14 +194,23 @@ class CutDetector:
         self._cut = cut
         self._count = 0
         self._last_cut = 0
+        self._previous_bgr: np.ndarray | None = None
+        self._recent_drops: deque[tuple[int, np.ndarray, np.ndarray]] = deque(maxlen=_NEIGHBORS + 1)
+        """The index of each recent frame that follows dropped ones, and the images on both sides of the drop."""
         self._luma: Float32[np.ndarray, "h w"] | None = None
         self._changes: deque[tuple[float, float]] = deque(maxlen=2 * _NEIGHBORS + 1)
         """For each recent frame, its change of luma and the least change that can be a cut there."""
 
-    def add(self, bgr: UInt8[np.ndarray, "H W 3"]) -> list[int]:
-        """Processes the next frame, and returns the indices of the frames at which newly detected cuts start a shot."""
+    def add(self, bgr: UInt8[np.ndarray, "H W 3"], *, follows_drop: bool = False) -> list[int]:
+        """Processes the next frame, and returns the indices of the frames at which newly detected cuts start a shot.
+
+        `follows_drop` says that frames are missing before this one, so that ordinary motion can look like a cut.
+        """
         index = self._count
         min_length = self._cut.min_shot_frames
+        if follows_drop and self._previous_bgr is not None:
+            self._recent_drops.append((index, self._previous_bgr, bgr))
+        self._previous_bgr = bgr
 
         # The detectors find no cut right after their first frame, so they get frame 0 several times.
         cuts = []
@@ -188,14 +219,20 @@ class CutDetector:
             cuts += [time.frame_num - min_length for time in timecodes if time.frame_num > min_length]
         self._count += 1
 
+        cuts = self._without_drops(cuts)
         if self._keyframe_filter:
             cuts = self._keyframe_filter.add(bgr, cuts)
         if self._cut.detector == "adaptive":
             self._record_luma_change(bgr)
             if not cuts and index - _NEIGHBORS - self._last_cut >= min_length and self._is_faint_cut():
-                cuts = [index - _NEIGHBORS]
+                cuts = self._without_drops([index - _NEIGHBORS])
         self._last_cut = max([self._last_cut, *cuts])
         return cuts
+
+    def _without_drops(self, cuts: list[int]) -> list[int]:
+        """Removes the cuts at which the same scene only jumps, because frames were dropped."""
+        frames_at = {index: frames for index, *frames in self._recent_drops}
+        return [index for index in cuts if index not in frames_at or not _show_same_scene(*frames_at[index])]
 
     def _record_luma_change(self, bgr: UInt8[np.ndarray, "H W 3"]) -> None:
         """Records the luma change since the previous frame, and the threshold for a cut at these frames' contrast."""
@@ -222,3 +259,23 @@ class CutDetector:
         change, threshold = self._changes[_NEIGHBORS]
         neighbor_mean = (sum(other for other, _ in self._changes) - change) / (2 * _NEIGHBORS)
         return change >= max(threshold, self._cut.threshold * neighbor_mean)
+
+
+def _show_same_scene(first_bgr: UInt8[np.ndarray, "H W 3"], second_bgr: UInt8[np.ndarray, "H W 3"]) -> bool:
+    """Returns whether optical flow explains the difference between two frames."""
+    import cv2
+
+    first, second = (
+        cv2.resize(cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY), _FLOW_SIZE, interpolation=cv2.INTER_AREA)
+        for bgr in (first_bgr, second_bgr)
+    )
+    dis: Any = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
+    forward, backward = dis.calc(first, second, None), dis.calc(second, first, None)
+    rows, columns = np.indices(first.shape, np.float32)
+    ends = columns + forward[..., 0], rows + forward[..., 1]
+
+    way_back = cv2.remap(backward, *ends, cv2.INTER_LINEAR)
+    is_matched = np.linalg.norm(forward + way_back, axis=-1) < 1
+    warped = cv2.remap(second, *ends, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+    covariance = np.mean((first - first.mean()) * (warped - warped.mean()))
+    return bool(is_matched.mean() > _MIN_MATCHED and covariance > _MIN_CORRELATION * first.std() * warped.std())

@@ -106,7 +106,7 @@ def test_clips_follow_a_change_of_the_original_frame_rate_within_a_video(
 ) -> None:
     """The second part of this 30 fps video has a lower rate, and is filled up with duplicate frames."""
     shown = np.concatenate((np.arange(30), 30 + at_rate(np.arange(count), later_fps, 30)))
-    cut = Cut(frames=13, min_frames=13, fps=30, height=48, width=64)
+    cut = Cut(frames=13, min_frames=13, keep_rest="all", fps=30, height=48, width=64)
     frames = panning(30 + count, 48, 64)[shown]
 
     first, *_, last = (span for span in spans_of(tmp_path, frames, cut, 30) if not span.reason)

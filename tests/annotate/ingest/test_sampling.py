@@ -68,14 +68,16 @@ def test_without_whole_shots_a_clip_starts_at_the_next_source_frame() -> None:
     assert [(clip[0], clip[-1]) for clip in clips] == [(0, 144), (145, 289)]
 
 
-def test_variable_frame_rate_video_is_sampled_by_timestamp() -> None:
+@pytest.mark.parametrize(("bridge_drops", "tolerance"), [(False, 0.035), (True, 0.07)])
+def test_variable_frame_rate_video_is_sampled_by_timestamp(bridge_drops: bool, tolerance: float) -> None:
+    """A frame is at most half a source step from its time. A mean rate adds the offset of the last frame to that."""
     seconds = np.cumsum(np.random.default_rng(0).uniform(0.01, 0.07, 500))
-    shot = choose_clips(seconds, 0, 500, Cut(frames=12, fps=8))
+    shot = choose_clips(seconds, 0, 500, Cut(frames=12, fps=8, bridge_drops=bridge_drops))
 
     assert len(shot.frames) > 5
     for window in filter(lambda window: not window.reason, shot.parts):
         wanted = seconds[window.frames[0]] + np.arange(12) / window.fps
-        assert np.abs(seconds[window.frames] - wanted).max() <= 0.035
+        assert np.abs(seconds[window.frames] - wanted).max() <= tolerance
 
 
 def test_video_close_to_the_target_rate_keeps_every_frame() -> None:
@@ -173,10 +175,10 @@ def timestamps_at_rates(*parts: tuple[float, float]) -> np.ndarray:
         np.arange(300) / 30 + np.arange(300) // 45 * 2.0,
     ],
 )
-def test_clips_are_evenly_spaced_and_cover_most_of_a_video_with_rate_changes_or_gaps(
+def test_unbridged_clips_are_evenly_spaced_and_cover_most_of_a_video_with_rate_changes_or_gaps(
     seconds: np.ndarray, fps: int
 ) -> None:
-    shot = choose_clips(seconds, 0, len(seconds), Cut(fps=fps))
+    shot = choose_clips(seconds, 0, len(seconds), Cut(fps=fps, bridge_drops=False))
 
     for window in shot.parts:
         assert window.reason or np.diff(seconds[window.frames]) == pytest.approx(1 / window.fps, rel=1e-3)
