@@ -3,7 +3,6 @@
 import functools
 import io
 import logging
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -27,11 +26,11 @@ from ...shared.shards.row_types import IndexRow
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..annotate.summary import find_long_videos
-from ..common.clip_filter import ALL_CLIPS
 from ..common.viewer import MAIN_PAGE, render_page, write_pages
 from ..engine.batch import find_waiting
 from . import shots
 from .formats import ply as ply_files
+from .shots.grouping import group_video
 from .shots.overview import make_overview
 
 log = logging.getLogger(__name__)
@@ -151,9 +150,8 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
     Where two clips cannot be aligned, it warns and begins a new shot. `with_other_shots` adds the video's other shots,
     up to `MAX_SHOTS`. Returns an empty list if the clip in `row` is not in a shard yet.
     """
-    video_rows = (other for other in ALL_CLIPS.rows(dataset_folder, Counter()) if other["source"] == row["source"])
-    groups = list(shots.group_consecutive_clips(video_rows))
-    position = next((index for index, group in enumerate(groups) if shots.has_clip(group, row["clip_id"])), None)
+    groups = group_video(dataset_folder, row["source"])
+    position = next((index for index, group in enumerate(groups) if shots.has_clip(group.rows, row["clip_id"])), None)
     if position is None:
         return []
 
@@ -170,10 +168,14 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
     joined_shots = []
     with messages.ProgressBar() as bar:
         for num_done, group in enumerate(shown_groups):
-            if len(group) > 1:
-                bar.update(f"Joining {len(group)} clips from frame {group[0]['first_frame']} on", num_done, None)
-            joined_shots += shots.join_clips(group, read)
+            rows = group.rows
+            if len(rows) > 1:
+                bar.update(f"Joining {len(rows)} clips from frame {rows[0]['first_frame']} on", num_done, None)
+            joined_shots += shots.join_clips(rows, read, breaks=group.breaks)
 
+    for group in groups[first : first + count + 1]:  # the next group says why the last shown one ends
+        for note in group.breaks.values():
+            messages.note(terminal.plain(note))
     for shot in joined_shots:
         for warning in shot.warnings:
             log.warning(terminal.plain(warning))
@@ -199,7 +201,7 @@ def _render_shot_page(
     of the video's shots.
     """
     row = shot.rows[0]
-    notes = [*shot.warnings, shot.world.method_note]
+    notes = [shot.break_note, *shot.warnings, shot.world.method_note]
     if len(shot.rows) > 1:  # scores and verdicts belong to single clips
         clip = next(iter(clips.values()))
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())

@@ -1,13 +1,13 @@
 """Finds the clips that follow each other in their video, from the index alone."""
 
 import itertools
-import math
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 
 from ....shared.shards.row_types import IndexRow
 from ...common.clip_filter import ClipFilter
+from .breaks import BreakExplainer, follows
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,6 +21,8 @@ class ClipGroup:
     """The index rows of the chosen clips, with the frames and pixels that `--kept` excludes."""
     solved_rows: list[IndexRow]
     """The unfiltered rows of all clips from which the shot's cameras are solved."""
+    breaks: Mapping[str, str] = field(default_factory=dict)
+    """For each chosen clip that does not continue the chosen clip before it in its video, the reason, by its ID."""
 
     @property
     def unchosen_rows(self) -> list[IndexRow]:
@@ -35,6 +37,7 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
     Clips that curation dropped stay in their group, only to help estimate the shot's camera path. Clips whose licence
     fails `--commercial` do not, because nothing may be derived from them.
     """
+    explainer = BreakExplainer(dataset_folder, commercial=filters.commercial)
     chosen_rows = filters.rows(dataset_folder, left_out)
     next_chosen = next(chosen_rows, None)
     for video_rows in _group_by_video(replace(filters, kept=False).rows(dataset_folder, Counter())):
@@ -45,10 +48,37 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
             chosen_by_id[next_chosen["clip_id"]] = next_chosen
             next_chosen = next(chosen_rows, None)
 
-        for shot_rows in group_consecutive_clips(video_rows):
-            rows = [chosen_by_id[row["clip_id"]] for row in shot_rows if row["clip_id"] in chosen_by_id]
-            if rows:
-                yield ClipGroup(rows=rows, solved_rows=shot_rows)
+        yield from _group_chosen_clips(video_rows, chosen_by_id, explainer)
+
+
+def group_video(dataset_folder: str, source: str) -> list[ClipGroup]:
+    """Returns all clips of one video, in groups of consecutive ones."""
+    rows = {row["clip_id"]: row for row in ClipFilter().rows(dataset_folder, Counter()) if row["source"] == source}
+    return list(_group_chosen_clips(rows.values(), rows, BreakExplainer(dataset_folder, commercial=False)))
+
+
+def _group_chosen_clips(
+    video_rows: Iterable[IndexRow], chosen_by_id: Mapping[str, IndexRow], explainer: BreakExplainer
+) -> Iterator[ClipGroup]:
+    """Groups the clips of one video, and explains each break between the chosen ones."""
+    groups = list(group_consecutive_clips(video_rows))
+    in_order = list(itertools.chain(*groups))
+    chosen = [(i, chosen_by_id[row["clip_id"]]) for i, row in enumerate(in_order) if row["clip_id"] in chosen_by_id]
+    breaks = {}
+    for (first, earlier), (last, later) in itertools.pairwise(chosen):
+        unfiltered = in_order[first : last + 1]
+        ends = earlier["last_frame"], later["first_frame"]
+        is_complete = len(unfiltered) == 2 and ends == (unfiltered[0]["last_frame"], unfiltered[1]["first_frame"])
+        if not (is_complete and follows(*unfiltered)):
+            breaks[later["clip_id"]] = explainer.explain(earlier, later, unfiltered)
+
+    for shot_rows in groups:
+        if clip_ids := [row["clip_id"] for row in shot_rows if row["clip_id"] in chosen_by_id]:
+            yield ClipGroup(
+                rows=[chosen_by_id[clip_id] for clip_id in clip_ids],
+                solved_rows=shot_rows,
+                breaks={clip_id: breaks[clip_id] for clip_id in clip_ids if clip_id in breaks},
+            )
 
 
 def group_consecutive_clips(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
@@ -59,7 +89,7 @@ def group_consecutive_clips(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]
     for video_rows in _group_by_video(rows):
         group: list[IndexRow] = []
         for row in sorted(video_rows, key=lambda row: row["first_frame"]):
-            if group and not _follows(group[-1], row):
+            if group and not follows(group[-1], row):
                 yield group
                 group = []
             group.append(row)
@@ -74,9 +104,3 @@ def _group_by_video(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
     """Yields the rows of each video, which are neighbors in the index."""
     for _, video_rows in itertools.groupby(rows, lambda row: row["source"]):
         yield list(video_rows)
-
-
-def _follows(earlier: IndexRow, later: IndexRow) -> bool:
-    """Returns whether the step from one clip to the next is no longer than a step within the earlier clip."""
-    step = (earlier["last_frame"] - earlier["first_frame"]) / max(earlier["num_frames"] - 1, 1)
-    return 0 < later["first_frame"] - earlier["last_frame"] <= math.ceil(step)

@@ -56,7 +56,7 @@ def make_overview(shot: Shot, max_frames: int) -> AnnotatedClip:
     return AnnotatedClip(
         id=shot.name,
         rgb=arrays["rgb"],
-        fps=clip.fps / stride,
+        fps=shot.fps / stride,
         source=clip.source,
         frames=arrays["frames"],
         caption=shot.rows[0]["caption"] or "",

@@ -1,9 +1,13 @@
 """Solves consecutive clips together, and reads them in their common world. The shards do not change."""
 
 import functools
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+import numpy as np
+from jaxtyping import Float64
+
+from ....annotate.ingest.sampling import measure_unevenness
 from ....annotate.joining import solve
 from ....annotate.joining.result import Piece, Placement
 from ....shared.clip import AnnotatedClip, Flow
@@ -125,6 +129,8 @@ class Shot:
     """The position of the first clip among the world's clips."""
     split_reasons: Sequence[str] = ()
     """Messages that say why the shot could not be aligned with the one before it."""
+    break_note: str = ""
+    """Says what lies between this shot and the one before it in the video, such as a cut or a skipped clip."""
 
     @classmethod
     def of_clip(cls, row: IndexRow, read: Read) -> "Shot":
@@ -143,6 +149,30 @@ class Shot:
     @property
     def num_frames(self) -> int:
         return sum(row["num_frames"] for row in self.rows)
+
+    @functools.cached_property
+    def seconds(self) -> Float64[np.ndarray, " T"]:
+        """The time of each frame since the first. A clip that stores no timestamps is evenly spaced."""
+        steps = []
+        last_time, last_step = None, 0.0
+        for row in self.rows:
+            clip = self.world.read(row, ())
+            times = clip.source_map.seconds if clip.source_map else None
+            steps.append(times[0] - last_time if times and last_time is not None else last_step)
+            steps.extend(np.diff(times) if times else [1 / clip.fps] * (len(clip.frames) - 1))
+            last_time, last_step = times[-1] if times else None, 1 / clip.fps
+        return np.cumsum(steps)
+
+    @property
+    def is_evenly_timed(self) -> bool:
+        return not measure_unevenness(self.seconds)
+
+    @property
+    def fps(self) -> float:
+        """The mean frame rate. It is the first clip's rate if the two agree within 1 %."""
+        clip_fps = self.world.read(self.rows[0], ()).fps
+        num_steps, duration = self.num_frames - 1, float(self.seconds[-1])
+        return clip_fps if abs(duration * clip_fps - num_steps) <= 0.01 * num_steps else round(num_steps / duration, 3)
 
     @property
     def metric(self) -> bool:
@@ -198,7 +228,12 @@ class Shot:
         return clip.with_scale_source(self.scale_source)
 
 
-def join_clips(rows: Sequence[IndexRow], read: Read, chosen_rows: Sequence[IndexRow] | None = None) -> Iterator[Shot]:
+def join_clips(
+    rows: Sequence[IndexRow],
+    read: Read,
+    chosen_rows: Sequence[IndexRow] | None = None,
+    breaks: Mapping[str, str] | None = None,
+) -> Iterator[Shot]:
     """Aligns consecutive clips of a video in one coordinate frame, and yields them as continuous sequences (shots).
 
     A new shot begins wherever two clips cannot be aligned, or frames are left out.
@@ -207,6 +242,7 @@ def join_clips(rows: Sequence[IndexRow], read: Read, chosen_rows: Sequence[Index
         rows: The metadata of all clips to align.
         read: Loads a clip, given its row.
         chosen_rows: The clips and frames to yield, if not all. They do not affect the alignment.
+        breaks: The `break_note` of the shot that begins with a clip, by the clip's ID.
     """
     chosen_by_id = {row["clip_id"]: row for row in chosen_rows or rows}
     split_reasons = []
@@ -217,7 +253,10 @@ def join_clips(rows: Sequence[IndexRow], read: Read, chosen_rows: Sequence[Index
 
         for indices in _find_unbroken_runs(world.rows, chosen_by_id):
             shot_rows = [chosen_by_id[world.rows[index]["clip_id"]] for index in indices]
-            yield Shot(world=world, rows=shot_rows, first_index=indices[0], split_reasons=split_reasons)
+            note = (breaks or {}).get(shot_rows[0]["clip_id"], "")
+            yield Shot(
+                world=world, rows=shot_rows, first_index=indices[0], split_reasons=split_reasons, break_note=note
+            )
             split_reasons = []
 
 
