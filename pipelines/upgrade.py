@@ -30,7 +30,7 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool": "fleet.scratch",
     "fleet.spool_gib": "fleet.scratch_gib",
 }
-RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False}}
+RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False, "bridge_drops": False}}
 """The defaults for recipe files of `annotate`. A file that predates these options must still give the same clips."""
 TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
@@ -58,7 +58,17 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the stored options of `cut` that later releases added. Each is off in a folder that is older than it."""
-    names = ("transitions", "edits", "confirm", "upright", "whole_shots", "soft_bars", "keep_rest", "import_labels")
+    names = (
+        "transitions",
+        "edits",
+        "confirm",
+        "upright",
+        "whole_shots",
+        "soft_bars",
+        "keep_rest",
+        "import_labels",
+        "bridge_drops",
+    )
     return {name: options.get("cut", {}).get(name, False) for name in names}
 
 

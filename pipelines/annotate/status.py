@@ -194,7 +194,7 @@ def _print_advice(
     if time.uneven_clips:
         messages.note(
             f"The frames of {number(time.uneven_clips, 'clip')} are unevenly spaced in time.",
-            "Either the video has a variable frame rate, "
+            "Either the video has dropped frames or a variable frame rate, "
             "or `cut.max_fps` forces a rate that is not a divisor of the video's frame rate.",
         )
 

@@ -72,7 +72,7 @@ class Shot:
         self.num_frames = joined.num_frames
         self.scale_source = joined.scale_source
         self.world = joined.world.name
-        self.notes = list(filter(None, (*joined.warnings, joined.world.method_note)))
+        self.notes = list(filter(None, (joined.break_note, *joined.warnings, joined.world.method_note)))
 
     def __repr__(self) -> str:
         return f"Shot(name={self.name!r}, source={self.source!r}, num_frames={self.num_frames})"
@@ -81,6 +81,11 @@ class Shot:
     def source_frames(self) -> Int64[np.ndarray, " T"]:
         """The number of each frame in the source video."""
         return np.concatenate([clip.frames for clip in self.clips(labels=())])
+
+    @property
+    def seconds(self) -> Float64[np.ndarray, " T"]:
+        """The time of each frame since the first. The steps differ if the video drops frames or changes its rate."""
+        return self._joined.seconds
 
     @functools.cached_property
     def world_from_cam(self) -> Float64[np.ndarray, "T 4 4"] | None:
@@ -139,7 +144,7 @@ def read_shots(dataset: str | os.PathLike[str], *, kept: bool = False) -> Iterat
 def _solve_groups(shards_folder: str, groups: Iterable[shots.ClipGroup]) -> Iterator[Shot]:
     read = functools.partial(read_kept, shards_folder)
     for group in groups:
-        for joined in shots.join_clips(group.solved_rows, read, group.rows):
+        for joined in shots.join_clips(group.solved_rows, read, group.rows, group.breaks):
             for message in joined.warnings:
                 warnings.warn(message, stacklevel=2)
             yield Shot(joined)

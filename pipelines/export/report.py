@@ -34,6 +34,8 @@ class ExportReport:
     deleted_ids: set[str] = field(default_factory=set)
     remaining: int = 0
     notes: list[str] = field(default_factory=list)
+    breaks: dict[str, str] = field(default_factory=dict)
+    """Where and why a new piece of a video begins, by the ID of its first clip."""
     method_notes: dict[str, str] = field(default_factory=dict)
     """Why the clips of a shot were not solved together, by the shot's name."""
     scale_sources: Counter[scale.ScaleSource] = field(default_factory=Counter)
@@ -102,6 +104,8 @@ class ExportReport:
         show_cropping(self.croppings, size, allows_whole=format_.allows_whole)
         if self.distorted and "cameras" in format_.requires:
             show_distortion(self.distorted)
+        if self.breaks:
+            messages.note(*_format_reasons(self.breaks))
         if self.method_notes:
             messages.note(*_format_reasons(self.method_notes))
         show_units(self.scale_sources)

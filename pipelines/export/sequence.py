@@ -118,7 +118,7 @@ class ExportSequence:
         self.name = shot.name
         self.num_frames = shot.num_frames
         first_clip = shot.world.read(shot.rows[0], ("rgb",))
-        self.fps = first_clip.fps
+        self.fps = shot.fps if len(shot.rows) > 1 else first_clip.fps
         self.caption = first_clip.caption
         self.source = first_clip.source
 
@@ -127,9 +127,9 @@ class ExportSequence:
             if longest_kept_range(row):
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
                 self.notes.append(f"clip {row['clip_id']} was cut to {frames}, because `curate` excluded the rest")
-        if len({row["fps"] for row in shot.rows}) > 1:
+        if len(shot.rows) > 1 and not shot.is_evenly_timed:
             self.notes.append(
-                f"this shot joins clips that have different frame rates; the whole shot is exported at {self.fps:g} fps"
+                f"the frames of this shot are unevenly spaced in time; it is exported at their mean of {self.fps:g} fps"
             )
 
         self._sources = None if size.is_stored else sources

@@ -188,6 +188,7 @@ class ExportUpdate:
         rows = [self._origin.with_split(_without_ignored(row, needed=scale.COLUMNS)) for row in group.rows]
         solved_rows = [_without_ignored(row, needed=scale.COLUMNS) for row in group.solved_rows]
         self._requested_ids.update(row["clip_id"] for row in rows)
+        self._report.breaks |= group.breaks
         group = shots.ClipGroup(rows=rows, solved_rows=solved_rows)
         return _ExportPlan(group=group, fingerprint=self._fingerprint(group), provenance=self._build_provenance(group))
 

@@ -167,6 +167,8 @@ class Exporter:
             "joins": [dict(seam) for seam in seams],
             "notes": [*shot.warnings, *sequence.notes],
         }
+        if not shot.is_evenly_timed:
+            description["seconds"] = shot.seconds.round(6).tolist()
         if len(shot.world.rows) > 1:
             description["world"] = _describe_world(sequence)
         return description

@@ -30,6 +30,7 @@ def test_old_dataset_keeps_its_original_way_of_cutting_shots(keep_rest: bool, tm
     cut = recipes.with_saved_cut_options(recipes.annotate_recipe("embedded", []), str(tmp_path)).cut
 
     assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, keep_rest)
+    assert not cut.bridges_drops
 
 
 def test_old_recipe_file_keeps_its_original_way_of_cutting_shots(tmp_path: Path) -> None:
@@ -38,6 +39,7 @@ def test_old_recipe_file_keeps_its_original_way_of_cutting_shots(tmp_path: Path)
     cut = recipes.annotate_recipe(str(tmp_path / "my.yaml"), ["cut.fps=12"]).cut
 
     assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, False)
+    assert not cut.bridges_drops
 
 
 @pytest.mark.slow

@@ -26,3 +26,7 @@ Frames with the same intrinsics share one camera.:
   - export single again.files.transforms.json.fl_y was "absent", is 90.27487033662393
   - export single again.files.transforms.json.cx was "absent", is 48.0
   - export single again.files.transforms.json.cy was "absent", is 32.0
+
+A folder of the last release keeps ending its clips at dropped frames.:
+  folders:
+  - annotate.recipe.cut.bridge_drops was "absent", is false

@@ -149,3 +149,14 @@ def test_vipe_does_not_suggest_joining_a_joined_shot() -> None:
 
     assert "GEN3C needs 121" in output
     assert "export with --shot" not in output
+
+
+def test_the_reason_for_a_new_piece_reaches_the_export_the_viewer_and_the_python_api(clips: Clips) -> None:  # noqa: F811
+    keep_of_middle_clip({"first": 2, "last": 4})
+    reason = "a new piece begins at frame 7, because frames 5 to 6 were not kept"
+    assert reason in list(read_shots("out", kept=True))[1].notes[0]
+    assert reason in export(KEPT)
+    assert reason in export(KEPT), "also if the files are up to date"
+
+    store([clips[0], clips[2]])
+    assert "frames 5 to 9 are in no clip" in terminal_output("look", "out", "--shot")
