@@ -17,7 +17,7 @@ from ...shared import camera
 from ...shared.clip import Cameras, RawDepth
 from . import bundle, degenerate, epipolar, estimate, steady, triangulate, zoom
 from .bundle import PosePrior, Problem, SolverSettings, State
-from .focal import REL_SIGMA, Focal
+from .focal import REL_SIGMA, SIGMA_INFLATION, Focal
 from .search import COMMON_NOISE_PX, Solution
 from .views import COARSE, FINE, Views
 
@@ -140,9 +140,11 @@ def _adjust(views: Views, start: Cameras, depth: RawDepth | None, focal_error: f
     settings = replace(settings, prior_sigma=estimate.choose_prior_sigma(views, solution))
     inliers = epipolar.reweight(coarse, solution.static)
     state, fit = bundle.solve(inliers, solution.state, settings)
-    if not focal.is_given:
-        calibrated, _ = bundle.solve(inliers, state, focal.free_in(settings))
-        if _cost(inliers, calibrated) < _cost(inliers, state) - _MIN_GAIN:
+    if focal.rel_sigma is not None:
+        # Moving objects can favor another focal length, even if the camera's motion does not reveal it.
+        calibrated, calibrated_fit = bundle.solve(inliers, state, focal.free_in(settings))
+        is_observable = SIGMA_INFLATION * calibrated_fit.focal_std < focal.rel_sigma
+        if is_observable and _cost(inliers, calibrated) < _cost(inliers, state) - _MIN_GAIN:
             focal_error = abs(math.log(calibrated.focal / state.focal))
             focal = replace(focal, source="self_calibrated")
             state = calibrated

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support import labeling, scene
 from tests.support.labeling import jittered, step_errors
-from worldreel.annotate.cameras.between_keyframes import bend_through_keyframes
+from worldreel.annotate.cameras.between_keyframes import bend_through_keyframes, solve_between_keyframes
 from worldreel.annotate.labels import Labels, RawCameras
 from worldreel.shared.clip import RawDepth
 from worldreel.shared.errors import InputError
@@ -89,6 +89,25 @@ def test_cameras_of_the_model_stay_where_the_frames_show_nothing(num_hidden):
     np.testing.assert_array_less(errors, 1.2 * given_errors)
 
 
+def test_wrong_focal_length_of_a_model_is_corrected():
+    truth = render("pure_rotation")
+
+    cameras = adopt(truth, truth.cameras.world_from_cam, focal=1.3)
+
+    np.testing.assert_allclose(cameras.intrinsics[:, 0], 180, rtol=0.05)
+
+
+def test_crowd_before_a_fixed_camera_does_not_change_the_focal_length():
+    truth = render("static")
+    strips = np.hsplit(truth.rgb[0], 8)
+    speeds = np.random.default_rng(0).integers(-2, 3, (8, 2))
+    rgb = [np.hstack([np.roll(strip, t * speed, (0, 1)) for strip, speed in zip(strips, speeds)]) for t in range(13)]
+
+    cameras = adopt(truth.with_(rgb=np.stack(rgb)), jittered(truth.cameras.world_from_cam, 0.4), key="cameras")
+
+    np.testing.assert_allclose(cameras.intrinsics, truth.cameras.intrinsics)
+
+
 def test_zoom_survives_refinement():
     zoom = np.linspace(1, 1.25, 13)
     warps = [cv2.getRotationMatrix2D((95.5, 63.5), 0, factor) for factor in zoom]
@@ -134,3 +153,12 @@ def test_exact_path_between_keyframes_gets_their_world_and_unit():
     given[keys] = truth[keys]
 
     np.testing.assert_allclose(bend_through_keyframes(solved, given, keys, 3 * np.arange(13)), truth, atol=1e-9)
+
+
+def test_cut_between_keyframes_is_flagged():
+    truth = render().cut(0, 5)
+    rgb = np.concatenate((truth.rgb[:3], truth.rgb[3:, ::-1, ::-1]))
+
+    cameras = solve_between_keyframes(labeling.bare(truth.with_(rgb=rgb)), truth.cameras, np.array((0, 5)))
+
+    assert "tracking_lost" in cameras.flags

@@ -91,7 +91,7 @@ def clip():
 
 def test_external_model_output_is_resized_to_the_clip(command, clip):
     """The fake model writes maps at half resolution with infinite depth in the top row, and poses from x = 5 on."""
-    labeled = External(command=command()).load()(clip, FLOW)
+    labeled = External(command=command(), refine_cameras=False).load()(clip, FLOW)
 
     assert labeled.raw_depth.metric
     assert labeled.raw_depth.source == "my_model"
@@ -100,6 +100,7 @@ def test_external_model_output_is_resized_to_the_clip(command, clip):
 
     np.testing.assert_allclose(labeled.raw_cameras.cameras.world_from_cam[:, 0, 3], 5 + np.arange(5), atol=1e-9)
     np.testing.assert_allclose(labeled.raw_cameras.cameras.intrinsics[0], (60, 60, 32, 24))
+    assert not labeled.raw_cameras.refine
 
     assert labeled.instances.classes == ["bird"]
     assert labeled.instances.ids[:, :2].all()
@@ -377,6 +378,7 @@ def test_map_anything_depth_and_intrinsics_are_mapped_back_to_the_uncropped_fram
     labeled = External(command=(sys.executable, "map_anything.py")).load()(frames, FLOW)
 
     np.testing.assert_allclose(labeled.raw_cameras.cameras.intrinsics[0], (600, 600, 360, 240), atol=1e-6)
+    assert labeled.raw_cameras.refine
     z = labeled.raw_depth.z[0, :, 300]
     np.testing.assert_allclose(np.flatnonzero(z > 100)[[0, -1]], (20, 459), atol=1)
     assert np.flatnonzero(z > 0)[[0, -1]].tolist() == [6, 472]  # the model has not seen the rows beyond
