@@ -422,6 +422,8 @@ class AnnotatedClip(Clip):
             return False
         if not self.provenance:  # early releases did not record it
             return not self.cameras.source.startswith(("flow_ba", "vipe"))
+        if "import" in self.provenance:  # a stage may have refined them
+            return True
         return not any("cameras" in stage.get("labels", ()) for stage in self.provenance.values())
 
     @classmethod

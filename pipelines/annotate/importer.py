@@ -16,6 +16,7 @@ from dataclasses import asdict, dataclass, field, replace
 import numpy as np
 
 from ...annotate.cameras.vipe import Vipe
+from ...annotate.ingest.video_options import KnownCamera
 from ...shared import files, label_files
 from ...shared.clip import AnnotatedClip, Cameras
 from ...shared.errors import InputError, report_unread
@@ -149,6 +150,14 @@ class LabelImporter:
             content_hash=entry.hash_labels(),
         )
 
+    def complete_calibration(self, entry: Entry, video: Video, camera: KnownCamera) -> KnownCamera:
+        """Adds the label file's principal point to a calibration that states none."""
+        intrinsics = self._open(entry).intrinsics_at(np.zeros(1), (video.height, video.width))
+        if intrinsics is None:
+            return camera
+        cx, cy = intrinsics[0, 2:].tolist()
+        return replace(camera, cx=cx if camera.cx is None else camera.cx, cy=cy if camera.cy is None else camera.cy)
+
     def check_video(self, entry: Entry, matched: MatchedLabels, clips: Sequence[tuple[np.ndarray, LoadFrames]]) -> None:
         """Raises InputError if some clips of a video, given by their frames, show that its poses are misread."""
         from ...annotate.cameras.pose_fit import TrackedClip, check_clips  # not at the top: it imports torch
@@ -157,7 +166,10 @@ class LabelImporter:
         tracked_clips = []
         for clip_frames, load_frames in clips:
             frames, keys = matched.extend_to_keyframes(clip_frames)
-            clip = _add_masks(load_frames(frames), labels, matched)
+            try:
+                clip = _add_masks(load_frames(frames), labels, matched)
+            except InputError:
+                continue  # only this clip fails, when it is labeled
             tracked_clips.append(TrackedClip.of(clip, _read_cameras(labels, matched, clip), keys))
         check_clips(tracked_clips, entry.label_file, labels.convention)
 

@@ -97,6 +97,7 @@ class VideoClips:
         if entry.label_file:
             matched = self._importer.match(entry, source_video, is_calibrated=camera is not None)
             matched.write(to)
+            camera = camera and self._importer.complete_calibration(entry, source_video, camera)
 
         untested_spans: list[cutting.Span] = []
         clips = cut_list.ClipListWriter(to, entry.dataset, matched.longest_gap if matched else 0)

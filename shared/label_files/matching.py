@@ -30,7 +30,7 @@ class FrameMatch:
     positions: Float64[np.ndarray, " M"]
     """The index of each frame's pose in the file. It has a fractional part if the pose must be interpolated."""
     keyframes: Int64[np.ndarray, " K"]
-    """If some poses are too far apart to interpolate, the frames that have a pose. The others must then be solved."""
+    """If some poses are too far apart to interpolate, the frames that keep their pose. The others are solved."""
     note: str = ""
     """What the user should know about the match, as words that can follow the name of the label file."""
 
@@ -99,6 +99,8 @@ def match_frames(
     if not can_interpolate[frames].all():
         nearest = np.rint(np.interp(pose_seconds, video_seconds[frames], np.arange(len(frames))))
         keyframes = frames[np.unique(nearest.astype(np.int64))]
+        if can_interpolate[frames].mean() > 0.5:  # in a dense trajectory, only the gaps are solved
+            keyframes = np.union1d(keyframes, frames[can_interpolate[frames]])
         notes.append(_describe_keyframes(labels, len(frames) - len(keyframes), step))
     return FrameMatch(frames=frames, positions=positions[frames], keyframes=keyframes, note="; ".join(notes))
 
@@ -154,7 +156,7 @@ def _describe_gaps(num_skipped: int) -> str:
 
 
 def _describe_keyframes(labels: LabelFile, num_solved: int, step: int | None) -> str:
-    note = f"has poses only for keyframes, so the {num_solved} frames between them are solved from the video"
+    note = f"has poses that are far apart, so the {num_solved} frames between them are solved from the video"
     if step is None and labels.seconds is not None and (np.diff(labels.seconds) == 1).all():
         return f"{note}. If its times count frames instead of seconds, match them with `poses_start` and `poses_step`"
     return note

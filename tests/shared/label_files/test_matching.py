@@ -73,12 +73,18 @@ def test_start_frame_without_a_step_shifts_the_pose_timestamps(tmp_path):
     assert_covers(tum_file(tmp_path, range(7, 60, 2), UNIX_TIME), range(7, 40), start=7)
 
 
-@pytest.mark.parametrize(("frames", "keyframes"), [([2, 4, 11, 19, 22], [2, 4, 11, 19, 22]), ([2, 4, 11, 18, 22], [])])
+@pytest.mark.parametrize(("frames", "keyframes"), [([2, 4, 13, 22], [2, 4, 13, 22]), ([2, 4, 11, 18, 22], [])])
 def test_poses_are_keyframes_if_a_gap_is_too_long_to_interpolate(tmp_path, frames, keyframes):
     match = match_frames(tum_file(tmp_path, frames), VIDEO_SECONDS)
 
     assert match.frames.tolist() == list(range(2, 23))
     assert match.keyframes.tolist() == keyframes
+
+
+def test_one_gap_in_a_dense_trajectory_leaves_the_other_frames_interpolated(tmp_path):
+    match = match_frames(tum_file(tmp_path, [*range(0, 28, 3), 36, 39]), VIDEO_SECONDS)
+
+    assert np.setdiff1d(match.frames, match.keyframes).tolist() == list(range(28, 36))
 
 
 def test_frames_in_a_gap_that_is_too_long_to_solve_are_left_out_and_counted(tmp_path):

@@ -38,6 +38,7 @@ def test_curate_suggests_refining_cameras_that_jitter_and_keeps_the_clip_afterwa
     annotate(*command, "--redo", "--set=source.refine_cameras=true")
     errors = step_errors(only_clip(out).cameras.world_from_cam, truth.world_from_cam)
     np.testing.assert_array_less(errors, step_errors(given, truth.world_from_cam) / 5)
+    assert only_clip(out).has_given_cameras
     assert "Kept 1 of 1" in terminal_output("curate", out, "--set=report.previews=0")
 
 
@@ -52,6 +53,30 @@ def test_calibration_replaces_the_intrinsics_of_a_label_file(tmp_path, fx, optio
 
     assert "Your calibration replaces" in said
     np.testing.assert_allclose(only_clip(tmp_path / "out").cameras.intrinsics, truth.intrinsics)
+
+
+def test_focal_length_alone_keeps_the_principal_point_and_the_poses_of_the_file(tmp_path):
+    truth = render().cameras.world_from_cam[:5]
+    label_writers.write_realestate10k(tmp_path / "path.txt", truth, (180, 180, 96, 64), (96, 144), np.arange(5) / FPS)
+    source = write_list(tmp_path, "path.txt", rgb=render().rgb[:5, :96, :144].copy())
+
+    said = annotate(source, tmp_path / "out")
+
+    np.testing.assert_allclose(1.5 * only_clip(tmp_path / "out").cameras.intrinsics[0], (180, 180, 96, 64), rtol=1e-5)
+    assert "Your calibration replaces" not in said
+
+
+def test_damaged_mask_fails_only_its_clip(tmp_path):
+    truth = render()
+    masks = truth.motion.instances
+    path = label_writers.write_vipe(tmp_path, "a", truth.cameras.world_from_cam, truth.cameras.intrinsics, masks=masks)
+    images = {f"{t:05d}.png": label_writers.encode_png(mask) for t, mask in enumerate(masks)}
+    label_writers.write_zip(tmp_path / "mask/a.zip", images | {"00007.png": b"damaged"})
+
+    annotate(write_list(tmp_path, path, fx=""), tmp_path / "out")
+
+    assert [row["first_frame"] for row in index_rows(tmp_path / "out")] == [0]
+    assert [row["first_frame"] for row in index_rows(tmp_path / "out", "failed")] == [5]
 
 
 def test_frames_between_keyframes_are_solved_even_if_those_lie_outside_the_clip(tmp_path):
