@@ -72,21 +72,31 @@ def _unknown_size_error(uri: str, cx: float, cy: float, size: Size) -> InputErro
     )
 
 
-def settle_guessed_size(uri: str, fractions: Float64[np.ndarray, "N 4"], guess: Size, video_size: Size) -> Size:
-    """Decides whether intrinsics are in pixels of the video, or of the size `guess`, twice their principal point.
+def is_far_off_center(fractions: Float64[np.ndarray, "N 4"]) -> bool:
+    """Tells whether a principal point, in fractions of an image, suggests a crop or another image size."""
+    cx, cy = np.median(fractions[:, 2:], axis=0).tolist()
+    return _off_center(cx, cy, (1, 1)) > MAX_OFF_CENTER
 
-    `fractions` are the intrinsics divided by `guess`. Raises InputError if neither size fits them.
+
+def settle_guessed_size(uri: str, fractions: Float64[np.ndarray, "N 4"], guess: Size, video_size: Size) -> Size:
+    """Decides whether intrinsics are in pixels of the video, or of the size `guess`.
+
+    The guess is twice the principal point, or the size of depth maps whose center is far from that point. `fractions`
+    are the intrinsics divided by it. Raises InputError if neither size fits them.
     """
     cx, cy = (np.median(fractions[:, 2:], axis=0) * guess[::-1]).tolist()
-    is_centered = _is_center(cx, cy, guess)
+    off_video_center = _off_center(cx, cy, video_size)
 
-    # Networks round the sides of a video to multiples of 8, for example 1280 x 720 to 1280 x 704.
-    is_rounded_video = is_centered and not any(side % 8 for side in guess)
-    if _off_center(cx, cy, video_size) <= MAX_OFF_CENTER and not is_rounded_video:
+    if _is_center(cx, cy, guess):
+        # Networks round the sides of a video to multiples of 8, for example 1280 x 720 to 1280 x 704.
+        is_rounded = not any(side % 8 for side in guess)
+        is_scaled = off_video_center > _LENS_OFF_CENTER and can_be_resized(video_size, guess, 1)
+        return guess if is_rounded or is_scaled or off_video_center > MAX_OFF_CENTER else video_size
+    if off_video_center <= MAX_OFF_CENTER:
         return video_size
-    if not is_centered:
-        raise _unknown_size_error(uri, cx, cy, video_size)
-    return guess
+    if is_far_off_center(fractions):
+        return guess  # the depth maps and the video are crops
+    raise _unknown_size_error(uri, cx, cy, video_size)
 
 
 def to_fractions(

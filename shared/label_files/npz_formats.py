@@ -204,11 +204,14 @@ def _to_label_file(
     map_size = depth.size if depth else None
     frame_size = _read_frame_size(arrays)
     size = map_size or frame_size
+    is_size_guessed = False
     if (intrinsics[:, 2:] <= 1).all():
         image_geometry.check_plausible(arrays.uri, intrinsics)
     else:
         size = image_geometry.find_image_size(arrays.uri, intrinsics, map_size, frame_size)
         intrinsics = image_geometry.to_fractions(arrays.uri, intrinsics, size)
+        fits_maps = size == map_size and not image_geometry.is_far_off_center(intrinsics)
+        is_size_guessed = size != frame_size and not fits_maps
     return LabelFile(
         uri=arrays.uri,
         format=label_format,
@@ -217,7 +220,7 @@ def _to_label_file(
         intrinsics=intrinsics,
         size=size,
         # The other tools always put the principal point at the center.
-        is_size_guessed=label_format == "worldreel" and size not in (map_size, frame_size),
+        is_size_guessed=label_format == "worldreel" and is_size_guessed,
         depth=depth,
     )
 

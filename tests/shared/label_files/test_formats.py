@@ -362,6 +362,7 @@ def test_the_principal_point_of_a_cropped_image_is_kept(tmp_path):
         ((900, 900, 631.3, 377.1), (900, 900, 631.3, 377.1)),
         ((900, 900, 624, 351), (900, 900, 624, 351)),
         ((450, 450, 320, 180), (900, 900, 640, 360)),
+        ((787.5, 787.5, 560, 315), (900, 900, 640, 360)),
         ((900, 880, 640, 352), (900, 900, 640, 360)),
     ],
 )
@@ -376,3 +377,14 @@ def test_a_calibration_for_another_size_than_the_videos_is_refused(tmp_path):
 
     with pytest.raises(InputError, match="seem to be for another size"):
         open_labels(tmp_path / "a.npz").window((720, 1280))
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [((45, 45, 24.7, 15.9), (45, 45, 24.7, 15.9)), ((36, 36, 12, 12), (45, 45, 15, 15))],
+    ids=["pixels of the video", "a crop in pixels of the depth"],
+)
+def test_intrinsics_are_kept_if_depth_is_a_little_smaller_than_a_separate_video(tmp_path, given, expected):
+    np.savez(tmp_path / "a.npz", poses=POSES, intrinsics=given, depth=DEPTH)
+
+    assert_allclose(open_labels(tmp_path / "a.npz").intrinsics_at([0], (30, 50)), [expected])
