@@ -15,7 +15,7 @@ from tests.support.labeled_videos import (
     write_video_with_pose_file,
     write_vipe,
 )
-from worldreel.shared import files
+from worldreel.shared import files, shards
 
 pytestmark = pytest.mark.slow
 
@@ -192,6 +192,19 @@ def test_an_npz_in_a_bucket_gives_frames_and_labels(tmp_path, bucket):
     annotate(f"npz:{bucket}/in", tmp_path / "out")
 
     assert_same_depth(only_clip(tmp_path / "out"), truth)
+
+
+def test_each_clip_of_a_zoom_gets_the_focal_lengths_of_its_own_frames(tmp_path):
+    truth = ground_truth(10)
+    intrinsics = truth.cameras.intrinsics + np.outer(np.arange(10), (0.1, 0.1, 0, 0))
+    poses = truth.cameras.world_from_cam
+    label_writers.write_vipe(tmp_path, "walk", poses, intrinsics, depth=truth.depth.z, rgb=truth.rgb, fps=FPS)
+
+    annotate(f"vipe:{tmp_path}", tmp_path / "out")
+
+    first, second = shards.read_clips(f"{tmp_path}/out/shards")
+    for clip in (first, second):
+        np.testing.assert_allclose(clip.cameras.intrinsics, intrinsics[clip.frames], atol=1e-3)
 
 
 def write_export(path, depth, **arrays) -> None:
