@@ -176,6 +176,7 @@ class _StaticScene:
         self._world_from_cam = cameras.world_from_cam.astype(np.float32)
         self._cam_from_world = camera.invert(self._world_from_cam)
         self._sources = range(0, len(depth.z), KEY_STRIDE)
+        self._nearest_sources = [self._find_nearest_sources(frame) for frame in range(len(depth.z))]
 
         # An object may rest in some frames, but it is no background: a parked car can drive off into the distance.
         frames = range(len(depth.z))
@@ -191,7 +192,7 @@ class _StaticScene:
 
     def find_hidden_points(self, frame: int, region: Mask) -> _Hits:
         """Returns the static points that land in a region of a frame."""
-        points = np.concatenate([self._points[source] for source in self._nearest_sources(frame)])
+        points = np.concatenate([self._points[source] for source in self._nearest_sources[frame]])
         return self._project(points, frame, region)
 
     def render_depth(self, points: _Hits, region: Mask) -> Float32[np.ndarray, " pixels"]:
@@ -239,7 +240,7 @@ class _StaticScene:
         without an instance ID need this, because the others were left out from the start.
         """
         points = self._points[source]
-        frames = [frame for frame in range(len(moves_without_id)) if source in self._nearest_sources(frame)]
+        frames = [frame for frame, nearest in enumerate(self._nearest_sources) if source in nearest]
 
         # A gap says how far behind a point the object that covers it lies, as a share of the point's depth.
         gaps = np.full((len(frames), len(points)), np.nan, np.float32)
@@ -255,7 +256,7 @@ class _StaticScene:
             is_on_object |= (is_within_a_step & np.isnan(following)).any(axis=0)
         self._points[source] = points[~is_on_object]
 
-    def _nearest_sources(self, frame: int) -> list[int]:
+    def _find_nearest_sources(self, frame: int) -> list[int]:
         return sorted(self._sources, key=lambda source: abs(source - frame))[:MAX_SOURCE_FRAMES]
 
     def _project(self, points: Points, frame: int, region: Mask) -> _Hits:
@@ -278,6 +279,8 @@ def _fill_holes(mask: Mask, z: Float32[np.ndarray, "H W"]) -> Mask:
     filled = mask.copy()
     outlines, _ = cv2.findContours(mask.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)
     for outline in outlines:
+        if len(outline) < 3:
+            continue  # a point or a line has no hole, and a noisy mask has thousands of them
         left, top, width, height = cv2.boundingRect(outline)
         box = np.s_[top : top + height, left : left + width]
         hull = np.zeros((height, width), np.uint8)

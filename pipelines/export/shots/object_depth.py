@@ -5,6 +5,7 @@ two frames is invisible there, but it can be as large as an object's true step. 
 object's distance. The factors are therefore chosen so that the object's path continues from each clip into the next.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
@@ -77,17 +78,16 @@ def measure_jumps(
         flow = flow_after(index)
         jumps, is_measured = seam_depth.measure_pixel_jumps(earlier.frames, later.frames, flow)
         end_uv = camera.pixel_centers(*jumps.shape).numpy() + flow.forward[0]
-        id_pairs = np.dstack((earlier.ids, sample_image(later.ids, end_uv, cv2.INTER_NEAREST)))
+        later_ids = sample_image(later.ids, end_uv, cv2.INTER_NEAREST)
 
-        is_measured &= id_pairs.any(axis=-1)
-        id_pairs, jumps = id_pairs[is_measured], jumps[is_measured]
-        for pair in np.unique(id_pairs, axis=0):
-            has_id = id_pairs == pair
-            is_pair = has_id.all(axis=1)
+        is_measured &= (earlier.ids > 0) | (later_ids > 0)
+        earlier_ids, later_ids, jumps = earlier.ids[is_measured], later_ids[is_measured], jumps[is_measured]
+        for pair, num_shared in Counter(zip(earlier_ids.tolist(), later_ids.tolist())).items():
+            in_earlier, in_later = earlier_ids == pair[0], later_ids == pair[1]
             # Two masks show the same object if they share most of the smaller one.
-            smaller_size = has_id.sum(axis=0)[pair > 0].min()
-            if is_pair.sum() >= max(MIN_MATCHED_PIXELS, smaller_size / 2):
-                yield Jump(index, int(pair[0]), int(pair[1]), float(np.median(jumps[is_pair])))
+            smaller_size = min(mask.sum() for mask, object_id in zip((in_earlier, in_later), pair) if object_id)
+            if num_shared >= max(MIN_MATCHED_PIXELS, smaller_size / 2):
+                yield Jump(index, *pair, float(np.median(jumps[in_earlier & in_later])))
 
 
 def solve_offsets(jumps: Sequence[Jump], num_clips: int) -> list[dict[int, float]]:
@@ -126,16 +126,26 @@ def _label_objects(clip: AnnotatedClip) -> Int32[np.ndarray, "T H W"]:
 
 
 def _steady_objects(placement: Placement, ids: Int32[np.ndarray, "T H W"], offsets: Offsets) -> Placement:
-    is_object = ids > 0
-    if not is_object.any():
+    num_ids = int(ids.max()) + 1
+    if num_ids == 1:
         return placement
 
-    factors = np.stack([placement.depth_factor(t, frame.shape) for t, frame in enumerate(ids)])
-    pixel_ids = ids[is_object]
-    of_scene = np.log(factors[is_object])
-    means = np.bincount(pixel_ids, of_scene) / np.bincount(pixel_ids).clip(min=1)
-    steady = means[pixel_ids].clip(of_scene - MAX_LOG_DEVIATION, of_scene + MAX_LOG_DEVIATION)
+    # Working on one frame at a time saves memory.
+    factors = np.empty(ids.shape, np.float32)
+    log_sums, counts = np.zeros((2, num_ids))
+    for t, frame_ids in enumerate(ids):
+        factors[t] = placement.depth_factor(t, frame_ids.shape)
+        is_object = frame_ids > 0
+        pixel_ids = frame_ids[is_object].astype(np.intp)
+        log_sums += np.bincount(pixel_ids, np.log(factors[t][is_object]), num_ids)
+        counts += np.bincount(pixel_ids, minlength=num_ids)
 
-    offset_by_id = np.array([offsets.get(object_id, 0.0) for object_id in range(len(means))])
-    factors[is_object] = np.exp(steady + offset_by_id[pixel_ids])
+    means = (log_sums / counts.clip(min=1)).astype(np.float32)
+    offset_by_id = np.array([offsets.get(object_id, 0.0) for object_id in range(num_ids)], np.float32)
+    for frame_factors, frame_ids in zip(factors, ids):
+        is_object = frame_ids > 0
+        pixel_ids = frame_ids[is_object].astype(np.intp)
+        of_scene = np.log(frame_factors[is_object])
+        steady = means[pixel_ids].clip(of_scene - MAX_LOG_DEVIATION, of_scene + MAX_LOG_DEVIATION)
+        frame_factors[is_object] = np.exp(steady + offset_by_id[pixel_ids])
     return replace(placement, depth_factors=factors)

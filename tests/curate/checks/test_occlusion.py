@@ -14,6 +14,7 @@ from tests.support.curation import ALL, curate_recipe
 from tests.support.labeling import bare
 from tests.support.wrong_labels import write_run
 from worldreel.curate import measure, select
+from worldreel.curate.label_grid import View
 from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate.score import add_scores
 from worldreel.pipelines.evaluate.audit.diagnose import apply_repairs
@@ -146,6 +147,29 @@ def test_occlusion_check_accepts_a_receding_object_whose_mask_lacks_the_pixels_w
     clip.motion.dynamic[:13, 31:39, 3:11] = False
 
     assert not find_contradictions(clip).mask.any()
+
+
+def test_occlusion_check_accepts_a_receding_object_whose_mask_begins_one_frame_late() -> None:
+    clip = waiting_squares(9, 17, 0.5)
+    clip.motion.dynamic[9] = False
+
+    assert not find_contradictions(clip).mask.any()
+
+
+def test_a_wall_that_shows_through_a_hole_in_an_object_remains_background() -> None:
+    clip = wrong_clip(has_instances=False)
+    ring = np.zeros(clip.shape, bool)
+    ring[-1] = True
+    ring[-1, 2:-2, 2:-2] = False
+    clip.motion.dynamic[ring] = True
+
+    assert find_contradictions(with_depth(clip, ring, WALL_Z / 2)).mask[upper_square(WRONG_FRAMES)].all()
+
+
+def test_a_wall_is_still_compared_between_latent_frames_if_an_object_passes_before_it() -> None:
+    view = View(before_a_wall())
+
+    assert view.landing(4).usable.equal(view.static[:-4])
 
 
 def test_training_accepts_an_object_that_starts_between_latent_frames_if_the_latents_are_cached(dataset: str) -> None:

@@ -104,6 +104,24 @@ def test_jumps_of_an_objects_distance_do_not_add_up_along_a_shot() -> None:
     assert max(abs(of_clip[1]) for of_clip in offsets) < 0.1
 
 
+def test_repeated_large_jumps_move_an_object_no_farther_than_a_single_one() -> None:
+    offsets = object_depth.solve_offsets([object_depth.Jump(index, 1, 1, 0.35) for index in range(9)], 10)
+
+    assert max(abs(of_clip[1]) for of_clip in offsets) <= 0.2
+
+
+def test_a_jump_names_the_id_that_its_object_has_in_each_clip(exact: shots.Shot) -> None:
+    world = exact.world
+    renumbered = []
+    for row, object_id in zip(exact.rows, (3, 7)):
+        clip = world.read(row, None)
+        renumbered.append(clip.with_(motion=replace(clip.motion, instances=np.int32(object_id) * clip.motion.dynamic)))
+
+    (jump,) = object_depth.measure_jumps(renumbered, world.piece.placements, world.flow_after, None)
+
+    assert (jump.earlier_id, jump.later_id) == (3, 7)
+
+
 def test_each_object_gets_its_own_offset_and_the_static_scene_gets_none() -> None:
     jumps = [object_depth.Jump(0, 1, 2, 0.2), object_depth.Jump(0, 2, 0, -0.1)]
 
