@@ -85,9 +85,12 @@ def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> d
     return provenance
 
 
-def record_import(first_pose: np.ndarray) -> dict[str, Any]:
-    """Returns the provenance of imported cameras: the clip's first pose in the label file, used to join clips."""
-    return {_IMPORT: {"labels": [], "first_pose": first_pose.tolist()}}
+def record_import(first_pose: np.ndarray, label_file: str | None = None) -> dict[str, Any]:
+    """Returns the provenance of imported cameras, with which clips are joined.
+
+    It holds the clip's first pose in the label file, and a hash that tells the label files of one video apart.
+    """
+    return {_IMPORT: {"labels": [], "first_pose": first_pose.tolist(), "file": label_file and digest(label_file)}}
 
 
 def import_of(clip: AnnotatedClip) -> dict[str, Any]:

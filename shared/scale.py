@@ -51,6 +51,12 @@ def scores_for(source: ScaleSource) -> dict[str, float]:
     return scores
 
 
+def stored_per_imported_length(provenance: Mapping[str, Any]) -> float:
+    """Returns the factor by which labeling has scaled the imported cameras of the clip with this provenance."""
+    unit = provenance.get("alignment", {}).get("unit") or {}
+    return float(unit.get("scale", 1.0))
+
+
 def source_of_row(row: Mapping[str, Any]) -> ScaleSource:
     """Returns the scale source of a clip from its row in the index, without reading the clip."""
     if not row["metric"]:

@@ -59,8 +59,9 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     else:
         pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
         triangulation = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
-        if raw.metric and cameras.metric:
-            triangulation = _preserve_metric_scale(clip, raw, triangulation)
+        is_from_one_file = IMPORTED in clip.scores and raw.source == cameras.source
+        if is_from_one_file or (raw.metric and cameras.metric):
+            triangulation = _preserve_scale(clip, raw, triangulation)
 
         if raw.from_network:
             depth, log_unit, new_scores = _correct_network_depth(clip, raw, triangulation)
@@ -69,9 +70,13 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
             depth, log_unit, new_scores = _rescale_to_cameras(clip, raw, triangulation)
             has_scale_of_cameras = "depth_scale" in new_scores
 
-        # Cameras without a metric scale take it from the depth.
+        # Cameras without a metric scale take it from the depth. But a network guesses other meters in every clip, so
+        # imported cameras keep the unit that all clips of their file share.
         if depth.metric and not cameras.metric:
-            unit = Unit(scale=float(np.exp(log_unit)), metric=True)
+            if IMPORTED not in clip.scores or raw.scale_source == "measured":
+                unit = Unit(scale=float(np.exp(log_unit)), metric=True)
+            elif has_scale_of_cameras and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
+                scores["depth_scale"] = float(np.exp(log_unit))
         depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
         scores |= new_scores
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
@@ -176,8 +181,8 @@ def _log_ratios(
     return np.log((z * triangulation.inverse_depth)[usable & (z > 0)])
 
 
-def _preserve_metric_scale(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation) -> Triangulation:
-    """Keeps noisy triangulation from changing the scale of depth, when both depth and cameras are already in meters.
+def _preserve_scale(clip: AnnotatedClip, raw: RawDepth, triangulation: Triangulation) -> Triangulation:
+    """Keeps noisy triangulation from changing the scale of depth, when it already has the unit of the cameras.
 
     Returns the triangulation, rescaled to match the depth if their scales differ only by noise. If it has too few
     reliable points, its weights (`precision`) are set to 0 instead.

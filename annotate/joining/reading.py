@@ -10,7 +10,7 @@ from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards import codecs
 from ..cameras.flags import UNRELIABLE
-from . import seam_pose, seams
+from . import imported, seam_pose, seams
 from .chain import ChainLink
 from .seam_pose import Join
 from .seams import SeamMatches
@@ -49,8 +49,8 @@ class ClipSummary:
     tracks: ClipTracks | None
     chain_reason: str
     """Why the clip must keep its cameras; empty if bundle adjustment may replace them, and it has `tracks`."""
-    has_given_labels: bool
-    """Whether its cameras or depth are not worldreel's own estimates, so that the shape of its depth must stay."""
+    keeps_depth_shape: bool
+    """Whether its depth was measured or comes from another tool, so that it may only be scaled."""
     is_undistorted: bool
 
 
@@ -84,7 +84,7 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
             link=_make_link(clip, seam.join),
             tracks=None if chain_reason else tracker.add(clip, flow),
             chain_reason=chain_reason,
-            has_given_labels=_has_given_labels(clip),
+            keeps_depth_shape=_keeps_depth_shape(clip),
             is_undistorted=_undistortion(clip) is not None,
         )
         group.append(summary)
@@ -108,7 +108,8 @@ def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, F
     matches = seams.find_matches(earlier, later, flow, with_depth=True)
     seam = Seam(matches=matches, encoded_flow=codecs.encode_flow(np.concatenate((flow.forward, flow.backward))))
     try:
-        join = seam_pose.imported_join(earlier, later) or seam_pose.estimate_join(earlier, later, flow, matches)
+        join = imported.join_by_file(earlier, later, flow, matches)
+        join = join or seam_pose.estimate_join(earlier, later, flow, matches)
     except InputError as error:
         if not _show_same_region(earlier, later):
             return Seam(refusal=prefix + "the two clips were cropped or undistorted differently"), None
@@ -153,6 +154,12 @@ def _has_given_labels(clip: AnnotatedClip) -> bool:
     return not has_own_cameras or clip.depth.scale_source == "measured"
 
 
+def _keeps_depth_shape(clip: AnnotatedClip) -> bool:
+    if clip.depth is not None and imported.has_estimated_depth(clip):
+        return clip.depth.scale_source == "measured"
+    return _has_given_labels(clip)
+
+
 def _show_same_region(earlier: AnnotatedClip, later: AnnotatedClip) -> bool:
     """Returns whether each pixel of both clips comes from the same place in the video's frames."""
     if earlier.source_map is None or later.source_map is None:
@@ -183,5 +190,10 @@ def _make_link(clip: AnnotatedClip, join: Join | None) -> ChainLink | None:
             medians.append(float(np.median(depth[is_valid])))
     medians = medians or [1.0]
     return ChainLink(
-        cameras=clip.cameras, size=clip.shape[1:], first_depth=medians[0], last_depth=medians[-1], join=join
+        cameras=clip.cameras,
+        size=clip.shape[1:],
+        first_depth=medians[0],
+        last_depth=medians[-1],
+        join=join,
+        has_unscaled_depth=imported.has_unscaled_depth(clip),
     )

@@ -38,6 +38,10 @@ class Join:
     scale: float
     """The length of the later clip's unit, in the unit of the earlier clip."""
     inlier_share: float = 1.0
+    is_from_file: bool = False
+    """Whether the units are those of imported cameras. Otherwise they are those of the clips' depth."""
+    depth_ratio: float | None = None
+    """The earlier clip's depth over the later clip's, after `scale` from a file was applied; None if it is unknown."""
 
 
 def estimate_join(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matches: SeamMatches) -> Join:
@@ -92,23 +96,6 @@ def estimate_join(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matc
     )
 
 
-def imported_join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join | None:
-    """Computes the relative pose and scale of two consecutive clips from their video's imported camera trajectory.
-
-    Each clip's metadata must hold the pose at which it starts in that trajectory. Otherwise the result is None.
-    """
-    earlier_pose, later_pose = (clip.provenance.get("import", {}).get("first_pose") for clip in (earlier, later))
-    if earlier.cameras is None or earlier_pose is None or later_pose is None:
-        return None
-    step = np.linalg.inv(earlier_pose) @ np.array(later_pose)
-    step[:3, 3] *= _imported_scale(earlier)
-    step[3] = 0, 0, 0, 1
-    return Join(
-        last_from_first=camera.invert(earlier.cameras.world_from_cam[-1]) @ step,
-        scale=_imported_scale(earlier) / _imported_scale(later),
-    )
-
-
 def has_translation(cameras: Cameras) -> bool:
     return bool(np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).max() > 1e-9)
 
@@ -120,12 +107,6 @@ def is_fixed(cameras: Cameras) -> bool:
 def focal_lengths_agree(earlier: Cameras, later: Cameras) -> bool:
     ratio = later.intrinsics[0, 0] / earlier.intrinsics[-1, 0]
     return bool(max(ratio, 1 / ratio) <= MAX_FOCAL_RATIO)
-
-
-def _imported_scale(clip: AnnotatedClip) -> float:
-    """Returns the factor by which labeling has scaled the lengths of imported cameras."""
-    unit = clip.provenance.get("alignment", {}).get("unit") or {}
-    return float(unit.get("scale", 1.0))
 
 
 def _check_focal_lengths(earlier: Cameras, later: Cameras) -> None:

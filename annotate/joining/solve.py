@@ -19,7 +19,7 @@ from .reading import ClipSummary, ReadClip, read_groups
 from .result import Piece, Placement
 from .tracking import ClipTracks
 
-VERSION = 3
+VERSION = 4
 """Changes whenever the same clips give another result, so that exports of shots are written again."""
 
 
@@ -147,7 +147,7 @@ def _make_piece(
     """Combines aligned consecutive clips into one sequence, and smooths the jumps in depth between them.
 
     It also records how much scale, focal length and depth differ at each boundary. Nothing is smoothed if any clip has
-    measured or imported labels.
+    measured or imported depth.
     """
     links = _links(clips)
     size = links[0].size
@@ -166,7 +166,7 @@ def _make_piece(
             seam["depth_spread"] = float(np.median(np.abs(jumps)))
         seams.append(seam)
 
-    if not any(clip.has_given_labels for clip in clips):
+    if not any(clip.keeps_depth_shape for clip in clips):
         placements = depth_fields.blend_seams(placements, all_matches, size, k1)
     return Piece(
         clips=_indices(clips),

@@ -19,6 +19,7 @@ from ..labels import weights
 from ..labels.exclusions import Exclusion, Frames, frames_with, other_frames
 from ..labels.pixel_filter import PixelFilter
 from ..labels.weights import NO_EXCLUSIONS, LabelWeights, WindowExclusions
+from ..scale import stored_per_imported_length
 from . import exclusion_columns
 from .row_types import ClipRow, SelectionRow
 
@@ -229,5 +230,13 @@ def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
         motion = replace(motion, scene_flow=motion.scene_flow @ rotation, key_scene_flow=key_scene_flow)
     if tracks is not None:
         tracks = replace(tracks, p_world=(tracks.p_world @ rotation + translation) * tracks.valid[..., None])
+
+    # Imported clips are joined by the pose that their origin has in the label file.
+    if record := clip.provenance.get("import"):
+        step = cameras.world_from_cam[0].copy()
+        step[:3, 3] /= stored_per_imported_length(clip.provenance)
+        first_pose = np.array(record["first_pose"]) @ step
+        clip = replace(clip, provenance={**clip.provenance, "import": {**record, "first_pose": first_pose.tolist()}})
+
     cameras = replace(cameras, world_from_cam=first_from_world @ cameras.world_from_cam)
     return clip.with_(cameras=cameras, motion=motion, tracks=tracks)
