@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from ...shared.clip import IMPORTED, AnnotatedClip, Depth, RawDepth
+from ...shared.clip import IMPORTED, AnnotatedClip, Cameras, Depth, RawDepth
 from ...shared.geometry.align import lad_scale_shift
 from ..annotator import FlowModel
 from ..cameras import flags
@@ -27,6 +27,8 @@ _JUDGING_SPACING_PX = 6
 """A coarser grid suffices for depth that is only judged, and not corrected."""
 MAX_REL_SIGMA = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
+_INVISIBLE_PARALLAX_PX = 0.25
+"""Parallax of this size is lost in the noise of optical flow."""
 
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
@@ -75,6 +77,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         if depth.metric and not cameras.metric:
             if IMPORTED not in clip.scores or raw.scale_source == "measured":
                 unit = Unit(scale=float(np.exp(log_unit)), metric=True)
+            elif "static_camera" in cameras.flags:
+                depth = _push_beyond_parallax(depth, cameras)
             elif has_scale_of_cameras and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
                 scores["depth_scale"] = float(np.exp(log_unit))
         depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
@@ -122,6 +126,18 @@ def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tupl
     if flags.WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags):
         scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
     return replace(depth, confidence=confidence(sigma, depth.valid)), scores
+
+
+def _push_beyond_parallax(depth: Depth, cameras: Cameras) -> Depth:
+    """Enlarges the scene of a fixed camera, if necessary, until the trembling of its imported poses is invisible.
+
+    That is all that the frames reveal about its depth in the unit of those poses, which may be a millimeter.
+    """
+    if not depth.valid.any():
+        return depth
+    travel = np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).max()
+    parallax_px = cameras.intrinsics[0, 0] * travel / np.median(depth.z[depth.valid])
+    return replace(depth, z=depth.z * np.float32(max(parallax_px / _INVISIBLE_PARALLAX_PX, 1)))
 
 
 def _invalidate(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:

@@ -83,14 +83,16 @@ def _check_step(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, join: 
     step = join.last_from_first
     error_px = float(np.median(pair.errors_px(step)))
     usual_px = _measure_usual_error(later if backward else earlier, at_start=backward)
-    if error_px > MAX_ERROR_RATIO * max(usual_px, FLOW_NOISE_PX):
-        fitted_step = pair.fit(step)
-        fitted_errors_px = pair.errors_px(fitted_step)
-        if np.mean(fitted_errors_px < INLIER_PX) < MIN_INLIER_SHARE:
-            return None
-        if error_px > MAX_ERROR_RATIO * np.median(fitted_errors_px):
-            step = fitted_step
-    return replace(join, last_from_first=step, inlier_share=float(np.mean(pair.errors_px(step) < INLIER_PX)))
+    is_usual = error_px <= MAX_ERROR_RATIO * max(usual_px, FLOW_NOISE_PX)
+    if is_usual and replace(pair, depth=None).inlier_share(step) >= MIN_INLIER_SHARE:
+        return replace(join, inlier_share=pair.inlier_share(step))
+
+    fitted_step = pair.fit(step)
+    if pair.inlier_share(fitted_step) < MIN_INLIER_SHARE:
+        return None
+    if not is_usual and error_px > MAX_ERROR_RATIO * np.median(pair.errors_px(fitted_step)):
+        step = fitted_step
+    return replace(join, last_from_first=step, inlier_share=pair.inlier_share(step))
 
 
 def _has_scaled_depth(clip: AnnotatedClip, t: int) -> bool:
@@ -185,6 +187,9 @@ class _FramePair:
 
     def errors_px(self, step: Pose) -> Float[np.ndarray, " N"]:
         return np.linalg.norm(self._residuals(step), axis=1)
+
+    def inlier_share(self, step: Pose) -> float:
+        return float(np.mean(self.errors_px(step) < INLIER_PX))
 
     def fit(self, step: Pose) -> Pose:
         """Fits a step to the matches, starting from this one. Without depth, its translation stays."""

@@ -50,8 +50,9 @@ def test_the_depth_of_a_sensor_gives_imported_cameras_its_meters():
 
 def test_the_trembling_of_a_paused_camera_stays_invisible_in_a_small_unit():
     imported, z = import_scene("static", 1000.0)
+    still = imported.with_(rgb=imported.rgb[[0] * 9])
 
-    clip = align(imported, z)
+    clip = align(still, z)
 
     np.testing.assert_array_equal(clip.cameras.world_from_cam, imported.cameras.world_from_cam)
     assert 120 * np.abs(clip.cameras.world_from_cam[:, :3, 3]).max() / np.median(clip.depth.z) < 0.5
