@@ -1,5 +1,6 @@
 """Runs bundle adjustment on a whole shot, and decides whether it beats simply chaining the clips' cameras."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -13,7 +14,7 @@ from ..cameras.bundle import Problem
 from . import chain, held_out, seam_pose, sparse_bundle
 from .chain import ChainLink
 from .features import FeatureMatcher
-from .graph import KeyframeGraph, ShotEstimate, build_graph, chained_estimate
+from .graph import MIN_DEPTH_POINTS, KeyframeGraph, ShotEstimate, build_graph, chained_estimate
 from .lens import MAX_DISTORTION
 from .loops import Loop, LoopFinder
 from .result import Placement
@@ -36,6 +37,12 @@ MAX_LOOP_ERROR_PX = 2.0
 """The largest median error of a loop's edges once it is closed."""
 MAX_LOOP_STRAIN = 1.4
 """The factor by which closing the loops may raise the error of the flow. False loops bend the path against it."""
+MAX_SETTLED_RESCALING = 2.0
+"""If closing loops rescales one part of a shot against another by more than this, the solver started far off.
+
+The search for loops is then repeated, because it overlooks places whose depths differ by this factor.
+"""
+MAX_LOOP_SEARCHES = 4
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -54,6 +61,7 @@ class Adjustment:
     """How well each grid point fits the static scene, from 0 to 1."""
     seam_inlier_shares: Sequence[float]
     num_loops: int
+    """The edges of the loops are the last ones of `graph`, two for each."""
     reveals_lens: bool
     """Whether the camera turns enough to determine its focal length."""
     held_out_errors_px: Sequence[float] | None
@@ -79,6 +87,16 @@ class Adjustment:
         max_ratio = 1 + HELD_OUT_MARGIN if has_other_gain else 1 - HELD_OUT_MARGIN
         chain_px, adjusted_px = self.held_out_errors_px
         return "" if adjusted_px < max_ratio * chain_px else self.describe_evidence()
+
+    def has_loop_with_depth_across(self, video_frame: int) -> bool:
+        """Returns whether a loop ties the scale before this frame of the video to the scale from there on."""
+        edges = self.graph.problem.edges
+        has_depth = self.graph.has_depth.sum(1) >= MIN_DEPTH_POINTS
+        frames = [keyframe.video_frame for keyframe in self.graph.keyframes]
+        return any(
+            frames[source] < video_frame <= frames[target] and has_depth[source] and has_depth[target]
+            for source, target in edges[len(edges) - 2 * self.num_loops :].tolist()
+        )
 
     def describe_evidence(self) -> str:
         assert self.held_out_errors_px is not None
@@ -114,9 +132,9 @@ def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is
     estimate = sparse_bundle.adjust(graph, estimate, free, iterations=5)
 
     matcher = FeatureMatcher(graph.keyframes)
-    graph, estimate, num_loops = _close_loops(graph, estimate, free, LoopFinder(graph, estimate, matcher).find())
-
     feature_tracks = held_out.find_tracks(graph, matcher)
+    graph, estimate, num_loops = _close_loops(graph, estimate, free, matcher, feature_tracks)
+
     reveals_lens = sparse_bundle.focal_uncertainty(graph, estimate, free) <= MAX_FOCAL_SIGMA
     if free.focal and reveals_lens and not is_undistorted:
         estimate = _try_distortion(graph, estimate, free, feature_tracks)
@@ -141,26 +159,47 @@ def _static_weights(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[Tenso
 
 
 def _close_loops(
-    graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, loops: Sequence[Loop]
+    graph: KeyframeGraph,
+    estimate: ShotEstimate,
+    free: FreeUnknowns,
+    matcher: FeatureMatcher,
+    feature_tracks: Sequence[Problem],
 ) -> tuple[KeyframeGraph, ShotEstimate, int]:
     """Adds the loop closures that agree with each other and with the flow, and runs bundle adjustment with them.
 
     Returns the new graph, the new estimate, and the number of loops that were accepted.
     """
-    num_flow_edges = len(graph.problem.edges)
     closed = estimate
-    for iterations in (10, 3):
-        if not loops:
-            return graph, estimate, 0
-        looped = graph.with_edges([edge for loop in loops for edge in loop])
-        closed = sparse_bundle.adjust(looped, closed, free, iterations)
-        loop_errors = _edge_errors(looped, closed)[num_flow_edges:].view(-1, 2).amax(1)
-        loops = [loop for loop, error in zip(loops, loop_errors) if error < MAX_LOOP_ERROR_PX]
-
-    flow_error = max(_mean_error(graph, estimate), bundle.MIN_SIGMA_PX)
-    if not loops or _mean_error(graph, closed) > MAX_LOOP_STRAIN * flow_error:
+    loops: list[Loop] = []
+    for _ in range(MAX_LOOP_SEARCHES):
+        start = closed
+        found = LoopFinder(graph, start, matcher).find()
+        closed, loops = _adjust_with_loops(graph, start, free, found, iterations=10)
+        if np.ptp((closed.log_scale - start.log_scale).numpy()) < math.log(MAX_SETTLED_RESCALING):
+            break
+    closed, loops = _adjust_with_loops(graph, closed, free, loops, iterations=3)
+    if not loops:
         return graph, estimate, 0
+
+    # With little parallax, a wrong path can fit the flow better than the true one, so features have the last word.
+    flow_error = max(_mean_error(graph, estimate), bundle.MIN_SIGMA_PX)
+    if _mean_error(graph, closed) > MAX_LOOP_STRAIN * flow_error:
+        errors = held_out.mean_errors(feature_tracks, estimate, closed)
+        if errors is None or errors[1] > (1 + HELD_OUT_MARGIN) * errors[0]:
+            return graph, estimate, 0
     return graph.with_edges([edge for loop in loops for edge in loop]), closed, len(loops)
+
+
+def _adjust_with_loops(
+    graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, loops: Sequence[Loop], iterations: int
+) -> tuple[ShotEstimate, list[Loop]]:
+    """Runs bundle adjustment with these loops, and returns its result and the loops that fit it."""
+    if not loops:
+        return estimate, []
+    looped = graph.with_edges([edge for loop in loops for edge in loop])
+    closed = sparse_bundle.adjust(looped, estimate, free, iterations)
+    loop_errors = _edge_errors(looped, closed)[len(graph.problem.edges) :].view(-1, 2).amax(1)
+    return closed, [loop for loop, error in zip(loops, loop_errors) if error < MAX_LOOP_ERROR_PX]
 
 
 def _try_distortion(

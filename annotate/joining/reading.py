@@ -43,6 +43,8 @@ class ClipSummary:
     index: int
     """The clip's position in the shot."""
     source: str
+    first_frame: int
+    """The number of the clip's first frame in its video."""
     seam: Seam
     link: ChainLink | None
     """None if the clip has no cameras or no depth."""
@@ -80,6 +82,7 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
         summary = ClipSummary(
             index=index,
             source=clip.source,
+            first_frame=int(clip.frames[0]),
             seam=seam,
             link=_make_link(clip, seam.join),
             tracks=None if chain_reason else tracker.add(clip, flow),

@@ -100,7 +100,31 @@ def _warn_of_lost_tracking(piece: Piece, clips: Sequence[ClipSummary], lost_fram
     warning = f"{clips[0].source}: tracking was lost after frame {frames[0]}, so the camera's motion there is a guess"
     if len(frames) > 1:
         warning += f" (it was lost {len(frames)} times, last after frame {frames[-1]})"
-    return replace(piece, warnings=[warning])
+    return replace(piece, warnings=[warning, *piece.warnings])
+
+
+def _describe_guessed_scale(clips: Sequence[ClipSummary], adjustment: Adjustment | None = None) -> list[str]:
+    """Returns a warning if the camera travels before and after a seam at which the scale could not be measured.
+
+    The scale is known from depth on both sides of the seam, from a label file, or from a loop of `adjustment`.
+    """
+    travels = [seam_pose.has_translation(link.cameras) for link in _links(clips)]
+    frames = []
+    for index, clip in enumerate(clips[1:], 1):
+        seam = clip.seam
+        has_depth = seam.matches is not None and seam.matches.share >= seam_pose.MIN_MATCHED_SHARE
+        if has_depth or (seam.join is not None and seam.join.is_from_file):
+            continue
+        has_loop = adjustment is not None and adjustment.has_loop_with_depth_across(clip.first_frame)
+        if not has_loop and any(travels[:index]) and any(travels[index:]):
+            frames.append(clip.first_frame)
+    if not frames:
+        return []
+
+    warning = f"{clips[0].source}: the scale may change at frame {frames[0]}, because too few points there have depth"
+    if len(frames) > 1:
+        warning += f" (this happens {len(frames)} times, last at frame {frames[-1]})"
+    return [f"{warning}. If the camera hardly travels there, use a recipe with a depth network, such as `light`."]
 
 
 def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
@@ -116,7 +140,7 @@ def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
             continue
         inlier_shares = [clip.seam.join.inlier_share for clip in part[1:] if clip.seam.join is not None]
         piece = _make_piece(part, chain.chain_clips(_links(part)), inlier_shares, k1=0.0)
-        pieces.append(replace(piece, method="chain", method_reason=reason))
+        pieces.append(replace(piece, method="chain", method_reason=reason, warnings=_describe_guessed_scale(part)))
     return pieces
 
 
@@ -138,6 +162,7 @@ def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment) -> Pie
         method_reason=adjustment.describe_evidence(),
         focal_source="self_calibrated" if adjustment.free.focal and adjustment.reveals_lens else None,
         num_loops=adjustment.num_loops,
+        warnings=_describe_guessed_scale(clips, adjustment),
     )
 
 

@@ -9,11 +9,12 @@ import torch
 from tests.support import labeling
 from tests.support.long_shot import LongShot, circle, path_of, solve, straight
 from worldreel.annotate.datasets.synthetic import raycast
-from worldreel.annotate.joining import chain, reading, tracking
+from worldreel.annotate.joining import adjustment, chain, held_out, reading, tracking
 from worldreel.annotate.joining.features import FeatureMatcher
 from worldreel.annotate.joining.graph import build_graph, chained_estimate
 from worldreel.annotate.joining.loops import LoopFinder
 from worldreel.annotate.joining.result import Piece
+from worldreel.annotate.joining.sparse_bundle import FreeUnknowns
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.geometry import metrics
 from worldreel.shared.source_map import SourceMap
@@ -160,6 +161,36 @@ def test_loop_closure_removes_the_rotation_drift_of_biased_flow():
     assert rotation_errors_deg(piece, shot)[-1] < 0.5
 
 
+def test_loops_that_features_confirm_repair_a_scale_that_is_far_off(monkeypatch):
+    """The camera sways over one place while its scale grows a hundredfold. Any loop counts as straining the flow."""
+    monkeypatch.setattr(tracking, "MAX_KEYFRAME_GAP", 1)
+    monkeypatch.setattr(adjustment, "MAX_LOOP_STRAIN", 0)
+    outward = circle(9, 2.0, radius_m=0.3)
+    shot = LongShot(stage_from_cam=np.concatenate((outward, outward[::-1], outward)))
+    (clips,) = reading.read_groups(3, lambda index, parts: shot.estimated_clip(index, scale_drift=5))
+    links = [clip.link for clip in clips]
+    chained = chain.chain_clips(links)
+    graph = build_graph(links, [clip.tracks for clip in clips], chained)
+    graph = replace(graph, scale_sigmas=30 * graph.scale_sigmas)
+    start = chained_estimate(graph, chained, shot.size)
+    matcher = FeatureMatcher(graph.keyframes)
+
+    _, closed, _ = adjustment._close_loops(graph, start, FreeUnknowns(), matcher, held_out.find_tracks(graph, matcher))
+
+    inverse_depths = closed.state.inverse_depth.median(1).values
+    assert inverse_depths.max() / inverse_depths.min() < 1.1
+
+
+def test_a_loop_across_a_seam_without_depth_prevents_the_warning_about_its_scale():
+    outward = circle(13, 4.0)
+    first, second = LongShot(stage_from_cam=np.concatenate((outward, outward[::-1])), clip_frames=13).estimated_clips()
+
+    (piece,) = solve([first, with_depth_times(second, (np.arange(13) > 1)[:, None, None])])
+
+    assert piece.num_loops > 0
+    assert not piece.warnings
+
+
 def test_joining_relocalizes_the_camera_after_tracking_was_lost():
     outward = circle(13, 4.0)
     shot = LongShot(stage_from_cam=np.concatenate((outward, outward[::-1])), clip_frames=13)
@@ -238,6 +269,8 @@ def test_clips_of_a_straight_path_are_joined_at_a_consistent_scale_despite_missi
     assert piece.method == "chain"
     step_lengths = np.diff(path_of(piece)[:, 2, 3])
     assert step_lengths == pytest.approx(step_lengths[0], rel=0.05)
+    (warning,) = piece.warnings
+    assert warning.startswith("room.mp4: the scale may change at frame 18, ")
 
 
 def test_joining_recovers_a_straight_path_although_one_clip_was_estimated_without_translation():
@@ -293,6 +326,7 @@ def test_a_pan_without_depth_is_joined_without_translation():
     (piece,) = solve([with_depth_times(clip, 0.0) for clip in shot.estimated_clips(focal_factor=1.1)])
 
     assert not path_of(piece)[:, :3, 3].any()
+    assert not piece.warnings
     assert rotation_errors_deg(piece, shot).max() < 0.3
 
 
