@@ -208,6 +208,7 @@ class LabelImporter:
         return estimates.attach(
             clip.with_(scores={**clip.scores, **labels.scores}),
             cameras,
+            origin=entry.label_file,
             z=z,
             scale_source=matched.scale_source,
             refine=self._options.refine,

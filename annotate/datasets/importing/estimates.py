@@ -15,6 +15,7 @@ def attach(
     clip: AnnotatedClip,
     cameras: Cameras,
     *,
+    origin: str,
     z: Float32[np.ndarray, "T H W"] | None = None,
     scale_source: scale.ScaleSource = "arbitrary",
     refine: bool = False,
@@ -25,6 +26,7 @@ def attach(
     Args:
         clip: The frames.
         cameras: One camera per frame, in the label file's world frame. The poses are made relative to the first.
+        origin: The label file.
         z: The depth in the unit of the poses, with 0 where it is unknown.
         scale_source: Where the unit of the poses comes from. It replaces `cameras.metric`.
         refine: Whether triangulation may correct the depth. Otherwise it only decides the depth's confidence.
@@ -32,7 +34,7 @@ def attach(
     """
     if refine_cameras:
         clip = clip.with_(scores={REFINED: 1.0})
-    clip = mark_imported(clip, cameras.world_from_cam[0])
+    clip = mark_imported(clip, cameras.world_from_cam[0], origin)
 
     metric = scale_source != "arbitrary"
     cameras = replace(cameras, world_from_cam=poses.relative_to_first(cameras.world_from_cam), metric=metric)
@@ -42,6 +44,6 @@ def attach(
     return clip.with_scale_source(scale_source)
 
 
-def mark_imported(clip: AnnotatedClip, first_pose: Float64[np.ndarray, "4 4"]) -> AnnotatedClip:
-    """Marks a clip's cameras and depth as another tool's estimates. `first_pose` is in the world frame of that tool."""
-    return clip.with_(scores={IMPORTED: 1.0}, provenance=provenance.record_import(first_pose))
+def mark_imported(clip: AnnotatedClip, first_pose: Float64[np.ndarray, "4 4"], origin: str) -> AnnotatedClip:
+    """Marks a clip's cameras and depth as another tool's estimates. `first_pose` is its pose in the file `origin`."""
+    return clip.with_(scores={IMPORTED: 1.0}, provenance=provenance.record_import(first_pose, origin))

@@ -119,7 +119,9 @@ class SpatialVID(Choice):
 
         cameras = _interpolate_cameras(clip, annotated, resizer, video, self.kind)
         check_poses(clip, cameras, pose_file)
-        return estimates.attach(clip, cameras, z=z, refine=self.refine, refine_cameras=self.refine_cameras)
+        return estimates.attach(
+            clip, cameras, origin=pose_file, z=z, refine=self.refine, refine_cameras=self.refine_cameras
+        )
 
 
 @dataclass(frozen=True, kw_only=True)
