@@ -419,8 +419,13 @@ class _SegmentCutter:
         if clips is None or not clips.frames:
             clips = sampling.choose_clips(times, 0, len(times), self._cut, least_fps)
         spans = map(self._score_clip, build_spans(video, clips, numbers, self._cut, self._mapping))
+
+        # Where repeats were dropped, the file's timestamps do not say how far apart the frames were recorded.
+        shifts = times - seconds[numbers]
         return [
-            _add_timestamps(span, seconds) if window.has_uneven_source else span
+            _add_timestamps(span, seconds)
+            if window.has_uneven_source and np.ptp(shifts[window.frames]) < sampling.ROUNDING_SECONDS
+            else span
             for span, window in zip(spans, clips.parts)
         ]
 

@@ -27,6 +27,10 @@ _MIN_JUMP = 0.04
 """The least mean amount by which the changes at a cut exceed the noise, as a share of the noise."""
 _MAX_REPEAT_CHANGE = 0.2
 """The largest mean change of color between a coarse frame and its repeat."""
+_MAX_STALL_FRAMES = 10
+"""The number of repeated frames that can stand in for dropped ones. It is `MAX_DROP_SECONDS` at 30 fps."""
+_STALL_RATIO = 5
+"""Motion stalls if its change per frame falls by this factor. It must also exceed `_MAX_REPEAT_CHANGE` by as much."""
 _FLOW_SIZE = (128, 96)
 _MIN_MATCHED, _MIN_CORRELATION = 1 / 3, 0.6
 """Two frames show one scene if this share of their pixels has consistent flow, and they then correlate this well.
@@ -171,6 +175,30 @@ class _KeyframeFilter:
         return bool(changes[cut_step] > min(self._cut.threshold, 2) * change_around + _MIN_JUMP * noise)
 
 
+class _StallDetector:
+    """Finds dropped frames that a conversion to a constant frame rate has replaced with copies of the frame before."""
+
+    def __init__(self) -> None:
+        self._previous: np.ndarray | None = None
+        self._changes: deque[float] = deque(maxlen=_MAX_STALL_FRAMES + 2)
+
+    def add(self, bgr: UInt8[np.ndarray, "H W 3"]) -> bool:
+        """Processes the next frame, and returns whether motion has stopped abruptly in the frames right before it."""
+        import cv2
+
+        changes = list(self._changes)
+        coarse = cv2.resize(bgr, _COARSE, interpolation=cv2.INTER_AREA)
+        if self._previous is not None:
+            self._changes.append(float(cv2.absdiff(coarse, self._previous).mean()))
+        self._previous = coarse
+
+        # Motion lasts for at least two frames. A single change may be a keyframe or a cut.
+        return any(
+            min(changes[start - 2 : start]) > _STALL_RATIO * max(_MAX_REPEAT_CHANGE, *changes[start:])
+            for start in range(2, len(changes))
+        )
+
+
 class CutDetector:
     """Detects hard cuts with PySceneDetect, and supplements its adaptive detector with a test for faint cuts.
 
@@ -194,6 +222,7 @@ class CutDetector:
         self._cut = cut
         self._count = 0
         self._last_cut = 0
+        self._stalls = _StallDetector()
         self._previous_bgr: np.ndarray | None = None
         self._recent_drops: deque[tuple[int, np.ndarray, np.ndarray]] = deque(maxlen=_NEIGHBORS + 1)
         """The index of each recent frame that follows dropped ones, and the images on both sides of the drop."""
@@ -208,7 +237,8 @@ class CutDetector:
         """
         index = self._count
         min_length = self._cut.min_shot_frames
-        if follows_drop and self._previous_bgr is not None:
+        follows_stall = self._cut.bridges_drops and self._stalls.add(bgr)
+        if (follows_drop or follows_stall) and self._previous_bgr is not None:
             self._recent_drops.append((index, self._previous_bgr, bgr))
         self._previous_bgr = bgr
 

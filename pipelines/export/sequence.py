@@ -127,10 +127,6 @@ class ExportSequence:
             if longest_kept_range(row):
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
                 self.notes.append(f"clip {row['clip_id']} was cut to {frames}, because `curate` excluded the rest")
-        if len(shot.rows) > 1 and not shot.is_evenly_timed:
-            self.notes.append(
-                f"the frames of this shot are unevenly spaced in time; it is exported at their mean of {self.fps:g} fps"
-            )
 
         self._sources = None if size.is_stored else sources
         stored_size = first_clip.shape[1:]

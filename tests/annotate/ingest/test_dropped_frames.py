@@ -11,6 +11,7 @@ from worldreel.annotate.ingest import cut as cutting
 from worldreel.annotate.ingest.cut import Span, build_spans, load_clip
 from worldreel.annotate.ingest.options import Cut
 from worldreel.annotate.ingest.sampling import TIME_SCORES, UNEVEN, choose_clips
+from worldreel.annotate.ingest.shots import CutDetector
 from worldreel.pipelines.export.shots import group_consecutive_clips
 from worldreel.shared import video
 
@@ -129,3 +130,24 @@ def test_a_video_that_is_cut_while_it_is_decoded_is_split_only_at_its_pause(
     assert [span.scores["next_pause_frame"] for span in spans if "next_pause_frame" in span.scores] == [100]
     for span in spans[:3]:
         assert load_clip(span, SMALL).source_map.seconds == pytest.approx(ticks[span.frames] / 30, abs=1e-3)
+
+
+def test_a_jump_after_repeated_frames_is_no_cut_unless_the_scene_changes_or_stood_still() -> None:
+    """Converting a video to a constant rate fills its drops with copies of the frame before them."""
+    first, second = scene(40, 1), scene(10, 2)
+
+    def find_cuts(frames: list[np.ndarray], cut: Cut = SMALL) -> list[int]:
+        detector = CutDetector(cut)
+        return [index for frame in frames for index in detector.add(frame)]
+
+    stalled = first[:15] + [first[14]] * 5
+    assert find_cuts(stalled + first[20:]) == []
+    assert find_cuts(stalled + first[20:], SMALL.changed(bridge_drops=False)) == [20]
+    assert find_cuts(stalled + second) == [20]
+    assert find_cuts(stalled + [first[14]] * 10 + first[20:]) == [30], "a jump cut in a still scene"
+
+
+def test_fast_motion_raises_the_rate_in_spite_of_dropped_frames() -> None:
+    seconds = np.delete(np.arange(300), [71, 201]) / 30
+
+    assert {clip.fps for clip in choose_clips(seconds, 0, 298, Cut(), least_fps=12).parts} == {15}

@@ -10,6 +10,7 @@ from tests.support.disturbances import at_rate, panning
 from worldreel.annotate.ingest import overlays, screen
 from worldreel.annotate.ingest.cut import Span
 from worldreel.annotate.ingest.options import Cut
+from worldreel.annotate.ingest.sampling import measure_unevenness
 from worldreel.annotate.ingest.split_screens import SplitScreenDetector
 
 NO_EDIT_DETECTION = {"edits": False}
@@ -113,6 +114,7 @@ def test_clips_follow_a_change_of_the_original_frame_rate_within_a_video(
 
     assert (first.fps, last.fps) == (30, pytest.approx(later_fps, rel=0.02))
     assert (np.diff(shown[last.frames]) == 1).all()
+    assert not measure_unevenness(np.array(last.source_map.seconds or ())), "these frames were recorded evenly"
     assert spans_of(tmp_path, frames, cut.changed(**NO_EDIT_DETECTION), 30)[0].fps < 28
 
 

@@ -89,6 +89,8 @@ def test_whole_export_has_the_frames_and_the_camera_of_the_source(
     assert np.array_equal(read_first_image(tmp_path / "to"), read_source_frame(clip))
     assert model.cameras[1].params == pytest.approx(LENS)
     assert 0 < model.compute_mean_reprojection_error() < 0.2
+    columns = [seen.xy[0] for image in model.images.values() for seen in image.points2D]
+    assert 15 <= min(columns) < max(columns) <= 105, "the margins have no flow to follow points with"
 
 
 def test_whole_export_has_depth_and_static_pixels_only_where_the_clip_has_labels(

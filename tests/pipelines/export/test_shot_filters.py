@@ -1,5 +1,6 @@
 """A shot is solved from all its clips, and the user's filters choose frames afterwards."""
 
+import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -160,3 +161,15 @@ def test_the_reason_for_a_new_piece_reaches_the_export_the_viewer_and_the_python
 
     store([clips[0], clips[2]])
     assert "frames 5 to 9 are in no clip" in terminal_output("look", "out", "--shot")
+
+
+def test_a_shot_that_changes_its_rate_is_exported_at_the_mean_rate_with_its_times(clips: Clips) -> None:  # noqa: F811
+    store([clips[0].with_(fps=10.0), clips[1].with_(fps=5.0)])
+
+    printed = export(SHOTS)
+
+    (path,) = Path().glob("*/exported/*.json")
+    (sequence,) = json.loads(path.read_text())["sequences"]
+    assert sequence["fps"] == pytest.approx(9 / 1.3, abs=0.001)
+    assert np.diff(sequence["seconds"]) == pytest.approx([0.1] * 5 + [0.2] * 4)
+    assert "lists their times as `seconds`" in printed

@@ -233,7 +233,7 @@ def test_source_check_announces_spot_checks_and_the_limit_on_point_tracks(
     ("name", "numbers", "stretches"),
     [
         ("{:04d}.png", [*range(5), *range(10, 15)], [range(5), range(5, 10)]),
-        ("{:04d}.png", [*range(0, 25, 5), *range(40, 65, 5)], [range(5), range(5, 10)]),
+        ("{:04d}.png", [*range(0, 15, 5), *range(30, 55, 5)], [range(3, 8)]),
         ("{:.3f}.png", [1e9 + t / 30 + t % 2 / 300 for t in (0, 1, 2, 3, 4, 5, 6, 7, 8, 30, 31)], [range(5)]),
         ("{:04d}.png", [0, 1, 2, 20, 21, 22, 23, 24], [range(3, 8)]),
         ("{:04d}.png", [0, 2, 5, 7, 10], [range(5)]),
