@@ -26,7 +26,12 @@ _MEGASAM_MULTIPLE = 8
 
 
 def find_image_size(
-    uri: str, intrinsics: Float64[np.ndarray, "N 4"], map_size: Size | None, frame_size: Size | None = None
+    uri: str,
+    intrinsics: Float64[np.ndarray, "N 4"],
+    map_size: Size | None,
+    frame_size: Size | None = None,
+    *,
+    may_guess: bool = False,
 ) -> Size:
     """Infers the image size (height, width) for which another tool computed these intrinsics, given in pixels.
 
@@ -35,6 +40,7 @@ def find_image_size(
     intrinsics, the size is taken to be twice the principal point.
 
     Raises InputError if the images were resized, and the principal point cannot be the center of the original ones.
+    With `may_guess`, that is left to `settle_guessed_size`, because the intrinsics may be in pixels of the video.
     """
     check_positive(uri, intrinsics)
     cx, cy = np.median(intrinsics[:, 2:], axis=0).tolist()
@@ -46,10 +52,12 @@ def find_image_size(
         size = frame_size
 
     factors = 2 * cy / size[0], 2 * cx / size[1]
-    were_resized = _off_center(cx, cy, size) > MAX_OFF_CENTER and math.isclose(*factors, rel_tol=0.01)
+    were_resized = _off_center(cx, cy, size) > MAX_OFF_CENTER and _is_on_diagonal(cx, cy, size)
     if were_resized and _is_center(cx, cy, centered_size):
         return centered_size
     if were_resized or min(factors) > 1 + _CORNER_OFF_CENTER or max(factors) < 1 - _CORNER_OFF_CENTER:
+        if may_guess:
+            return centered_size
         raise _unknown_size_error(uri, cx, cy, size)
     return size
 
@@ -57,6 +65,11 @@ def find_image_size(
 def _off_center(cx: float, cy: float, size: Size) -> float:
     """Returns how far a principal point is from an image's center on the worse axis, as a share of half that side."""
     return max(abs(2 * cy / size[0] - 1), abs(2 * cx / size[1] - 1))
+
+
+def _is_on_diagonal(cx: float, cy: float, size: Size) -> bool:
+    """Tells whether a principal point can be the center of a resized copy of an image."""
+    return math.isclose(cy / size[0], cx / size[1], rel_tol=0.01)
 
 
 def _is_center(cx: float, cy: float, size: Size) -> bool:
@@ -78,7 +91,9 @@ def is_far_off_center(fractions: Float64[np.ndarray, "N 4"]) -> bool:
     return _off_center(cx, cy, (1, 1)) > MAX_OFF_CENTER
 
 
-def settle_guessed_size(uri: str, fractions: Float64[np.ndarray, "N 4"], guess: Size, video_size: Size) -> Size:
+def settle_guessed_size(
+    uri: str, fractions: Float64[np.ndarray, "N 4"], guess: Size, video_size: Size, map_size: Size | None
+) -> Size:
     """Decides whether intrinsics are in pixels of the video, or of the size `guess`.
 
     The guess is twice the principal point, or the size of depth maps whose center is far from that point. `fractions`
@@ -87,15 +102,15 @@ def settle_guessed_size(uri: str, fractions: Float64[np.ndarray, "N 4"], guess: 
     cx, cy = (np.median(fractions[:, 2:], axis=0) * guess[::-1]).tolist()
     off_video_center = _off_center(cx, cy, video_size)
 
-    if _is_center(cx, cy, guess):
+    if _is_center(cx, cy, guess) and (map_size is None or _is_on_diagonal(cx, cy, map_size)):
         # Networks round the sides of a video to multiples of 8, for example 1280 x 720 to 1280 x 704.
         is_rounded = not any(side % 8 for side in guess)
         is_scaled = off_video_center > _LENS_OFF_CENTER and can_be_resized(video_size, guess, 1)
         return guess if is_rounded or is_scaled or off_video_center > MAX_OFF_CENTER else video_size
+    if is_far_off_center(fractions) and off_video_center > min(MAX_OFF_CENTER, _off_center(cx, cy, guess) / 2):
+        return guess  # the video does not fit clearly better, so it and the depth maps are crops
     if off_video_center <= MAX_OFF_CENTER:
         return video_size
-    if is_far_off_center(fractions):
-        return guess  # the depth maps and the video are crops
     raise _unknown_size_error(uri, cx, cy, video_size)
 
 

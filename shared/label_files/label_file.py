@@ -169,7 +169,8 @@ class LabelFile:
         """Returns the size of the labeled images, after a guess has been compared with the video."""
         if not self.is_size_guessed or self.size is None or self.intrinsics is None:
             return self.size
-        return image_geometry.settle_guessed_size(self.uri, self.intrinsics, self.size, video_size)
+        map_size = self.depth.size if self.depth else None
+        return image_geometry.settle_guessed_size(self.uri, self.intrinsics, self.size, video_size, map_size)
 
     def _check_aspect_ratio(self, subject: str, size: Size, video_size: Size) -> None:
         if not image_geometry.can_be_resized(video_size, size, _ROUNDING_PX.get(self.format, 1)):

@@ -208,7 +208,8 @@ def _to_label_file(
     if (intrinsics[:, 2:] <= 1).all():
         image_geometry.check_plausible(arrays.uri, intrinsics)
     else:
-        size = image_geometry.find_image_size(arrays.uri, intrinsics, map_size, frame_size)
+        may_guess = label_format == "worldreel" and frame_size is None
+        size = image_geometry.find_image_size(arrays.uri, intrinsics, map_size, frame_size, may_guess=may_guess)
         intrinsics = image_geometry.to_fractions(arrays.uri, intrinsics, size)
         fits_maps = size == map_size and not image_geometry.is_far_off_center(intrinsics)
         is_size_guessed = size != frame_size and not fits_maps

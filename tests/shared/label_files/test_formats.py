@@ -343,7 +343,7 @@ def test_an_off_center_principal_point_is_kept_if_depth_is_smaller_than_the_fram
 @pytest.mark.parametrize("center", [(18.5, 11.1), (19.5, 11.0), (4.9, 3.2)])
 def test_intrinsics_for_an_unknown_image_size_are_refused(tmp_path, center):
     with pytest.raises(InputError, match="seem to be for another size"):
-        open_labels(write_export(tmp_path, intrinsics=[36, 34, *center], depth=DEPTH[:, ::2, ::2]))
+        open_labels(write_export(tmp_path, intrinsics=[36, 34, *center], depth=DEPTH[:, ::2, ::2])).window((72, 120))
 
 
 def test_labels_are_read_from_a_file_whose_frames_are_unusable(tmp_path):
@@ -388,3 +388,17 @@ def test_intrinsics_are_kept_if_depth_is_a_little_smaller_than_a_separate_video(
     np.savez(tmp_path / "a.npz", poses=POSES, intrinsics=given, depth=DEPTH)
 
     assert_allclose(open_labels(tmp_path / "a.npz").intrinsics_at([0], (30, 50)), [expected])
+
+
+@pytest.mark.parametrize("center", [(99.7, 59.9), (98.2, 63.4)])
+def test_a_calibration_of_the_video_is_kept_beside_much_smaller_depth(tmp_path, center):
+    labels = open_labels(write_export(tmp_path, intrinsics=(180, 180, *center)))
+
+    assert_allclose(labels.intrinsics_at([0], (120, 200)), [(180, 180, *center)])
+
+
+def test_a_crop_stays_in_pixels_of_the_depth_unless_the_video_fits_clearly_better(tmp_path):
+    intrinsics = np.array((36, 36, 23.6, 12))
+    labels = open_labels(write_export(tmp_path, intrinsics=intrinsics))
+
+    assert_allclose(labels.intrinsics_at([0], (27, 45)), [45 / 40 * intrinsics])
