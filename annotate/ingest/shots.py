@@ -31,6 +31,8 @@ _MAX_STALL_FRAMES = 10
 """The number of repeated frames that can stand in for dropped ones. It is `MAX_DROP_SECONDS` at 30 fps."""
 _STALL_RATIO = 5
 """Motion stalls if its change per frame falls by this factor. It must also exceed `_MAX_REPEAT_CHANGE` by as much."""
+_MAX_SPEEDUP = 2
+"""By how much motion can speed up during a stall. In real videos, it rarely exceeds 1.5."""
 _FLOW_SIZE = (128, 96)
 _MIN_MATCHED, _MIN_CORRELATION = 1 / 3, 0.6
 """Two frames show one scene if this share of their pixels has consistent flow, and they then correlate this well.
@@ -183,7 +185,7 @@ class _StallDetector:
         self._changes: deque[float] = deque(maxlen=_MAX_STALL_FRAMES + 2)
 
     def add(self, bgr: UInt8[np.ndarray, "H W 3"]) -> bool:
-        """Processes the next frame, and returns whether motion has stopped abruptly in the frames right before it."""
+        """Processes the next frame, and returns whether it resumes a motion that stopped abruptly right before it."""
         import cv2
 
         changes = list(self._changes)
@@ -193,10 +195,13 @@ class _StallDetector:
         self._previous = coarse
 
         # Motion lasts for at least two frames. A single change may be a keyframe or a cut.
-        return any(
-            min(changes[start - 2 : start]) > _STALL_RATIO * max(_MAX_REPEAT_CHANGE, *changes[start:])
-            for start in range(2, len(changes))
-        )
+        for start in range(2, len(changes)):
+            motion, repeats = changes[start - 2 : start], changes[start:]
+            has_stalled = min(motion) > _STALL_RATIO * max(_MAX_REPEAT_CHANGE, *repeats)
+            largest_jump = _MAX_SPEEDUP * max(motion) * (len(repeats) + 1)
+            if has_stalled and self._changes[-1] <= largest_jump:
+                return True
+        return False
 
 
 class CutDetector:

@@ -147,6 +147,15 @@ def test_a_jump_after_repeated_frames_is_no_cut_unless_the_scene_changes_or_stoo
     assert find_cuts(stalled + [first[14]] * 10 + first[20:]) == [30], "a jump cut in a still scene"
 
 
+def test_a_cut_after_a_repeated_frame_is_found_although_half_of_the_picture_stays() -> None:
+    slow = [np.roll(scene(1, 1)[0], t, axis=1) for t in range(15)]
+    frames = np.array([*slow, slow[-1], *scene(10, 2)])
+    frames[:, :, :64] = scene(1, 3, width=64)[0]
+    detector = CutDetector(SMALL)
+
+    assert [index for frame in frames for index in detector.add(frame)] == [16]
+
+
 def test_fast_motion_raises_the_rate_in_spite_of_dropped_frames() -> None:
     seconds = np.delete(np.arange(300), [71, 201]) / 30
 
