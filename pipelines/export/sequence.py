@@ -14,6 +14,7 @@ from ...shared.geometry.resize import Resize
 from ...shared.process import heartbeat
 from ...shared.shards.kept import longest_kept_range
 from ...shared.source_map import SourceMap
+from .descriptions import DESCRIPTIONS
 from .framing import PaddedResize, SizeChoice, choose_view, measure_cropping
 from .shots import Shot
 from .source import SourceReader
@@ -127,6 +128,11 @@ class ExportSequence:
             if longest_kept_range(row):
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
                 self.notes.append(f"clip {row['clip_id']} was cut to {frames}, because `curate` excluded the rest")
+        if len(shot.rows) > 1 and not shot.is_evenly_timed:
+            self.notes.append(
+                f"the frames of this shot are unevenly spaced in time, at a mean of {self.fps:g} fps; "
+                f"with `--format`, its file in {DESCRIPTIONS}/ lists their times as `seconds`"
+            )
 
         self._sources = None if size.is_stored else sources
         stored_size = first_clip.shape[1:]

@@ -169,11 +169,6 @@ class Exporter:
         }
         if not shot.is_evenly_timed:
             description["seconds"] = shot.seconds.round(6).tolist()
-            if len(shot.rows) > 1:
-                description["notes"].append(
-                    f"the frames of this shot are unevenly spaced in time, at a mean of {sequence.fps:g} fps; "
-                    f"its file in {descriptions.DESCRIPTIONS}/ lists their times as `seconds`"
-                )
         if len(shot.world.rows) > 1:
             description["world"] = _describe_world(sequence)
         return description

@@ -173,3 +173,4 @@ def test_a_shot_that_changes_its_rate_is_exported_at_the_mean_rate_with_its_time
     assert sequence["fps"] == pytest.approx(9 / 1.3, abs=0.001)
     assert np.diff(sequence["seconds"]) == pytest.approx([0.1] * 5 + [0.2] * 4)
     assert "lists their times as `seconds`" in printed
+    assert "unevenly spaced" in terminal_output("export", "out", "clip0", "--shot", "--size=stored", "--to=one")
