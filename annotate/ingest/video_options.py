@@ -82,6 +82,8 @@ class KnownCamera:
     fy: float | None = None
     cx: float | None = None
     cy: float | None = None
+    default_center: tuple[float, float] | None = None
+    """The principal point of a label file, which stands in for a missing `cx` or `cy`."""
     model: Model | None = None
     """The distortion model; None for a pinhole."""
     distortion: tuple[float, ...] = ()
@@ -100,9 +102,11 @@ class KnownCamera:
         """
         left, top, right, bottom = mapping.crop
         fx = self.fx or self._fov_to_focal_length(mapping)
-        cx = (left + right) / 2 if self.cx is None else self.cx
-        cy = (top + bottom) / 2 if self.cy is None else self.cy
-        if not (0.2 < (cx - left) / (right - left) < 0.8 and 0.2 < (cy - top) / (bottom - top) < 0.8):
+        default_cx, default_cy = self.default_center or ((left + right) / 2, (top + bottom) / 2)
+        cx = default_cx if self.cx is None else self.cx
+        cy = default_cy if self.cy is None else self.cy
+        is_stated = self.cx is not None or self.cy is not None
+        if is_stated and not (0.2 < (cx - left) / (right - left) < 0.8 and 0.2 < (cy - top) / (bottom - top) < 0.8):
             middle = f"({(left + right) / 2:g}, {(top + bottom) / 2:g})"
             raise InputError(
                 f"cx, cy is ({cx:g}, {cy:g}), expected the principal point in pixels of the stored video, near its "

@@ -156,7 +156,7 @@ class LabelImporter:
         if intrinsics is None:
             return camera
         cx, cy = intrinsics[0, 2:].tolist()
-        return replace(camera, cx=cx if camera.cx is None else camera.cx, cy=cy if camera.cy is None else camera.cy)
+        return replace(camera, default_center=(cx, cy))
 
     def check_video(self, entry: Entry, matched: MatchedLabels, clips: Sequence[tuple[np.ndarray, LoadFrames]]) -> None:
         """Raises InputError if some clips of a video, given by their frames, show that its poses are misread."""

@@ -57,12 +57,13 @@ def test_calibration_replaces_the_intrinsics_of_a_label_file(tmp_path, fx, optio
 
 def test_focal_length_alone_keeps_the_principal_point_and_the_poses_of_the_file(tmp_path):
     truth = render().cameras.world_from_cam[:5]
-    label_writers.write_realestate10k(tmp_path / "path.txt", truth, (180, 180, 96, 64), (96, 144), np.arange(5) / FPS)
-    source = write_list(tmp_path, "path.txt", rgb=render().rgb[:5, :96, :144].copy())
+    label_writers.write_realestate10k(tmp_path / "path.txt", truth, (180, 180, 96, 64), (76, 114), np.arange(5) / FPS)
+    source = write_list(tmp_path, "path.txt", rgb=render().rgb[:5, :76, :114].copy())
 
     said = annotate(source, tmp_path / "out")
 
-    np.testing.assert_allclose(1.5 * only_clip(tmp_path / "out").cameras.intrinsics[0], (180, 180, 96, 64), rtol=1e-5)
+    intrinsics = only_clip(tmp_path / "out").cameras.intrinsics[0]
+    np.testing.assert_allclose(114 / 96 * intrinsics, (180, 180, 96, 64), rtol=1e-5)
     assert "Your calibration replaces" not in said
 
 
