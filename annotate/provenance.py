@@ -85,12 +85,12 @@ def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> d
     return provenance
 
 
-def record_import(first_pose: np.ndarray, label_file: str | None = None) -> dict[str, Any]:
+def record_import(first_pose: np.ndarray, file_id: str | None = None) -> dict[str, Any]:
     """Returns the provenance of imported cameras, with which clips are joined.
 
-    It holds the clip's first pose in the label file, and a hash that tells the label files of one video apart.
+    It holds the clip's first pose in the label file, and an ID that tells the label files of one video apart.
     """
-    return {_IMPORT: {"labels": [], "first_pose": first_pose.tolist(), "file": label_file and digest(label_file)}}
+    return {_IMPORT: {"labels": [], "first_pose": first_pose.tolist(), "file": file_id}}
 
 
 def import_of(clip: AnnotatedClip) -> dict[str, Any]:

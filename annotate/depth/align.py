@@ -78,7 +78,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
             if IMPORTED not in clip.scores or raw.scale_source == "measured":
                 unit = Unit(scale=float(np.exp(log_unit)), metric=True)
             elif "static_camera" in cameras.flags:
-                depth = _push_beyond_parallax(depth, cameras)
+                network_z = depth.z * np.float32(np.exp(log_unit))  # the fitted scale is only noise
+                depth = _push_beyond_parallax(replace(depth, z=network_z), cameras)
             elif has_scale_of_cameras and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
                 scores["depth_scale"] = float(np.exp(log_unit))
         depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)

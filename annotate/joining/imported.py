@@ -9,7 +9,7 @@ from jaxtyping import Float, Float64
 from scipy.optimize import least_squares
 
 from ...shared import camera
-from ...shared.clip import AnnotatedClip, Flow
+from ...shared.clip import REFINED, AnnotatedClip, Flow
 from ...shared.scale import stored_per_imported_length
 from ..cameras import flags
 from . import seams
@@ -18,6 +18,13 @@ from .seams import SeamMatches
 
 MAX_ERROR_RATIO = 2.0
 """A step is clearly worse than another if its median error is this many times as large."""
+MAX_JOLT_RATIO = 6.0
+"""Unrefined cameras keep their step unless its error is this many times that of the steps beside it.
+
+A correction moves all later poses away from those of the file. Even poses from motion capture reach a ratio of 4.
+"""
+MAX_FIT_ERROR_PX = 3.0
+"""The largest median error of a step between frames that mostly match. A rolling shutter can cause half of it."""
 FLOW_NOISE_PX = 0.1
 """Optical flow cannot tell apart two steps whose errors are below this."""
 COMPARED_STEPS = 8
@@ -41,8 +48,8 @@ def has_unscaled_depth(clip: AnnotatedClip) -> bool:
 def join_by_file(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matches: SeamMatches) -> Join | None:
     """Takes the relative pose and scale of two consecutive clips from the label file that they share.
 
-    If the file's step fits the seam's `flow` clearly worse than it could, it is corrected. Returns None if the clips
-    are not known to share a world, as at a cut or between two files. Their seam must then be measured.
+    If the seam's `flow` clearly contradicts the file's step, that is corrected. Returns None if the clips are not known
+    to share a world, as at a cut or between two files. Their seam must then be measured.
     """
     assert earlier.cameras and later.cameras  # noqa: PT018
     earlier_import, later_import = (clip.provenance.get("import") for clip in (earlier, later))
@@ -66,6 +73,7 @@ def join_by_file(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, match
     # A jolt of the camera or a jump of imported depth may mean that another world begins. Within one file, each of
     # them alone is only an error of the tool.
     is_corrected = not np.array_equal(join.last_from_first, file_step)
+    join = replace(join, contradicts_file=is_corrected and REFINED not in later.scores)
     depth_jumps = not has_estimated_depth(later) and abs(math.log(join.depth_ratio or 1)) > MAX_DEPTH_SPREAD
     is_other_world = (is_corrected or depth_jumps) if None in files else (is_corrected and depth_jumps)
     return None if is_other_world else join
@@ -81,16 +89,17 @@ def _check_step(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, join: 
 
     # Poor depth or shaky poses cause errors at every step, and are no reason to change this one.
     step = join.last_from_first
-    error_px = float(np.median(pair.errors_px(step)))
-    usual_px = _measure_usual_error(later if backward else earlier, at_start=backward)
-    is_usual = error_px <= MAX_ERROR_RATIO * max(usual_px, FLOW_NOISE_PX)
-    if is_usual and replace(pair, depth=None).inlier_share(step) >= MIN_INLIER_SHARE:
+    error_px = pair.median_error_px(step)
+    usual_px = max(_measure_usual_error(earlier, at_start=False), _measure_usual_error(later, at_start=True))
+    max_ratio = MAX_ERROR_RATIO if REFINED in later.scores else MAX_JOLT_RATIO
+    is_usual = error_px <= max_ratio * max(usual_px, FLOW_NOISE_PX)
+    if is_usual and replace(pair, depth=None).is_explained_by(step):
         return replace(join, inlier_share=pair.inlier_share(step))
 
     fitted_step = pair.fit(step)
-    if pair.inlier_share(fitted_step) < MIN_INLIER_SHARE:
+    if not pair.is_explained_by(fitted_step):
         return None
-    if not is_usual and error_px > MAX_ERROR_RATIO * np.median(pair.errors_px(fitted_step)):
+    if not is_usual and error_px > MAX_ERROR_RATIO * pair.median_error_px(fitted_step):
         step = fitted_step
     return replace(join, last_from_first=step, inlier_share=pair.inlier_share(step))
 
@@ -111,7 +120,7 @@ def _measure_usual_error(clip: AnnotatedClip, *, at_start: bool) -> float:
     for t in steps[:COMPARED_STEPS] if at_start else steps[-COMPARED_STEPS:]:
         flow = clip.cut(t, t + 1).flow
         if flow and (pair := _FramePair.match(clip.cut(t, t), clip.cut(t + 1, t + 1), flow)):
-            errors_px.append(np.median(pair.errors_px(camera.invert(poses[t]) @ poses[t + 1])))
+            errors_px.append(pair.median_error_px(camera.invert(poses[t]) @ poses[t + 1]))
     return float(np.quantile(errors_px or [0.0], 0.75))
 
 
@@ -149,6 +158,8 @@ class _FramePair:
     """If it is None, each point may have the depth that fits a step best."""
     target_uv: Float[np.ndarray, "N 2"]
     target_intrinsics: Float[np.ndarray, " 4"]
+    mostly_matches: bool
+    """Whether most pixels have a match, which does not happen by chance at a cut."""
     has_parallax: bool
     """Without parallax and depth, all points count as infinitely far away."""
     backward: bool
@@ -177,6 +188,7 @@ class _FramePair:
         rays = camera.rays(uv, intrinsics)
         has_parallax = any(flags.WITHOUT_PARALLAX.isdisjoint(side.flags) for side in (earlier.cameras, later.cameras))
         return cls(
+            mostly_matches=matches.share > 0.5,
             has_parallax=has_parallax,
             rays=rays,
             depth=depth,
@@ -188,8 +200,16 @@ class _FramePair:
     def errors_px(self, step: Pose) -> Float[np.ndarray, " N"]:
         return np.linalg.norm(self._residuals(step), axis=1)
 
+    def median_error_px(self, step: Pose) -> float:
+        return float(np.median(self.errors_px(step)))
+
     def inlier_share(self, step: Pose) -> float:
         return float(np.mean(self.errors_px(step) < INLIER_PX))
+
+    def is_explained_by(self, step: Pose) -> bool:
+        if self.mostly_matches:
+            return self.median_error_px(step) <= MAX_FIT_ERROR_PX
+        return self.inlier_share(step) >= MIN_INLIER_SHARE
 
     def fit(self, step: Pose) -> Pose:
         """Fits a step to the matches, starting from this one. Without depth, its translation stays."""

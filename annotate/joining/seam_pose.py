@@ -40,6 +40,8 @@ class Join:
     inlier_share: float = 1.0
     is_from_file: bool = False
     """Whether the units are those of imported cameras. Otherwise they are those of the clips' depth."""
+    contradicts_file: bool = False
+    """Whether the step of imported cameras had to be corrected, although the user asked for no refinement."""
     depth_ratio: float | None = None
     """The earlier clip's depth over the later clip's, after `scale` from a file was applied; None if it is unknown."""
 

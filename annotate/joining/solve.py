@@ -127,6 +127,16 @@ def _describe_guessed_scale(clips: Sequence[ClipSummary], adjustment: Adjustment
     return [f"{warning}. If the camera hardly travels there, use a recipe with a depth network, such as `light`."]
 
 
+def _describe_corrected_steps(clips: Sequence[ClipSummary]) -> list[str]:
+    """Returns a warning for each seam at which the joined path leaves the path of its label file."""
+    return [
+        f"{clip.source}: the imported poses contradict the video at frame {clip.first_frame}, "
+        "so the camera's step there was measured instead"
+        for clip in clips[1:]
+        if clip.seam.join is not None and clip.seam.join.contradicts_file
+    ]
+
+
 def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
     """Joins the camera paths of consecutive clips end to end, as the fallback for a joint bundle adjustment.
 
@@ -140,7 +150,8 @@ def _chained_pieces(clips: Sequence[ClipSummary], reason: str) -> list[Piece]:
             continue
         inlier_shares = [clip.seam.join.inlier_share for clip in part[1:] if clip.seam.join is not None]
         piece = _make_piece(part, chain.chain_clips(_links(part)), inlier_shares, k1=0.0)
-        pieces.append(replace(piece, method="chain", method_reason=reason, warnings=_describe_guessed_scale(part)))
+        warnings = _describe_guessed_scale(part) + _describe_corrected_steps(part)
+        pieces.append(replace(piece, method="chain", method_reason=reason, warnings=warnings))
     return pieces
 
 

@@ -208,7 +208,7 @@ class LabelImporter:
         return estimates.attach(
             clip.with_(scores={**clip.scores, **labels.scores}),
             cameras,
-            origin=entry.label_file,
+            file_id=matched.content_hash,
             z=z,
             scale_source=matched.scale_source,
             refine=self._options.refine,

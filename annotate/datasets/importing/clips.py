@@ -122,7 +122,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         cameras = Cameras(world_from_cam=first_from_cam, intrinsics=intrinsics, metric=facts.metric, source=source)
         clip = clip.with_(cameras=cameras)
         if facts.is_estimated:
-            clip = estimates.mark_imported(clip, world_from_cam[0], facts.uri)
+            clip = estimates.mark_imported(clip, world_from_cam[0], file_id=source)
         if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
             check_poses(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
 

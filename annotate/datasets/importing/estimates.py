@@ -15,7 +15,7 @@ def attach(
     clip: AnnotatedClip,
     cameras: Cameras,
     *,
-    origin: str,
+    file_id: str,
     z: Float32[np.ndarray, "T H W"] | None = None,
     scale_source: scale.ScaleSource = "arbitrary",
     refine: bool = False,
@@ -26,7 +26,7 @@ def attach(
     Args:
         clip: The frames.
         cameras: One camera per frame, in the label file's world frame. The poses are made relative to the first.
-        origin: The label file.
+        file_id: Tells the label files of one video apart. It must stay the same if a file is moved.
         z: The depth in the unit of the poses, with 0 where it is unknown.
         scale_source: Where the unit of the poses comes from. It replaces `cameras.metric`.
         refine: Whether triangulation may correct the depth. Otherwise it only decides the depth's confidence.
@@ -34,7 +34,7 @@ def attach(
     """
     if refine_cameras:
         clip = clip.with_(scores={REFINED: 1.0})
-    clip = mark_imported(clip, cameras.world_from_cam[0], origin)
+    clip = mark_imported(clip, cameras.world_from_cam[0], file_id)
 
     metric = scale_source != "arbitrary"
     cameras = replace(cameras, world_from_cam=poses.relative_to_first(cameras.world_from_cam), metric=metric)
@@ -44,6 +44,6 @@ def attach(
     return clip.with_scale_source(scale_source)
 
 
-def mark_imported(clip: AnnotatedClip, first_pose: Float64[np.ndarray, "4 4"], origin: str) -> AnnotatedClip:
-    """Marks a clip's cameras and depth as another tool's estimates. `first_pose` is its pose in the file `origin`."""
-    return clip.with_(scores={IMPORTED: 1.0}, provenance=provenance.record_import(first_pose, origin))
+def mark_imported(clip: AnnotatedClip, first_pose: Float64[np.ndarray, "4 4"], file_id: str) -> AnnotatedClip:
+    """Marks a clip's cameras and depth as another tool's estimates. `first_pose` is its pose in their file."""
+    return clip.with_(scores={IMPORTED: 1.0}, provenance=provenance.record_import(first_pose, file_id))

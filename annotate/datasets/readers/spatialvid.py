@@ -120,7 +120,7 @@ class SpatialVID(Choice):
         cameras = _interpolate_cameras(clip, annotated, resizer, video, self.kind)
         check_poses(clip, cameras, pose_file)
         return estimates.attach(
-            clip, cameras, origin=pose_file, z=z, refine=self.refine, refine_cameras=self.refine_cameras
+            clip, cameras, file_id=self.kind, z=z, refine=self.refine, refine_cameras=self.refine_cameras
         )
 
 

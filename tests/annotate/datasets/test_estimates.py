@@ -34,7 +34,7 @@ def imported(truth: AnnotatedClip, world_from_cam: np.ndarray | None = None, ins
         cameras = replace(cameras, world_from_cam=world_from_cam)
     clip = labeling.bare(truth, instances=instances and replace(instances, source="tool"))
     check_poses(clip, cameras, "walk.npz")
-    return estimates.attach(clip, cameras, origin="walk.npz", **labels)
+    return estimates.attach(clip, cameras, file_id="walk", **labels)
 
 
 def depth_with_wrong_patch() -> np.ndarray:

@@ -20,7 +20,7 @@ def import_scene(kind: str, file_scale: float, *, with_depth: bool = False) -> t
     poses[:, :3, 3] *= file_scale
     cameras = replace(truth.cameras, world_from_cam=poses, source="tool")
     z = file_scale * truth.depth.z if with_depth else None
-    return estimates.attach(labeling.bare(truth), cameras, origin="walk.npz", z=z, refine=with_depth), truth.depth.z
+    return estimates.attach(labeling.bare(truth), cameras, file_id="walk", z=z, refine=with_depth), truth.depth.z
 
 
 def align(clip: AnnotatedClip, z: np.ndarray, scale_source: str = "network") -> AnnotatedClip:
@@ -57,6 +57,12 @@ def test_the_trembling_of_a_paused_camera_stays_invisible_in_a_small_unit():
     np.testing.assert_array_equal(clip.cameras.world_from_cam, imported.cameras.world_from_cam)
     assert 120 * np.abs(clip.cameras.world_from_cam[:, :3, 3]).max() / np.median(clip.depth.z) < 0.5
     assert "depth_scale" not in clip.scores
+
+
+def test_the_trembling_of_a_paused_camera_does_not_rescale_depth_in_meters():
+    imported, z = import_scene("static", 1.0)
+
+    assert np.median(align(imported, z).depth.z / z) == pytest.approx(1, rel=0.01)
 
 
 def test_refined_depth_keeps_the_unit_of_its_file_while_the_camera_pauses():

@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from scipy.spatial.transform import Rotation
 
 from tests.support.long_shot import LongShot, circle, path_of, solve
 from worldreel.annotate import provenance
 from worldreel.annotate.joining.result import Piece
-from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.clip import REFINED, AnnotatedClip
 from worldreel.shared.shards.kept import start_at_origin
 
 FRAMES = 5
@@ -19,6 +20,12 @@ def scaled(poses: np.ndarray, factor: float) -> np.ndarray:
     poses = poses.copy()
     poses[..., :3, 3] *= factor
     return poses
+
+
+def tilt(pixels: float) -> np.ndarray:
+    pose = np.eye(4)
+    pose[:3, :3] = Rotation.from_euler("x", pixels / WALK.focal_px).as_matrix()
+    return pose
 
 
 def imported_clip(
@@ -111,15 +118,53 @@ def test_a_cut_splits_the_shot_although_the_poses_of_the_file_continue(depth_fac
 
 @pytest.mark.parametrize("depth_factors", [(1, 1.1), (0, 1), (0, 0)], ids=["depth", "later depth", "no depth"])
 def test_a_jolt_at_a_seam_is_corrected_without_changing_the_unit(depth_factors):
-    jolt = np.eye(4)
-    jolt[1:3, 1:3] = (np.cos(0.01), -np.sin(0.01)), (np.sin(0.01), np.cos(0.01))
     first = imported_clip(0, depth_factor=depth_factors[0])
-    second = imported_clip(1, depth_factor=depth_factors[1], first_pose=WALK.world_from_cam[FRAMES] @ jolt)
+    second = imported_clip(1, depth_factor=depth_factors[1], first_pose=WALK.world_from_cam[FRAMES] @ tilt(1))
 
     (piece,) = solve([first, second])
 
     assert path_of(piece) == pytest.approx(WALK.world_from_cam[: 2 * FRAMES], abs=0.004)
     assert piece.seams[0]["scale"] == 1
+    (warning,) = piece.warnings
+    assert warning.startswith("room.mp4: the imported poses contradict the video at frame 5,")
+
+
+@pytest.mark.parametrize("is_refined", [False, True])
+def test_a_small_error_at_a_seam_is_corrected_only_between_refined_cameras(is_refined):
+    first_pose = WALK.world_from_cam[FRAMES] @ tilt(0.4)
+    clips = [imported_clip(0), imported_clip(1, first_pose=first_pose)]
+
+    (piece,) = solve([clip.with_(scores={REFINED: 1.0} if is_refined else {}) for clip in clips])
+
+    assert np.allclose(path_of(piece)[FRAMES], first_pose) != is_refined
+    assert not piece.warnings
+
+
+def test_shaky_poses_keep_their_step_at_a_seam():
+    first, second = imported_clip(0), imported_clip(1)
+    poses = first.cameras.world_from_cam @ [tilt(pixels) for pixels in (0, 2, -2, 2, -2)]
+
+    (piece,) = solve([first.with_(cameras=replace(first.cameras, world_from_cam=poses)), second])
+
+    assert path_of(piece)[FRAMES:] == pytest.approx(WALK.world_from_cam[FRAMES : 2 * FRAMES], abs=1e-9)
+
+
+@pytest.mark.parametrize(("wobble_px", "num_pieces"), [(2, 1), (8, 2)])
+def test_a_rolling_shutter_splits_a_shot_only_if_no_step_comes_close(wobble_px, num_pieces):
+    first, second = imported_clip(0), imported_clip(1)
+    shifts = np.round(wobble_px * np.cos(np.linspace(0, 2 * np.pi, WALK.size[0]))).astype(int)
+    rgb = np.stack([np.roll(second.rgb[:, row], shift, axis=1) for row, shift in enumerate(shifts)], axis=1)
+
+    assert len(solve([first, second.with_(rgb=rgb)])) == num_pieces
+
+
+def test_a_second_file_in_a_slightly_other_unit_is_measured_although_it_continues_the_path():
+    second = imported_clip(1, label_file="b.npz", first_pose=WALK.world_from_cam[FRAMES], file_scale=0.9)
+    clips = [imported_clip(0), second]
+
+    (piece,) = solve(clips)
+
+    assert depth_over_truth(piece, clips) == pytest.approx(0.9**0.5, rel=0.01)
 
 
 @pytest.mark.parametrize("paused_index", range(3))

@@ -105,6 +105,14 @@ def test_a_worker_notices_that_label_files_were_replaced(tmp_path):
     np.testing.assert_allclose(clip.cameras.intrinsics[:, 0], 50)
 
 
+def test_a_clip_records_its_label_file_by_content_so_that_the_file_may_move(tmp_path):
+    entries = [write_video(tmp_path / name, "text", count) for name, count in (("a", 5), ("moved", 5), ("other", 6))]
+
+    original, moved, other = (import_clip(LabelImporter(None), entry, 0).provenance for entry in entries)
+
+    assert original == moved != other
+
+
 def test_a_worker_notices_new_intrinsics_beside_an_unchanged_pose_file(tmp_path):
     importer = LabelImporter(None)
     entry = write_video(tmp_path, "vipe", 5)
