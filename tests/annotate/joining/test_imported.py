@@ -158,13 +158,21 @@ def test_a_rolling_shutter_splits_a_shot_only_if_no_step_comes_close(wobble_px, 
     assert len(solve([first, second.with_(rgb=rgb)])) == num_pieces
 
 
-def test_a_second_file_in_a_slightly_other_unit_is_measured_although_it_continues_the_path():
-    second = imported_clip(1, label_file="b.npz", first_pose=WALK.world_from_cam[FRAMES], file_scale=0.9)
-    clips = [imported_clip(0), second]
+def test_a_tracker_that_restarts_within_its_file_gets_a_measured_seam():
+    clips = [imported_clip(0), imported_clip(1, first_pose=np.eye(4), file_scale=0.5)]
 
     (piece,) = solve(clips)
 
-    assert depth_over_truth(piece, clips) == pytest.approx(0.9**0.5, rel=0.01)
+    assert depth_over_truth(piece, clips) == pytest.approx(0.5**0.5, rel=0.01)
+
+
+def test_depth_that_was_estimated_with_low_parallax_takes_the_scale_of_its_neighbor():
+    first, second = (imported_clip(index, depth_factor=3.0**index, has_own_depth=True) for index in range(2))
+    clips = [first, second.with_(cameras=replace(second.cameras, degenerate="low_parallax"))]
+
+    (piece,) = solve(clips)
+
+    assert depth_over_truth(piece, clips) == pytest.approx(1, rel=0.01)
 
 
 @pytest.mark.parametrize("paused_index", range(3))

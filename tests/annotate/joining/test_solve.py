@@ -181,14 +181,15 @@ def test_loops_that_features_confirm_repair_a_scale_that_is_far_off(monkeypatch)
     assert inverse_depths.max() / inverse_depths.min() < 1.1
 
 
-def test_a_loop_across_a_seam_without_depth_prevents_the_warning_about_its_scale():
+@pytest.mark.parametrize(("frames_without_depth", "num_warnings"), [(2, 0), (13, 1)])
+def test_only_a_loop_with_depth_prevents_the_warning_about_the_scale_of_a_seam(frames_without_depth, num_warnings):
     outward = circle(13, 4.0)
     first, second = LongShot(stage_from_cam=np.concatenate((outward, outward[::-1])), clip_frames=13).estimated_clips()
 
-    (piece,) = solve([first, with_depth_times(second, (np.arange(13) > 1)[:, None, None])])
+    (piece,) = solve([first, with_depth_times(second, (np.arange(13) >= frames_without_depth)[:, None, None])])
 
     assert piece.num_loops > 0
-    assert not piece.warnings
+    assert len(piece.warnings) == num_warnings
 
 
 def test_joining_relocalizes_the_camera_after_tracking_was_lost():
