@@ -48,7 +48,7 @@ def find_image_size(
     size = map_size or frame_size
     if size is None:
         return centered_size
-    if frame_size and _off_center(cx, cy, size) > max(_LENS_OFF_CENTER, 2 * _off_center(cx, cy, frame_size)):
+    if frame_size and _fits_clearly_better(cx, cy, frame_size, than=size):
         size = frame_size
 
     factors = 2 * cy / size[0], 2 * cx / size[1]
@@ -65,6 +65,10 @@ def find_image_size(
 def _off_center(cx: float, cy: float, size: Size) -> float:
     """Returns how far a principal point is from an image's center on the worse axis, as a share of half that side."""
     return max(abs(2 * cy / size[0] - 1), abs(2 * cx / size[1] - 1))
+
+
+def _fits_clearly_better(cx: float, cy: float, size: Size, *, than: Size) -> bool:
+    return _off_center(cx, cy, than) > max(_LENS_OFF_CENTER, 2 * _off_center(cx, cy, size))
 
 
 def _is_on_diagonal(cx: float, cy: float, size: Size) -> bool:
@@ -85,31 +89,26 @@ def _unknown_size_error(uri: str, cx: float, cy: float, size: Size) -> InputErro
     )
 
 
-def is_far_off_center(fractions: Float64[np.ndarray, "N 4"]) -> bool:
-    """Tells whether a principal point, in fractions of an image, suggests a crop or another image size."""
-    cx, cy = np.median(fractions[:, 2:], axis=0).tolist()
-    return _off_center(cx, cy, (1, 1)) > MAX_OFF_CENTER
-
-
 def settle_guessed_size(
     uri: str, fractions: Float64[np.ndarray, "N 4"], guess: Size, video_size: Size, map_size: Size | None
 ) -> Size:
     """Decides whether intrinsics are in pixels of the video, or of the size `guess`.
 
-    The guess is twice the principal point, or the size of depth maps whose center is far from that point. `fractions`
-    are the intrinsics divided by it. Raises InputError if neither size fits them.
+    The guess is twice the principal point, or `map_size`. `fractions` are the intrinsics divided by it.
+    Raises InputError if neither size fits them.
     """
     cx, cy = (np.median(fractions[:, 2:], axis=0) * guess[::-1]).tolist()
     off_video_center = _off_center(cx, cy, video_size)
+    fits_video = off_video_center <= MAX_OFF_CENTER
 
+    if guess == map_size:
+        return video_size if fits_video and _fits_clearly_better(cx, cy, video_size, than=guess) else guess
     if _is_center(cx, cy, guess) and (map_size is None or _is_on_diagonal(cx, cy, map_size)):
         # Networks round the sides of a video to multiples of 8, for example 1280 x 720 to 1280 x 704.
         is_rounded = not any(side % 8 for side in guess)
         is_scaled = off_video_center > _LENS_OFF_CENTER and can_be_resized(video_size, guess, 1)
-        return guess if is_rounded or is_scaled or off_video_center > MAX_OFF_CENTER else video_size
-    if is_far_off_center(fractions) and off_video_center > min(MAX_OFF_CENTER, _off_center(cx, cy, guess) / 2):
-        return guess  # the video does not fit clearly better, so it and the depth maps are crops
-    if off_video_center <= MAX_OFF_CENTER:
+        return guess if is_rounded or is_scaled or not fits_video else video_size
+    if fits_video:
         return video_size
     raise _unknown_size_error(uri, cx, cy, video_size)
 

@@ -52,7 +52,7 @@ class LabelFile:
     size: Size | None = None
     """The height and width of the labeled images, if the file reveals them."""
     is_size_guessed: bool = False
-    """Whether no image of the file confirms `size`. The intrinsics may then be in pixels of the video."""
+    """Whether no frame in the file confirms `size`. The intrinsics may then be in pixels of the video."""
     intrinsics_uri: str = ""
     """The file that holds the intrinsics, if that is not `uri`."""
     depth: FrameMaps | None = None

@@ -211,8 +211,7 @@ def _to_label_file(
         may_guess = label_format == "worldreel" and frame_size is None
         size = image_geometry.find_image_size(arrays.uri, intrinsics, map_size, frame_size, may_guess=may_guess)
         intrinsics = image_geometry.to_fractions(arrays.uri, intrinsics, size)
-        fits_maps = size == map_size and not image_geometry.is_far_off_center(intrinsics)
-        is_size_guessed = size != frame_size and not fits_maps
+        is_size_guessed = size != frame_size
     return LabelFile(
         uri=arrays.uri,
         format=label_format,

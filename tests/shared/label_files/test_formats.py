@@ -402,3 +402,10 @@ def test_a_crop_stays_in_pixels_of_the_depth_unless_the_video_fits_clearly_bette
     labels = open_labels(write_export(tmp_path, intrinsics=intrinsics))
 
     assert_allclose(labels.intrinsics_at([0], (27, 45)), [45 / 40 * intrinsics])
+
+
+@pytest.mark.parametrize("center", [(22.5, 13.5), (22.3, 13.7)])
+def test_a_calibration_of_the_video_is_kept_beside_depth_of_almost_its_size(tmp_path, center):
+    labels = open_labels(write_export(tmp_path, intrinsics=(40, 40, *center)))
+
+    assert_allclose(labels.intrinsics_at([0], (27, 45)), [(40, 40, *center)])
