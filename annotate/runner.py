@@ -79,6 +79,8 @@ class Runner:
         all_labels = dataset_labels
         for stage, result in labeling.results.items():
             duplicates = result.labels.scores.keys() & all_labels.scores.keys()
+            if "depth" in stage.provides:  # new depth may lack the meters of imported cameras
+                duplicates.discard(scale_origin.SCORE)
             if duplicates:
                 name = next(iter(duplicates))
                 raise InputError(

@@ -76,7 +76,7 @@ def source_of_meters(
         from_network: Whether the depth is known to be a network's estimate.
     """
     # These scores imply that the check against object sizes passed, because a clip that fails it is not metric.
-    if "depth_size_ratio" in scores or "is_scale_checked" in scores:
+    if "depth_size_ratio" in scores or ("is_scale_checked" in scores and not scores.get("is_scale_guessed")):
         return "checked"
     if _guesses_meters(annotators.get("cameras", "")):
         return "network"

@@ -106,7 +106,10 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         scores["depth_size_ratio"] = ratio
         depth = replace(depth, metric=metric)
         unit = replace(unit, metric=metric)
-    if depth.metric and scale_origin.SCORE not in clip.scores:  # a reimported export already has this score
+
+    # A label file states where its meters come from. That does not hold for depth that could not be fitted to them.
+    is_unfitted = not has_scale_of_cameras and raw.scale_source in ("network", "arbitrary") and depth.valid.any()
+    if depth.metric and (scale_origin.SCORE not in clip.scores or is_unfitted):
         scores[scale_origin.SCORE] = float(not is_measured and "depth_size_ratio" not in scores)
     return Labels(depth=depth, unit=unit, scores=scores)
 

@@ -3,7 +3,7 @@
 The chain is where bundle adjustment starts, and it is the result wherever that does not do better.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -61,9 +61,10 @@ def chain_clips(links: Sequence[ChainLink]) -> list[Placement]:
             world_from_cam=world_from_first @ poses,
             intrinsics=link.cameras.intrinsics,
             depth_factors=np.full((len(poses), 1, 1), scale * corrections.get(index, 1.0), np.float32),
+            has_borrowed_scale=index in corrections,
         )
         placements.append(placement)
-    return in_mean_unit(placements, ignored=corrections)
+    return in_mean_unit(placements)
 
 
 def _scale_depth_by_neighbors(links: Sequence[ChainLink]) -> dict[int, float]:
@@ -86,11 +87,8 @@ def _scale_depth_by_neighbors(links: Sequence[ChainLink]) -> dict[int, float]:
     return corrections
 
 
-def in_mean_unit(placements: Sequence[Placement], ignored: Collection[int] = ()) -> list[Placement]:
-    """Rescales the world to the geometric mean of the clips' units, as each metric clip is one estimate of a meter.
-
-    The clips at the positions `ignored` do not count.
-    """
-    log_scales = [placement.log_scale for index, placement in enumerate(placements) if index not in ignored]
+def in_mean_unit(placements: Sequence[Placement]) -> list[Placement]:
+    """Rescales the world to the geometric mean of the clips' units, as each metric clip is one estimate of a meter."""
+    log_scales = [placement.log_scale for placement in placements if not placement.has_borrowed_scale]
     unit = float(np.exp(np.mean(log_scales)))
     return [placement.scaled(1 / unit) for placement in placements]

@@ -20,6 +20,8 @@ class Placement:
     """fx, fy, cx and cy in pixels of the stored frames, which still have the distortion `Piece.k1`."""
     depth_factors: Float32[np.ndarray, "T rows columns"]
     """The factors on the stored depth, on a coarse grid over each frame. They include the change of unit."""
+    has_borrowed_scale: bool = False
+    """Whether the depth took its scale from a neighbor, so that the clip has no part in the world's unit."""
 
     def depth_factor(self, t: int, size: tuple[int, int]) -> Float32[np.ndarray, "H W"]:
         """Returns the factor on the stored depth of each pixel of frame `t`, at this height and width."""

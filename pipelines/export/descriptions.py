@@ -160,6 +160,6 @@ def with_licences(description: Description, licences: Mapping[str, str | None]) 
 
 
 def _find_scale_source(sequence: dict[str, Any], rows: list[IndexRow]) -> scale.ScaleSource:
-    clip_ids = {clip["clip_id"] for clip in sequence["clips"]}
-    clip_ids.update(sequence.get("world", {}).get("clip_ids", ()))
+    world = sequence.get("world", {})  # earlier releases recorded no `unit_clip_ids`
+    clip_ids = world.get("unit_clip_ids") or world.get("clip_ids") or [clip["clip_id"] for clip in sequence["clips"]]
     return scale.least_reliable(scale.source_of_row(row) for row in rows if row["clip_id"] in clip_ids)

@@ -184,6 +184,7 @@ def _describe_world(sequence: ExportSequence) -> dict[str, Any]:
     return {
         "name": world.name,
         "clip_ids": [row["clip_id"] for row in world.rows],
+        "unit_clip_ids": [row["clip_id"] for row in world.unit_rows],
         "method": world.piece.method,
         "note": world.method_note,
         "loop_closures": world.piece.num_loops,

@@ -48,6 +48,13 @@ class World:
         return _name_clips(self.rows)
 
     @property
+    def unit_rows(self) -> Sequence[IndexRow]:
+        """The clips whose mean unit is that of the world."""
+        if not self.piece.placements:
+            return self.rows
+        return [row for row, placement in zip(self.rows, self.piece.placements) if not placement.has_borrowed_scale]
+
+    @property
     def method_note(self) -> str:
         """Tells the user why the clips' own camera paths were only chained, and not solved jointly; otherwise empty."""
         if self.piece.method != "chain":
@@ -176,12 +183,12 @@ class Shot:
 
     @property
     def metric(self) -> bool:
-        return all(row["metric"] for row in self.world.rows)
+        return all(row["metric"] for row in self.world.unit_rows)
 
     @functools.cached_property
     def scale_source(self) -> ScaleSource:
         """Where the scale comes from. It is a mean over the world's clips, so the least reliable clip decides."""
-        return least_reliable(map(source_of_row, self.world.rows))
+        return least_reliable(map(source_of_row, self.world.unit_rows))
 
     def clips(self, parts: Collection[str] | None = None, *, undistort: bool = True) -> Iterator[AnnotatedClip]:
         """Yields the shot's clips one at a time, in a common coordinate frame and with consistent instance IDs.

@@ -7,12 +7,15 @@ import pytest
 
 from tests.support import labeling, scene
 from worldreel.annotate.datasets.importing import estimates
+from worldreel.shared import scale, shards
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 
 pytestmark = pytest.mark.slow
 
 
-def import_scene(kind: str, file_scale: float, *, with_depth: bool = False) -> tuple[AnnotatedClip, np.ndarray]:
+def import_scene(
+    kind: str, file_scale: float, *, with_depth: bool = False, scale_source: str = "arbitrary"
+) -> tuple[AnnotatedClip, np.ndarray]:
     """Imports poses that tremble by 0.1 mm, in a unit other than meters. Returns the clip and its depth in meters."""
     truth = scene.clip(kind, frames=9, height=96, width=128, focal=120.0)
     poses = truth.cameras.world_from_cam.copy()
@@ -20,7 +23,10 @@ def import_scene(kind: str, file_scale: float, *, with_depth: bool = False) -> t
     poses[:, :3, 3] *= file_scale
     cameras = replace(truth.cameras, world_from_cam=poses, source="tool")
     z = file_scale * truth.depth.z if with_depth else None
-    return estimates.attach(labeling.bare(truth), cameras, file_id="walk", z=z, refine=with_depth), truth.depth.z
+    clip = estimates.attach(
+        labeling.bare(truth), cameras, file_id="walk", z=z, refine=with_depth, scale_source=scale_source
+    )
+    return clip, truth.depth.z
 
 
 def align(clip: AnnotatedClip, z: np.ndarray, scale_source: str = "network") -> AnnotatedClip:
@@ -63,6 +69,26 @@ def test_the_trembling_of_a_paused_camera_does_not_rescale_depth_in_meters():
     imported, z = import_scene("static", 1.0)
 
     assert np.median(align(imported, z).depth.z / z) == pytest.approx(1, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("kind", "stated", "expected"),
+    [("lateral", "measured", "measured"), ("static", "measured", "network"), ("static", "checked", "network")],
+)
+def test_the_depth_of_a_network_gets_the_meters_of_a_file_only_if_the_camera_travels(kind, stated, expected):
+    imported, z = import_scene(kind, 1.0, scale_source=stated)
+
+    clip = align(imported, 2 * z)
+
+    assert np.median(clip.depth.z / z) == pytest.approx(2 if expected == "network" else 1, rel=0.05)
+    assert scale.source_of_row(shards.index_row(clip)) == expected
+
+
+@pytest.mark.parametrize("stated", ["measured", "checked"])
+def test_the_depth_of_a_file_keeps_its_meters_while_the_camera_pauses(stated):
+    imported, _ = import_scene("static", 1.0, with_depth=True, scale_source=stated)
+
+    assert scale.source_of_row(shards.index_row(labeling.label(imported, until="alignment"))) == stated
 
 
 def test_refined_depth_keeps_the_unit_of_its_file_while_the_camera_pauses():

@@ -9,6 +9,8 @@ from scipy.spatial.transform import Rotation
 from tests.support.long_shot import LongShot, circle, path_of, solve
 from worldreel.annotate import provenance
 from worldreel.annotate.joining.result import Piece
+from worldreel.pipelines.export.shots.shot import join_clips
+from worldreel.shared import shards
 from worldreel.shared.clip import REFINED, AnnotatedClip
 from worldreel.shared.shards.kept import start_at_origin
 
@@ -187,6 +189,21 @@ def test_estimated_depth_of_a_paused_camera_takes_the_scale_of_its_neighbors(pau
 
     assert depth_over_truth(piece, clips, shot) == pytest.approx(0.2 * stored_scale, rel=0.01)
     assert path_of(piece) == pytest.approx(scaled(shot.world_from_cam, 0.2 * stored_scale), abs=1e-6)
+
+
+@pytest.mark.parametrize(("depth_factor", "expected"), [(2, "measured"), (0, "network")])
+def test_a_shot_is_measured_if_its_paused_clip_can_take_the_scale_of_a_neighbor(depth_factor, expected):
+    walk = walk_with_pause(0)
+    paused = imported_clip(0, walk, has_own_depth=True, depth_factor=depth_factor)
+    clips = {"paused": paused, "traveling": imported_clip(1, walk, has_own_depth=True)}
+    rows = [
+        shards.index_row(clip) | {"clip_id": name, "metric": True, "score.is_scale_guessed": float(clip is paused)}
+        for name, clip in clips.items()
+    ]
+
+    (shot,) = join_clips(rows, lambda row, parts: clips[row["clip_id"]])
+
+    assert shot.scale_source == expected
 
 
 @pytest.mark.parametrize(("has_own_depth", "jump"), [(True, 1.0), (False, 1.1)])
