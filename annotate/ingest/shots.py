@@ -196,7 +196,8 @@ class _StallDetector:
 
         # Motion lasts for at least two frames. A single change may be a keyframe or a cut.
         for start in range(2, len(changes)):
-            motion, repeats = changes[start - 2 : start], changes[start:]
+            motion = changes[start - 2 : start]
+            repeats = changes[start:]
             has_stalled = min(motion) > _STALL_RATIO * max(_MAX_REPEAT_CHANGE, *repeats)
             largest_jump = _MAX_SPEEDUP * max(motion) * (len(repeats) + 1)
             if has_stalled and self._changes[-1] <= largest_jump:

@@ -133,7 +133,8 @@ def _measure_depth_ratio(
         return None
 
     # The camera's step can only be applied to depth that has its unit.
-    last_depth, first_depth = matches.last_depth, join.scale * matches.first_depth
+    last_depth = matches.last_depth
+    first_depth = join.scale * matches.first_depth
     step = join.last_from_first.copy()
     if has_unscaled_depth(earlier):
         step[:3, 3] *= not has_unscaled_depth(later)

@@ -320,7 +320,10 @@ class TaskRunner:
         if video_entry.label_file:
             matched = MatchedLabels.read(cut_uri)
             assert isinstance(source, VideoClips)
-            load_frames = functools.partial(source.load_frames, cut_list.read_span(cut_uri, number))
+
+            def load_frames(frames: np.ndarray) -> AnnotatedClip:
+                return source.load_frames(cut_list.read_span(cut_uri, number), frames)
+
             clip = self._importer.attach(clip, video_entry, matched, load_frames)
             work_key += HASH_SEPARATOR + matched.content_hash
             licences.update(matched.licences)

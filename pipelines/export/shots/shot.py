@@ -161,13 +161,15 @@ class Shot:
     def seconds(self) -> Float64[np.ndarray, " T"]:
         """The time of each frame since the first. A clip that stores no timestamps is evenly spaced."""
         steps = []
-        last_time, last_step = None, 0.0
+        last_time = None
+        last_step = 0.0
         for row in self.rows:
             clip = self.world.read(row, ())
             times = clip.source_map.seconds if clip.source_map else None
             steps.append(times[0] - last_time if times and last_time is not None else last_step)
             steps.extend(np.diff(times) if times else [1 / clip.fps] * (len(clip.frames) - 1))
-            last_time, last_step = times[-1] if times else None, 1 / clip.fps
+            last_time = times[-1] if times else None
+            last_step = 1 / clip.fps
         return np.cumsum(steps)
 
     @property
@@ -178,7 +180,8 @@ class Shot:
     def fps(self) -> float:
         """The mean frame rate. It is the first clip's rate if the two agree within 1 %."""
         clip_fps = self.world.read(self.rows[0], ()).fps
-        num_steps, duration = self.num_frames - 1, float(self.seconds[-1])
+        num_steps = self.num_frames - 1
+        duration = float(self.seconds[-1])
         return clip_fps if abs(duration * clip_fps - num_steps) <= 0.01 * num_steps else round(num_steps / duration, 3)
 
     @property
