@@ -106,13 +106,16 @@ def calibrate(
 @evaluate_app.command("labels")
 def evaluate_labels(
     pred: Annotated[
-        str, typer.Argument(help="The labels to measure: a dataset folder, or with --protocol another method's output.")
+        str,
+        typer.Argument(
+            help="The labels to measure: a dataset folder, or with --protocol an npz export or another method's output."
+        ),
     ],
     truth: Annotated[
         str,
         typer.Argument(
-            help="The ground truth: a dataset folder, .npz files, or a folder of DAVIS, TUM RGB-D, 7-Scenes or KITTI. "
-            "--protocol also reads public datasets, such as sintel:FOLDER."
+            help="The ground truth: a dataset folder, .npz files, or a folder of DAVIS, TUM RGB-D, Bonn, Sintel, "
+            "7-Scenes or KITTI. Give another public dataset as KIND:FOLDER."
         ),
     ],
     protocol: Annotated[

@@ -9,7 +9,7 @@ from ....shared import shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.shards.row_types import IndexRow
-from .truth import GroundTruth
+from .truth import GroundTruth, match_name
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -39,7 +39,7 @@ def match_rows(
     num_unmatched = 0
     for row in itertools.chain.from_iterable(table.to_pylist() for table in shards.iter_index(dataset_folder)):
         source = Path(row["source"])
-        name = by_video.get(source.resolve(), source.stem)
+        name = by_video.get(source.resolve(), match_name(sequences, row["source"]))
         seen_names.add(name)
         if name not in sequences:
             num_unmatched += 1
@@ -82,4 +82,4 @@ def read_clips(
                 )
             if name in static:
                 truth = replace(truth or GroundTruth(frames=()), static=True)
-            yield name, clip, truth
+            yield name, clip, truth and truth.for_source(clip.source)

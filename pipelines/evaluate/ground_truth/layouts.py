@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
@@ -9,13 +10,17 @@ from pathlib import Path
 import numpy as np
 
 from ....annotate.datasets import reading
+from ....annotate.datasets.dataset import Dataset
+from ....annotate.datasets.readers.sintel import Sintel
 from ....shared import tables
 from ....shared.errors import InputError
 from ....shared.geometry import poses
 from ...sources import VIDEO_SUFFIXES
 from . import npz, trajectories
 from .filmed import RealSequence
-from .truth import GroundTruth, LazyFrames
+from .truth import GroundTruth, LazyFrames, PerFrame
+
+NAMES = "DAVIS, TUM RGB-D, Bonn, Sintel, 7-Scenes or KITTI odometry"
 
 TUM_INTRINSICS = {
     "1": (517.3, 516.5, 319.1, 255.8),
@@ -23,6 +28,7 @@ TUM_INTRINSICS = {
     "3": (535.4, 539.2, 320.6, 248.1),
 }
 """The intrinsics of the color cameras freiburg1, freiburg2 and freiburg3, with the corners of pixels at integers."""
+TUM_SIZE = (480, 640)
 TUM_DYNAMIC = ("desk_with_person", "sitting", "walking")
 """The sequences of the dataset's category "Dynamic Objects"."""
 TUM_MAX_GAP_S = 0.02
@@ -44,9 +50,7 @@ def find(folder: Path, only: Sequence[str] = ()) -> dict[str, RealSequence]:
     if not folder.is_dir():
         raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
     if not (sequences := find_all(folder)):
-        raise InputError(
-            f"{folder}: holds no video, and no dataset in the layout of DAVIS, TUM RGB-D, 7-Scenes or KITTI odometry"
-        )
+        raise InputError(f"{folder}: holds no video, and no dataset in the layout of {NAMES}")
     return {name: sequences[name] for name in match_names(list(sequences), only)} if only else sequences
 
 
@@ -73,17 +77,19 @@ def match_names(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
 def _find_below(folder: Path, root: Path) -> Iterator[RealSequence]:
     """Searches a folder recursively for sequences, and recognizes each dataset by its file layout.
 
-    It finds videos with a `truth.npz`, DAVIS, TUM RGB-D, 7-Scenes, KITTI odometry, and plain videos. The last have no
-    ground truth, and are named by their path below `root`.
+    It finds videos with a `truth.npz`, the datasets in `NAMES`, and plain videos. The last have no ground truth, and
+    are named by their path below `root`. Bonn has the layout of TUM RGB-D.
     """
     if (folder / "truth.npz").exists():
         yield RealSequence(name=folder.name, video=folder / "video.mp4", ground_truth=partial(npz.read_plain, folder))
-    elif (folder / "JPEGImages" / "480p").is_dir():
+    elif (folder / "JPEGImages" / "480p").is_dir() or (folder / "Annotations" / "480p").is_dir():
         yield from _find_davis(folder)
+    elif (folder / "camdata_left").is_dir():
+        yield from _find_sintel(folder)
     elif (folder / "rgb.txt").exists():
         images = _read_tum_list(folder / "rgb.txt")[1]
         yield RealSequence(name=folder.name, images=images, fps=30.0, ground_truth=partial(_read_tum, folder))
-    elif images := sorted(folder.glob("frame-*.color.png")):
+    elif images := sorted(folder.glob("frame-*.color.png")) or sorted(folder.glob("frame-*.color.jpg")):
         name = f"{folder.parent.name}_{folder.name}"
         yield RealSequence(name=name, images=images, fps=30.0, ground_truth=partial(_read_seven_scenes, images))
     elif (folder / "calib.txt").exists() and (images := _list_kitti_images(folder)):
@@ -101,6 +107,8 @@ def _find_below(folder: Path, root: Path) -> Iterator[RealSequence]:
 def _find_davis(folder: Path) -> Iterator[RealSequence]:
     """Yields the DAVIS 2016 validation sequences of a 2016 or 2017 archive, or all sequences if it lacks that list."""
     frames = folder / "JPEGImages" / "480p"
+    if not frames.is_dir():
+        raise InputError(f"{frames}: is missing, expected the frames of DAVIS there")
     names = reading.folders_in(str(frames))
     for listing in (folder / "ImageSets" / "480p" / "val.txt", folder / "ImageSets" / "2016" / "val.txt"):
         if listing.exists():
@@ -115,8 +123,70 @@ def _find_davis(folder: Path) -> Iterator[RealSequence]:
 
 
 def _read_davis(images: Sequence[Path], annotations: Path) -> GroundTruth:
-    masks = _index_existing_files([annotations / f"{image.stem}.png" for image in images])
-    return GroundTruth(frames=range(len(images)), size=_read_size(images), dynamic=LazyFrames(reading.read_mask, masks))
+    masks = [annotations / f"{image.stem}.png" for image in images]
+    annotated_images = [images[0].with_stem(mask.stem) for mask in sorted(annotations.glob("*.png"))]
+    return GroundTruth(
+        frames=range(len(images)),
+        images=images,
+        missing_files=_list_missing(*masks, *annotated_images),
+        size=_read_size(images),
+        dynamic=LazyFrames(reading.read_mask, _index_existing_files(masks)),
+    )
+
+
+def _find_sintel(split: Path) -> Iterator[RealSequence]:
+    dataset = Sintel()
+    for name in reading.folders_in(str(split / "camdata_left")):
+        truth = partial(read_scene, dataset, str(split / name))
+        yield RealSequence(name=name, images=_list_sintel_images(split, name), fps=dataset.fps, ground_truth=truth)
+
+
+def _list_sintel_images(split: Path, name: str) -> list[Path]:
+    return sorted((split / "final" / name).glob("*.png")) or sorted((split / "clean" / name).glob("*.png"))
+
+
+def read_scene(dataset: Dataset, uri: str) -> GroundTruth:
+    """Opens a dataset's scene as ground truth. Its frames are numbered from 0, and are loaded on access."""
+    scene = dataset.open(uri)
+    numbers = np.concatenate(scene.facts.shots).tolist()
+    first_frame = scene.frame(numbers[0])
+
+    def read(label_name: str, number: int) -> np.ndarray:
+        if (values := getattr(scene.frame(number), label_name)) is None:
+            raise InputError(
+                f"{uri}: frame {number} has no {label_name}, although the first frame has this label. "
+                "All frames need the same labels."
+            )
+        return values
+
+    def load_lazily(label_name: str) -> PerFrame:
+        if getattr(first_frame, label_name) is None:
+            return {}
+        return LazyFrames(partial(read, label_name), dict(zip(numbers, numbers)))
+
+    truth = GroundTruth(
+        frames=numbers,
+        size=(scene.facts.height, scene.facts.width),
+        depth=load_lazily("z"),
+        world_from_cam=load_lazily("world_from_cam"),
+        intrinsics=load_lazily("intrinsics"),
+    )
+    path = Path(uri)
+    if isinstance(dataset, Sintel) and (images := _list_sintel_images(path.parent, path.name)):
+        return _number_like_sintel_images(truth, path.parent, images)
+    return truth.renumbered(dict(enumerate(numbers)))
+
+
+def _number_like_sintel_images(truth: GroundTruth, split: Path, images: Sequence[Path]) -> GroundTruth:
+    """Numbers Sintel's labels by the position of their image, so that a missing file does not shift the others."""
+    name = images[0].parent.name
+    depths = [split / "depth" / name / f"{image.stem}.dpt" for image in images]
+    cameras = [split / "camdata_left" / name / f"{image.stem}.cam" for image in images]
+    labeled_images = [images[0].with_stem(path.stem) for path in sorted(cameras[0].parent.glob("*.cam"))]
+    numbers = {index: trajectories.frame_order(image.name)[0] for index, image in enumerate(images)}
+    return replace(
+        truth.renumbered(numbers), images=images, missing_files=_list_missing(*depths, *cameras, *labeled_images)
+    )
 
 
 def _read_tum(folder: Path) -> GroundTruth:
@@ -125,23 +195,27 @@ def _read_tum(folder: Path) -> GroundTruth:
     The depth maps are already registered to the color camera.
     """
     seconds, images = _read_tum_list(folder / "rgb.txt")
-    depth_seconds, depths = _read_tum_list(folder / "depth.txt")
+    depth_files = {}
+    if (depth_list := folder / "depth.txt").exists():
+        depth_seconds, depths = _read_tum_list(depth_list)
+        depth_files = {number: depths[index] for number, index in match_times(seconds, depth_seconds).items()}
     world_from_cam = {}
     if (trajectory := folder / "groundtruth.txt").exists():  # the validation sequences have none
         captured = trajectories.read(str(trajectory))
-        nearest = _match_times(seconds, tables.numbers(str(trajectory))[:, 0])
+        nearest = match_times(seconds, tables.numbers(str(trajectory))[:, 0])
         world_from_cam = {number: captured[index] for number, index in nearest.items()}
 
     frames = range(len(images))
     camera = re.search(r"(?:freiburg|fr)([123])", folder.name)
     return GroundTruth(
         frames=frames,
-        size=_read_size(images),
+        seconds=seconds.tolist(),
+        images=images,
+        missing_files=_list_missing(trajectory, depth_list, *images, *depth_files.values()),
+        size=_read_size(images) if images[0].exists() else TUM_SIZE,
         world_from_cam=world_from_cam,
         intrinsics=dict.fromkeys(frames, np.array(TUM_INTRINSICS[camera[1]])) if camera else {},
-        depth=LazyFrames(
-            _read_tum_depth, {number: depths[index] for number, index in _match_times(seconds, depth_seconds).items()}
-        ),
+        depth=LazyFrames(_read_tum_depth, {number: path for number, path in depth_files.items() if path.exists()}),
         static=camera is not None and not any(word in folder.name for word in TUM_DYNAMIC),
     )
 
@@ -158,7 +232,7 @@ def _read_tum_depth(path: Path) -> np.ndarray:
     return reading.read_uint16(str(path)) / 5000
 
 
-def _match_times(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
+def match_times(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
     """Maps each frame to the index of the measurement nearest in time, if that is within `TUM_MAX_GAP_S`."""
     order = np.argsort(measured)
     nearest = order[np.interp(seconds, measured[order], np.arange(len(order))).round().astype(int)]
@@ -168,23 +242,30 @@ def _match_times(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
 def _read_seven_scenes(images: Sequence[Path]) -> GroundTruth:
     """Reads a 7-Scenes sequence, and moves its poses and depth from the depth camera to the color camera."""
     frames = range(len(images))
+    folder = images[0].parent
     pose_files, depth_files = (
-        _index_existing_files([image.with_name(image.name.replace("color.png", suffix)) for image in images])
-        for suffix in ("pose.txt", "depth.png")
+        [folder / image.stem.replace("color", suffix) for image in images] for suffix in ("pose.txt", "depth.png")
     )
+    image_suffix = f"color{images[0].suffix}"
+    posed_images = [folder / path.name.replace("pose.txt", image_suffix) for path in sorted(folder.glob("*.pose.txt"))]
+    published = {number: _read_kinect_pose(uri) for number, uri in _index_existing_files(pose_files).items()}
     return GroundTruth(
         frames=frames,
+        seconds=[trajectories.frame_order(image.name)[0] / 30 for image in images],
+        images=images,
+        missing_files=_list_missing(*pose_files, *depth_files, *posed_images),
         size=_read_size(images),
-        world_from_cam={number: _read_kinect_pose(uri) for number, uri in pose_files.items()},
+        world_from_cam={number: pose @ poses.inverse(KINECT_COLOR_FROM_DEPTH) for number, pose in published.items()},
+        published_poses=published,
         intrinsics=dict.fromkeys(frames, KINECT_COLOR_MATRIX[(0, 1, 0, 1), (0, 1, 2, 2)]),
-        depth=LazyFrames(_read_kinect_depth, depth_files),
+        depth=LazyFrames(_read_kinect_depth, _index_existing_files(depth_files)),
         static=True,
     )
 
 
 def _read_kinect_pose(uri: str) -> np.ndarray:
     with reading.expect(uri, "a matrix of 4 x 4"):
-        return tables.numbers(uri).reshape(4, 4) @ poses.inverse(KINECT_COLOR_FROM_DEPTH)
+        return tables.numbers(uri).reshape(4, 4)
 
 
 def _read_kinect_depth(uri: str) -> np.ndarray:
@@ -226,6 +307,7 @@ def _read_kitti(images: Sequence[Path]) -> GroundTruth:
     to_pixels = np.array([[1, 0, 0.5], [0, 1, 0.5], [0, 0, 1]]) @ from_lidar
     return GroundTruth(
         frames=range(len(images)),
+        images=images,
         size=(height, width),
         world_from_cam=world_from_cam,
         intrinsics=dict.fromkeys(range(len(images)), npz.intrinsics_of(projection)),
@@ -252,6 +334,10 @@ def _project_depth(points: np.ndarray, projection: np.ndarray, height: int, widt
 
 def _index_existing_files(paths: Sequence[Path]) -> dict[int, str]:
     return {number: str(path) for number, path in enumerate(paths) if path.exists()}
+
+
+def _list_missing(*paths: Path) -> list[Path]:
+    return [path for path in paths if not path.exists()]
 
 
 def _read_size(images: Sequence[Path]) -> tuple[int, int]:

@@ -9,7 +9,7 @@ import re
 import zipfile
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 import numpy as np
 from jaxtyping import Float32
@@ -23,7 +23,7 @@ from ....shared.shards.row_types import ClipRow, IndexRow
 from ... import sources
 from ...sources import datasets
 from . import layouts, npz, trajectories
-from .truth import GroundTruth, LazyFrames, PerFrame, video_name
+from .truth import GroundTruth, LazyFrames, match_name, video_name
 
 _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
 """Preferred names of trajectory files, because datasets also list images and measurements in text files."""
@@ -35,47 +35,47 @@ Readers = dict[str, list[Callable[[], GroundTruth]]]
 def find_ground_truth(uri: str) -> Readers:
     """Finds the ground truth at `uri`, and returns functions that load it, by video name.
 
-    It looks for .npz files first, then for the clips of a dataset folder, and then for benchmark sequences such as
-    those of TUM RGB-D. Raises InputError if there is none of these.
+    Unless `uri` is a dataset given as `KIND:FOLDER`, it looks for .npz files first, then for the clips of a dataset
+    folder, and then for benchmark sequences such as those of TUM RGB-D. Raises InputError if there is none of these.
     """
+    if sources.parse_dataset(uri):
+        return _find_benchmark(uri)
+
     packed = (path for path in files.list_files(uri, (".npz",)) if _is_packed(path))
     readers = _group_by_video_name((path, partial(npz.read_packed, path)) for path in packed)
     if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
         readers = _group_by_video_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
-    if not readers and Path(uri).is_dir():
-        sequences = layouts.find_all(Path(uri))
-        readers = {name: [sequence.ground_truth] for name, sequence in sequences.items() if sequence.ground_truth}
+    readers = readers or _find_benchmark(uri)
     if not readers:
         raise InputError(
-            f"{uri}: holds no ground truth. Expected a dataset folder, .npz files, or sequences of DAVIS, TUM RGB-D, "
-            "7-Scenes or KITTI odometry; docs/evaluate.md describes the layouts."
+            f"{uri}: holds no ground truth. Expected a dataset folder, .npz files, or sequences of {layouts.NAMES}; "
+            "docs/evaluate.md describes the layouts."
         )
     return readers
 
 
-def match_name(readers: Readers, source: str) -> str:
-    """Returns the name under which to look up a video's ground truth, which is usually the stem of its file.
-
-    `NAME/video.mp4` gives `NAME` if there is ground truth of that name, and none named `video`.
-    """
-    path = PurePosixPath(source)
-    is_named_by_folder = path.name == "video.mp4" and path.stem not in readers and path.parent.name in readers
-    return path.parent.name if is_named_by_folder else video_name(source)
-
-
-def find_published(uri: str, values_per_unit: float) -> Readers:
-    """Finds labels in third-party formats, and returns functions that load them, by video name.
-
-    `uri` is a dataset given as `KIND:FOLDER`, or a folder with one subfolder of label files for each video. Depth in
-    16-bit PNG files is divided by `values_per_unit`.
-    """
+def _find_benchmark(uri: str) -> Readers:
+    """Finds the sequences of a dataset given as `KIND:FOLDER`, or of the benchmarks below a local folder."""
     if parsed_source := sources.parse_dataset(uri):
         dataset = datasets.DATASETS[parsed_source[0]]
         if not isinstance(dataset, Dataset):
             raise InputError(f"{uri}: {parsed_source[0]} has no ground truth")
         return _group_by_video_name(
-            (entry.uri, partial(_read_scene, dataset, entry.uri)) for entry in sources.entries(uri)
+            (entry.uri, partial(layouts.read_scene, dataset, entry.uri)) for entry in sources.entries(uri)
         )
+
+    sequences = layouts.find_all(Path(uri)) if Path(uri).is_dir() else {}
+    return {name: [sequence.ground_truth] for name, sequence in sequences.items() if sequence.ground_truth}
+
+
+def find_published(uri: str, values_per_unit: float) -> Readers:
+    """Finds labels in third-party formats, and returns functions that load them, by video name.
+
+    `uri` is a benchmark, or a folder with one subfolder of label files for each video. In the latter, depth in 16-bit
+    PNG files is divided by `values_per_unit`.
+    """
+    if readers := _find_benchmark(uri):
+        return readers
 
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
@@ -85,7 +85,7 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
 
 def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
     """Loads ground truth that is named like the clip's video and covers all its frames, or returns None."""
-    candidates = (read() for read in readers.get(match_name(readers, clip.source), []))
+    candidates = (read().for_source(clip.source) for read in readers.get(match_name(readers, clip.source), []))
     return next((truth for truth in candidates if truth.covers(clip)), None)
 
 
@@ -100,14 +100,14 @@ def is_npz_or_dataset_folder(uri: str) -> bool:
     """
     if sources.parse_dataset(uri) is not None:
         return False
-    names = reading.folder(uri) if files.is_folder(uri) else [uri]
-    return any(name.endswith(".npz") for name in names) or is_dataset_folder(uri)
+    paths = [files.join(uri, name) for name in reading.folder(uri)] if files.is_folder(uri) else [uri]
+    return any(path.endswith(".npz") and _is_packed(path) for path in paths) or is_dataset_folder(uri)
 
 
 def annotated_rows(dataset_folder: str) -> Iterator[IndexRow]:
     """Yields the index rows of a dataset folder's annotated clips, with the columns that locate each clip."""
     for table in shards.iter_index(dataset_folder):
-        for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
+        for row in table.select(["clip_id", "status", "source", "dataset", "shard", "parts"]).to_pylist():
             if row["status"] == "annotated":
                 yield row
 
@@ -139,28 +139,6 @@ def _group_by_video_name(uris_and_readers: Iterable[tuple[str, Callable[[], Grou
 
 def _read_clip(dataset_folder: str, row: ClipRow) -> GroundTruth:
     return GroundTruth.from_clip(shards.read_clip(shards.folder_of(dataset_folder), row))
-
-
-def _read_scene(dataset: Dataset, uri: str) -> GroundTruth:
-    """Opens a dataset's scene as ground truth, whose depth maps and poses are loaded when a frame is accessed."""
-    scene = dataset.open(uri)
-    numbers = np.concatenate(scene.facts.shots).tolist()
-    first_frame = scene.frame(numbers[0])
-
-    def read(label_name: str, number: int) -> np.ndarray:
-        if (values := getattr(scene.frame(number), label_name)) is None:
-            raise InputError(
-                f"{uri}: frame {number} has no {label_name}, although the first frame has this label. "
-                "All frames need the same labels."
-            )
-        return values
-
-    def load_lazily(label_name: str) -> PerFrame:
-        if getattr(first_frame, label_name) is None:
-            return {}
-        return LazyFrames(partial(read, label_name), dict(zip(numbers, numbers)))
-
-    return GroundTruth(frames=numbers, depth=load_lazily("z"), world_from_cam=load_lazily("world_from_cam"))
 
 
 def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
@@ -199,7 +177,8 @@ def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
             )
 
     dynamic = LazyFrames(lambda uri: reading.read_pixels(uri) > 0, dict(enumerate(masks)))
-    return GroundTruth(frames=range(num_frames), world_from_cam=poses, depth=depth, dynamic=dynamic)
+    seconds = trajectories.read_times(pose_files[0]) if pose_files else ()
+    return GroundTruth(frames=range(num_frames), seconds=seconds, world_from_cam=poses, depth=depth, dynamic=dynamic)
 
 
 def _list_files(folder: str, pattern: str) -> list[str]:

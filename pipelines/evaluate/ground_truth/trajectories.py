@@ -19,6 +19,14 @@ def frame_order(name: str) -> tuple[int, str]:
     return int((re.findall(r"\d+", name) or [-1])[-1]), name
 
 
+def read_times(uri: str) -> list[float]:
+    """Reads the time of each pose of a trajectory. The list is empty unless the file is in TUM's format."""
+    if any(map(_COLMAP_IMAGE.match, tables.lines(uri))):
+        return []
+    rows = tables.numbers(uri)
+    return rows[:, 0].tolist() if rows.shape[1] == text_formats.TUM_COLUMNS else []
+
+
 def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
     """Reads a camera trajectory from a TUM, KITTI or COLMAP text file, and returns each pose as world_from_cam.
 

@@ -1,15 +1,16 @@
 """Defines `GroundTruth`, into which the other modules of this package read files, datasets and shards."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
 from itertools import pairwise
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 import numpy as np
 
 from ....shared.clip import AnnotatedClip, Cameras, Clip, Depth, Motion
 from ....shared.source_map import Size, SourceMap
+from ....shared.video import frame_folder
 
 PerFrame = Mapping[int, np.ndarray]
 """A label by frame number. Frames without the label are missing."""
@@ -47,11 +48,19 @@ class GroundTruth:
 
     frames: Sequence[int]
     """The numbers of the video's frames. Flow and scene flow lead from each to the next of these."""
+    seconds: Sequence[float] = ()
+    """The time of each of `frames`, if it is known."""
+    images: Sequence[Path] = ()
+    """The image file of each of `frames`, if the video is stored as images."""
+    missing_files: Sequence[Path] = ()
+    """The frames and labels that a complete copy of the sequence would also have."""
     size: Size | None = None
     """The frame size that intrinsics, flow and `track_px` refer to. None if only depth, masks and poses are known."""
     shows_source: bool = True
     """Whether the labels cover the whole source frame. False for those of a clip, whose frames are already cropped."""
     world_from_cam: PerFrame = field(default_factory=dict)
+    published_poses: PerFrame = field(default_factory=dict)
+    """The poses that papers compare with, if they belong to another sensor than the color camera."""
     intrinsics: PerFrame = field(default_factory=dict)
     depth: PerFrame = field(default_factory=dict)
     """Depth along the optical axis, 0 where it is unknown."""
@@ -91,6 +100,40 @@ class GroundTruth:
 
         by_frame: dict[str, Any] = {name: dict(zip(frames, values)) for name, values in labels.items()}
         return cls(frames=frames, size=clip.shape[1:], shows_source=False, **by_frame)
+
+    def match_images(self, source: str) -> dict[int, int]:
+        """Maps the frame numbers of a folder of images to those of the ground truth, by the names of the files.
+
+        The numbers differ if the folder is an excerpt. The result is empty unless all its frames have known names.
+        """
+        if not self.images or not Path(source).is_dir():
+            return {}
+        number_by_stem = {image.stem: number for image, number in zip(self.images, self.frames)}
+        stems = [Path(name).stem for name in frame_folder.list_frames(source)]
+        if not number_by_stem.keys() >= set(stems):
+            return {}
+        return {index: number_by_stem[stem] for index, stem in enumerate(stems)}
+
+    def renumbered(self, old_by_new: Mapping[int, int]) -> "GroundTruth":
+        """Returns some of the frames under new numbers. Flow is dropped, because a frame's successor may change."""
+        labels: dict[str, Any] = {}
+        for name, label in vars(self).items():
+            if isinstance(label, Mapping):
+                labeled = {new: old for new, old in old_by_new.items() if old in label}
+                labels[name] = {} if name in _OF_STEPS else LazyFrames(label.__getitem__, labeled)
+        return replace(self, frames=sorted(old_by_new), seconds=(), images=(), **labels)
+
+    def for_source(self, source: str) -> "GroundTruth":
+        """Numbers the frames as the clips of the video or folder of images `source` do."""
+        numbers = self.match_images(source)
+        return self.renumbered(numbers) if numbers else self
+
+    def describe_missing(self) -> list[str]:
+        """Returns a message about the files that are missing from the sequence, if there are any."""
+        if not self.missing_files:
+            return []
+        first, *others = self.missing_files
+        return [f"the sequence lacks {first}" + (f" and {len(others)} more of its files" if others else "")]
 
     def covers(self, clip: Clip) -> bool:
         return set(clip.frames.tolist()) <= set(self.frames)
@@ -185,6 +228,21 @@ class GroundTruth:
 def stack(label: PerFrame, numbers: Iterable[int] | None = None) -> np.ndarray:
     """Stacks the frames `numbers` of a label, or all of its frames, into one array."""
     return np.stack([label[number] for number in (label if numbers is None else numbers)])
+
+
+def match_name(names: Collection[str], source: str) -> str:
+    """Returns the name under which to look up a video's ground truth, which is usually the stem of its file.
+
+    If that is not among `names`, the folder above may name the sequence, as in `NAME/video.mp4`, TUM's `NAME/rgb`,
+    7-Scenes' `chess/seq-01` and KITTI's `00/image_2`.
+    """
+    path = PurePosixPath(source)
+    candidates = [path.stem, path.name, f"{path.parent.name}_{path.name}"]
+    if path.name == "video.mp4" or path.name.partition("_")[0] == "rgb":
+        candidates.append(path.parent.name)
+    if path.name in ("image_0", "image_2"):
+        candidates.append(f"kitti_{path.parent.name}")
+    return next((name for name in candidates if name in names), path.stem)
 
 
 def video_name(uri: str) -> str:

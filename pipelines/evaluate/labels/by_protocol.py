@@ -2,21 +2,23 @@
 
 import json
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
 
+import numpy as np
 import torch
 
 from ....shared import shards
-from ....shared.clip import AnnotatedClip
 from ....shared.config import Config, load
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from .. import tables
 from ..ground_truth import sources
-from ..ground_truth.truth import GroundTruth, stack, video_name
-from . import protocols
-from .protocols import Protocol
+from ..ground_truth.truth import GroundTruth, match_name, stack
+from . import imported, predictions, protocols
+from .predictions import Prediction
+from .protocols import DepthRule, Protocol
 
 COLUMNS = {
     "AbsRel": "depth.abs_rel",
@@ -32,6 +34,8 @@ COLUMNS = {
     "F": "masks.F",
     "J&F": "masks.J&F",
 }
+_PARTS = {"depth": "depth", "cameras": "cameras", "masks": "motion.dynamic"}
+"""The part of a stored clip that each rule of a protocol scores."""
 
 
 class FileOptions(Config):
@@ -45,13 +49,16 @@ class FileOptions(Config):
     """For ground-truth depth in 16-bit PNG files: the stored value of one unit (KITTI: 256; TUM and Bonn: 5000)."""
 
 
-class _Prediction(NamedTuple):
-    """The predicted labels of one video. They use the `GroundTruth` container, so that both sides are read alike."""
+@dataclass
+class _Scores:
+    """The results under one protocol, which are collected video by video."""
 
-    name: str
-    labels: GroundTruth
-    clip: AnnotatedClip | None = None
-    """The annotated clip, if the prediction is one. Its frames are cut and resized, and its depth may be invalid."""
+    protocol: Protocol
+    videos: dict[str, dict[str, dict[str, float]]] = field(default_factory=dict)
+    left_out: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+    """The names of the videos that are not scored, by reason."""
+    partial: list[str] = field(default_factory=list)
+    """The reasons why the figures cover only a part of the benchmark."""
 
 
 def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> tuple[str, dict[str, Any]]:
@@ -62,7 +69,7 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
         overrides: `path=value` for options of the protocol or, after `files.`, of `FileOptions`.
 
     Returns:
-        A text table with one row for each protocol, and {protocol: {rules, sequences, total, left_out}}.
+        A text table with one row for each protocol, and {protocol: {rules, sequences, total, left_out, partial}}.
     """
     if name != "all" and name not in protocols.PROTOCOLS:
         raise InputError(f"--protocol {name}: expected {', '.join(protocols.PROTOCOLS)}, or all")
@@ -70,139 +77,199 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
     options = load(FileOptions, FileOptions(), [o.removeprefix("files.") for o in overrides if o.startswith("files.")])
     rules = [override for override in overrides if not override.startswith("files.")]
     names = protocols.PROTOCOLS if name == "all" else [name]
-    chosen = {key: load(Protocol, protocols.PROTOCOLS[key], rules) for key in names}
+    scores = {key: _Scores(load(Protocol, protocols.PROTOCOLS[key], rules)) for key in names}
 
-    results = {key: _evaluate_protocol(pred, true, protocol, options) for key, protocol in chosen.items()}
+    _score_videos(pred, true, options, list(scores.values()))
+    results = {key: _summarize(protocol_scores) for key, protocol_scores in scores.items()}
     if not any(result["total"] for result in results.values()):
-        raise InputError(f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth")
+        problem = f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth"
+        raise InputError("\n".join([problem, *_list_omissions(results)]))
     return _format_table(results), results
 
 
-def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOptions) -> dict[str, Any]:
-    """Scores every video that has a prediction and ground truth under one protocol, and averages the metrics.
-
-    Returns the protocol's `rules`, the metrics of the `sequences`, their `total`, and the videos `left_out` by reason.
-    """
-    videos = {}
-    left_out = defaultdict[str, list[str]](list)
-    for prediction, truth in _match_videos(pred, true, protocol, options, left_out):
-        name = prediction.name if prediction.name not in videos else f"{prediction.name}@{prediction.labels.frames[0]}"
-        videos[name] = _score_video(prediction, truth, protocol, options)
-    if not videos:
-        raise InputError(f"{pred}: none of its videos has ground truth of the same name in {true}")
-
-    total: dict[str, float] = {}
-    for kind in ("depth", "cameras", "masks"):
-        scores = [video[kind] for video in videos.values() if kind in video]
-        if scores and len(scores) < len(videos):
-            left_out[f"{kind} missing on one side"] = [name for name, video in videos.items() if kind not in video]
-        rule = protocol.depth if kind == "depth" else None
-        means = metrics.average(scores, rule.weigh) if rule else metrics.average(scores)
-        total |= metrics.prefixed(f"{kind}.", means)
-
-    rules = json.loads(protocol.model_dump_json())  # JSON has no infinity, so such a bound becomes null
-    return {"rules": rules, "sequences": videos, "total": total, "left_out": dict(left_out)}
-
-
-def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:
-    """Yields the predicted labels of each clip of a dataset folder, or of each video in a third-party format."""
-    if sources.is_dataset_folder(uri):
-        for clip in shards.read_clips(uri):
-            yield _Prediction(video_name(clip.source), GroundTruth.from_clip(clip), clip)
-    else:
-        for name, (read,) in sources.find_published(uri, options.predicted_png).items():
-            yield _Prediction(name, read())
-
-
-def _match_videos(
-    pred: str, true: str, protocol: Protocol, options: FileOptions, left_out: defaultdict[str, list[str]]
-) -> Iterator[tuple[_Prediction, GroundTruth]]:
-    """Pairs each predicted video that the protocol covers with the ground truth of the same name.
-
-    The names of all other videos are added to `left_out`, under the reason. Ground truth in third-party formats is
-    not cropped or resized to match a predicted clip.
-    """
+def _score_videos(pred: str, true: str, options: FileOptions, all_scores: Sequence[_Scores]) -> None:
+    """Scores each predicted video under all protocols that cover it, so that its clips are joined only once."""
     is_published = not sources.is_npz_or_dataset_folder(true)
     readers = sources.find_published(true, options.true_png) if is_published else sources.find_ground_truth(true)
-    scored_names = set(protocol.sequences) if readers.keys() & set(protocol.sequences) else set(readers)
+    has_clips = sources.is_dataset_folder(pred)
+    if has_clips:
+        imported.check(pred, true, readers)
 
-    predicted_names = set()
-    for prediction in _read_predictions(pred, options):
-        name = prediction.name
-        predicted_names.add(name)
-        if name not in readers or name not in scored_names:
-            left_out["not a sequence of the protocol" if name in readers else "no ground truth"].append(name)
-        elif is_published or prediction.clip is None:
-            if len(readers[name]) > 1:
-                raise InputError(
-                    f"{true}: has {len(readers[name])} clips of {name}, expected one clip that covers the whole video"
-                )
-            yield prediction, readers[name][0]()
-        elif truth := sources.read_covering(readers, prediction.clip):
-            yield prediction, truth.for_clip(prediction.clip)
+    parts = [part for kind, part in _PARTS.items() if any(getattr(scores.protocol, kind) for scores in all_scores)]
+    videos = predictions.find(pred, options.predicted_png, parts)
+    names = {match_name(readers, source) for source in videos}
+    if names.isdisjoint(readers):
+        raise InputError(
+            f"{pred}: none of its videos has ground truth of the same name in {true}. "
+            f"Found {min(names, default='no video')}, expected a name such as {min(readers)}."
+        )
+
+    covered = [_choose_videos(scores, names, readers) for scores in all_scores]
+    wanted = {name: readers[name] for name in set[str]().union(*covered)}
+    pairs = _pair_clips(pred, wanted) if has_clips and not is_published else _pair_videos(videos, wanted, true)
+    for name, prediction, truth in pairs:
+        clip_name = f"{name}@{prediction.labels.frames[0]}"
+        for scores in (scores for scores, chosen in zip(all_scores, covered) if name in chosen):
+            if truth is None:
+                scores.left_out["no ground truth"].append(clip_name)
+                continue
+            video_scores, gaps = _score_video(name, prediction, truth, scores.protocol, options)
+            key = clip_name if name in scores.videos else name
+            scores.videos[key] = video_scores
+            scores.partial += [f"{key}: {gap}" for gap in gaps]
+
+
+def _choose_videos(scores: _Scores, predicted: set[str], true: Collection[str]) -> set[str]:
+    """Returns the names of the videos that a protocol scores, and records why the others are left out."""
+    expected = scores.protocol.list_expected(true)
+    chosen = predicted.intersection(expected, true)
+    for name in sorted((predicted | expected) - chosen):
+        if name not in true:
+            scores.left_out["no ground truth"].append(name)
         else:
-            left_out["no ground truth"].append(f"{name}@{prediction.clip.frames[0]}")
+            scores.left_out["no prediction" if name in expected else "not a sequence of the protocol"].append(name)
+    if chosen != expected:
+        scores.partial.append(f"{len(chosen)} of {len(expected)} sequences are scored")
+    return chosen
 
-    for name in sorted(scored_names - predicted_names):
-        left_out["no prediction"].append(name)
+
+def _pair_clips(dataset_folder: str, readers: sources.Readers) -> Iterator[tuple[str, Prediction, GroundTruth | None]]:
+    """Pairs each clip with ground truth that is itself stored as clips, whose frames and worlds are their own."""
+    for clip in shards.read_clips(dataset_folder):
+        if (name := match_name(readers, clip.source)) in readers:
+            truth = sources.read_covering(readers, clip)
+            yield name, Prediction(GroundTruth.from_clip(clip), is_clip=True), truth and truth.for_clip(clip)
 
 
-def _select_frames(prediction: _Prediction, truth: GroundTruth, protocol: Protocol) -> tuple[list[int], list[int]]:
-    """Returns two matching lists of the frame numbers to score: those of the prediction, and of the ground truth.
+def _pair_videos(
+    videos: predictions.Readers, readers: sources.Readers, true: str
+) -> Iterator[tuple[str, Prediction, GroundTruth]]:
+    """Pairs each whole video with its ground truth. Raises InputError if either is ambiguous."""
+    source_by_name = dict[str, str]()
+    for source in videos:
+        name = match_name(readers, source)
+        if name in readers and source_by_name.setdefault(name, source) != source:
+            raise InputError(
+                f"{source}: matches the sequence {name}, as {source_by_name[name]} does. "
+                "Label and evaluate the two videos separately."
+            )
 
-    An annotated clip is scored on all its frames, and any other prediction on those that the protocol chooses. Raises
-    InputError if the lengths of the prediction, the ground truth and the protocol do not fit together.
-    """
-    name = prediction.name
-    predicted = prediction.labels.frames
+    for name, source in source_by_name.items():
+        if len(readers[name]) > 1:
+            raise InputError(
+                f"{true}: has {len(readers[name])} clips of {name}, expected one clip that covers the whole video"
+            )
+        truth = readers[name][0]()
+        yield name, videos[source](truth), truth
+
+
+def _summarize(scores: _Scores) -> dict[str, Any]:
+    """Averages the metrics of the videos, and returns the protocol's entry in the JSON file."""
+    videos = scores.videos
+    total: dict[str, float] = {}
+    for kind in ("depth", "cameras", "masks"):
+        values = [video[kind] for video in videos.values() if kind in video]
+        if values and len(values) < len(videos):
+            scores.left_out[f"{kind} missing on one side"] = [name for name in videos if kind not in videos[name]]
+            scores.partial.append(f"the figures for {kind} cover {len(values)} of {len(videos)} videos")
+        rule = scores.protocol.depth if kind == "depth" else None
+        means = metrics.average(values, rule.weigh) if rule else metrics.average(values)
+        total |= metrics.prefixed(f"{kind}.", means)
+
+    rules = json.loads(scores.protocol.model_dump_json())  # JSON has no infinity, so such a bound becomes null
+    left_out = dict(scores.left_out)
+    return {"rules": rules, "sequences": videos, "total": total, "left_out": left_out, "partial": scores.partial}
+
+
+def _choose_frames(name: str, truth: GroundTruth, protocol: Protocol) -> list[int]:
+    """Returns the numbers of the frames that the protocol scores. Raises InputError if the sequence is too short."""
     count = len(truth.frames)
-    chosen = range(count) if prediction.clip else protocol.frames.get(name, range(count))[: protocol.max_frames]
+    chosen = protocol.frames.get(name, range(count))
+    if len(chosen) == count and not truth.images:  # these label files were already cut to the protocol's frames
+        chosen = range(count)
+    chosen = chosen[: protocol.max_frames]
     if max(chosen) >= count:
         raise InputError(f"{name}: the ground truth has {count} frames, but the protocol needs frame {max(chosen)}")
-
-    if len(predicted) == count:
-        predicted = [predicted[t] for t in chosen]
-    if len(predicted) != len(chosen):
-        expected = f"all {count} or the protocol's {len(chosen)}"
-        raise InputError(f"{name}: the prediction has {len(predicted)} frames, expected {expected}")
-    return list(predicted), [truth.frames[t] for t in chosen]
+    return [truth.frames[t] for t in chosen]
 
 
 def _score_video(
-    prediction: _Prediction, truth: GroundTruth, protocol: Protocol, options: FileOptions
-) -> dict[str, dict[str, float]]:
-    """Computes one video's depth, camera and mask metrics, as far as the protocol and the available labels allow."""
-    frames, true_frames = _select_frames(prediction, truth, protocol)
+    name: str, prediction: Prediction, truth: GroundTruth, protocol: Protocol, options: FileOptions
+) -> tuple[dict[str, dict[str, float]], list[str]]:
+    """Computes one video's depth, camera and mask metrics. Also returns messages about what they do not cover."""
+    chosen = list(truth.frames) if prediction.is_clip else _choose_frames(name, truth, protocol)
+    if not prediction.views:
+        numbers = predictions.match_rows(name, prediction.labels, truth, chosen)
+        prediction = replace(prediction, labels=prediction.labels.renumbered(numbers))
     labels = prediction.labels
     scores = {}
-    if protocol.depth is not None and labels.depth and truth.depth:
-        score = protocols.DepthScore(protocol.depth)
-        for frame, true_frame in zip(frames, true_frames):
-            z = labels.depth[frame]
-            score.add(z, truth.depth[true_frame], z > 0 if prediction.clip else None, disparity=options.disparity)
-        scores["depth"] = score.compute_metrics()
+    gaps = [*truth.describe_missing(), *prediction.notes]
 
-    if protocol.cameras is not None and labels.world_from_cam and truth.world_from_cam:
-        poses = stack(labels.world_from_cam, frames), stack(truth.world_from_cam, true_frames)
-        scores["cameras"] = protocols.score_cameras(protocol.cameras, *map(torch.from_numpy, poses))
+    frames = [frame for frame in chosen if frame in truth.depth]
+    if protocol.depth is not None and labels.depth and frames:
+        if depth := _score_depth(protocol.depth, prediction, truth, frames, options):
+            scores["depth"] = depth
+        if (percent := round(100 * depth.get("coverage", 0))) < 100:
+            gaps.append(f"depth is scored on {percent}% of the pixels with ground truth")
 
-    if protocol.masks is not None and labels.dynamic and truth.dynamic:
-        masks = [labels.dynamic[frame] for frame in frames], [truth.dynamic[frame] for frame in true_frames]
-        scores["masks"] = protocols.score_masks(protocol.masks, *masks)
-    return scores
+    true_poses = truth.published_poses or truth.world_from_cam
+    frames = [frame for frame in chosen if frame in true_poses]
+    if protocol.cameras is not None and labels.world_from_cam and frames:
+        posed = [frame for frame in frames if frame in labels.world_from_cam]
+        if len(posed) > 1:
+            poses = (torch.from_numpy(stack(side, posed)).double() for side in (labels.world_from_cam, true_poses))
+            scores["cameras"] = protocols.score_cameras(protocol.cameras, *poses)
+            scores["cameras"]["coverage"] = len(posed) / len(frames)
+        if len(posed) < len(frames):
+            gaps.append(f"cameras are scored on {len(posed)} of {len(frames)} frames")
+
+    frames = [frame for frame in chosen if frame in truth.dynamic]
+    if protocol.masks is not None and labels.dynamic and frames:
+        true_masks = [truth.dynamic[frame] for frame in frames]
+        masks = [prediction.mask(frame, true.shape) for frame, true in zip(frames, true_masks)]
+        scores["masks"] = protocols.score_masks(protocol.masks, masks, true_masks)
+
+        frames = frames[1:-1] if protocol.masks.skip_ends else frames
+        num_unlabeled = sum(frame not in labels.dynamic for frame in frames)
+        scores["masks"]["coverage"] = 1 - num_unlabeled / len(frames)
+        if num_unlabeled:
+            gaps.append(f"{num_unlabeled} of {len(frames)} frames have no mask, and count as static")
+        if percent := round(100 * prediction.measure_cropping(true_masks[0].shape)):
+            gaps.append(f"{percent}% of the image was cropped, and counts as static")
+    return scores, gaps
+
+
+def _score_depth(
+    rule: DepthRule, prediction: Prediction, truth: GroundTruth, frames: Sequence[int], options: FileOptions
+) -> dict[str, float]:
+    """Computes a video's depth metrics, if it has any depth. Frames and pixels without one lower the `coverage`."""
+    score = protocols.DepthScore(rule)
+    for frame in frames:
+        true_z = np.asarray(truth.depth[frame], np.float32)
+        z, valid = prediction.depth(frame, true_z.shape, cubic=rule.resize == "cubic")
+        score.add(z, true_z, valid, disparity=options.disparity)
+    return {} if score.is_unlabeled else score.compute_metrics()
 
 
 def _format_table(results: Mapping[str, dict[str, Any]]) -> str:
-    """Formats a table with the mean metrics under each protocol, followed by the videos that were left out."""
+    """Formats a table with the mean metrics under each protocol, followed by what they do not cover."""
     measured = {metric for result in results.values() for metric in result["total"]}
     columns = {title: metric for title, metric in COLUMNS.items() if metric in measured}
     rows = (
-        [name, len(result["sequences"]), *tables.cells(result["total"], columns.values(), ".4g")]
+        [
+            name,
+            len(result["sequences"]),
+            *tables.cells(result["total"], columns.values(), ".4g"),
+            "partial" if result["partial"] else "",
+        ]
         for name, result in results.items()
     )
-    left_out = [
-        f"{name}: {len(videos)} left out ({', '.join(videos)}): {reason}"
-        for name, result in results.items()
-        for reason, videos in result["left_out"].items()
-    ]
-    return "\n".join([tables.text(["protocol", "videos", *columns], rows), *left_out])
+    return "\n".join([tables.text(["protocol", "videos", *columns, ""], rows), *_list_omissions(results)])
+
+
+def _list_omissions(results: Mapping[str, dict[str, Any]]) -> Iterator[str]:
+    for name, result in results.items():
+        for reason, videos in result["left_out"].items():
+            yield f"{name}: {len(videos)} left out ({', '.join(videos)}): {reason}"
+        for reason in result["partial"]:
+            yield f"{name}: {reason}"

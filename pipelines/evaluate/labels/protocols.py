@@ -4,7 +4,7 @@ The same prediction has a different "AbsRel" under each protocol, so numbers are
 options are taken from the evaluation code that the authors released, except where a comment says otherwise.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Literal
 
 import cv2
@@ -105,7 +105,29 @@ class Protocol(Config):
     max_frames: Annotated[int, Field(ge=1)] | None = None
     """Only this many frames at the start of a sequence count."""
 
+    def list_expected(self, names: Collection[str]) -> set[str]:
+        """Returns the sequences that a published figure covers, given the `names` of those that are at hand."""
+        listed = set(self.sequences or _DAVIS_2016)
+        for benchmark in map(set, (_SINTEL_14, _BONN_5, _TUM_DYNAMICS)):
+            if benchmark <= listed and benchmark.isdisjoint(names):
+                listed -= benchmark
 
+        if listed.isdisjoint(names):
+            return set(names)
+        return listed if self.sequences else listed | set(names)
+
+
+_DAVIS_2016 = (
+    *("blackswan", "bmx-trees", "breakdance", "camel", "car-roundabout", "car-shadow", "cows", "dance-twirl", "dog"),
+    *("drift-chicane", "drift-straight", "goat", "horsejump-high", "kite-surf", "libby", "motocross-jump"),
+    *("paragliding-launch", "parkour", "scooter-black", "soapbox"),
+)
+_BONN_5 = tuple(f"rgbd_bonn_{name}" for name in ("balloon2", "crowd2", "crowd3", "person_tracking2", "synchronous"))
+_TUM_DYNAMICS = tuple(
+    f"rgbd_dataset_freiburg3_{people}_{camera}"
+    for people in ("sitting", "walking")
+    for camera in ("halfsphere", "rpy", "static", "xyz")
+)
 _SINTEL_14 = (
     *("alley_2", "ambush_4", "ambush_5", "ambush_6", "cave_2", "cave_4", "market_2"),
     *("market_5", "market_6", "shaman_3", "sleeping_1", "sleeping_2", "temple_2", "temple_3"),
@@ -130,12 +152,16 @@ _OMEGA_FRAMES = {
 }
 _MONST3R = DepthRule(fit="adam_l1", below_max=70.0, clip_after=(None, 70.0), resize="cubic", weigh_by_pixels=True)
 """MonST3R's rule for Sintel. For KITTI, set depth.below_max=null and depth.clip_after=null."""
+_MONST3R_VIDEOS = Protocol(
+    sequences=(*_SINTEL_14, *_BONN_5, *_TUM_DYNAMICS),
+    frames=dict.fromkeys(_BONN_5, tuple(range(30, 140))) | dict.fromkeys(_TUM_DYNAMICS, tuple(range(0, 270, 3))),
+)
 
 PROTOCOLS: dict[str, Protocol] = {
-    "monst3r": Protocol(depth=_MONST3R, sequences=_SINTEL_14),
+    "monst3r": _MONST3R_VIDEOS.changed(depth=_MONST3R),
     # these two are taken from third-party copies of the evaluation code, which agree with each other
-    "cut3r": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
-    "pi3": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
+    "cut3r": _MONST3R_VIDEOS.changed(depth=_MONST3R.changed(fit="reweighted_scale")),
+    "pi3": _MONST3R_VIDEOS.changed(depth=_MONST3R.changed(fit="reweighted_scale")),
     "vggt": Protocol(depth=None, masks=None),  # its authors published a protocol for cameras only
     "vggt-omega": Protocol(
         depth=DepthRule(
@@ -181,6 +207,11 @@ class DepthScore:
         self._rule = rule
         self._frames: list[tuple[Values, Values]] = []
         self._true_pixels = 0
+
+    @property
+    def is_unlabeled(self) -> bool:
+        """Whether there are pixels to score, but the prediction has no depth at them."""
+        return self._true_pixels > 0 and not self._frames
 
     def add(
         self,

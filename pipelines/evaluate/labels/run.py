@@ -14,7 +14,7 @@ from ....shared.shards import current, selection
 from .. import tables
 from ..ground_truth import sources
 from ..ground_truth.truth import GroundTruth
-from . import by_protocol
+from . import by_protocol, imported
 from .compare import compare
 from .curation import report
 from .curation.gain import CurationGain
@@ -136,6 +136,7 @@ def evaluate_labels(
     if no clip has ground truth.
     """
     readers = sources.find_ground_truth(truth_uri)
+    imported.check(dataset_folder, truth_uri, readers)
     videos = {source for table in shards.iter_index(dataset_folder) for source in table["source"].to_pylist()}
     names = {source: sources.match_name(readers, source) for source in videos}
     by_name = any(name in readers for name in names.values())
@@ -147,10 +148,12 @@ def evaluate_labels(
     clips = {}
     errors = []
     unmatched = []
+    incomplete = set[str]()
     for clip, truth in matches:
         if truth is None:
             unmatched.append(clip.id)
             continue
+        incomplete.update(f"{names[clip.source]}: {message}" for message in truth.describe_missing())
         errors.append(compare(clip, truth))
         degenerate = clip.cameras.degenerate if clip.cameras else None
         clips[clip.id] = {"source": clip.source, "degenerate": degenerate, **errors[-1]}
@@ -167,6 +170,8 @@ def evaluate_labels(
     result = {"clips": clips, "total": total, "unmatched": unmatched, "unused_truth": unused}
     result["matched_by"] = "name" if by_name else "order"
     _report_matching(result)
+    for message in sorted(incomplete):
+        messages.warning(message)
     return _format_table(result, names), result
 
 
