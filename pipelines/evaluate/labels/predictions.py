@@ -260,4 +260,4 @@ def _locate_pixels(view: View, true_size: Size) -> tuple[np.ndarray, np.ndarray]
     source_map = view.source_map or SourceMap.centered(true_size, view.size)
     source_uv = camera.pixel_centers(*true_size).numpy() * np.divide(source_map.source_size, true_size)[::-1]
     uv = np.nan_to_num(source_map.from_source(source_uv, view.size), nan=-1)
-    return uv, ((uv >= 0) & (uv < view.size[::-1])).all(-1)
+    return uv, np.asarray(((uv >= 0) & (uv < view.size[::-1])).all(-1))
