@@ -112,7 +112,7 @@ def _find_davis(folder: Path) -> Iterator[RealSequence]:
     names = reading.folders_in(str(frames))
     for listing in (folder / "ImageSets" / "480p" / "val.txt", folder / "ImageSets" / "2016" / "val.txt"):
         if listing.exists():
-            entries = [Path(line.split()[0]) for line in tables.lines(str(listing)) if line.strip()]
+            entries = [Path(line.split()[0]) for _, line in tables.names(str(listing)) if line.strip()]
             names = sorted({entry.parent.name or entry.name for entry in entries})
 
     for name in names:

@@ -39,13 +39,13 @@ def find_ground_truth(uri: str) -> Readers:
     folder, and then for benchmark sequences such as those of TUM RGB-D. Raises InputError if there is none of these.
     """
     if sources.parse_dataset(uri):
-        return _find_benchmark(uri)
+        return find_benchmark(uri)
 
     packed = (path for path in files.list_files(uri, (".npz",)) if _is_packed(path))
     readers = _group_by_video_name((path, partial(npz.read_packed, path)) for path in packed)
     if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
         readers = _group_by_video_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
-    readers = readers or _find_benchmark(uri)
+    readers = readers or find_benchmark(uri)
     if not readers:
         raise InputError(
             f"{uri}: holds no ground truth. Expected a dataset folder, .npz files, or sequences of {layouts.NAMES}; "
@@ -54,7 +54,7 @@ def find_ground_truth(uri: str) -> Readers:
     return readers
 
 
-def _find_benchmark(uri: str) -> Readers:
+def find_benchmark(uri: str) -> Readers:
     """Finds the sequences of a dataset given as `KIND:FOLDER`, or of the benchmarks below a local folder."""
     if parsed_source := sources.parse_dataset(uri):
         dataset = datasets.DATASETS[parsed_source[0]]
@@ -71,11 +71,11 @@ def _find_benchmark(uri: str) -> Readers:
 def find_published(uri: str, values_per_unit: float) -> Readers:
     """Finds labels in third-party formats, and returns functions that load them, by video name.
 
-    `uri` is a benchmark, or a folder with one subfolder of label files for each video. In the latter, depth in 16-bit
-    PNG files is divided by `values_per_unit`.
+    `uri` is a dataset given as `KIND:FOLDER`, or a folder with one subfolder of label files for each video. Depth in
+    16-bit PNG files is divided by `values_per_unit`.
     """
-    if readers := _find_benchmark(uri):
-        return readers
+    if sources.parse_dataset(uri):
+        return find_benchmark(uri)
 
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
@@ -176,7 +176,7 @@ def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
                 "All labels must have the same number of frames."
             )
 
-    dynamic = LazyFrames(lambda uri: reading.read_pixels(uri) > 0, dict(enumerate(masks)))
+    dynamic = LazyFrames(reading.read_mask, dict(enumerate(masks)))
     seconds = trajectories.read_times(pose_files[0]) if pose_files else ()
     return GroundTruth(frames=range(num_frames), seconds=seconds, world_from_cam=poses, depth=depth, dynamic=dynamic)
 

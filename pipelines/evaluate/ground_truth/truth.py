@@ -1,5 +1,6 @@
 """Defines `GroundTruth`, into which the other modules of this package read files, datasets and shards."""
 
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from itertools import pairwise
@@ -9,6 +10,7 @@ from typing import Any
 import numpy as np
 
 from ....shared.clip import AnnotatedClip, Cameras, Clip, Depth, Motion
+from ....shared.errors import InputError
 from ....shared.source_map import Size, SourceMap
 from ....shared.video import frame_folder
 
@@ -105,14 +107,21 @@ class GroundTruth:
         """Maps the frame numbers of a folder of images to those of the ground truth, by the names of the files.
 
         The numbers differ if the folder is an excerpt. The result is empty unless all its frames have known names.
+        A folder that is named as an excerpt, such as MonST3R's `rgb_90`, then raises InputError.
         """
-        if not self.images or not Path(source).is_dir():
+        if not self.images:
             return {}
         number_by_stem = {image.stem: number for image, number in zip(self.images, self.frames)}
-        stems = [Path(name).stem for name in frame_folder.list_frames(source)]
-        if not number_by_stem.keys() >= set(stems):
-            return {}
-        return {index: number_by_stem[stem] for index, stem in enumerate(stems)}
+        folder = Path(source)
+        stems = [Path(name).stem for name in frame_folder.list_frames(source)] if folder.is_dir() else []
+        if stems and number_by_stem.keys() >= set(stems):
+            return {index: number_by_stem[stem] for index, stem in enumerate(stems)}
+        if re.fullmatch(r"rgb_\d+", folder.name):
+            raise InputError(
+                f"{source}: is missing or has other file names than {self.images[0].parent}, so it is unclear which "
+                "frames were labeled. Restore this excerpt with the original names, or label the whole sequence."
+            )
+        return {}
 
     def renumbered(self, old_by_new: Mapping[int, int]) -> "GroundTruth":
         """Returns some of the frames under new numbers. Flow is dropped, because a frame's successor may change."""
@@ -134,6 +143,11 @@ class GroundTruth:
             return []
         first, *others = self.missing_files
         return [f"the sequence lacks {first}" + (f" and {len(others)} more of its files" if others else "")]
+
+    def find_size(self) -> Size | None:
+        """Returns the frame size, or else the size of the first depth map or mask, if there is one."""
+        maps = (values.shape[:2] for label in (self.depth, self.dynamic) for values in label.values())
+        return self.size or next(maps, None)
 
     def covers(self, clip: Clip) -> bool:
         return set(clip.frames.tolist()) <= set(self.frames)
@@ -221,8 +235,7 @@ class GroundTruth:
         """
         if self.shows_source and clip.source_map is not None:
             return clip.source_map
-        maps = (values.shape[:2] for label in (self.depth, self.dynamic) for values in label.values())
-        return SourceMap.centered(self.size or next(maps, clip.shape[1:]), clip.shape[1:])
+        return SourceMap.centered(self.find_size() or clip.shape[1:], clip.shape[1:])
 
 
 def stack(label: PerFrame, numbers: Iterable[int] | None = None) -> np.ndarray:
@@ -234,10 +247,10 @@ def match_name(names: Collection[str], source: str) -> str:
     """Returns the name under which to look up a video's ground truth, which is usually the stem of its file.
 
     If that is not among `names`, the folder above may name the sequence, as in `NAME/video.mp4`, TUM's `NAME/rgb`,
-    7-Scenes' `chess/seq-01` and KITTI's `00/image_2`.
+    7-Scenes' `chess/seq-01` and KITTI's `00/image_2`. MonST3R's output omits the prefix of Bonn's names.
     """
     path = PurePosixPath(source)
-    candidates = [path.stem, path.name, f"{path.parent.name}_{path.name}"]
+    candidates = [path.name, path.stem, f"{path.parent.name}_{path.name}", f"rgbd_bonn_{path.name}"]
     if path.name == "video.mp4" or path.name.partition("_")[0] == "rgb":
         candidates.append(path.parent.name)
     if path.name in ("image_0", "image_2"):

@@ -36,6 +36,10 @@ COLUMNS = {
 }
 _PARTS = {"depth": "depth", "cameras": "cameras", "masks": "motion.dynamic"}
 """The part of a stored clip that each rule of a protocol scores."""
+_NO_BENCHMARK = (
+    " If this is a benchmark, it lacks the files by which it is recognized: camdata_left/ from Sintel's depth archive, "
+    "rgb.txt of TUM RGB-D or Bonn, JPEGImages/480p/ of DAVIS, or the unpacked frame-*.color.png of 7-Scenes."
+)
 
 
 class FileOptions(Config):
@@ -77,9 +81,7 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
     options = load(FileOptions, FileOptions(), [o.removeprefix("files.") for o in overrides if o.startswith("files.")])
     rules = [override for override in overrides if not override.startswith("files.")]
     names = protocols.PROTOCOLS if name == "all" else [name]
-    scores = {key: _Scores(load(Protocol, protocols.PROTOCOLS[key], rules)) for key in names}
-
-    _score_videos(pred, true, options, list(scores.values()))
+    scores = _score_videos(pred, true, options, names, rules)
     results = {key: _summarize(protocol_scores) for key, protocol_scores in scores.items()}
     if not any(result["total"] for result in results.values()):
         problem = f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth"
@@ -87,23 +89,34 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
     return _format_table(results), results
 
 
-def _score_videos(pred: str, true: str, options: FileOptions, all_scores: Sequence[_Scores]) -> None:
+def _score_videos(
+    pred: str, true: str, options: FileOptions, protocol_names: Collection[str], rules: Sequence[str]
+) -> dict[str, _Scores]:
     """Scores each predicted video under all protocols that cover it, so that its clips are joined only once."""
-    is_published = not sources.is_npz_or_dataset_folder(true)
-    readers = sources.find_published(true, options.true_png) if is_published else sources.find_ground_truth(true)
-    has_clips = sources.is_dataset_folder(pred)
-    if has_clips:
-        imported.check(pred, true, readers)
+    general = [load(Protocol, protocols.PROTOCOLS[key], rules) for key in protocol_names]
+    parts = [part for kind, part in _PARTS.items() if any(getattr(protocol, kind) for protocol in general)]
 
-    parts = [part for kind, part in _PARTS.items() if any(getattr(scores.protocol, kind) for scores in all_scores)]
+    if is_published := not sources.is_npz_or_dataset_folder(true):
+        benchmark = sources.find_benchmark(true)
+        readers = benchmark or sources.find_published(true, options.true_png)
+    else:
+        benchmark = {}
+        readers = sources.find_ground_truth(true)
+    if has_clips := sources.is_dataset_folder(pred):
+        imported.check(pred, readers, refuse_truth=is_published)  # a dataset folder serves to test an import
+
     videos = predictions.find(pred, options.predicted_png, parts)
     names = {match_name(readers, source) for source in videos}
     if names.isdisjoint(readers):
         raise InputError(
             f"{pred}: none of its videos has ground truth of the same name in {true}. "
             f"Found {min(names, default='no video')}, expected a name such as {min(readers)}."
+            + (_NO_BENCHMARK if is_published and not benchmark else "")
         )
 
+    # Only a download is known to hold whole sequences. Other ground truth may already be cut to a paper's frames.
+    downloaded = names.intersection(benchmark)
+    all_scores = [_Scores(load(Protocol, protocols.for_benchmark(key, downloaded), rules)) for key in protocol_names]
     covered = [_choose_videos(scores, names, readers) for scores in all_scores]
     wanted = {name: readers[name] for name in set[str]().union(*covered)}
     pairs = _pair_clips(pred, wanted) if has_clips and not is_published else _pair_videos(videos, wanted, true)
@@ -117,6 +130,7 @@ def _score_videos(pred: str, true: str, options: FileOptions, all_scores: Sequen
             key = clip_name if name in scores.videos else name
             scores.videos[key] = video_scores
             scores.partial += [f"{key}: {gap}" for gap in gaps]
+    return dict(zip(protocol_names, all_scores))
 
 
 def _choose_videos(scores: _Scores, predicted: set[str], true: Collection[str]) -> set[str]:
@@ -183,14 +197,12 @@ def _summarize(scores: _Scores) -> dict[str, Any]:
 
 def _choose_frames(name: str, truth: GroundTruth, protocol: Protocol) -> list[int]:
     """Returns the numbers of the frames that the protocol scores. Raises InputError if the sequence is too short."""
-    count = len(truth.frames)
-    chosen = protocol.frames.get(name, range(count))
-    if len(chosen) == count and not truth.images:  # these label files were already cut to the protocol's frames
-        chosen = range(count)
-    chosen = chosen[: protocol.max_frames]
+    frames = sorted(truth.world_from_cam) if protocol.posed_frames_only and truth.world_from_cam else truth.frames
+    count = len(frames)
+    chosen = protocol.frames.get(name, range(count))[: protocol.max_frames]
     if max(chosen) >= count:
         raise InputError(f"{name}: the ground truth has {count} frames, but the protocol needs frame {max(chosen)}")
-    return [truth.frames[t] for t in chosen]
+    return [frames[t] for t in chosen]
 
 
 def _score_video(

@@ -19,12 +19,8 @@ _SAME_POSITION = 0.05
 allows for some centimeters of interpolation in time, whereas an estimate has an unrelated origin and scale."""
 
 
-def check(dataset_folder: str, truth_uri: str, readers: sources.Readers) -> None:
-    """Raises InputError if clips hold a benchmark's own ground truth, and warns of any other imported labels.
-
-    Comparing with another dataset folder gives only the warning, because that is a way to test an import.
-    """
-    is_benchmark = not sources.is_npz_or_dataset_folder(truth_uri)
+def check(dataset_folder: str, readers: sources.Readers, *, refuse_truth: bool) -> None:
+    """Warns of imported labels. With `refuse_truth`, raises InputError if they are the ground truth itself."""
 
     @functools.lru_cache(maxsize=1)
     def read_truth(source: str) -> GroundTruth:
@@ -40,7 +36,7 @@ def check(dataset_folder: str, truth_uri: str, readers: sources.Readers) -> None
         if not is_from_file and not is_from_dataset:
             continue
 
-        if is_benchmark and (not is_from_file or _starts_at_true_position(clip, read_truth(clip.source))):
+        if refuse_truth and (not is_from_file or _starts_at_true_position(clip, read_truth(clip.source))):
             raise InputError(
                 f"{dataset_folder}: the labels of {clip.source} were imported from its ground truth, or aligned "
                 f"with it, so their errors would mean nothing. {REMEDY}"

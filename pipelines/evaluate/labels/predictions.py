@@ -4,7 +4,7 @@ import functools
 import io
 import json
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -168,7 +168,7 @@ def _read_clips(
             for clip in shot.clips(parts, undistort=False):
                 yield _Segment(shot.world.name, GroundTruth.from_clip(clip), View(clip.shape[1:], clip.source_map))
 
-    return _combine(rows[0]["source"], read_segments(), truth)
+    return _combine(rows[0]["source"], list(read_segments()), truth)
 
 
 def _check_export(folder: str) -> bool:
@@ -192,9 +192,8 @@ def _read_export(folder: str, is_stored_size: bool, sequences: Sequence[Any], tr
     if any(sequence.get("scale_source") == "measured" for sequence in sequences):
         raise InputError(f"{folder}: the labels of {source} are imported measurements. {imported.REMEDY}")
 
-    maps = (values.shape[:2] for label in (truth.depth, truth.dynamic) for values in label.values())
-    source_size = (truth.size or next(maps, None)) if is_stored_size else None
-    prediction = _combine(source, (_read_npz(folder, sequence, source_size) for sequence in sequences), truth)
+    source_size = truth.find_size() if is_stored_size else None
+    prediction = _combine(source, [_read_npz(folder, sequence, source_size) for sequence in sequences], truth)
     if is_stored_size:
         return prediction
     return replace(prediction, notes=[*prediction.notes, "depth and masks need an export with `--size stored`"])
@@ -225,26 +224,21 @@ def _recover_lens(exported_intrinsics: np.ndarray, k1: float, size: Size) -> Und
     return Undistortion(intrinsics, k1, size)
 
 
-def _combine(source: str, segments: Iterable[_Segment], truth: GroundTruth) -> Prediction:
+def _combine(source: str, segments: Sequence[_Segment], truth: GroundTruth) -> Prediction:
     """Collects the segments of a video under the frame numbers of its ground truth.
 
     If they lie in several worlds, only the longest camera path is kept. Aligning each separately would hide errors.
     """
-    true_numbers = truth.match_images(source) or dict(zip(truth.frames, truth.frames))
+    true_numbers = _match_frames(
+        source, sorted({frame for segment in segments for frame in segment.labels.frames}), truth
+    )
     depth, masks, views = {}, {}, {}
     paths = defaultdict[str, dict[int, np.ndarray]](dict)
     for segment in segments:
-        unknown = [frame for frame in segment.labels.frames if frame not in true_numbers]
-        if unknown and truth.images:
-            reasons = truth.describe_missing() or [f"only {len(true_numbers)} frames match {truth.images[0].parent}"]
-            raise InputError(
-                f"{source}: frame {unknown[0]} is labeled, but {reasons[0]}. "
-                "Restore the missing frames, or label the sequence again."
-            )
         labels = segment.labels.renumbered({true_numbers.get(frame, frame): frame for frame in segment.labels.frames})
         depth.update(labels.depth)
         masks.update(labels.dynamic)
-        views.update(dict.fromkeys(labels.frames, segment.view))
+        views.update(dict.fromkeys(labels.frames, _adapt_view(segment.view, truth)))
         if labels.world_from_cam:
             paths[segment.world].update(labels.world_from_cam)
 
@@ -252,6 +246,36 @@ def _combine(source: str, segments: Iterable[_Segment], truth: GroundTruth) -> P
     notes = [f"the camera path has {len(paths)} unjoined pieces, and the longest is scored"] if len(paths) > 1 else []
     labels = GroundTruth(frames=sorted(views), world_from_cam=poses, depth=depth, dynamic=masks)
     return Prediction(labels, views, notes=notes)
+
+
+def _match_frames(source: str, labeled: Sequence[int], truth: GroundTruth) -> dict[int, int]:
+    """Maps the frame numbers of a video to those of its ground truth. Raises InputError if that is unclear."""
+    true_numbers = truth.match_images(source) or dict(zip(truth.frames, truth.frames))
+    unknown = [frame for frame in labeled if frame not in true_numbers]
+    if unknown and truth.images:
+        reasons = truth.describe_missing() or [f"only {len(true_numbers)} frames match {truth.images[0].parent}"]
+        raise InputError(
+            f"{source}: frame {unknown[0]} is labeled, but {reasons[0]}. "
+            "Restore the missing frames, or label the sequence again."
+        )
+    if not unknown or truth.size is not None:
+        return true_numbers
+
+    # A folder of label files states neither its frame size nor which frames it holds.
+    if len(labeled) != len(truth.frames):
+        raise InputError(
+            f"{source}: frame {labeled[-1]} is labeled, but the ground truth has {len(truth.frames)} frames. "
+            f"Give it for all frames of the video, or for exactly the {len(labeled)} labeled ones."
+        )
+    return dict(zip(labeled, truth.frames))
+
+
+def _adapt_view(view: View, truth: GroundTruth) -> View:
+    """Ignores a clip's crop if the true label files are cropped too, as their aspect ratio shows."""
+    if truth.size is not None or view.source_map is None or (true_size := truth.find_size()) is None:
+        return view
+    true, cropped, whole = (width / height for height, width in (true_size, view.size, view.source_map.source_size))
+    return View(view.size, None) if abs(true - cropped) < abs(true - whole) else view
 
 
 @functools.lru_cache(maxsize=1)

@@ -5,7 +5,7 @@ options are taken from the evaluation code that the authors released, except whe
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import cv2
 import numpy as np
@@ -102,19 +102,17 @@ class Protocol(Config):
     """Only these sequences are scored, if the ground truth has any of them. If empty, all are scored."""
     frames: Mapping[str, tuple[int, ...]] = {}
     """Indices of the frames that count, by sequence; of other sequences all frames count."""
+    posed_frames_only: bool = False
+    """Whether frames without a true pose are removed before `frames` and `max_frames` are applied."""
     max_frames: Annotated[int, Field(ge=1)] | None = None
     """Only this many frames at the start of a sequence count."""
 
     def list_expected(self, names: Collection[str]) -> set[str]:
         """Returns the sequences that a published figure covers, given the `names` of those that are at hand."""
-        listed = set(self.sequences or _DAVIS_2016)
-        for benchmark in map(set, (_SINTEL_14, _BONN_5, _TUM_DYNAMICS)):
-            if benchmark <= listed and benchmark.isdisjoint(names):
-                listed -= benchmark
-
-        if listed.isdisjoint(names):
-            return set(names)
-        return listed if self.sequences else listed | set(names)
+        at_hand = set(names)
+        if at_hand.intersection(self.sequences):
+            return set(self.sequences)
+        return at_hand.union(*(benchmark for benchmark in (_DAVIS_2016, _SINTEL_23) if at_hand.intersection(benchmark)))
 
 
 _DAVIS_2016 = (
@@ -122,7 +120,10 @@ _DAVIS_2016 = (
     *("drift-chicane", "drift-straight", "goat", "horsejump-high", "kite-surf", "libby", "motocross-jump"),
     *("paragliding-launch", "parkour", "scooter-black", "soapbox"),
 )
-_BONN_5 = tuple(f"rgbd_bonn_{name}" for name in ("balloon2", "crowd2", "crowd3", "person_tracking2", "synchronous"))
+_BONN_COMMON = tuple(f"rgbd_bonn_{name}" for name in ("balloon2", "crowd2", "crowd3", "synchronous"))
+_BONN_MONST3R = (*_BONN_COMMON, "rgbd_bonn_person_tracking2")
+_BONN_DEPTHCRAFTER = (*_BONN_COMMON, "rgbd_bonn_person_tracking")
+_BONN_FRAMES = tuple(range(30, 140))
 _TUM_DYNAMICS = tuple(
     f"rgbd_dataset_freiburg3_{people}_{camera}"
     for people in ("sitting", "walking")
@@ -131,6 +132,10 @@ _TUM_DYNAMICS = tuple(
 _SINTEL_14 = (
     *("alley_2", "ambush_4", "ambush_5", "ambush_6", "cave_2", "cave_4", "market_2"),
     *("market_5", "market_6", "shaman_3", "sleeping_1", "sleeping_2", "temple_2", "temple_3"),
+)
+_SINTEL_23 = (
+    *_SINTEL_14,
+    *("alley_1", "ambush_2", "ambush_7", "bamboo_1", "bamboo_2", "bandage_1", "bandage_2", "mountain_1", "shaman_2"),
 )
 _OMEGA_FRAMES = {
     "alley_1": (46, 43, 9, 16, 48, 40, 6, 20, 36, 10),
@@ -152,16 +157,21 @@ _OMEGA_FRAMES = {
 }
 _MONST3R = DepthRule(fit="adam_l1", below_max=70.0, clip_after=(None, 70.0), resize="cubic", weigh_by_pixels=True)
 """MonST3R's rule for Sintel. For KITTI, set depth.below_max=null and depth.clip_after=null."""
-_MONST3R_VIDEOS = Protocol(
-    sequences=(*_SINTEL_14, *_BONN_5, *_TUM_DYNAMICS),
-    frames=dict.fromkeys(_BONN_5, tuple(range(30, 140))) | dict.fromkeys(_TUM_DYNAMICS, tuple(range(0, 270, 3))),
+_DEPTHCRAFTER = DepthRule(
+    space="disparity",
+    fit="least_squares",
+    over_min=1e-3,
+    below_max=70.0,
+    clip_before=(1e-3, None),
+    clip_after=(1e-3, 70.0),
+    average="frames",
 )
 
 PROTOCOLS: dict[str, Protocol] = {
-    "monst3r": _MONST3R_VIDEOS.changed(depth=_MONST3R),
+    "monst3r": Protocol(depth=_MONST3R, sequences=_SINTEL_14),
     # these two are taken from third-party copies of the evaluation code, which agree with each other
-    "cut3r": _MONST3R_VIDEOS.changed(depth=_MONST3R.changed(fit="reweighted_scale")),
-    "pi3": _MONST3R_VIDEOS.changed(depth=_MONST3R.changed(fit="reweighted_scale")),
+    "cut3r": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
+    "pi3": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
     "vggt": Protocol(depth=None, masks=None),  # its authors published a protocol for cameras only
     "vggt-omega": Protocol(
         depth=DepthRule(
@@ -182,15 +192,7 @@ PROTOCOLS: dict[str, Protocol] = {
         frames=_OMEGA_FRAMES,
     ),
     "depthcrafter": Protocol(
-        depth=DepthRule(
-            space="disparity",
-            fit="least_squares",
-            over_min=1e-3,
-            below_max=70.0,
-            clip_before=(1e-3, None),
-            clip_after=(1e-3, 70.0),
-            average="frames",
-        ),
+        depth=_DEPTHCRAFTER,
         cameras=None,
         masks=None,
         max_frames=50,
@@ -198,6 +200,35 @@ PROTOCOLS: dict[str, Protocol] = {
     "davis": Protocol(depth=None, cameras=None),
 }
 """The protocols by name, with Sintel's depth ranges. For other datasets, set the papers' ranges as options."""
+
+_MONST3R_BENCHMARKS = (
+    {"sequences": _BONN_MONST3R, "frames": dict.fromkeys(_BONN_MONST3R, _BONN_FRAMES)},
+    {
+        "sequences": _TUM_DYNAMICS,
+        "frames": dict.fromkeys(_TUM_DYNAMICS, tuple(range(0, 270, 3))),
+        "posed_frames_only": True,
+    },
+)
+_OTHER_BENCHMARKS: dict[str, Sequence[dict[str, Any]]] = {
+    **dict.fromkeys(("monst3r", "cut3r", "pi3"), _MONST3R_BENCHMARKS),
+    "depthcrafter": [
+        {
+            "sequences": _BONN_DEPTHCRAFTER,
+            "frames": dict.fromkeys(_BONN_DEPTHCRAFTER, _BONN_FRAMES),
+            "max_frames": None,
+            "depth": _DEPTHCRAFTER.changed(below_max=10.0, clip_after=(1e-3, 10.0)),
+        }
+    ],
+}
+"""The rules that each paper changes on benchmarks other than Sintel."""
+
+
+def for_benchmark(name: str, sequences: set[str]) -> Protocol:
+    """Returns the protocol `name` with its paper's rules for the benchmark to which these sequences belong."""
+    for changes in _OTHER_BENCHMARKS.get(name, ()):
+        if sequences.intersection(changes["sequences"]):
+            return PROTOCOLS[name].changed(**changes)
+    return PROTOCOLS[name]
 
 
 class DepthScore:

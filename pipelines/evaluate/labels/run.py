@@ -136,7 +136,7 @@ def evaluate_labels(
     if no clip has ground truth.
     """
     readers = sources.find_ground_truth(truth_uri)
-    imported.check(dataset_folder, truth_uri, readers)
+    imported.check(dataset_folder, readers, refuse_truth=False)
     videos = {source for table in shards.iter_index(dataset_folder) for source in table["source"].to_pylist()}
     names = {source: sources.match_name(readers, source) for source in videos}
     by_name = any(name in readers for name in names.values())

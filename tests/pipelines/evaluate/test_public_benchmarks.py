@@ -9,6 +9,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
+from PIL import Image
 
 from tests.support import scene
 from tests.support.command import TINY, refusal, terminal_output, worldreel
@@ -270,8 +271,8 @@ def test_a_benchmarks_imported_ground_truth_is_refused(tmp_path: Path) -> None:
     extra_sets.sintel(root, World(num_frames=9))
     worldreel("annotate", f"sintel:{root}", run, "--recipe=embedded", "--inline", *TINY)
 
-    for arguments in ((f"sintel:{root}", "--protocol=vggt"), (root,)):
-        assert "imported from its ground truth" in refusal("evaluate", "labels", run, *arguments)
+    for truth in (f"sintel:{root}", root):
+        assert "imported from its ground truth" in refusal("evaluate", "labels", run, truth, "--protocol=vggt")
     assert "were imported" in terminal_output("evaluate", "labels", run, run)
 
     worldreel("export", run, "--format=npz", "--no-motion", "--size=stored", "--workers=1", "--to", tmp_path / "npz")
@@ -287,3 +288,124 @@ def test_imported_true_poses_are_refused_and_imported_estimates_get_a_warning(tm
     arguments = (tmp_path / "desk", "--protocol=vggt")
     assert "imported from its ground truth" in refusal("evaluate", "labels", copied, *arguments)
     assert "1 clip were imported" in terminal_output("evaluate", "labels", estimated, *arguments)
+    assert "1 clip were imported" in terminal_output("evaluate", "labels", copied, tmp_path / "desk")
+
+
+def test_every_third_frame_of_tum_is_counted_among_those_with_a_pose(tmp_path: Path) -> None:
+    folder = tmp_path / "tum/rgbd_dataset_freiburg3_walking_xyz"
+    poses = random_path(275)
+    write_tum(folder, poses)
+    posed = np.delete(np.arange(275), [0, 100])
+    write_trajectory(folder / "groundtruth.txt", START_S + posed / 30, poses[posed])
+    write_trajectory(tmp_path / "pred" / folder.name / "pred_traj.txt", range(90), poses[posed[:270:3]])
+    assert score(tmp_path / "pred", folder, "monst3r")["total"]["cameras.ate"] < 1e-6
+
+
+def test_a_sequence_is_scored_beside_those_of_a_paper_that_were_not_labeled(tmp_path: Path) -> None:
+    for name in ("desk", "rgbd_dataset_freiburg3_walking_xyz"):
+        write_tum(tmp_path / "tum" / name, random_path(5))
+    write_trajectory(tmp_path / "pred/desk/traj.txt", range(5), random_path(5))
+    assert list(score(tmp_path / "pred", tmp_path / "tum", "monst3r")["sequences"]) == ["desk"]
+
+
+@pytest.mark.parametrize("name", ["rgbd_bonn_person_tracking", "person_tracking"])
+def test_depthcrafter_has_its_own_sequences_frames_and_range_on_bonn(tmp_path: Path, name: str) -> None:
+    depth = np.random.default_rng(0).uniform(1, 9, (145, 4, 4))
+    depth[:, 0] = 12
+    write_tum(tmp_path / "bonn/rgbd_bonn_person_tracking", random_path(145), depth)
+    (tmp_path / "pred" / name).mkdir(parents=True)
+    np.save(tmp_path / "pred" / name / "depth.npy", depth)
+
+    result = score(tmp_path / "pred", tmp_path / "bonn", "depthcrafter")
+
+    assert result["total"]["depth.pixels"] == 110 * 12
+    assert result["partial"] == ["1 of 5 sequences are scored"]
+
+
+@pytest.mark.parametrize(("name", "protocol", "count"), [("dog", "monst3r", 20), ("alley_1", "vggt", 23)])
+def test_a_part_of_a_benchmark_is_partial_under_any_protocol(
+    tmp_path: Path, name: str, protocol: str, count: int
+) -> None:
+    write_trajectory(tmp_path / name / "traj.txt", range(5), random_path(5))
+    assert score(tmp_path, tmp_path, protocol)["partial"] == [f"1 of {count} sequences are scored"]
+
+
+@pytest.mark.parametrize("names", [["rgbd_bonn_crowd2", "rgbd_bonn_static"], ["take", "take.1"]])
+def test_folders_of_label_files_are_scored_in_full_whatever_their_names(tmp_path: Path, names: list[str]) -> None:
+    for name in names:
+        write_trajectory(tmp_path / name / "traj.txt", range(5), random_path(5))
+    assert sorted(score(tmp_path, tmp_path, "monst3r")["sequences"]) == names
+
+
+def test_a_prediction_beside_a_list_of_images_is_not_taken_for_a_benchmark(tmp_path: Path) -> None:
+    write_tum(tmp_path / "desk", random_path(5))
+    write_trajectory(tmp_path / "pred/desk/traj.txt", range(5), random_path(5))
+    shutil.copy(tmp_path / "desk/rgb.txt", tmp_path / "pred/desk")
+    assert score(tmp_path / "pred", tmp_path / "desk", "vggt")["total"]["cameras.ate"] < 1e-6
+
+
+def test_label_files_may_hold_only_the_labeled_frames_but_no_other_excerpt(tmp_path: Path) -> None:
+    poses = random_path(9)
+    run = write_run(tmp_path / "run", with_cameras(blank_clip(tmp_path / "desk.mp4", range(3, 12)), poses))
+    write_trajectory(tmp_path / "truth/desk/traj.txt", range(9), poses)
+    assert score(run, tmp_path / "truth", "vggt")["total"]["cameras.ate"] < 1e-6
+
+    write_trajectory(tmp_path / "truth/desk/traj.txt", range(8), poses[1:])
+    with pytest.raises(InputError, match="the ground truth has 8 frames"):
+        score(run, tmp_path / "truth", "vggt")
+
+
+@pytest.mark.parametrize(("columns", "expected"), [(slice(8, 40, 2), 1), (slice(0, 64, 2), 0.75)])
+def test_label_files_may_show_the_crop_or_the_resized_source(tmp_path: Path, columns: slice, expected: float) -> None:
+    run = write_run(tmp_path / "run", *write_davis(tmp_path / "DAVIS"))
+    for path in (tmp_path / "DAVIS/Annotations/480p/dog").iterdir():
+        files.image(tmp_path / "truth/dog/masks" / path.name, np.array(Image.open(path))[::2, columns])
+    assert score(run, tmp_path / "truth", "davis")["total"]["masks.J"] == pytest.approx(expected)
+
+
+def test_davis_2017_is_read_with_its_palette_and_so_are_predicted_masks(tmp_path: Path) -> None:
+    root = tmp_path / "DAVIS"
+    write_davis(root)
+    (root / "ImageSets/2016").mkdir(parents=True)
+    (root / "ImageSets/2016/val.txt").write_text("# validation\ndog\n")
+    for path in (root / "Annotations/480p/dog").iterdir():
+        mask = Image.fromarray(np.array(Image.open(path)) // 255)
+        mask.putpalette([0, 0, 0, 128, 0, 0])
+        mask.save(path)
+    shutil.copytree(root / "Annotations/480p/dog", tmp_path / "pred/dog/masks")
+    assert score(tmp_path / "pred", root, "davis")["total"]["masks.J&F"] == 1
+
+
+def test_an_excerpt_whose_images_are_gone_is_not_taken_for_the_start_of_its_sequence(tmp_path: Path) -> None:
+    poses = random_path(12)
+    write_tum(tmp_path / "desk", poses)
+    run = write_run(tmp_path / "run", with_cameras(blank_clip(tmp_path / "desk/rgb_5", range(5)), poses[7:]))
+    assert "which frames" in refusal("evaluate", "labels", run, tmp_path / "desk", "--protocol=vggt")
+
+
+def test_two_labeled_videos_of_one_sequence_are_refused(tmp_path: Path) -> None:
+    first, second = write_davis(tmp_path / "DAVIS")
+    run = write_run(tmp_path / "run", first, second.with_(source="dog.mp4"))
+    with pytest.raises(InputError, match="two videos separately"):
+        score(run, tmp_path / "DAVIS", "davis")
+
+
+def test_timestamps_decide_even_if_there_are_as_many_rows_as_the_protocol_has_frames(tmp_path: Path) -> None:
+    poses = random_path(12)
+    write_tum(tmp_path / "desk", poses)
+    write_trajectory(tmp_path / "pred/desk/traj.txt", START_S + np.arange(2, 8) / 30, poses[2:8])
+    assert score(tmp_path / "pred", tmp_path / "desk", "vggt", "max_frames=6")["total"]["cameras.ate"] < 1e-6
+
+
+def test_times_of_which_most_match_no_frame_are_refused(tmp_path: Path) -> None:
+    write_tum(tmp_path / "desk", random_path(12))
+    write_trajectory(tmp_path / "pred/desk/traj.txt", START_S + np.arange(9) / 6, random_path(9))
+    with pytest.raises(InputError, match="has 9 frames, expected all 12"):
+        score(tmp_path / "pred", tmp_path / "desk", "vggt")
+
+
+def test_a_benchmark_without_its_ground_truth_gets_a_message_that_names_it(tmp_path: Path) -> None:
+    frames = tmp_path / "sintel/training/final/alley_2"
+    frames.mkdir(parents=True)
+    with pytest.raises(InputError, match="camdata_left"):
+        score(write_run(tmp_path / "run", blank_clip(frames, range(5))), tmp_path / "sintel", "monst3r")
