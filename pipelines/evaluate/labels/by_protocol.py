@@ -195,27 +195,31 @@ def _summarize(scores: _Scores) -> dict[str, Any]:
     return {"rules": rules, "sequences": videos, "total": total, "left_out": left_out, "partial": scores.partial}
 
 
-def _choose_frames(name: str, truth: GroundTruth, protocol: Protocol) -> list[int]:
+def choose_frames(name: str, truth: GroundTruth, protocol: Protocol) -> list[int]:
     """Returns the numbers of the frames that the protocol scores. Raises InputError if the sequence is too short."""
-    frames = sorted(truth.world_from_cam) if protocol.posed_frames_only and truth.world_from_cam else truth.frames
-    count = len(frames)
+    if protocol.posed_step and name not in protocol.frames:
+        return sorted(truth.world_from_cam or truth.frames)[:: protocol.posed_step][: protocol.max_frames]
+
+    count = len(truth.frames)
     chosen = protocol.frames.get(name, range(count))[: protocol.max_frames]
     if max(chosen) >= count:
         raise InputError(f"{name}: the ground truth has {count} frames, but the protocol needs frame {max(chosen)}")
-    return [frames[t] for t in chosen]
+    return [truth.frames[t] for t in chosen]
 
 
 def _score_video(
     name: str, prediction: Prediction, truth: GroundTruth, protocol: Protocol, options: FileOptions
 ) -> tuple[dict[str, dict[str, float]], list[str]]:
     """Computes one video's depth, camera and mask metrics. Also returns messages about what they do not cover."""
-    chosen = list(truth.frames) if prediction.is_clip else _choose_frames(name, truth, protocol)
+    chosen = list(truth.frames) if prediction.is_clip else choose_frames(name, truth, protocol)
     if not prediction.views:
         numbers = predictions.match_rows(name, prediction.labels, truth, chosen)
         prediction = replace(prediction, labels=prediction.labels.renumbered(numbers))
     labels = prediction.labels
     scores = {}
     gaps = [*truth.describe_missing(), *prediction.notes]
+    if protocol.posed_step and name not in protocol.frames and len(chosen) < (protocol.max_frames or 0):
+        gaps.append(f"the ground truth has {len(chosen)} of the protocol's {protocol.max_frames} frames")
 
     frames = [frame for frame in chosen if frame in truth.depth]
     if protocol.depth is not None and labels.depth and frames:

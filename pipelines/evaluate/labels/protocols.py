@@ -102,8 +102,8 @@ class Protocol(Config):
     """Only these sequences are scored, if the ground truth has any of them. If empty, all are scored."""
     frames: Mapping[str, tuple[int, ...]] = {}
     """Indices of the frames that count, by sequence; of other sequences all frames count."""
-    posed_frames_only: bool = False
-    """Whether frames without a true pose are removed before `frames` and `max_frames` are applied."""
+    posed_step: Annotated[int, Field(ge=1)] | None = None
+    """If set, only every n-th frame with a true pose counts in the sequences that `frames` does not list."""
     max_frames: Annotated[int, Field(ge=1)] | None = None
     """Only this many frames at the start of a sequence count."""
 
@@ -203,11 +203,7 @@ PROTOCOLS: dict[str, Protocol] = {
 
 _MONST3R_BENCHMARKS = (
     {"sequences": _BONN_MONST3R, "frames": dict.fromkeys(_BONN_MONST3R, _BONN_FRAMES)},
-    {
-        "sequences": _TUM_DYNAMICS,
-        "frames": dict.fromkeys(_TUM_DYNAMICS, tuple(range(0, 270, 3))),
-        "posed_frames_only": True,
-    },
+    {"sequences": _TUM_DYNAMICS, "posed_step": 3, "max_frames": 90},
 )
 _OTHER_BENCHMARKS: dict[str, Sequence[dict[str, Any]]] = {
     **dict.fromkeys(("monst3r", "cut3r", "pi3"), _MONST3R_BENCHMARKS),

@@ -300,6 +300,13 @@ def test_every_third_frame_of_tum_is_counted_among_those_with_a_pose(tmp_path: P
     write_trajectory(tmp_path / "pred" / folder.name / "pred_traj.txt", range(90), poses[posed[:270:3]])
     assert score(tmp_path / "pred", folder, "monst3r")["total"]["cameras.ate"] < 1e-6
 
+    write_trajectory(tmp_path / "pred" / folder.name / "pred_traj.txt", range(4), poses[1:11:3])
+    listed = "frames=" + json.dumps({folder.name: [1, 4, 7, 10]})
+    assert score(tmp_path / "pred", folder, "monst3r", listed)["total"]["cameras.ate"] < 1e-6
+
+    write_trajectory(folder / "groundtruth.txt", START_S + posed[:12] / 30, poses[posed[:12]])
+    assert "4 of the protocol's 90 frames" in score(tmp_path / "pred", folder, "monst3r")["partial"][-1]
+
 
 def test_a_sequence_is_scored_beside_those_of_a_paper_that_were_not_labeled(tmp_path: Path) -> None:
     for name in ("desk", "rgbd_dataset_freiburg3_walking_xyz"):
