@@ -144,7 +144,7 @@ def measure(
     return result | {
         "partial": [*result["partial"], *gaps],
         "recipe": " ".join([asked.recipe, *options]),
-        "depth_network": ", ".join(networks) or getattr(recipe.depth, "model", f"none ({recipe.depth.kind})"),
+        "depth_network": ", ".join(networks) or getattr(recipe.depth, "model", recipe.depth.kind),
         "frames": len(all_images),
         "labeling": labeling,
         "folder": str(folder / "run"),

@@ -54,12 +54,12 @@ def format_result(benchmark: Benchmark, result: Mapping[str, Any]) -> str:
         rows += [[method, *map(_format_figure, figures), source] for method, figures in methods.items()]
 
     lines = [
-        tables.text(["method", *ours, "source (second-hand)"], rows),
+        tables.text(["method", *ours, "source"], rows),
         "",
         textwrap.fill(benchmark.description, 120),
         f"Recipe: {result['recipe']}",
-        f"Depth network: {result['depth_network']}",
-        f"Labeled {result['frames']} frames with worldreel {result['labeling']['version']} into {result['folder']}",
+        f"Depth from: {result['depth_network']}",
+        f"Input: {result['frames']} frames, labeled by worldreel {result['labeling']['version']} in {result['folder']}",
         *(f"Time: {seconds / 60:.1f} min on {setup}" for setup, seconds in result["labeling"]["seconds"].items()),
         *(f"Partial: {reason}" for reason in result["partial"]),
         *(f"Left out ({reason}): {', '.join(names)}" for reason, names in result["left_out"].items()),

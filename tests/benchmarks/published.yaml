@@ -1,7 +1,7 @@
 # The tables that `make bench-public` prints. `Benchmark` in public_report.py explains the keys.
 #
-# All figures are second-hand: each was compared with a third party's copy of the paper's table, and not with the paper
-# itself. The comments name the copies. "The collection" is github.com/minoTrey/DUSt3R-Paper-Collection.
+# All figures from papers are second-hand: each was compared with a third party's copy of the table, and not with the
+# paper itself. The comments name the copies. "The collection" is github.com/minoTrey/DUSt3R-Paper-Collection.
 # Tables may be numbered differently in other versions of a paper.
 
 davis:
@@ -23,11 +23,31 @@ davis:
       SegAnyMotion: [0.906, 0.909]
       RCF: [0.821, 0.807]  # the row RCF-All
       OCLR: [0.808, 0.788]  # the row OCLR-TTA
-    GeoMotion, arXiv 2602.21810, tables 2 and 1:  # from two summaries of the paper
+    GeoMotion, arXiv 2602.21810, tables 2 and 1:  # from a summary of the paper; another confirms J&F
       GeoMotion: [0.845, 0.847]
     Easi3R, arXiv 2503.24391, table 1:  # from the collection; GeoMotion's table 2 agrees
       Easi3R: [0.707, null]  # based on MonST3R
       MonST3R: [0.643, null]
+
+davis-bear:
+  title: DAVIS 2016, motion masks of the training sequence bear (higher is better)
+  description: >-
+    One sequence at 480p, without its first and last frame. The rows are the three best, the median and the worst of the
+    13 unsupervised methods for which DAVIS lists it. The newer methods of the validation set are not among them.
+  recognized_by: JPEGImages/480p/bear, in a copy of DAVIS without ImageSets
+  nesting: 3
+  protocol: davis
+  sequences: {bear: 82}
+  metrics: [J]
+  published:
+    # These are our means of the organizers' own figures for each frame, which are in json_data/raw_eval/2016 of
+    # github.com/davisvideochallenge/davisvideochallenge.github.io.
+    the leaderboard of DAVIS 2016:
+      ARP: [0.920]
+      FSEG: [0.907]
+      NLC: [0.907]
+      UOVOS: [0.881]
+      SAL: [0.657]
 
 7-scenes:
   title: 7-Scenes, ATE in meters (lower is better)

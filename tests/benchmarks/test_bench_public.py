@@ -31,8 +31,7 @@ DESK = "rgbd_dataset_freiburg1_desk"
 def test_every_published_row_fills_its_table_and_means_cover_the_protocols_sequences() -> None:
     for benchmark in BENCHMARKS.values():
         columns = benchmark.sequences if benchmark.by_sequence else benchmark.metrics
-        for source, methods in benchmark.published.items():
-            assert "arXiv" in source
+        for methods in benchmark.published.values():
             assert {len(row) for row in methods.values()} == {len(columns)}
         if not benchmark.by_sequence:
             assert PROTOCOLS[benchmark.protocol].list_expected([min(benchmark.sequences)]) == set(benchmark.sequences)
@@ -124,7 +123,7 @@ def test_a_given_calibration_is_refused(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_an_interrupted_benchmark_resumes_and_keeps_its_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     data = tmp_path / "data"
-    for seed, name in enumerate(("dog", "goat", "bear")):  # the last belongs to the training set
+    for seed, name in enumerate(("dog", "goat", "lucia")):  # the last belongs to the training set
         for t, image in enumerate(disturbances.panning(5, 48, 64, seed=seed)):
             files.image(data / f"DAVIS/JPEGImages/480p/{name}/{t:05}.jpg", image)
             files.image(data / f"DAVIS/Annotations/480p/{name}/{t:05}.png", np.zeros((48, 64), np.uint8))
