@@ -141,10 +141,11 @@ def measure(
 
     result = score(benchmark, folder / "run", {path.parents[benchmark.nesting] for path in all_images}, frames)
     networks = dict.fromkeys(network.name for option, _, network in weights.needed(recipe) if option == "depth")
+    depth_options = dict(recipe.depth)
     return result | {
         "partial": [*result["partial"], *gaps],
         "recipe": " ".join([asked.recipe, *options]),
-        "depth_network": ", ".join(networks) or getattr(recipe.depth, "model", recipe.depth.kind),
+        "depth_network": ", ".join(networks) or depth_options.get("model", depth_options["kind"]),
         "frames": len(all_images),
         "labeling": labeling,
         "folder": str(folder / "run"),
