@@ -157,13 +157,15 @@ def choose_frames(benchmark: Benchmark, sequence: RealSequence) -> list[int]:
     images = sequence.images
     if not images or images[0].parent.match(f"clean/{sequence.name}"):  # both are possible only in Sintel
         raise InputError(f"has no frames in final/{sequence.name}")
-    listed = protocols.PROTOCOLS[benchmark.protocol].frames
-    frames = list(listed.get(sequence.name, range(0, len(images), benchmark.step)))
+    protocol = protocols.for_benchmark(benchmark.protocol, {sequence.name})
+    frames = list(protocol.frames.get(sequence.name, range(0, len(images), benchmark.step)))
     if frames[-1] >= len(images):
         raise InputError(f"has {len(images)} frames, but the protocol needs frame {frames[-1]}")
 
     assert sequence.ground_truth is not None
     truth = sequence.ground_truth()
+    if protocol.posed_step:
+        frames = by_protocol.choose_frames(sequence.name, truth, protocol)
     labels = {"depth": truth.depth, "cameras": truth.world_from_cam, "masks": truth.dynamic}
     if not any(labels[label] for label in benchmark.labels) or not any(images[frame].exists() for frame in frames):
         raise InputError("".join(truth.describe_missing()) or "its ground truth covers none of its frames")

@@ -20,7 +20,7 @@ from tests.support.miniatures.independent import extra_sets, files
 from tests.support.miniatures.independent.world import World
 from tests.support.wrong_labels import write_run
 from worldreel.annotate.ingest.cut import clip_size
-from worldreel.pipelines.evaluate.labels.protocols import PROTOCOLS
+from worldreel.pipelines.evaluate.labels.protocols import for_benchmark
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared.errors import InputError
 
@@ -34,7 +34,8 @@ def test_every_published_row_fills_its_table_and_means_cover_the_protocols_seque
         for methods in benchmark.published.values():
             assert {len(row) for row in methods.values()} == {len(columns)}
         if not benchmark.by_sequence:
-            assert PROTOCOLS[benchmark.protocol].list_expected([min(benchmark.sequences)]) == set(benchmark.sequences)
+            protocol = for_benchmark(benchmark.protocol, set(benchmark.sequences))
+            assert protocol.list_expected([min(benchmark.sequences)]) == set(benchmark.sequences)
 
 
 @pytest.mark.parametrize(
