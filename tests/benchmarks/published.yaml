@@ -53,7 +53,8 @@ davis-bear:
   title: 7-Scenes, ATE in meters (lower is better)
   description: &whole_sequences >-
     Whole sequences with an unknown focal length, after one Sim(3) alignment. We label and score every third frame.
-    The other methods choose their own frames, and some score only their keyframes.
+    The other methods choose their own frames, and some score only their keyframes. With a calibration, MASt3R-SLAM and
+    DROID-SLAM do better than shown here.
   recognized_by: SCENE/seq-01/frame-000000.color.png
   nesting: 0
   protocol: pi3
@@ -105,7 +106,7 @@ tum:
 
 tum-dynamics:
   title: TUM-dynamics, cameras (lower is better)
-  description: Every third of the first 270 frames, after one Sim(3) alignment. Lengths are in meters.
+  description: Every third of the first 270 frames with a pose, after one Sim(3) alignment. Lengths are in meters.
   recognized_by: rgbd_dataset_freiburg3_NAME/rgb.txt
   nesting: 1
   protocol: pi3

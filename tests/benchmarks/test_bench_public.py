@@ -20,6 +20,7 @@ from tests.support.miniatures.independent import extra_sets, files
 from tests.support.miniatures.independent.world import World
 from tests.support.wrong_labels import write_run
 from worldreel.annotate.ingest.cut import clip_size
+from worldreel.pipelines.engine.progress import Progress
 from worldreel.pipelines.evaluate.labels.protocols import for_benchmark
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared.errors import InputError
@@ -165,3 +166,42 @@ def test_an_interrupted_benchmark_resumes_and_keeps_its_time(tmp_path: Path, mon
     assert "dog: has 5 frames, expected 60" in report
     assert "not the recipe's speed" in report
     assert f"Failed: {data}/{DESK}/rgb.txt" in report
+
+
+def test_an_option_may_contain_blanks(tmp_path: Path) -> None:
+    options = ["depth={kind: transformers, model: a/b}", "cut.frames=9"]
+    assert bench_public.parse([str(tmp_path), "--recipe=light", "--set", " ".join(options)]).set == options
+
+
+def test_frames_without_a_pose_do_not_count_on_tums_dynamic_sequences(tmp_path: Path) -> None:
+    benchmark = BENCHMARKS["tum-dynamics"]
+    trajectory = write_tum(tmp_path / min(benchmark.sequences), random_path(9)).with_name("groundtruth.txt")
+    trajectory.write_text(trajectory.read_text().partition("\n")[2])
+    (sequence,) = bench_public.find_sequences(tmp_path)[0].values()
+    assert bench_public.choose_frames(benchmark, sequence) == [1, 4, 7]
+
+
+def test_every_third_frame_is_labeled_at_its_own_rate_and_meets_its_pose(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    poses = random_path(12)
+    write_tum(tmp_path / "data" / DESK, poses)
+
+    def annotate(_: str, frames: Path, run: Path, *options: str) -> int:
+        write_run(run, with_cameras(blank_clip(frames / DESK, range(4)), poses[::3]))
+        Progress(complete=True).write(str(run))
+        return 0
+
+    monkeypatch.setattr(bench_filmed, "worldreel", annotate)
+    assert bench_public.main([f"{tmp_path}/data", "--recipe=embedded", f"--out={tmp_path}/out"]) == 0
+
+    result = json.loads((tmp_path / "out/results.json").read_text())["tum"]
+    assert "cut.folder_fps=10 cut.fps=10 " in result["recipe"]
+    assert result["total"]["cameras.ate"] < 1e-6
+
+
+def test_labeling_is_not_finished_while_a_video_has_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bench_filmed, "worldreel", lambda *_: 0)
+    for num_failed in (1, 0):
+        Progress(complete=True, videos_failed=num_failed).write(str(tmp_path / "run"))
+        assert bench_public.annotate(tmp_path, [], "a CPU")["finished"] == (num_failed == 0)
