@@ -1,7 +1,7 @@
 """Finds real benchmark sequences below a folder by their file layouts, which docs/evaluate.md lists."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
@@ -54,11 +54,14 @@ def find(folder: Path, only: Sequence[str] = ()) -> dict[str, RealSequence]:
     return {name: sequences[name] for name in match_names(list(sequences), only)} if only else sequences
 
 
-def find_all(folder: Path) -> dict[str, RealSequence]:
-    """Returns all videos and benchmark sequences below a folder by name. Raises InputError if two share a name."""
+def find_all(folder: Path, skip: Collection[str] = ()) -> dict[str, RealSequence]:
+    """Returns all videos and benchmark sequences below a folder by name. Raises InputError if two share a name.
+
+    `skip` names subfolders that are not searched.
+    """
     root = folder.resolve()
     sequences = dict[str, RealSequence]()
-    for sequence in _find_below(root, root):
+    for sequence in _find_below(root, root, skip):
         if sequences.setdefault(sequence.name, sequence) is not sequence:
             raise InputError(
                 f"{folder}: holds two sequences called {sequence.name}; pass a folder that contains only one of them"
@@ -74,7 +77,7 @@ def match_names(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
     return [name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns)]
 
 
-def _find_below(folder: Path, root: Path) -> Iterator[RealSequence]:
+def _find_below(folder: Path, root: Path, skip: Collection[str] = ()) -> Iterator[RealSequence]:
     """Searches a folder recursively for sequences, and recognizes each dataset by its file layout.
 
     It finds videos with a `truth.npz`, the datasets in `NAMES`, and plain videos. The last have no ground truth, and
@@ -98,7 +101,7 @@ def _find_below(folder: Path, root: Path) -> Iterator[RealSequence]:
         )
     else:
         for path in sorted(folder.glob("[!.]*")):
-            if path.is_dir():
+            if path.is_dir() and path.name not in skip:
                 yield from _find_below(path, root)
             elif path.suffix.lower() in VIDEO_SUFFIXES:
                 yield RealSequence(name="_".join(path.relative_to(root).with_suffix("").parts), video=path)
@@ -218,6 +221,19 @@ def _read_tum(folder: Path) -> GroundTruth:
         depth=LazyFrames(_read_tum_depth, {number: path for number, path in depth_files.items() if path.exists()}),
         static=camera is not None and not any(word in folder.name for word in TUM_DYNAMIC),
     )
+
+
+def is_tum_download(folder: Path, labels: GroundTruth) -> bool:
+    """Returns whether a folder that can be read as `labels`, file by file, is an unedited sequence of TUM or Bonn."""
+    if labels.dynamic or not (folder / "rgb.txt").exists() or not (folder / "groundtruth.txt").exists():
+        return False
+    try:
+        if not labels.depth:  # motion capture has a higher rate than the camera
+            return len(labels.frames) > len(_read_tum_list(folder / "rgb.txt")[1])
+        depth_list = folder / "depth.txt"
+        return depth_list.exists() and set(_read_tum_list(depth_list)[1]) == set(folder.glob("depth/*.png"))
+    except InputError:
+        return False
 
 
 def _read_tum_list(path: Path) -> tuple[np.ndarray, list[Path]]:

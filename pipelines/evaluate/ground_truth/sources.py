@@ -7,7 +7,7 @@ also as 16-bit `*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `mask
 
 import re
 import zipfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -54,8 +54,11 @@ def find_ground_truth(uri: str) -> Readers:
     return readers
 
 
-def find_benchmark(uri: str) -> Readers:
-    """Finds the sequences of a dataset given as `KIND:FOLDER`, or of the benchmarks below a local folder."""
+def find_benchmark(uri: str, skip: Collection[str] = ()) -> Readers:
+    """Finds the sequences of a dataset given as `KIND:FOLDER`, or of the benchmarks below a local folder.
+
+    `skip` names subfolders that are not searched.
+    """
     if parsed_source := sources.parse_dataset(uri):
         dataset = datasets.DATASETS[parsed_source[0]]
         if not isinstance(dataset, Dataset):
@@ -64,7 +67,7 @@ def find_benchmark(uri: str) -> Readers:
             (entry.uri, partial(layouts.read_scene, dataset, entry.uri)) for entry in sources.entries(uri)
         )
 
-    sequences = layouts.find_all(Path(uri)) if Path(uri).is_dir() else {}
+    sequences = layouts.find_all(Path(uri), skip) if Path(uri).is_dir() else {}
     return {name: [sequence.ground_truth] for name, sequence in sequences.items() if sequence.ground_truth}
 
 
@@ -81,6 +84,29 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
     if not folders:
         raise InputError(f"{uri}: holds neither annotated clips nor a folder of labels for each video")
     return {name: [partial(_read_label_folder, files.join(uri, name), values_per_unit)] for name in folders}
+
+
+def find_prepared(uri: str, values_per_unit: float, *, is_unit_given: bool) -> Readers:
+    """Finds the folders of label files that an `rgb.txt` in or beside them would otherwise hide.
+
+    Users often prepare them from TUM RGB-D or Bonn. A download needs no unit of depth, so a given unit decides the
+    case in which a folder can be read in both ways.
+    """
+    if not any(Path(uri).glob("*/rgb.txt")):
+        return {}
+
+    prepared = Readers()
+    for name, (read,) in find_published(uri, values_per_unit).items():
+        folder = Path(uri, name)
+        if (folder / "truth.npz").exists():
+            continue
+        try:
+            labels = read()
+        except InputError:  # most downloads have different numbers of poses and depth maps
+            continue
+        if is_unit_given or not layouts.is_tum_download(folder, labels):
+            prepared[name] = [read]
+    return prepared
 
 
 def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:

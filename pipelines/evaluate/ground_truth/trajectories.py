@@ -15,7 +15,9 @@ _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s
 
 
 def frame_order(name: str) -> tuple[int, str]:
-    """The key that sorts file names by their last number."""
+    """The key that sorts file names by their last number. A Unix time, as in TUM RGB-D, counts in microseconds."""
+    if timestamp := re.search(r"(\d{10}\.\d+)\D*$", name):
+        return round(float(timestamp[1]) * 1e6), name
     return int((re.findall(r"\d+", name) or [-1])[-1]), name
 
 

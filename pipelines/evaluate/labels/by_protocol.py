@@ -36,6 +36,7 @@ COLUMNS = {
 }
 _PARTS = {"depth": "depth", "cameras": "cameras", "masks": "motion.dynamic"}
 """The part of a stored clip that each rule of a protocol scores."""
+_MILLIMETERS = 1000.0
 _NO_BENCHMARK = (
     " If this is a benchmark, it lacks the files by which it is recognized: camdata_left/ from Sintel's depth archive, "
     "rgb.txt of TUM RGB-D or Bonn, JPEGImages/480p/ of DAVIS, or the unpacked frame-*.color.png of 7-Scenes."
@@ -47,10 +48,11 @@ class FileOptions(Config):
 
     disparity: bool = False
     """Whether the prediction is disparity instead of depth."""
-    predicted_png: float = 1000.0
+    predicted_png: float = _MILLIMETERS
     """For predicted depth in 16-bit PNG files: the stored value of one ground-truth unit."""
-    true_png: float = 1000.0
-    """For ground-truth depth in 16-bit PNG files: the stored value of one unit (KITTI: 256; TUM and Bonn: 5000)."""
+    true_png: float | None = None
+    """For ground-truth depth in 16-bit PNG files: the stored value of one unit (KITTI: 256; TUM and Bonn: 5000).
+    With null, it is 1000. A downloaded benchmark has its own unit."""
 
 
 @dataclass
@@ -97,8 +99,10 @@ def _score_videos(
     parts = [part for kind, part in _PARTS.items() if any(getattr(protocol, kind) for protocol in general)]
 
     if is_published := not sources.is_npz_or_dataset_folder(true):
-        benchmark = sources.find_benchmark(true)
-        readers = benchmark or sources.find_published(true, options.true_png)
+        true_png = options.true_png or _MILLIMETERS
+        prepared = sources.find_prepared(true, true_png, is_unit_given=options.true_png is not None)
+        benchmark = sources.find_benchmark(true, skip=prepared)
+        readers = (benchmark | prepared) if benchmark else sources.find_published(true, true_png)
     else:
         benchmark = {}
         readers = sources.find_ground_truth(true)

@@ -416,3 +416,39 @@ def test_a_benchmark_without_its_ground_truth_gets_a_message_that_names_it(tmp_p
     frames.mkdir(parents=True)
     with pytest.raises(InputError, match="camdata_left"):
         score(write_run(tmp_path / "run", blank_clip(frames, range(5))), tmp_path / "sintel", "monst3r")
+
+
+@pytest.mark.parametrize("listing", ["{0} rgb/{0}.png\n", "rgb/{0}.png\n"])
+def test_a_list_of_images_does_not_turn_label_files_into_a_benchmark(tmp_path: Path, listing: str) -> None:
+    for name in ("desk", "room"):
+        write_trajectory(tmp_path / name / "groundtruth.txt", range(5), random_path(5))
+        np.save(tmp_path / name / "depth.npy", np.ones((5, 8, 8)))
+    expected = score(tmp_path, tmp_path, "pi3")
+    (tmp_path / "desk/rgb.txt").write_text("".join(map(listing.format, range(9))))
+    assert score(tmp_path, tmp_path, "pi3") == expected
+
+
+def test_masks_that_were_added_to_a_sequence_of_tum_are_scored(tmp_path: Path) -> None:
+    write_tum(tmp_path / "desk", random_path(3))
+    for t in range(3):
+        files.image(tmp_path / f"desk/masks/{t}.png", np.eye(16, dtype=np.uint8))
+    assert score(tmp_path, tmp_path, "davis")["total"]["masks.J"] == 1
+
+
+def test_a_given_unit_of_depth_applies_to_label_files_in_the_layout_of_tum(tmp_path: Path) -> None:
+    write_tum(tmp_path / "rgbd_bonn_crowd2", random_path(5))
+    assert score(tmp_path, tmp_path, "pi3", "depth.fit=none", "files.true_png=1000")["total"]["depth.abs_rel"] == 0
+
+
+def test_a_download_without_depth_is_still_matched_by_time(tmp_path: Path) -> None:
+    poses = random_path(15)
+    write_tum(tmp_path / "tum/desk", poses[::3])
+    shutil.rmtree(tmp_path / "tum/desk/depth")
+    write_trajectory(tmp_path / "tum/desk/groundtruth.txt", START_S + np.arange(15) / 90, poses)
+    write_trajectory(tmp_path / "pred/desk/traj.txt", range(5), poses[::3])
+    assert score(tmp_path / "pred", tmp_path / "tum", "vggt")["total"]["cameras.ate"] < 1e-6
+
+
+def test_predicted_files_that_are_named_by_timestamps_are_read_in_order(tmp_path: Path) -> None:
+    write_tum(tmp_path / "desk", random_path(20), np.random.default_rng(0).uniform(1, 9, (20, 4, 4)))
+    assert score(tmp_path, tmp_path, "pi3")["total"]["depth.abs_rel"] < 1e-5
