@@ -2,7 +2,8 @@
 
 A small network weighs the evidence of motion at every pixel. An instance then moves or rests as a whole, by the
 evidence within it. With SAM, what moves and has no instance yet prompts one, and little else counts: flow also fails on
-roads and plain walls. A pixel that is not dynamic is static only where the evidence says so.
+roads and plain walls. Such an instance must move like a solid body, or else it is unknown. A pixel that is not dynamic
+is static only where the evidence says so.
 """
 
 from dataclasses import dataclass, replace
@@ -23,12 +24,9 @@ from ..instances import prompts
 from ..instances.segmenter import Segment
 from ..instances.tracking import Tracker
 from ..labels import Dynamic, Inputs, Labels, has_measured_geometry
-from . import evidence, measured, verify, voting
-from .evidence import DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
+from . import evidence, measured, solid, verify, voting
+from .evidence import CONFIDENT_LOGIT, DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
 from .limbs import add_limbs
-
-CONFIDENT_LOGIT = 4.0
-"""The log odds above which a pixel outside the motion mask counts against `motion_mask_stability`."""
 
 Masks = Bool[np.ndarray, "T H W"]
 
@@ -83,14 +81,15 @@ class FindDynamic:
         if self.segment is None or is_measured:
             dynamic = _segment_motion_without_sam(clip, logits, vote)
             instances = clip.instances
+            non_solid = np.zeros_like(dynamic)
         else:
             tracker = Tracker(clip, adjacent_flow, self.segment, self.every)
-            dynamic, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
+            dynamic, non_solid, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
         if not is_measured:
             dynamic |= _find_attached(clip, inverse_depth)
         dynamic &= ~excluded
 
-        unknown = None if is_measured else _find_unknown_motion(dynamic, instances, logits) & ~excluded
+        unknown = None if is_measured else _find_unknown_motion(dynamic, non_solid, instances, logits) & ~excluded
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
         return Labels(
             dynamic=_build_motion_label(dynamic, unknown, instances, sky, source),
@@ -114,15 +113,16 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
 
 
 def _segment_motion_with_sam(
-    clip: AnnotatedClip, logits: MotionLogits, vote: voting.InstanceMotionVote, tracker: Tracker, flow: Flow
-) -> tuple[Masks, Instances]:
+    clip: AnnotatedClip, raw_logits: MotionLogits, vote: voting.InstanceMotionVote, tracker: Tracker, flow: Flow
+) -> tuple[Masks, Masks, Instances]:
     """Turns per-pixel motion logits into masks of whole moving objects, with the help of SAM.
 
     Where motion is likely, SAM segments objects that the detector missed. Each object is then classified as moving or
-    static in every frame. Returns the motion masks and the updated instance segmentation.
+    static in every frame. Returns the motion masks, the masks of the regions that move but are no solid bodies, and the
+    updated instance segmentation.
     """
     detected = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
-    logits = prompts.suppress_border_regions(logits, warping.resized_mask(detected.ids, logits.shape[1:]) > 0)
+    logits = prompts.suppress_border_regions(raw_logits, warping.resized_mask(detected.ids, raw_logits.shape[1:]) > 0)
     probability = _probability(logits)
     num_detected = detected.count
     instances, parents = prompts.add_moving_instances(detected, tracker, probability)
@@ -138,14 +138,22 @@ def _segment_motion_with_sam(
         by_flow = (logits > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
         moves[:, verify.find_static_instances(clip, flow, tracker.keyframes, prompted, by_flow)] = False
 
+    # What does move may still be smoke, water or the image on a screen.
+    is_moving = _mask_moving_instances(moves, ids)
+    prompted *= is_moving
+    non_solid_ids = solid.find_non_solid_instances(clip, flow, tracker.keyframes, prompted, is_moving, raw_logits)
+    non_solid = _mask_moving_instances(moves & np.isin(every_id, non_solid_ids), instances.ids)
+    moves[:, non_solid_ids] = False
+
     # Drop the new instances that never move, and merge moving parts, such as limbs, into their parents.
     is_kept = moves.any(0) | (every_id <= num_detected)
+    rejected = ~is_kept[instances.ids]
     is_whole = is_kept & ~is_part
     instances = _renumber(instances, (np.cumsum(is_whole) - 1)[parents] * is_kept, is_whole)
 
     dynamic = _mask_moving_instances(moves[:, is_whole], instances.ids)
-    add_limbs(dynamic, instances.ids, clip.rgb, logits)
-    return dynamic, instances
+    add_limbs(dynamic, instances.ids, clip.rgb, logits, rejected)
+    return dynamic, non_solid, instances
 
 
 def _mask_moving_instances(moves: Bool[np.ndarray, "T N"], ids: Int32[np.ndarray, "T H W"]) -> Masks:
@@ -160,13 +168,13 @@ def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Boo
     return replace(instances, ids=new_ids.astype(np.int32)[instances.ids], classes=classes)
 
 
-def _find_unknown_motion(dynamic: Masks, instances: Instances | None, logits: MotionLogits) -> Masks:
+def _find_unknown_motion(dynamic: Masks, non_solid: Masks, instances: Instances | None, logits: MotionLogits) -> Masks:
     """Marks the pixels outside the motion mask that may be moving, so that they are not treated as static.
 
-    `logits` is the output of the motion network, on a coarser grid than the masks.
+    `non_solid` marks regions such as smoke. `logits` is the output of the motion network, on a coarser grid.
     """
     grid_size = logits.shape[1:]
-    may_move = _upsample_and_threshold(logits, threshold=0, size=dynamic.shape[1:])
+    may_move = non_solid | _upsample_and_threshold(logits, threshold=0, size=dynamic.shape[1:])
 
     # If enough pixels of an instance seem to move, all of its pixels are uncertain.
     if instances is not None:

@@ -26,6 +26,8 @@ DYNAMIC_LOGIT = 1.5
 
 The network learned from synthetic clips, and is overconfident on real ones.
 """
+CONFIDENT_LOGIT = 4.0
+"""The log odds above which the network is confident that a pixel moves."""
 DECAY = 0.6
 """The weight of a frame's log odds in the next frame, where flow is consistent."""
 BATCH = 8

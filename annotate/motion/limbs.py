@@ -11,6 +11,8 @@ from .evidence import DYNAMIC_LOGIT, MotionLogits
 
 MAX_LIMB_DISTANCE = 0.05
 """The largest distance of a limb from its mask, as a share of the long side."""
+COLOR_WEIGHT = 1.5
+"""The weight of the colors' log odds. The motion logits count less, because they spill over a moving outline."""
 
 
 def add_limbs(
@@ -18,15 +20,16 @@ def add_limbs(
     ids: Int32[np.ndarray, "T H W"],
     rgb: UInt8[np.ndarray, "T H W 3"],
     logits: MotionLogits,
+    rejected: Bool[np.ndarray, "T H W"],
 ) -> None:
     """Grows the motion masks and instance IDs, in place, over adjoining moving pixels such as a limb that SAM missed.
 
     The motion logits are coarse, so a color term is added: the log odds that a pixel's color belongs to the moving
-    instances rather than to their surroundings.
+    instances rather than to their surroundings. No mask grows into the regions that were `rejected` as moving objects.
     """
     object_colors = _log_histogram(color_bins(rgb[dynamic]))
     for t in np.flatnonzero(dynamic.any((1, 2))):
-        around, source = nearest(dynamic[t], ids[t] == 0, MAX_LIMB_DISTANCE * max(ids.shape[1:]))
+        around, source = nearest(dynamic[t], (ids[t] == 0) & ~rejected[t], MAX_LIMB_DISTANCE * max(ids.shape[1:]))
         by_motion = cv2.resize(logits[t], ids.shape[:0:-1])
         bins = color_bins(rgb[t][around])
         by_color = np.zeros_like(by_motion)
@@ -34,7 +37,7 @@ def add_limbs(
 
         # Keep only the moving pixels that are connected to a mask.
         moves = dynamic[t].copy()
-        moves[around] = (by_motion + cv2.blur(by_color, (3, 3)))[around] > DYNAMIC_LOGIT
+        moves[around] = (by_motion + COLOR_WEIGHT * cv2.blur(by_color, (3, 3)))[around] > DYNAMIC_LOGIT
         dynamic[t] = ndimage.binary_propagation(dynamic[t], mask=moves)
         ids[t][around] = ids[t][source] * dynamic[t][around]
 

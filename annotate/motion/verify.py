@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32, Int32
+from jaxtyping import Bool, Float32, Int32, UInt8
 
 from ...shared.clip import AnnotatedClip, Flow
 from ..cameras.flags import UNRELIABLE
@@ -66,8 +66,7 @@ def find_static_instances(
         if not ids[t].any():
             continue
         neighbors = tracks.neighbors([t], GAPS)
-        gray = cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY)
-        contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
+        contrast = measure_contrast(views.rgb[t])
 
         # A frame shows motion if any kind of evidence is positive in sum over the instance.
         flow_shows_motion = has_cameras & by_flow[t] & _rules_out_static(tracks, neighbors, t, contrast)
@@ -77,6 +76,12 @@ def find_static_instances(
         total_area += areas
         moving_area += areas * (np.max(sums, 0) > 0)
     return [k for k in range(1, count) if moving_area[k] < MIN_SHARE * total_area[k]]
+
+
+def measure_contrast(rgb: UInt8[np.ndarray, "h w 3"]) -> Map:
+    """Returns the range of the gray levels in the 3x3 window around each pixel."""
+    gray = cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY)
+    return cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
 
 
 def _rules_out_static(tracks: FlowTracker, neighbors: NeighborFrames, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
