@@ -99,6 +99,7 @@ class Labels:
     cameras: Cameras | None = None
     camera_flags: tuple[str, ...] | None = None
     dynamic: Dynamic | None = None
+    uncertain_sky: Bool[np.ndarray, "T H W"] | None = None
     depth: Depth | None = None
     points: Points | None = None
     unit: Unit | None = None
@@ -173,6 +174,7 @@ LABELS = {
     "cameras": LabelSpec(("cameras",)),
     "camera_flags": LabelSpec(("cameras",)),
     "dynamic": LabelSpec(("motion",)),
+    "uncertain_sky": LabelSpec((), is_stored=False),
     "depth": LabelSpec(("depth", "points"), ("points", "unit")),
     "raw_scene_flow": LabelSpec((), is_stored=False),
     "scene_flow": LabelSpec(("motion",)),
@@ -198,6 +200,8 @@ class Inputs(AnnotatedClip):
     attached: Attached | None = None
     raw_cameras: RawCameras | None = None
     raw_scene_flow: RawSceneFlow | None = None
+    uncertain_sky: Bool[np.ndarray, "T H W"] | None = None
+    """The regions that may be either sky or a surface."""
 
     @classmethod
     def from_labels(cls, clip: Clip, labels: Labels) -> "Inputs":
@@ -206,6 +210,7 @@ class Inputs(AnnotatedClip):
             attached=labels.attached,
             raw_cameras=labels.raw_cameras,
             raw_scene_flow=labels.raw_scene_flow,
+            uncertain_sky=labels.uncertain_sky,
         )
 
 

@@ -9,13 +9,14 @@ from jaxtyping import Bool, Float32
 
 from ...shared.clip import IMPORTED, AnnotatedClip, Cameras, Depth, RawDepth
 from ...shared.geometry.align import lad_scale_shift
+from ...shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 from ..annotator import FlowModel
 from ..cameras import flags
 from ..cameras.keyframes import with_keyframes
 from ..cameras.triangulate import Triangulation, triangulate
 from ..cameras.views import LONG_SIDE_PX
 from ..flow import warping
-from ..labels import Labels, Unit
+from ..labels import Inputs, Labels, Unit
 from . import meters, scale_origin, sky, uncertainty
 from . import scores as depth_scores
 from .scene_layers import assemble
@@ -31,7 +32,7 @@ _INVISIBLE_PARALLAX_PX = 0.25
 """Parallax of this size is lost in the noise of optical flow."""
 
 
-def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
+def align(clip: Inputs, flow: FlowModel) -> Labels:
     """Makes a clip's depth maps consistent with its camera poses, using points triangulated from optical flow.
 
     Both are brought to one scale, and a depth network's errors are corrected. Depth that already has the cameras' scale
@@ -92,6 +93,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     if clip.overlay is not None:
         depth = _invalidate(depth, clip.overlay)
     depth = _down_weight_unknown(depth, clip)
+    depth = _down_weight_uncertain_sky(depth, clip)
 
     has_imported_meters = IMPORTED in clip.scores and cameras.metric
     if not flags.FLAT.isdisjoint(cameras.flags) and not has_imported_meters:
@@ -161,6 +163,22 @@ def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
     max_confidence = np.float32(1 / (1 + depth_scores.MAX_ERROR / MAX_REL_SIGMA))
     capped = np.minimum(depth.confidence, max_confidence, out=depth.confidence.copy(), where=clip.motion.unknown)
     return replace(depth, confidence=capped)
+
+
+def _down_weight_uncertain_sky(depth: Depth, clip: Inputs) -> Depth:
+    """Gives the regions that may be sky the confidence by which training recognizes them. They keep their depth."""
+    if depth.confidence is None or clip.motion is None:
+        return depth
+
+    # If the motion masks come from a model that marks no sky, nothing has looked for it yet.
+    assert clip.raw_depth is not None
+    is_unsearched = clip.motion.sky is None and not clip.raw_depth.marks_sky
+    masks = sky.find_sky(clip) if is_unsearched else (clip.uncertain_sky,)
+    lowered = depth.confidence
+    for mask in masks:
+        if mask is not None:
+            lowered = np.where(mask & depth.valid & ~clip.motion.dynamic, np.float32(UNCERTAIN_SKY_CONFIDENCE), lowered)
+    return replace(depth, confidence=lowered)
 
 
 def find_reliable_points(
@@ -266,12 +284,7 @@ def _correct_network_depth(
     layered = assemble.assemble_depth(clip, network_z, triangulation)
     valid = layered.z > 0
 
-    # Regions that may be sky keep their depth, but get a low confidence.
-    assert clip.motion is not None
-    may_be_sky = warping.resized_mask(sky.find_uncertain(clip, raw) & ~clip.motion.dynamic, layered.sigma.shape[1:])
-    sigma = np.maximum(layered.sigma, may_be_sky * np.float32(depth_scores.MAX_ERROR))
-
-    fields = {"metric": raw.metric, "source": raw.source, "confidence": confidence(sigma, valid)}
+    fields = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}
     scores = layered.scores | {"depth_gap_frames": (len(valid) - 1) / max(len(network_z) - 1, 1)}
     return Depth(z=layered.z, valid=valid, from_network=True, **fields), layered.log_unit, scores
 

@@ -10,10 +10,13 @@ from ...shared.geometry.nearest import box_of
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
 from .scene_layers.static import COLOR_NOISE
+from .sky_regions import find_plain, label_components, mean_by_region
 from .views import Map, PosedFrames
 
 COLOR_BINS = 16
 """The bins of a color histogram in each channel."""
+PRIOR_WEIGHT = 0.1
+"""The weight of what is assumed about a pixel that no keyframe shows. A keyframe's vote has a weight of up to 1."""
 
 
 def propagate_masks(
@@ -22,16 +25,24 @@ def propagate_masks(
     keyframes: list[int],
     masks: Bool[np.ndarray, "K h w"],
     frames: Iterable[int],
+    *,
+    fills_unseen: bool = False,
 ) -> Bool[np.ndarray, "T H W"]:
     """Propagates sky masks from `keyframes` to `frames`, using the cameras' rotation and the sky's colors.
 
-    The input `masks` have the resolution of `views`. The result has that of `rgb`, and is empty outside `frames`.
+    The input `masks` have the resolution of `views`. The result has that of `rgb`, and is empty outside `frames`. With
+    `fills_unseen`, the sky also extends over its plain areas into directions that no keyframe shows.
     """
     carried = np.zeros(rgb.shape[:3], bool)
     if masks.any():
         odds = _color_odds(views.rgb[keyframes], masks)
         for t in frames:
-            carried[t] = _upsample_by_color(_vote_on_sky(views, t, keyframes, masks), rgb[t], odds)
+            votes, weight = _vote_on_sky(views, t, keyframes, masks)
+            if fills_unseen:
+                areas = label_components(find_plain(views.rgb[t]))
+                share = mean_by_region(areas, votes) / (mean_by_region(areas, weight) + PRIOR_WEIGHT / 10)
+                votes += PRIOR_WEIGHT * share * (areas > 0)
+            carried[t] = _upsample_by_color(votes / (weight + PRIOR_WEIGHT), rgb[t], odds)
     return carried
 
 
@@ -41,19 +52,19 @@ def project_at_infinity(views: PosedFrames, t: int, other: int) -> tuple[warping
     return at, ~np.isnan(log_z)
 
 
-def _vote_on_sky(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[np.ndarray, "K h w"]) -> Map:
-    """Returns, for each pixel of frame t, the share of the keyframes whose masks label it as sky.
+def _vote_on_sky(views: PosedFrames, t: int, keyframes: list[int], masks: Bool[np.ndarray, "K h w"]) -> tuple[Map, Map]:
+    """Returns, for each pixel of frame t, the votes of the keyframes that label it as sky, and the sum of all votes.
 
     A keyframe's vote counts only as far as it shows the same color in that viewing direction.
     """
     votes = np.zeros(views.size, np.float32)
-    total_weight = np.full(views.size, 0.1, np.float32)
+    total_weight = np.zeros(views.size, np.float32)
     for key, mask in zip(keyframes, masks):
         at, is_inside = project_at_infinity(views, t, key)
         weight = is_inside * cauchy_weight(views.compare_colors(t, key, at) ** 2, COLOR_NOISE)
         votes += weight * warping.nearest_values(mask.view(np.uint8), at)
         total_weight += weight
-    return votes / total_weight
+    return votes, total_weight
 
 
 def _upsample_by_color(

@@ -8,6 +8,7 @@ ALIGNMENT = Stage(
     load=lazy_loader("worldreel.annotate.depth.align:align"),
     provides=("depth",),
     requires=("flow", "raw_depth", "cameras", "camera_flags", "dynamic"),
+    uses=("uncertain_sky",),
     scores=(
         "depth_focal_px",
         "depth_gap_frames",
@@ -19,5 +20,5 @@ ALIGNMENT = Stage(
         "network_agreement",
     ),
     is_fallback=True,
-    version=13,
+    version=14,
 )

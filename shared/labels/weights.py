@@ -21,6 +21,11 @@ UNIT_SIGMA = 0.1
 """A relative standard deviation σ has the confidence 1 / (1 + σ / UNIT_SIGMA), as shards store it for depth."""
 FULL_CONFIDENCE = 0.5
 """The confidence from which a target has its full weight: that of a standard deviation of 10 %."""
+UNCERTAIN_SKY_CONFIDENCE = 1 / 32
+"""The depth confidence that marks a region which may be sky.
+
+Shards store it exactly, and the confidences that come from a standard deviation are multiples of 1/16.
+"""
 GUESSED_FOCAL_SIGMA = 0.3
 """The relative standard deviation of a default focal length, for cameras that state none."""
 UNCONFIRMED_FLOW = 0.5
@@ -168,8 +173,11 @@ class LabelWeights:
         return weight if self.clip.points is None else weight * self.clip.points.valid[::stride]
 
     def sky(self, stride: int = 1) -> Weight:
-        """Returns the loss weight of the sky mask. Other pixels without depth get 0, as they may be unmarked sky."""
-        return (self.is_sky[::stride] | self.has_depth[::stride]).astype(np.float32)
+        """Returns the loss weight of the sky mask. It is 0 on what may be sky, and on other pixels without depth."""
+        is_surface = self.has_depth[::stride]
+        if self.clip.depth is not None and self.clip.depth.confidence is not None:
+            is_surface = is_surface & (self.clip.depth.confidence[::stride] != UNCERTAIN_SKY_CONFIDENCE)
+        return (self.is_sky[::stride] | is_surface).astype(np.float32)
 
     def dynamic(self, stride: int = 1) -> Weight:
         """Returns the loss weight of the motion mask, which is 1 where a pixel is known to be static or dynamic."""

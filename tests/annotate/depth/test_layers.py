@@ -10,11 +10,15 @@ from tests.support import scene
 from tests.support.labeling import bare, label
 from worldreel.annotate.cameras.rough_depth import to_log
 from worldreel.annotate.cameras.triangulate import Triangulation
+from worldreel.annotate.datasets.importing import estimates
 from worldreel.annotate.depth import sky
 from worldreel.annotate.depth.scene_layers import bodies, correction, distance
 from worldreel.annotate.depth.scene_layers.trust import MAX_FLICKER
 from worldreel.annotate.depth.views import PosedFrames
 from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
+from worldreel.shared.config.store import Store
+from worldreel.shared.labels.weights import LabelWeights
+from worldreel.shared.shards import members
 
 pytestmark = pytest.mark.slow
 
@@ -216,15 +220,13 @@ def make_clip_with_plain_top(
         ((110, 160, 220), 5, False),
         ((240, 240, 245), 20, True),
         ((240, 240, 245), 5, False),
-        ((200, 170, 120), 20, False),
+        ((200, 170, 120), 20, True),
     ],
-    ids=["blue", "blue wall", "overcast", "ceiling", "facade"],
+    ids=["blue", "blue wall", "overcast", "ceiling", "dusk"],
 )
-def test_plain_top_region_is_sky_only_if_it_is_far_and_blue_or_white(
-    color: tuple[int, int, int], z: float, is_sky: bool
-) -> None:
+def test_plain_top_region_is_sky_only_if_it_is_far(color: tuple[int, int, int], z: float, is_sky: bool) -> None:
     clip, top = make_clip_with_plain_top(color, z)
-    assert np.mean(sky.find_sky(clip) == (top & is_sky)) > 0.99
+    assert np.mean(sky.find_sky(clip).mask == (top & is_sky)) > 0.99
 
 
 def test_sky_marked_by_the_depth_network_is_never_dynamic_and_has_no_depth() -> None:
@@ -238,7 +240,8 @@ def test_sky_marked_by_the_depth_network_is_never_dynamic_and_has_no_depth() -> 
 def test_sky_mask_excludes_object_instances() -> None:
     clip, top = make_clip_with_plain_top((110, 160, 220), 20)
     shirt = top & (np.arange(WIDTH) < 20)
-    assert not sky.find_sky(clip.with_(instances=Instances(ids=shirt.astype(np.int32), source="drawn")))[shirt].any()
+    instances = Instances(ids=shirt.astype(np.int32), source="drawn")
+    assert not sky.find_sky(clip.with_(instances=instances)).mask[shirt].any()
 
 
 @pytest.mark.parametrize(
@@ -254,3 +257,21 @@ def test_near_wall_keeps_its_depth_and_gets_low_confidence_only_if_it_is_sky_blu
     assert np.median(depth.z[top]) == pytest.approx(5, rel=0.02)
     assert (0 < np.median(depth.confidence[top]) < 0.25) == has_low_confidence
     assert np.median(depth.confidence[~top]) > 0.25
+
+
+@pytest.mark.parametrize("source", ["network", "imported depth", "motion masks without sky"])
+def test_a_stored_uncertain_region_is_trained_neither_as_depth_nor_as_not_sky(source: str) -> None:
+    clip, top = make_clip_with_plain_top((110, 160, 220), 5)
+    if source == "imported depth":
+        z = clip.raw_depth.z[:1].repeat(len(top), 0)
+        clip = estimates.attach(bare(clip), clip.cameras, file_id="file", z=z, scale_source="network")
+    elif source == "motion masks without sky":
+        clip = clip.with_(motion=Motion.of_masks(np.zeros(clip.shape, bool), "tool"))
+
+    stored = members.decode(clip.id, members.encode(label(clip, until="alignment"), Store()))
+    weights = LabelWeights(stored)
+
+    assert stored.depth.valid[top].all()
+    assert (weights.depth()[top] < 0.2).mean() > 0.97
+    assert weights.sky()[top].mean() < 0.03
+    assert weights.sky()[~top].mean() > 0.97

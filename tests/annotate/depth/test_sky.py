@@ -1,12 +1,15 @@
-"""Tests sky segmentation: the sky is far and has no parallax, so having its colors is not enough."""
+"""Tests sky segmentation: the sky may have any color, and having its usual colors is not enough."""
+
+from dataclasses import replace
 
 import numpy as np
 import pytest
 
 from tests.support import scene
 from worldreel.annotate.datasets.synthetic.raycast import poses
-from worldreel.annotate.depth.sky import find_sky
-from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, RawDepth
+from worldreel.annotate.depth.sky import Sky, find_sky
+from worldreel.annotate.instances.segmenter import Masks, Segment
+from worldreel.shared.clip import AnnotatedClip, Cameras, Flow, Instances, RawDepth
 
 HEIGHT = 120
 WIDTH = 180
@@ -18,16 +21,20 @@ GRASS = (70, 130, 50)
 ROWS, COLUMNS = np.mgrid[:HEIGHT, :WIDTH]
 ABOVE = ROWS < HORIZON
 GROUND_M = 1.6 * 160 / (ROWS - HORIZON + 1).clip(1)
+DOME_M = 12 * np.exp(np.minimum(ROWS, HORIZON) / 80)
+"""The depth that ZoeDepth gives a sky: that of a ceiling, which ends at 20 m."""
+STREET_M = np.where(ABOVE, DOME_M, GROUND_M.clip(10, 20))
+CLOUDS = 30 * (np.sin(COLUMNS / 4) * np.sin(ROWS / 5))[..., None]
 
 
 def painted(color: tuple[int, int, int], noise: float = 0.0) -> np.ndarray:
     return np.add(color, np.random.default_rng(0).uniform(-noise, noise, (HEIGHT, WIDTH, 1)))
 
 
-def segment_sky(
+def make_clip(
     rgb: np.ndarray, z: np.ndarray, *, step_px: int = 0, pans: bool = False, **depth_fields: bool
-) -> np.ndarray:
-    """Builds a clip from frames and a network's depth `z`, and returns the sky masks that are found in it.
+) -> AnnotatedClip:
+    """Builds a clip from frames and a network's depth `z`.
 
     The depth is that of the first, the middle and the last frame. All flow is `step_px` to the left, because the camera
     `pans` with a long lens, or else because it moves sideways.
@@ -50,7 +57,12 @@ def segment_sky(
         "cameras": Cameras(world_from_cam=path, intrinsics=intrinsics, metric=False, source="truth"),
     }
     frames = scene.record(rgb.clip(0, 255))
-    return find_sky(AnnotatedClip(id="land", rgb=frames, fps=8.0, source="land", frames=np.arange(count), **labels))
+    return AnnotatedClip(id="land", rgb=frames, fps=8.0, source="land", frames=np.arange(count), **labels)
+
+
+def segment_sky(rgb: np.ndarray, z: np.ndarray, **options) -> np.ndarray:
+    """Returns the sky masks that are found without SAM. The arguments are those of `make_clip`."""
+    return find_sky(make_clip(rgb, z, **options)).mask
 
 
 def segment_sky_in_image(rgb: np.ndarray, z: np.ndarray, *, inverse: bool = False) -> np.ndarray:
@@ -80,7 +92,7 @@ def test_sky_detection_ignores_a_single_frame_with_an_outlying_depth_scale(
     scales: tuple[float, ...], is_sky: bool
 ) -> None:
     rgb = np.where(ABOVE[..., None], painted(WHITE), painted(GRASS, 15))
-    sky = segment_sky(np.stack([rgb] * 5), np.multiply.outer(scales, np.where(ABOVE, 15.0, 20.0)))
+    sky = segment_sky(np.stack([rgb] * 5), np.multiply.outer(scales, np.where(ABOVE, DOME_M, 20.0)))
     assert sky[:, ABOVE].mean(1) == pytest.approx(float(is_sky), abs=0.04)
 
 
@@ -144,3 +156,76 @@ def test_a_slope_of_snow_beside_the_sky_is_not_sky() -> None:
 def test_haze_that_is_darker_than_the_scene_is_not_sky() -> None:
     rgb = np.where(ABOVE[..., None], painted((140, 145, 150)), painted((230, 200, 180), 15))
     assert not segment_sky_in_image(rgb, np.where(ABOVE, SKY_M, GROUND_M)).any()
+
+
+def outlining(region: np.ndarray) -> Segment:
+    """Stands in for SAM, and answers every prompt with `region`."""
+    masks = Masks(logits=np.float32(np.where(region, 6, -6))[None, None], quality=np.float32([[0.95]]))
+    return lambda rgb: lambda k, prompts: masks
+
+
+def make_street(top: np.ndarray, z: np.ndarray = STREET_M, region: np.ndarray = ABOVE) -> AnnotatedClip:
+    """Returns a clip of a fixed camera, with the image `top` in `region` and detailed scenery elsewhere."""
+    return make_clip(np.stack([np.where(region[..., None], top, painted((90, 90, 80), 30))] * 3), z)
+
+
+def verdict_of(sky: Sky, region: np.ndarray = ABOVE) -> str:
+    """Names what nearly all of a region was found to be, and checks that nothing else was marked."""
+    uncertain = np.zeros_like(sky.mask) if sky.uncertain is None else sky.uncertain
+    assert (sky.mask | uncertain)[:, ~region].mean() < 0.02
+    masks = {"sky": sky.mask, "uncertain": uncertain, "surface": ~(sky.mask | uncertain)}
+    return next((name for name, mask in masks.items() if mask[:, region].mean() > 0.95), "mixed")
+
+
+@pytest.mark.parametrize(
+    ("top", "z", "expected"),
+    [
+        pytest.param(painted((190, 190, 200)) + CLOUDS, STREET_M, "sky", id="clouds"),
+        pytest.param(painted((240, 170, 120)), STREET_M, "sky", id="dusk"),
+        pytest.param(painted((20, 30, 60)), STREET_M, "sky", id="night"),
+        pytest.param(painted(WHITE), STREET_M * ~ABOVE, "sky", id="no depth in the sky"),
+        pytest.param(painted(BLUE), STREET_M / 4, "sky", id="landscape at the depth of a room"),
+        pytest.param(painted((3, 3, 3)), STREET_M, "uncertain", id="night or unlit hall"),
+        pytest.param(painted(WHITE), STREET_M / 4, "uncertain", id="overcast or bright ceiling"),
+        pytest.param(painted(WHITE), np.where(ABOVE, 18, STREET_M) / 4, "surface", id="wall"),
+        pytest.param(painted(WHITE), 30 * np.exp(-ROWS / 120), "surface", id="snow"),
+        pytest.param(painted(WHITE), np.where(ABOVE, 40 * np.exp(-ROWS / 40), 22), "surface", id="road"),
+        pytest.param(painted(WHITE), STREET_M * 0, "surface", id="no depth at all"),
+    ],
+)
+def test_an_outlined_region_is_judged_by_its_depth_and_the_scene(top: np.ndarray, z: np.ndarray, expected: str) -> None:
+    assert verdict_of(find_sky(make_street(top, z), outlining(ABOVE))) == expected
+
+
+def test_a_white_facade_is_not_sky() -> None:
+    facade = ABOVE & (COLUMNS < 60)
+    clip = make_street(painted(WHITE), np.where(facade, 17, STREET_M), facade)
+    assert verdict_of(find_sky(clip, outlining(facade)), facade) == "surface"
+
+
+def test_the_sky_stays_sky_when_a_pan_leaves_only_a_near_corner_of_it() -> None:
+    true_sky = np.stack([ABOVE & (120 - 10 * t > COLUMNS) for t in range(9)])
+    rgb = np.where(true_sky[..., None], painted(WHITE), painted(GRASS, 30))
+    z = np.stack([STREET_M, *np.where(true_sky[4::4], 9, STREET_M)])
+
+    sky = segment_sky(rgb, z, step_px=10, pans=True)
+
+    assert (sky != true_sky).mean((1, 2)).max() < 0.01
+
+
+def test_an_empty_sky_mask_of_another_tool_makes_the_sky_uncertain() -> None:
+    clip = make_street(painted(BLUE))
+    instances = Instances(ids=np.zeros(clip.shape, np.int32), sky=np.zeros(clip.shape, bool), source="tool")
+    assert verdict_of(find_sky(clip.with_(instances=instances))) == "uncertain"
+
+
+def test_a_region_with_measured_depth_is_not_sky() -> None:
+    clip = make_street(painted(BLUE))
+    measured = replace(clip.raw_depth, in_unit_of_cameras=True).with_scale_source("measured")
+    assert verdict_of(find_sky(clip.with_(raw_depth=measured))) == "surface"
+
+
+def test_sam_is_not_asked_if_the_depth_network_marks_the_sky() -> None:
+    clip = make_street(painted(BLUE), STREET_M * ~ABOVE)
+    clip = clip.with_(raw_depth=replace(clip.raw_depth, marks_sky=True))
+    assert verdict_of(find_sky(clip, lambda rgb: pytest.fail("SAM was asked"))) == "sky"
