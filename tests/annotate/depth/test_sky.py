@@ -24,7 +24,7 @@ GROUND_M = 1.6 * 160 / (ROWS - HORIZON + 1).clip(1)
 DOME_M = 12 * np.exp(np.minimum(ROWS, HORIZON) / 80)
 """The depth that ZoeDepth gives a sky: that of a ceiling, which ends at 20 m."""
 STREET_M = np.where(ABOVE, DOME_M, GROUND_M.clip(10, 20))
-CLOUDS = 30 * (np.sin(COLUMNS / 4) * np.sin(ROWS / 5))[..., None]
+CLOUDS = np.where(25 + 5 * np.sin(COLUMNS / 9) < ROWS, -50, 0)[..., None]
 
 
 def painted(color: tuple[int, int, int], noise: float = 0.0) -> np.ndarray:
@@ -203,8 +203,8 @@ def test_a_white_facade_is_not_sky() -> None:
     assert verdict_of(find_sky(clip, outlining(facade)), facade) == "surface"
 
 
-def test_the_sky_stays_sky_when_a_pan_leaves_only_a_near_corner_of_it() -> None:
-    true_sky = np.stack([ABOVE & (120 - 10 * t > COLUMNS) for t in range(9)])
+def test_the_sky_stays_sky_in_a_pan_although_the_network_later_gives_it_the_depth_of_a_wall() -> None:
+    true_sky = np.stack([ABOVE] * 9)
     rgb = np.where(true_sky[..., None], painted(WHITE), painted(GRASS, 30))
     z = np.stack([STREET_M, *np.where(true_sky[4::4], 9, STREET_M)])
 
