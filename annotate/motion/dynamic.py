@@ -51,11 +51,12 @@ class FindDynamic:
         With ground-truth depth and cameras, a rigidity test replaces the network, and SAM is not used. The sky and
         overlays are never dynamic.
         """
-        sky = find_sky(clip)
+        sky, uncertain_sky = find_sky(clip, self.segment, self.every)
         if len(clip.rgb) < 2:
             empty_masks = np.zeros(clip.shape, bool)
             return Labels(
-                dynamic=_build_motion_label(empty_masks, None, clip.instances, sky, f"motion_unet({flow.source})")
+                dynamic=_build_motion_label(empty_masks, None, clip.instances, sky, f"motion_unet({flow.source})"),
+                uncertain_sky=uncertain_sky,
             )
 
         assert clip.cameras is not None
@@ -93,6 +94,7 @@ class FindDynamic:
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
         return Labels(
             dynamic=_build_motion_label(dynamic, unknown, instances, sky, source),
+            uncertain_sky=uncertain_sky,
             scores=_score_mask_stability(dynamic, logits),
         )
 
