@@ -21,17 +21,16 @@ DEFORMABLE = frozenset(
 )
 """The classes whose motion is not rigid."""
 
-_VEHICLES = {
+CARS = frozenset({"car", "van", "bus", "truck"})
+"""The road vehicles with a closed body."""
+
+_VEHICLES = CARS | {
     "bicycle",
-    "car",
-    "van",
     "motorcycle",
     "motorbike",
     "airplane",
     "aeroplane",
-    "bus",
     "train",
-    "truck",
     "boat",
     "vehicle",
 }

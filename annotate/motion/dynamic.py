@@ -21,6 +21,7 @@ from ..depth.sky import find_sky
 from ..flow import warping
 from ..flow.stage import refined_flow
 from ..instances import prompts
+from ..instances.classes import CARS
 from ..instances.segmenter import Segment
 from ..instances.tracking import Tracker
 from ..labels import Dynamic, Inputs, Labels, has_measured_geometry
@@ -142,8 +143,8 @@ def _segment_motion_with_sam(
 
     # What does move may still be smoke, water or the image on a screen.
     is_moving = _mask_moving_instances(moves, ids)
-    prompted *= is_moving
-    non_solid_ids = solid.find_non_solid_instances(clip, flow, tracker.keyframes, prompted, is_moving, raw_logits)
+    unnamed = ids * (ids > num_detected)
+    non_solid_ids = solid.find_non_solid_instances(clip, flow, tracker.keyframes, unnamed, is_moving, raw_logits)
     non_solid = _mask_moving_instances(moves & np.isin(every_id, non_solid_ids), instances.ids)
     moves[:, non_solid_ids] = False
 
@@ -154,8 +155,12 @@ def _segment_motion_with_sam(
     instances = _renumber(instances, (np.cumsum(is_whole) - 1)[parents] * is_kept, is_whole)
 
     dynamic = _mask_moving_instances(moves[:, is_whole], instances.ids)
-    add_limbs(dynamic, instances.ids, clip.rgb, logits, rejected)
-    return dynamic, non_solid, instances
+
+    # A car has no limbs. What moves beside it is its shadow, which has the color of its tires.
+    may_have_limbs = np.array([name not in CARS for name in ("", *instances.classes)])
+    with_limbs = dynamic & may_have_limbs[instances.ids]
+    add_limbs(with_limbs, instances.ids, clip.rgb, logits, rejected)
+    return dynamic | with_limbs, non_solid, instances
 
 
 def _mask_moving_instances(moves: Bool[np.ndarray, "T N"], ids: Int32[np.ndarray, "T H W"]) -> Masks:

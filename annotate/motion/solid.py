@@ -49,6 +49,8 @@ class _Sighting(NamedTuple):
     logit: float
     logit_around: float
     contrast: float
+    border_px: int
+    """The distance to the border of the image."""
 
 
 def find_non_solid_instances(
@@ -61,10 +63,10 @@ def find_non_solid_instances(
 ) -> list[int]:
     """Returns the IDs in `ids` whose regions do not move like solid bodies, such as smoke or a screen.
 
-    Only `frames` are tested. `is_moving` marks all moving instances, including those that are not to be tested. A
-    region within other moving instances has no outline against the background, and passes.
+    A region is tested in those of `frames` in which it moves. `is_moving` marks all moving instances, including those
+    that are not in `ids`. A region within other moving instances has no outline of its own, and passes.
     """
-    if not ids.any():
+    if not ids[is_moving].any():
         return []
 
     assert clip.cameras is not None
@@ -74,14 +76,15 @@ def find_non_solid_instances(
 
     sightings = defaultdict[int, list[_Sighting]](list)
     for t in frames:
-        if not ids[t].any():
+        moving_ids = ids[t] * is_moving[t]
+        if not moving_ids.any():
             continue
         neighbors = tracks.neighbors([t], GAPS)
         inverse_depth = neighbors.triangulate()[0].clamp(min=0)
         contrast = measure_contrast(rgb[t])
         background = ~_dilate(is_moving[t], SMEAR_PX)
 
-        for k in np.unique(ids[t][ids[t] > 0]).tolist():
+        for k in np.unique(moving_ids[moving_ids > 0]).tolist():
             mask = ids[t] == k
             outline = mask & _dilate(~mask, 1) & ~_dilate(is_moving[t] & ~mask, WINDOW // 2)
             surroundings = background & _dilate(mask, 2 * SMEAR_PX)
@@ -99,18 +102,21 @@ def find_non_solid_instances(
                 logit=float(logits[t][mask].mean()),
                 logit_around=float(logits[t][surroundings].mean()),
                 contrast=float(np.median(contrast[mask])),
+                border_px=_distance_to_border(mask),
             )
             sightings[k].append(sighting)
-    return [k for k, seen in sightings.items() if not _is_solid(seen, len(frames))]
+    return [k for k, seen in sightings.items() if not _is_solid(seen, (ids[frames] == k).any((1, 2)).mean())]
 
 
-def _is_solid(sightings: list[_Sighting], num_frames: int) -> bool:
-    """Decides whether a region moves like a solid body, from its sightings in some of `num_frames` tested frames."""
+def _is_solid(sightings: list[_Sighting], visible_share: float) -> bool:
+    """Decides whether a region moves like a solid body, from its sightings and the share of frames that show it."""
     areas = [sighting.area for sighting in sightings]
     mean = _Sighting._make(np.average(values, 0, areas) for values in zip(*sightings))
 
-    # The flow of a plain region is filled in from its outline, so the two always agree. A body at least lasts.
-    if mean.contrast < MIN_CONTRAST and 2 * len(sightings) < num_frames:
+    # The flow of a plain region is filled in from its outline, so the two always agree. But unlike a puff of smoke,
+    # a body lasts, unless it enters or leaves the image.
+    crosses_border = any(sighting.border_px < sighting.shift_px for sighting in sightings)
+    if mean.contrast < MIN_CONTRAST and visible_share < 0.5 and not crosses_border:
         return False
 
     # Flow loses a very fast body, so it is enough that the outline has left its place.
@@ -164,6 +170,11 @@ def _compare_edges(
         found = read(edges[other], *np.ascontiguousarray(uv[index][:, None], np.float32))[0]
         errors[index] = np.abs(found - expected).sum() / (np.abs(found).sum() + np.abs(expected).sum() + 1e-6)
     return errors.mean(0)
+
+
+def _distance_to_border(mask: Mask) -> int:
+    pixels = np.argwhere(mask)
+    return int(np.minimum(pixels, np.subtract(mask.shape, 1) - pixels).min())
 
 
 def _homogeneous(mask: Mask) -> Float[np.ndarray, "3 N"]:

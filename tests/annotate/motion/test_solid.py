@@ -99,6 +99,59 @@ def test_region_needs_texture_or_must_last(is_plain: bool, frames: int, is_dynam
     assert (motion.dynamic if is_dynamic else motion.unknown)[0][region[0]].all()
 
 
+def is_solid(clip: AnnotatedClip, region: np.ndarray, is_moving: np.ndarray) -> bool:
+    logits = np.where(is_moving, 3.5, -3).astype(np.float32)
+    return not find_non_solid_instances(clip, clip.flow, [0, 4, 8], region.astype(np.int32), is_moving, logits)
+
+
+def test_plain_body_that_soon_leaves_the_image_is_solid() -> None:
+    body = box(U - 6 * TIME - 42, 8)
+    assert is_solid(film(body, 6, texture=np.full_like(TEXTURE, 240)), body, body)
+
+
+def test_plain_body_that_soon_comes_to_rest_is_solid() -> None:
+    body = box(U - 3 * TIME.clip(max=3))
+    assert is_solid(film(body, np.float32(3) * (TIME < 3), texture=np.full_like(TEXTURE, 240)), body, body & (TIME < 4))
+
+
+def test_region_within_another_moving_instance_is_solid() -> None:
+    assert is_solid(film(box(U), 2), box(U), box(U, 30))
+
+
+def test_outline_in_place_does_not_refute_a_motion_within_a_pixel() -> None:
+    assert is_solid(film(box(U), 0.1), box(U), box(U))
+
+
+def test_screen_is_not_solid_although_parallax_moves_its_outline() -> None:
+    """The camera moves sideways along a wall, which shifts the whole image by 3 pixels in each frame."""
+    still = film(box(U), 0.5)
+    poses = np.tile(np.eye(4), (9, 1, 1))
+    poses[:, 0, 3] = -0.1 * np.arange(9)
+    step = np.array((3, 0), np.float32)
+
+    def shift(frames: np.ndarray, first: int = 0) -> np.ndarray:
+        return np.stack([np.roll(frame, 3 * t, 1) for t, frame in enumerate(frames, first)])
+
+    flow = replace(still.flow, forward=shift(still.flow.forward) + step, backward=shift(still.flow.backward, 1) - step)
+    clip = still.with_(rgb=shift(still.rgb), flow=flow, cameras=replace(still.cameras, world_from_cam=poses))
+
+    assert not is_solid(clip, shift(box(U)), shift(box(U)))
+
+
+@pytest.mark.parametrize(("name", "grows"), [("car", False), ("person", True)])
+def test_what_moves_below_a_car_is_its_shadow_and_not_a_limb(name: str, grows: bool) -> None:
+    moving = box(U - TIME)
+    body = moving & (V < 47)
+    truth = film(moving, 1)
+    truth = truth.with_(motion=replace(truth.motion, instances=body.astype(np.int32)))
+    detected = Instances(ids=body.astype(np.int32), classes=(name,), source="detector")
+
+    motion = segment_motion(truth, np.where(moving, 5, -6), detected)
+
+    assert motion.dynamic[body].all()
+    assert (motion.dynamic if grows else motion.unknown)[moving & ~body].all()
+
+
 @pytest.mark.parametrize("speed", [0, 2], ids=["poster", "screen"])
 def test_rejected_region_does_not_grow_back_as_a_limb_of_a_passing_person(speed: float) -> None:
     person = box(U - TIME, 6)
