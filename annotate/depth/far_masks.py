@@ -9,8 +9,8 @@ from jaxtyping import Bool, Float32, UInt8
 from ...shared.geometry.nearest import box_of
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
+from .areas import find_plain, label_components, mean_by_region
 from .scene_layers.static import COLOR_NOISE
-from .sky_regions import find_plain, label_components, mean_by_region
 from .views import Map, PosedFrames
 
 COLOR_BINS = 16

@@ -1,7 +1,8 @@
 """Finds the sky of a clip: it has no parallax, and it follows the cameras' rotation.
 
-MoGe-2 marks the sky itself. For other depth, `sky_regions` outlines and judges the regions at the top of a few frames.
-This module adds the evidence of parallax and of the other frames, and propagates the result to the whole clip.
+MoGe-2 marks the sky itself. For other depth, `sky_regions` outlines the regions at the top of a few frames, and
+`sky_verdict` judges them. This module adds the evidence of parallax and of the other frames, and propagates the result
+to the whole clip.
 """
 
 from dataclasses import dataclass
@@ -18,8 +19,10 @@ from ..flow import warping
 from ..flow.fields import read
 from ..instances.segmenter import Segment
 from . import far_masks, sky_regions
+from .areas import Mask, find_plain
 from .scene_layers.static import COLOR_NOISE, choose_reference_frames
-from .sky_regions import Frame, Mask, Verdict
+from .sky_regions import Frame
+from .sky_verdict import Verdict, judge_region
 from .views import PosedFrames
 
 STRIDE = 12
@@ -122,7 +125,7 @@ def _segment_sky(
     regions: dict[int, list[_Region]] = {t: [] for t in frames}
     for t, frame in frames.items():
         for mask in sky_regions.outline_regions(frame, predict and partial(predict, sam_frames.index(t))):
-            verdict = sky_regions.judge_region(frame, mask)
+            verdict = judge_region(frame, mask)
             if verdict > Verdict.SURFACE and shows_parallax and _has_parallax(mask & frame.is_plain, views, flow, t):
                 verdict = Verdict.UNCERTAIN if verdict == Verdict.SKY else Verdict.SURFACE  # clouds may drift
             if verdict > Verdict.SURFACE:
@@ -190,7 +193,7 @@ def _has_parallax(region: Mask, views: PosedFrames, flow: Flow, t: int) -> bool:
     for other in {max(t - KEY_STRIDE, 0), min(t + KEY_STRIDE, len(views.rgb) - 1)} - {t}:
         by_flow = warping.trace(flow, other, t).coordinates
         by_rotation, is_inside = far_masks.project_at_infinity(views, t, other)
-        is_plain = sky_regions.find_plain(views.rgb[other]).view(np.uint8)
+        is_plain = find_plain(views.rgb[other]).view(np.uint8)
         stays_plain = warping.nearest_values(is_plain, by_flow) & warping.nearest_values(is_plain, by_rotation)
         gray, other_gray = (views.rgb[frame].mean(-1, dtype=np.float32) for frame in (t, other))
         changes = np.stack([gray - read(other_gray, *at) for at in (by_rotation, by_flow)])
