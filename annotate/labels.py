@@ -201,7 +201,7 @@ class Inputs(AnnotatedClip):
     raw_cameras: RawCameras | None = None
     raw_scene_flow: RawSceneFlow | None = None
     uncertain_sky: Bool[np.ndarray, "T H W"] | None = None
-    """The regions that may be either sky or a surface."""
+    """The regions that may be either sky or a surface; None if no stage has looked for them."""
 
     @classmethod
     def from_labels(cls, clip: Clip, labels: Labels) -> "Inputs":

@@ -170,9 +170,10 @@ def _down_weight_uncertain_sky(depth: Depth, clip: Inputs) -> Depth:
     if depth.confidence is None or clip.motion is None:
         return depth
 
-    # If the motion masks come from a model that marks no sky, nothing has looked for it yet.
+    # If the motion masks come from a model that marked no sky, nothing has looked for it yet.
     assert clip.raw_depth is not None
-    is_unsearched = clip.motion.sky is None and not clip.raw_depth.marks_sky
+    is_marked = clip.raw_depth.marks_sky or (clip.motion.sky is not None and clip.motion.sky.any())
+    is_unsearched = clip.uncertain_sky is None and not is_marked
     masks = sky.find_sky(clip) if is_unsearched else (clip.uncertain_sky,)
     lowered = depth.confidence
     for mask in masks:

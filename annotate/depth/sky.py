@@ -45,7 +45,7 @@ class Sky(NamedTuple):
     mask: Masks | None
     """None if the clip lacks the labels from which the sky is found."""
     uncertain: Masks | None = None
-    """None if no region is uncertain."""
+    """None if no regions were judged."""
 
 
 @dataclass(eq=False)
@@ -83,7 +83,7 @@ def find_sky(clip: AnnotatedClip, segment: Segment | None = None, every: int = 1
     certain, possible = _segment_sky(clip, raw, flow, segment, every)
     mask = certain & may_be_sky if given is None else given
     uncertain = (certain | possible) & may_be_sky & ~mask
-    return Sky(mask, uncertain if uncertain.any() else None)
+    return Sky(mask, uncertain)
 
 
 def _reduce_views(clip: AnnotatedClip, flow: Flow) -> PosedFrames:

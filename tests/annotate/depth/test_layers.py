@@ -259,7 +259,7 @@ def test_near_wall_keeps_its_depth_and_gets_low_confidence_only_if_it_is_sky_blu
     assert np.median(depth.confidence[~top]) > 0.25
 
 
-@pytest.mark.parametrize("source", ["network", "imported depth", "motion masks without sky"])
+@pytest.mark.parametrize("source", ["network", "imported depth", "motion masks without sky", "empty sky mask"])
 def test_a_stored_uncertain_region_is_trained_neither_as_depth_nor_as_not_sky(source: str) -> None:
     clip, top = make_clip_with_plain_top((110, 160, 220), 5)
     if source == "imported depth":
@@ -267,6 +267,9 @@ def test_a_stored_uncertain_region_is_trained_neither_as_depth_nor_as_not_sky(so
         clip = estimates.attach(bare(clip), clip.cameras, file_id="file", z=z, scale_source="network")
     elif source == "motion masks without sky":
         clip = clip.with_(motion=Motion.of_masks(np.zeros(clip.shape, bool), "tool"))
+    elif source == "empty sky mask":
+        empty = np.zeros(clip.shape, bool)
+        clip = clip.with_(motion=Motion.of_masks(empty, "tool", sky=empty))
 
     stored = members.decode(clip.id, members.encode(label(clip, until="alignment"), Store()))
     weights = LabelWeights(stored)

@@ -185,6 +185,8 @@ def verdict_of(sky: Sky, region: np.ndarray = ABOVE) -> str:
         pytest.param(painted((20, 30, 60)), STREET_M, "sky", id="night"),
         pytest.param(painted(WHITE), STREET_M * ~ABOVE, "sky", id="no depth in the sky"),
         pytest.param(painted(BLUE), STREET_M / 4, "sky", id="landscape at the depth of a room"),
+        pytest.param(painted(WHITE), np.where(ABOVE, SKY_M - 10 * ROWS, STREET_M), "sky", id="farthest at the zenith"),
+        pytest.param(painted((20, 30, 60)), STREET_M / 4, "uncertain", id="night or dark ceiling"),
         pytest.param(painted((3, 3, 3)), STREET_M, "uncertain", id="night or unlit hall"),
         pytest.param(painted(WHITE), STREET_M / 4, "uncertain", id="overcast or bright ceiling"),
         pytest.param(painted(WHITE), np.where(ABOVE, 18, STREET_M) / 4, "surface", id="wall"),
@@ -201,6 +203,37 @@ def test_a_white_facade_is_not_sky() -> None:
     facade = ABOVE & (COLUMNS < 60)
     clip = make_street(painted(WHITE), np.where(facade, 17, STREET_M), facade)
     assert verdict_of(find_sky(clip, outlining(facade)), facade) == "surface"
+
+
+def test_a_textured_ceiling_is_not_sky() -> None:
+    has_texture = COLUMNS[..., None] > 30  # SAM is prompted only at plain spots
+    ceiling = np.where(has_texture, painted((200, 200, 200), 40), painted((200, 200, 200)))
+    assert verdict_of(find_sky(make_street(ceiling), outlining(ABOVE))) == "surface"
+
+
+def test_a_hazy_mountain_below_a_brighter_sky_is_not_sky() -> None:
+    mountain = ABOVE & (ROWS > 4)
+    clip = make_street(np.where(mountain[..., None], painted((150, 155, 165)), painted(WHITE)))
+    assert verdict_of(find_sky(clip, outlining(mountain)), mountain) == "surface"
+
+
+def test_a_white_region_that_reaches_the_bottom_of_the_frame_is_uncertain() -> None:
+    fog = ABOVE | (COLUMNS < 30)
+    assert verdict_of(find_sky(make_street(painted(WHITE), region=fog), outlining(fog)), fog) == "uncertain"
+
+
+@pytest.mark.parametrize(("every", "expected"), [(1, {0, 4, 8}), (4, {0, 1, 2})])
+def test_sam_is_prompted_in_a_few_of_the_trackers_keyframes(every: int, expected: set[int]) -> None:
+    clip = make_clip(shaded_blue_over_grass(3), STREET_M)
+    prompted = set()
+
+    def predict(k: int, prompts: np.ndarray) -> Masks:
+        prompted.add(k)
+        return outlining(ABOVE)(clip.rgb)(k, prompts)
+
+    find_sky(clip, lambda rgb: predict, every)
+
+    assert prompted == expected
 
 
 def test_the_sky_stays_sky_in_a_pan_although_the_network_later_gives_it_the_depth_of_a_wall() -> None:
