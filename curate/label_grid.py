@@ -18,6 +18,7 @@ from ..shared.clip import AnnotatedClip, Flow, depth_maps
 from ..shared.geometry import warp
 from ..shared.labels.occlusion import SAME_SURFACE
 from ..shared.labels.pixel_filter import REFERENCE_SIDE_PX
+from ..shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 
 NUM_POINTS = 4096
 """The approximate number of grid points per frame."""
@@ -108,11 +109,16 @@ class View:
 
     @cached_property
     def static(self) -> Bool[Tensor, "T N"]:
-        """True where nothing moves and there is neither sky nor an overlay."""
+        """True where nothing moves and there is no overlay, no sky, and nothing that may be sky."""
         motion = self.clip.motion
         if motion is None:
             return self.scene
-        return self.scene & ~self.grid(motion.dynamic if motion.sky is None else motion.dynamic | motion.sky)
+
+        is_static = self.scene & ~self.grid(motion.dynamic if motion.sky is None else motion.dynamic | motion.sky)
+        depth = self.clip.depth
+        if depth is not None and depth.confidence is not None:
+            is_static &= self.grid(depth.confidence) != UNCERTAIN_SKY_CONFIDENCE
+        return is_static
 
     @cached_property
     def median_depth(self) -> float | None:

@@ -22,6 +22,7 @@ from worldreel.pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
 from worldreel.pipelines.evaluate.thresholds.strictness import tighten
 from worldreel.shared.clip import AnnotatedClip, Cameras
 from worldreel.shared.config import Config
+from worldreel.shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 from worldreel.shared.old_names import FORMER_SCORES
 
 CHECKS = Checks()
@@ -563,3 +564,15 @@ def test_only_an_instance_that_a_detector_named_confirms_a_mask(name: str, is_co
     clip = scene.tiny("orbit", frames=5)
     motion = replace(clip.motion, instances=clip.motion.dynamic.astype(np.int32), classes=(name,))
     assert measure.scores(clip.with_(motion=motion))["mask_detected"] == pytest.approx(float(is_confirmed), abs=0.2)
+
+
+def test_depth_that_may_be_sky_does_not_count_as_flicker() -> None:
+    clip = ground_truth_clip("orbit")
+    z = clip.depth.z.copy()
+    z[::2, :70] *= 2
+    confidence = np.ones_like(z)
+    confidence[:, :70] = UNCERTAIN_SKY_CONFIDENCE
+
+    scores = measure.scores(clip.with_(depth=replace(clip.depth, z=z, confidence=confidence)))
+
+    assert scores["depth_ratio_1"] < 0.01
