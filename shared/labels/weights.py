@@ -143,12 +143,19 @@ class LabelWeights:
         return self.clip.depth.valid & self._is_scene & ~self.is_sky
 
     @cached_property
+    def _is_surface(self) -> Mask:
+        """True where a pixel has depth, and is not marked as possibly sky."""
+        if self.clip.depth is None or self.clip.depth.confidence is None:
+            return self.has_depth
+        return self.has_depth & (self.clip.depth.confidence != UNCERTAIN_SKY_CONFIDENCE)
+
+    @cached_property
     def has_own_depth(self) -> Mask:
-        """True where a pixel has depth, and is not marked as unknown in the motion mask.
+        """True where a pixel has depth, and is marked neither as possibly sky nor as unknown in the motion mask.
 
         A pixel of unknown motion may show a limb, but have the depth of the background behind it.
         """
-        return self.has_depth if self._unknown is None else self.has_depth & ~self._unknown
+        return self._is_surface if self._unknown is None else self._is_surface & ~self._unknown
 
     @cached_property
     def is_dynamic(self) -> Mask:
@@ -174,10 +181,7 @@ class LabelWeights:
 
     def sky(self, stride: int = 1) -> Weight:
         """Returns the loss weight of the sky mask. It is 0 on what may be sky, and on other pixels without depth."""
-        is_surface = self.has_depth[::stride]
-        if self.clip.depth is not None and self.clip.depth.confidence is not None:
-            is_surface = is_surface & (self.clip.depth.confidence[::stride] != UNCERTAIN_SKY_CONFIDENCE)
-        return (self.is_sky[::stride] | is_surface).astype(np.float32)
+        return (self.is_sky[::stride] | self._is_surface[::stride]).astype(np.float32)
 
     def dynamic(self, stride: int = 1) -> Weight:
         """Returns the loss weight of the motion mask, which is 1 where a pixel is known to be static or dynamic."""

@@ -133,6 +133,20 @@ def test_depth_targets_are_invalid_on_sky_pixels():
     assert result.depth_valid[:, 10:].all()
 
 
+def test_depth_that_may_be_sky_does_not_set_the_scale_of_the_scene():
+    clip = scene.tiny("static")
+    at_top = np.zeros(clip.shape, bool)
+    at_top[:, :10] = True
+    z = np.where(at_top, np.float32(1000), clip.depth.z)
+    confidence = np.where(at_top, np.float32(1 / 32), np.float32(1))
+
+    uncertain = targets.from_clip(replace(clip, depth=replace(clip.depth, z=z, confidence=confidence)), 9, 48, 64)
+    certain = targets.from_clip(replace(clip, motion=replace(clip.motion, sky=at_top)), 9, 48, 64)
+
+    assert float(uncertain.scale) == pytest.approx(float(certain.scale))
+    assert not uncertain.key_valid[:, :10].any()
+
+
 def test_collate_rejects_samples_of_different_sizes():
     with pytest.raises(InputError, match="expected one size"):
         sample.collate([targets.placeholder(9, 48, 64, id="a"), targets.placeholder(9, 64, 64, id="b")])
