@@ -104,7 +104,7 @@ def find_prepared(uri: str, values_per_unit: float, *, is_unit_given: bool) -> R
             labels = read()
         except InputError:  # most downloads have different numbers of poses and depth maps
             continue
-        if is_unit_given or not layouts.is_tum_download(folder, labels):
+        if (is_unit_given and labels.depth) or not layouts.is_tum_download(folder, labels):
             prepared[name] = [read]
     return prepared
 

@@ -440,13 +440,14 @@ def test_a_given_unit_of_depth_applies_to_label_files_in_the_layout_of_tum(tmp_p
     assert score(tmp_path, tmp_path, "pi3", "depth.fit=none", "files.true_png=1000")["total"]["depth.abs_rel"] == 0
 
 
-def test_a_download_without_depth_is_still_matched_by_time(tmp_path: Path) -> None:
+@pytest.mark.parametrize("options", [[], ["files.true_png=5000"]])
+def test_a_download_without_depth_is_still_matched_by_time(tmp_path: Path, options: list[str]) -> None:
     poses = random_path(15)
     write_tum(tmp_path / "tum/desk", poses[::3])
     shutil.rmtree(tmp_path / "tum/desk/depth")
     write_trajectory(tmp_path / "tum/desk/groundtruth.txt", START_S + np.arange(15) / 90, poses)
     write_trajectory(tmp_path / "pred/desk/traj.txt", range(5), poses[::3])
-    assert score(tmp_path / "pred", tmp_path / "tum", "vggt")["total"]["cameras.ate"] < 1e-6
+    assert score(tmp_path / "pred", tmp_path / "tum", "vggt", *options)["total"]["cameras.ate"] < 1e-6
 
 
 def test_predicted_files_that_are_named_by_timestamps_are_read_in_order(tmp_path: Path) -> None:
