@@ -143,7 +143,7 @@ class LabelWeights:
         return self.clip.depth.valid & self._is_scene & ~self.is_sky
 
     @cached_property
-    def _is_surface(self) -> Mask:
+    def is_surface(self) -> Mask:
         """True where a pixel has depth, and is not marked as possibly sky."""
         if self.clip.depth is None or self.clip.depth.confidence is None:
             return self.has_depth
@@ -155,7 +155,7 @@ class LabelWeights:
 
         A pixel of unknown motion may show a limb, but have the depth of the background behind it.
         """
-        return self._is_surface if self._unknown is None else self._is_surface & ~self._unknown
+        return self.is_surface if self._unknown is None else self.is_surface & ~self._unknown
 
     @cached_property
     def is_dynamic(self) -> Mask:
@@ -181,7 +181,7 @@ class LabelWeights:
 
     def sky(self, stride: int = 1) -> Weight:
         """Returns the loss weight of the sky mask. It is 0 on what may be sky, and on other pixels without depth."""
-        return (self.is_sky[::stride] | self._is_surface[::stride]).astype(np.float32)
+        return (self.is_sky[::stride] | self.is_surface[::stride]).astype(np.float32)
 
     def dynamic(self, stride: int = 1) -> Weight:
         """Returns the loss weight of the motion mask, which is 1 where a pixel is known to be static or dynamic."""

@@ -80,7 +80,7 @@ class _Tensors:
     depth: Float32[Tensor, "*B T H W"]
     """Depth with its holes filled. It is not divided by `scale`, because the geometry video is invariant to scale."""
     depth_valid: Bool[Tensor, "*B T H W"]
-    """True where `depth` is the clip's own; False in filled holes and on the sky."""
+    """True where `depth` is the clip's own; False in filled holes, on the sky, and on what may be sky."""
     flow: Float32[Tensor, "*B P H W 2"]
     frame_sky: Bool[Tensor, "*B T H W"]
     frame_dynamic: Bool[Tensor, "*B T H W"]

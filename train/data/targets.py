@@ -126,18 +126,18 @@ def _build_geometry_inputs(weights: LabelWeights, crop: Resize, num_frames: int)
     are used.
     """
     clip = weights.clip
-    depth_valid = crop.nearest_frames(weights.has_depth[:num_frames])
+    has_depth = crop.nearest_frames(weights.has_depth[:num_frames])
     sky = crop.nearest_frames(weights.is_sky[:num_frames])
     dynamic = crop.nearest_frames(weights.is_dynamic[:num_frames])
 
-    depth = _zeros(*depth_valid.shape)
+    depth = _zeros(*has_depth.shape)
     if clip.depth is not None and num_frames > 1:
-        depth = torch.from_numpy(holes.fill(crop.nearest_frames(clip.depth.z[:num_frames]), depth_valid, sky, dynamic))
+        depth = torch.from_numpy(holes.fill(crop.nearest_frames(clip.depth.z[:num_frames]), has_depth, sky, dynamic))
 
     world_from_cam, intrinsics = _build_camera_targets(clip, crop, slice(num_frames))
     return {
         "depth": depth,
-        "depth_valid": torch.from_numpy(depth_valid),
+        "depth_valid": torch.from_numpy(crop.nearest_frames(weights.is_surface[:num_frames])),
         "flow": _resize_flow(clip, clip.flow, crop, num_frames - 1),
         "frame_sky": torch.from_numpy(sky),
         "frame_dynamic": torch.from_numpy(dynamic),

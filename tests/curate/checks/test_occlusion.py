@@ -341,3 +341,9 @@ def test_the_audit_tolerates_a_small_object_behind_the_room() -> None:
 
     assert find_contradictions(clip).worst_shares[6] == 1
     assert examine(clip).verdict == "sound"
+
+
+def test_depth_that_may_be_sky_contradicts_no_object() -> None:
+    clip = wrong_clip()
+    confidence = np.where(clip.motion.dynamic, np.float32(1), np.float32(1 / 32))
+    assert not find_contradictions(clip.with_(depth=replace(clip.depth, confidence=confidence))).mask.any()

@@ -145,6 +145,8 @@ def test_depth_that_may_be_sky_does_not_set_the_scale_of_the_scene():
 
     assert float(uncertain.scale) == pytest.approx(float(certain.scale))
     assert not uncertain.key_valid[:, :10].any()
+    assert not uncertain.geometry_weight[:, :10].any()
+    assert torch.equal(uncertain.depth_valid, certain.depth_valid)  # these pixels set the geometry video's range
 
 
 def test_collate_rejects_samples_of_different_sizes():
