@@ -1,7 +1,10 @@
 """Records the README's animation from a page of `worldreel look`. The view sways once while the clip plays once.
 
-worldreel annotate mujoco_rgb:1 rooms && worldreel look rooms --to room
-python docs/pictures/make.py room/index.html docs/pictures/look.webp
+python -m docs.pictures.living_room room.mp4
+worldreel annotate room.mp4 room --recipe light --set cut.height=384 --set cut.width=576 \
+    --set "depth={kind: transformers, model: Intel/zoedepth-nyu-kitti}"
+worldreel look room
+python docs/pictures/make.py look/index.html docs/pictures/look.webp
 """
 
 import io
