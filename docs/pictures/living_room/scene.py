@@ -34,7 +34,7 @@ def build_world() -> World:
         high=np.array([3.0, 0.0, 5.0]),
         bodies=(*furniture, *_figure()),
         stage_from_cam=poses(
-            1.2 * progress - 0.6, STILL - 1.55, 0.2 * progress - 0.6, yaw_deg=4 - 8 * progress, pitch_deg=-10
+            progress - 0.5, STILL - 1.55, 0.2 * progress - 0.6, yaw_deg=2 * progress - 1, pitch_deg=-10
         ),
         intrinsics=(500, 500, WIDTH / 2, HEIGHT / 2),
     )
