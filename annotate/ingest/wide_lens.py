@@ -76,7 +76,8 @@ def build_undistortion_map(clip: Clip, fisheye: Fisheye, *, confirm: bool) -> So
     if confirm and fisheye.cost_ratio > _CONFIRMED_COST:
         report_unread(
             f"{clip.source}: may have a fisheye lens, but the evidence is too weak to undistort a clip. If it has one, "
-            "give its `camera_model` and intrinsics in a list of videos, or set cut.confirm=false"
+            "give its `camera_model` and intrinsics in a list of videos. To undistort it with the estimated lens, "
+            "set cut.confirm=false, which also lets the other input rules act on weak evidence"
         )
         return None
 

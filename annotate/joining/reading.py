@@ -140,8 +140,8 @@ def _reason_to_keep_cameras(clip: AnnotatedClip, earlier: AnnotatedClip | None =
     if defect := _find_defect(clip):
         return defect
     assert clip.cameras is not None
-    if _has_given_labels(clip):
-        return "their cameras or depth were measured, or come from another tool"
+    if origin := _describe_given_labels(clip):
+        return origin
     if np.ptp(np.log(clip.cameras.intrinsics[:, 0])) > 1e-3:
         return "the camera zooms"
     if earlier is not None and not _show_same_region(earlier, clip):
@@ -149,18 +149,23 @@ def _reason_to_keep_cameras(clip: AnnotatedClip, earlier: AnnotatedClip | None =
     return ""
 
 
-def _has_given_labels(clip: AnnotatedClip) -> bool:
-    """Returns whether the clip's cameras come from outside worldreel's solver, or its depth has a measured scale."""
+def _describe_given_labels(clip: AnnotatedClip) -> str:
+    """Says that a clip's cameras come from outside worldreel's solver, or that its depth was measured, or else ""."""
     if clip.cameras is None or clip.depth is None:
-        return False
-    has_own_cameras = clip.cameras.source.startswith("flow_ba") and not clip.has_given_cameras
-    return not has_own_cameras or clip.depth.scale_source == "measured"
+        return ""
+    if clip.has_given_cameras:
+        return "their cameras were imported"
+    if not clip.cameras.source.startswith("flow_ba"):
+        return "their cameras come from another tool"
+    if clip.depth.scale_source == "measured":
+        return "their depth was measured in meters"
+    return ""
 
 
 def _keeps_depth_shape(clip: AnnotatedClip) -> bool:
     if clip.depth is not None and imported.has_estimated_depth(clip):
         return clip.depth.scale_source == "measured"
-    return _has_given_labels(clip)
+    return bool(_describe_given_labels(clip))
 
 
 def _show_same_region(earlier: AnnotatedClip, later: AnnotatedClip) -> bool:

@@ -25,7 +25,7 @@ class FormatReport:
         """Returns the formats as rows for `messages.table`."""
         lines = self.formats.describe()
         if self.is_sample:
-            lines.append(f"counted in a sample of {number(self.formats.num_clips, 'clip')}")
+            lines.append(f"these formats come from a sample of {number(self.formats.num_clips, 'clip')}")
         return messages.titled_rows("Format", lines)
 
     def print_notes(self) -> None:

@@ -351,6 +351,22 @@ def test_joining_ground_truth_clips_gives_the_exact_path_and_depth():
     assert (depth_over_truth(piece, clips, WALK) == 1).all()
 
 
+@pytest.mark.parametrize(
+    ("camera_source", "reason"),
+    [
+        ("rooms", "their cameras were imported"),
+        ("vipe", "their cameras come from another tool"),
+        ("flow_ba(dis)", "their depth was measured in meters"),
+    ],
+)
+def test_chained_clips_name_the_one_reason_that_they_keep_their_cameras(camera_source, reason):
+    clips = [WALK.measured_clip(index) for index in range(2)]
+
+    (piece,) = solve([clip.with_(cameras=replace(clip.cameras, source=camera_source)) for clip in clips])
+
+    assert piece.method_reason == reason
+
+
 def test_joining_clips_with_imported_cameras_reproduces_the_imported_trajectory():
     clips = []
     for index in range(3):

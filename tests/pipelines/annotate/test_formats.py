@@ -103,7 +103,7 @@ def test_status_samples_a_large_dataset_of_an_earlier_release(folder, monkeypatc
     forget_formats(folder / "out")
     monkeypatch.setattr(shard_statistics, "_MAX_INDEXES_FOR_FORMATS", 1)
 
-    assert "counted in a sample of 1 clip" in terminal_output("status", folder / "out")
+    assert "these formats come from a sample of 1 clip" in terminal_output("status", folder / "out")
 
 
 def test_status_reports_clip_formats_as_a_sample_if_an_old_dataset_lacks_a_shard(folder):
@@ -113,4 +113,4 @@ def test_status_reports_clip_formats_as_a_sample_if_an_old_dataset_lacks_a_shard
     tar.unlink()
     tar.with_suffix(".parquet").unlink()
 
-    assert "counted in a sample of 1 clip" in terminal_output("status", folder / "out")
+    assert "these formats come from a sample of 1 clip" in terminal_output("status", folder / "out")
