@@ -10,20 +10,20 @@ from ..loss import SCENE, Term, Weight
 
 
 class SceneTerm(Term):
-    """A loss of depth or the sky."""
+    """A loss that compares the predicted depth maps, or the predicted sky mask, with the clip's labels."""
 
     parts: ClassVar[frozenset[str]] = SCENE
     labels: ClassVar[tuple[str, ...]] = ("depth",)
 
 
 class PointsTerm(SceneTerm):
-    """A loss of the pointmap."""
+    """A loss that compares each pixel's predicted 3-D point with the point that its labeled depth and camera give."""
 
     labels: ClassVar[tuple[str, ...]] = ("depth", "cameras")
 
 
 class CamerasTerm(SceneTerm):
-    """A loss of the camera poses and fields of view."""
+    """A loss that compares the predicted camera poses and fields of view with the clip's labels."""
 
     normalize: bool = True
     """Divide the error of each camera parameter by that parameter's typical range. Otherwise, camera errors are so
@@ -35,14 +35,14 @@ class CamerasTerm(SceneTerm):
 
 
 class MaskTerm(Term):
-    """A loss of the motion mask."""
+    """A loss that compares the predicted mask of moving objects with the clip's motion mask."""
 
     parts: ClassVar[frozenset[str]] = frozenset({"motion.dynamic"})
     labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
 class SceneFlowTerm(Term):
-    """A loss of the scene flow."""
+    """A loss that compares the predicted 3-D motion of each pixel with the clip's scene flow."""
 
     weight: Weight = 5.0
     """The factor by which the scene flow loss is multiplied before the losses are summed."""
@@ -55,7 +55,7 @@ class SceneFlowTerm(Term):
 
 
 class BranchFlowTerm(Term):
-    """A loss of the optical flow that points, cameras and scene flow imply."""
+    """A loss that compares the predicted optical flow with the flow that the clip's 3-D labels imply."""
 
     labels: ClassVar[tuple[str, ...]] = ("depth", "cameras", "dynamic")
 
@@ -87,27 +87,27 @@ class DepthConsistencyTerm(Term):
 
 
 class SmoothFlowTerm(Term):
-    """A loss of differences in the scene flow of dynamic pixels."""
+    """A loss that penalizes differences in the predicted scene flow between neighboring pixels that both move."""
 
     parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic", "motion.key_scene_flow_valid"}
     labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
 class FlowTerm(Term):
-    """A loss that needs optical flow and the motion mask only."""
+    """A self-supervised loss, which needs no labels other than optical flow and the motion mask."""
 
     parts: ClassVar[frozenset[str]] = frozenset({"cameras", "key_flow", "motion.dynamic"})
     labels: ClassVar[tuple[str, ...]] = ("dynamic",)
 
 
 class CorrespondenceTerm(FlowTerm):
-    """A loss between the pixels that optical flow matches."""
+    """A loss that compares the predictions for two frames at the pixels that optical flow matches."""
 
     labels: ClassVar[tuple[str, ...]] = ("flow", "dynamic")
 
 
 class AgreementTerm(FlowTerm):
-    """A loss between the decoder's own outputs."""
+    """A loss that makes the predicted depth, points, cameras and scene flow agree with each other."""
 
     labels: ClassVar[tuple[str, ...]] = ("flow",)
 
