@@ -232,7 +232,9 @@ def _combine(source: str, segments: Sequence[_Segment], truth: GroundTruth) -> P
     true_numbers = _match_frames(
         source, sorted({frame for segment in segments for frame in segment.labels.frames}), truth
     )
-    depth, masks, views = {}, {}, {}
+    depth = {}
+    masks = {}
+    views = {}
     paths = defaultdict[str, dict[int, np.ndarray]](dict)
     for segment in segments:
         labels = segment.labels.renumbered({true_numbers.get(frame, frame): frame for frame in segment.labels.frames})
