@@ -28,7 +28,7 @@ THRESHOLD_FACTORS = (0.5, 0.75, 1.0, 1.5, 2.0)
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Histogram:
-    """The report's histogram of one quality score, with the fractions of clips that other thresholds would keep."""
+    """The report's histogram of one score, with the fractions of clips that other thresholds would keep."""
 
     check: str
     score: str
@@ -40,7 +40,7 @@ class Histogram:
 
 
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
-    """Builds a histogram of each quality score over a sample of clips, for the curation report.
+    """Builds a histogram of each score over a sample of clips, for the curation report.
 
     If a score can reject clips, its histogram also says what share of them a stricter or looser threshold would keep.
     Scores that are constant or have no thresholds are skipped.
