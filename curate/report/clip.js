@@ -5,15 +5,19 @@ const $ = (id) => document.getElementById(id);
 const frames = Math.max(...CLIPS.map((clip) => clip.frames));
 const INITIAL = { yaw: -0.1, pitch: 0.08, zoom: 1, x: 0, y: 0 };
 const view = { ...INITIAL, touched: location.hash !== "" || matchMedia("(prefers-reduced-motion: reduce)").matches, ride: 0, riding: false };
-const hidden = new Set();
+const hidden = new Set(["flow", "tracks"]);  // their many lines would cover the objects
 const instances = { hidden: new Set(), frozen: new Map(), isolated: 0 };  // by ID; `frozen` holds the frame
 const embedded = document.body.classList.toggle("embedded", window !== top);  // in a frame of another page
 const DRAW_MS = 50;  // the time that drawing may take during motion
+const HAZE_SIZE = 64;  // the side of the small images from which the haze is made
+const MAX_ROLL = 0.25;  // in radians; cameras are held nearly level, so a "ground" that leans more is a wall or a slope
 
 const LAYERS = {
   world: ["Static scene", "#8d93a5"], sky: ["Sky", "#8fb8ee"], dynamic: ["Dynamic objects", "#ffffff"], guess: ["Dynamic objects, distance guessed", "#c9a5ff"],
-  paths: ["Object paths", "#ff8fb1"], flow: ["Scene flow", "#5ae1ff"], tracks: ["Tracks", "#9dffa8"], camera: ["Camera", "#ffb040"],
+  paths: ["Object paths", "#ff8fb1"], few_tracks: ["Tracks", "#9dffa8"], tracks: ["More tracks", "#9dffa8"], flow: ["Scene flow", "#5ae1ff"],
+  camera: ["Camera", "#ffb040"], haze: ["Haze", "#c4c8d4"],
 };
+const LINE_WIDTHS = { paths: 2.5, few_tracks: 1.8, tracks: 1, flow: 1, camera: 1.2 };  // in CSS pixels
 
 const MODES = ["surfaces", "hatched", "sky", "lines", "image"];
 const MODE_NUMBERS = MODES.map((mode, number) => `const int ${mode.toUpperCase()} = ${number};`).join(" ");
@@ -22,6 +26,7 @@ const VERTICES = `#version 300 es
 precision highp float; ${MODE_NUMBERS}
 in vec3 p; in vec4 color; in vec3 p2;
 uniform mat3 rotation; uniform vec3 eye, low; uniform float unit; uniform vec2 focal, range, pixel; uniform int mode;
+uniform float fading;  // the number of segments, oldest first, over which lines fade in
 out vec4 tint; out vec2 uv;
 vec4 project(vec3 fromEye) {
   vec3 q = rotation * fromEye;
@@ -38,14 +43,16 @@ void main() {
     vec2 along = normalize((b.xy / b.w - a.xy / a.w) / pixel + 1e-6);
     vec4 end = gl_VertexID < 2 ? a : b;
     gl_Position = end + vec4(vec2(-along.y, along.x) * (gl_VertexID % 2 == 0 ? 1.0 : -1.0) * pixel * end.w, 0, 0);
+    tint.a = sqrt(min(1.0, float(gl_InstanceID + 1) / fading));
   }
 }`;
 const COLORS = `#version 300 es
 precision highp float; precision highp int; ${MODE_NUMBERS}
-in vec4 tint; in vec2 uv; uniform int mode; uniform sampler2D image; out vec4 color;
+in vec4 tint; in vec2 uv; uniform int mode; uniform float lineWidth; uniform sampler2D image; out vec4 color;
 void main() {
   color = tint;
   if (mode == HATCHED && mod(gl_FragCoord.x + gl_FragCoord.y, 7.0) < 1.5) color.rgb *= 0.45;
+  if (mode == LINES) color.a *= min(1.0, lineWidth * (0.5 - abs(2.0 * uv.x - 0.5)));  // smooths the edges
   if (mode == IMAGE) color = vec4(texture(image, uv).rgb, 1);
 }`;
 const SCREEN = `#version 300 es
@@ -54,13 +61,38 @@ void main() {
   place = vec2(gl_VertexID == 1 ? 3 : -1, gl_VertexID == 2 ? 3 : -1);
   gl_Position = vec4(place, 0, 1);
 }`;
+// Spreads the colors of the drawn surfaces into the gaps between them. Each mipmap level fills what the finer ones leave open.
+const HAZE = `#version 300 es
+precision highp float;
+in vec2 place; uniform sampler2D scene, sky; out vec4 color;
+const vec3 GRAY = vec3(0.2, 0.22, 0.27);
+const float SKY_WEIGHT = 30.0;  // a gap between the sky and a building takes the color of the sky, or it would be a halo
+vec4 blurred(sampler2D image, float level) {  // a ring of samples hides the level's square texels
+  vec4 total = vec4(0);
+  for (float angle = 0.4; angle < 6.28; angle += 0.785) {
+    total += textureLod(image, 0.5 + 0.5 * place + 0.8 * exp2(level) / ${HAZE_SIZE}.0 * vec2(cos(angle), sin(angle)), level);
+  }
+  return total / 8.0;
+}
+void main() {
+  float open = 1.0;
+  vec4 weighted = 0.02 * vec4(GRAY, 1);
+  for (float level = 1.0; level < 6.0; level++) {
+    vec4 drawn = blurred(scene, level);
+    weighted += open * (drawn + SKY_WEIGHT * open * blurred(sky, level));
+    open *= 1.0 - drawn.a;
+  }
+  color = vec4(mix(weighted.rgb / weighted.a, GRAY, 0.08 + 0.4 * open), 1);
+}`;
+// The dots are fixed to the screen, so that nobody takes the haze for a surface.
 const BACKDROP = `#version 300 es
 precision highp float;
-in vec2 place; uniform vec2 focal; uniform vec3 up; uniform vec4 sky; out vec4 color;
-void main() {  // dark, but with the color of the clip's sky above the horizon
-  vec3 dark = mix(vec3(0.085, 0.092, 0.11), vec3(0.03, 0.033, 0.04), smoothstep(0.0, 1.5, length(place)));
-  float elevation = dot(up, normalize(vec3(place.x / focal.x, -place.y / focal.y, 1)));
-  color = vec4(mix(dark, sky.rgb, sky.a * smoothstep(-0.12, 0.04, elevation)), 1);
+in vec2 place; uniform sampler2D image; uniform float spacing; uniform bool hazy; out vec4 color;
+void main() {
+  vec3 haze = hazy ? texture(image, 0.5 + 0.5 * place).rgb : vec3(0.06, 0.065, 0.08);
+  float fromDot = length(mod(gl_FragCoord.xy + 0.5 * spacing - 0.5, spacing) - 0.5 * spacing) / spacing;
+  float inDot = 1.0 - smoothstep(0.08, 0.22, fromDot);
+  color = vec4(haze + (haze.g > 0.6 ? -0.17 : 0.14) * inDot, 1);
 }`;
 
 const dot = (a, b) => a[0] * b[0] + a[1] * b[1] + a[2] * b[2];
@@ -83,7 +115,8 @@ async function unpack(base64) {
 // The point that the view orbits, how far from it the eye starts, and the axes (right, down, forward) of the middle camera,
 // made level with the ground. `tilt` is the angle by which that camera looks down.
 function orbit({ poses, distance, up, focal }) {
-  const [center, , ownDown, forward] = poses[poses.length >> 1], down = up ? up.map((x) => -x) : ownDown;
+  const [center, ownRight, ownDown, forward] = poses[poses.length >> 1];
+  const down = up && Math.abs(dot(up, ownRight)) < Math.sin(MAX_ROLL) ? up.map((x) => -x) : ownDown;
   const right = unit(cross(down, forward)), level = [right, down, cross(right, down)];
 
   // If the camera travels far and turns around, no view from behind it shows the scene. Show its whole path from above.
@@ -111,7 +144,7 @@ class Stage {
     labels.style.setProperty("--shape", clip.width / clip.height);
     clip.panels.forEach((name, i) => {
       const button = labels.appendChild(document.createElement("button"));
-      button.textContent = name;
+      button.appendChild(document.createElement("span")).textContent = name;
       button.onclick = () => {
         const large = button.classList.toggle("large");
         this.video.style.transform = large ? `translate(${i % 2 ? -50 : 50}%, ${i > 1 ? -50 : 50}%) scale(2)` : "";
@@ -132,12 +165,15 @@ class Stage {
     if (!gl) return;
     this.orbit = orbit(this.clip.scene);
     this.geometry = program(gl, VERTICES, COLORS);
+    this.haze = program(gl, SCREEN, HAZE);
     this.backdrop = program(gl, SCREEN, BACKDROP);
+    this.thumbnails = { scene: renderTarget(gl, gl.LINEAR_MIPMAP_NEAREST), sky: renderTarget(gl, gl.LINEAR_MIPMAP_NEAREST) };
+    this.blurred = renderTarget(gl, gl.LINEAR);
     for (const [kind, packed] of [[gl.ARRAY_BUFFER, this.clip.scene.vertices], [gl.ELEMENT_ARRAY_BUFFER, this.clip.scene.triangles]]) {
       gl.bindBuffer(kind, gl.createBuffer());
       gl.bufferData(kind, await unpack(packed), gl.STATIC_DRAW);
     }
-    bindTexture(gl);
+    this.videoTexture = bindTexture(gl, gl.LINEAR);
     gl.texImage2D(gl.TEXTURE_2D, 0, gl.RGBA, 1, 1, 0, gl.RGBA, gl.UNSIGNED_BYTE, new Uint8Array([30, 32, 38, 255]));
     this.gl = gl;
     listen(this.canvas);
@@ -179,7 +215,7 @@ class Stage {
     const near = 0.01 * scene.distance, far = Math.max(100 * scene.distance, 10 * this.orbit.away);
     const range = [(far + near) / (far - near), (-2 * far * near) / (far - near)];
     gl.viewport(0, 0, width, height);
-    this.drawBackdrop(axes, focal);
+    gl.clear(gl.COLOR_BUFFER_BIT | gl.DEPTH_BUFFER_BIT);
     const { at, use } = this.geometry;
     use();
     gl.uniformMatrix3fv(at.rotation, true, axes.flat());
@@ -189,21 +225,62 @@ class Stage {
     gl.uniform2fv(at.focal, focal);
     gl.uniform2fv(at.range, range);
     const shown = scene.layers.filter((layer) => isShown(layer) && (layer.name !== "camera" || view.ride < 0.6));
-    for (const layer of shown.filter(({ mode }) => mode === "sky")) this.layer(layer, at);
+    const drawLayers = (isChosen) => shown.filter(isChosen).forEach((layer) => this.layer(layer, at));
+    drawLayers(({ name }) => name === "sky");
+    this.copyCanvas(this.thumbnails.sky);
     gl.enable(gl.DEPTH_TEST);
-    gl.clear(gl.DEPTH_BUFFER_BIT);
-    for (const layer of shown.filter(({ mode }) => mode !== "sky")) this.layer(layer, at);
+    drawLayers(({ name }) => name === "world");
+    this.copyCanvas(this.thumbnails.scene);
+    gl.disable(gl.DEPTH_TEST);
+    this.drawBackdrop();  // before anything that moves, whose colors would make the haze flicker
+
+    use();
+    gl.bindTexture(gl.TEXTURE_2D, this.videoTexture);
+    gl.enable(gl.DEPTH_TEST);
+    drawLayers(({ name, mode }) => name !== "sky" && name !== "world" && mode !== "lines");
+    gl.enable(gl.BLEND);
+    gl.blendFuncSeparate(gl.SRC_ALPHA, gl.ONE_MINUS_SRC_ALPHA, gl.ZERO, gl.ONE);
+    gl.depthMask(false);
+    drawLayers(({ mode }) => mode === "lines");
+    gl.depthMask(true);
+    gl.disable(gl.BLEND);
     gl.disable(gl.DEPTH_TEST);
     if (!whole && !this.timing) this.time();
   }
 
-  drawBackdrop(axes, focal) {
-    const { gl } = this, { at, use } = this.backdrop, { sky } = this.clip.scene;
-    use();
-    gl.uniform2fv(at.focal, focal);
-    gl.uniform3fv(at.up, axes.map((axis) => -dot(axis, this.orbit.level[1])));
-    gl.uniform4fv(at.sky, sky && isShown({ name: "sky", instance: 0 }) ? [...sky, 1] : [0, 0, 0, 0]);
+  copyCanvas({ framebuffer, texture }) {
+    const { gl, canvas } = this;
+    gl.bindFramebuffer(gl.DRAW_FRAMEBUFFER, framebuffer);
+    gl.blitFramebuffer(0, 0, canvas.width, canvas.height, 0, 0, HAZE_SIZE, HAZE_SIZE, gl.COLOR_BUFFER_BIT, gl.LINEAR);
+    gl.bindFramebuffer(gl.DRAW_FRAMEBUFFER, null);
+    gl.bindTexture(gl.TEXTURE_2D, texture);
+    gl.generateMipmap(gl.TEXTURE_2D);
+  }
+
+  // Fills the pixels that are still empty with a dotted haze in the colors around them, and changes no other pixel.
+  drawBackdrop() {
+    const { gl, blurred } = this, { width, height, clientWidth } = this.canvas;
+    gl.bindFramebuffer(gl.DRAW_FRAMEBUFFER, blurred.framebuffer);
+    gl.viewport(0, 0, HAZE_SIZE, HAZE_SIZE);
+    this.haze.use();
+    for (const [name, slot] of [["sky", 1], ["scene", 0]]) {  // ends with slot 0, which all other drawing uses
+      gl.activeTexture(gl.TEXTURE0 + slot);
+      gl.bindTexture(gl.TEXTURE_2D, this.thumbnails[name].texture);
+      gl.uniform1i(this.haze.at[name], slot);
+    }
     gl.drawArrays(gl.TRIANGLES, 0, 3);
+
+    const { at, use } = this.backdrop;
+    gl.bindFramebuffer(gl.DRAW_FRAMEBUFFER, null);
+    gl.bindTexture(gl.TEXTURE_2D, blurred.texture);
+    gl.viewport(0, 0, width, height);
+    use();
+    gl.uniform1f(at.spacing, Math.max(3, Math.round((7 * width) / clientWidth)));
+    gl.uniform1i(at.hazy, ["haze", "world"].every((name) => isShown({ name, instance: 0 })));
+    gl.enable(gl.BLEND);
+    gl.blendFunc(gl.ONE_MINUS_DST_ALPHA, gl.ONE);
+    gl.drawArrays(gl.TRIANGLES, 0, 3);
+    gl.disable(gl.BLEND);
   }
 
   time() {
@@ -237,7 +314,9 @@ class Stage {
     attribute("p2", 3, gl.UNSIGNED_SHORT, perLine ? 12 : 0);
     if (indexed) return gl.drawElements(gl.TRIANGLES, 3 * count, gl.UNSIGNED_INT, 12 * first);
     if (perLine) {
-      const width = Math.max(1, ((name === "paths" ? 3.5 : 1.3) * canvas.width) / canvas.clientWidth);
+      const width = 1 + (LINE_WIDTHS[name] * canvas.width) / canvas.clientWidth;  // one more pixel for the smooth edges
+      gl.uniform1f(at.lineWidth, width);
+      gl.uniform1f(at.fading, name.endsWith("tracks") ? count / 2 : 1);
       gl.uniform2f(at.pixel, width / canvas.width, width / canvas.height);
       return gl.drawArraysInstanced(gl.TRIANGLE_STRIP, 0, 4, count / 2);
     }
@@ -256,10 +335,21 @@ class Stage {
 const isShown = ({ name, instance }) =>
   !hidden.has(name) && !instances.hidden.has(instance) && (!instances.isolated || instance === instances.isolated || name === "camera");
 
-function bindTexture(gl) {
-  gl.bindTexture(gl.TEXTURE_2D, gl.createTexture());
+function bindTexture(gl, minFilter) {
+  const texture = gl.createTexture();
+  gl.bindTexture(gl.TEXTURE_2D, texture);
   for (const side of [gl.TEXTURE_WRAP_S, gl.TEXTURE_WRAP_T]) gl.texParameteri(gl.TEXTURE_2D, side, gl.CLAMP_TO_EDGE);
-  for (const filter of [gl.TEXTURE_MIN_FILTER, gl.TEXTURE_MAG_FILTER]) gl.texParameteri(gl.TEXTURE_2D, filter, gl.LINEAR);
+  gl.texParameteri(gl.TEXTURE_2D, gl.TEXTURE_MIN_FILTER, minFilter);
+  return texture;
+}
+
+function renderTarget(gl, minFilter) {
+  const texture = bindTexture(gl, minFilter), framebuffer = gl.createFramebuffer();
+  gl.texStorage2D(gl.TEXTURE_2D, 1 + Math.log2(HAZE_SIZE), gl.RGBA8, HAZE_SIZE, HAZE_SIZE);
+  gl.bindFramebuffer(gl.FRAMEBUFFER, framebuffer);
+  gl.framebufferTexture2D(gl.FRAMEBUFFER, gl.COLOR_ATTACHMENT0, gl.TEXTURE_2D, texture, 0);
+  gl.bindFramebuffer(gl.FRAMEBUFFER, null);
+  return { texture, framebuffer };
 }
 
 function program(gl, ...sources) {
@@ -368,12 +458,13 @@ function follow(stage) {  // the first video is the clock
   });
 }
 
-const layers = new Set(CLIPS.flatMap(({ scene }) => (scene ? scene.layers.map((layer) => layer.name) : [])));
+const layers = new Set(CLIPS.flatMap(({ scene }) => (scene ? ["haze", ...scene.layers.map((layer) => layer.name)] : [])));
+if (!layers.has("few_tracks")) hidden.delete("flow");  // nothing else shows how the points move
 for (const name of Object.keys(LAYERS).filter((each) => layers.has(each))) {
   const button = $("layers").appendChild(document.createElement("button")), dotted = document.createElement("i");
   dotted.style.setProperty("--dot", LAYERS[name][1]);
   button.append(dotted, LAYERS[name][0]);
-  button.ariaPressed = "true";
+  button.ariaPressed = String(!hidden.has(name));
   button.onclick = () => {
     const shown = hidden.delete(name) || !hidden.add(name);
     button.ariaPressed = String(shown);

@@ -79,7 +79,7 @@ def page(
     pieces: Sequence[PieceLink] = (),
     notes: Sequence[str] = (),
 ) -> str:
-    """Renders the HTML page that shows a clip in 3-D, with its quality scores and its curation result.
+    """Renders the HTML page that shows a clip in 3-D, with its scores and its curation result.
 
     Args:
         row: The clip's row of the index.
@@ -157,7 +157,6 @@ def _serialize_scene(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
         "step": scene.step,
         "distance": scene.distance,
         "up": None if scene.up is None else scene.up.tolist(),
-        "sky": None if scene.sky_color is None else (scene.sky_color / 255).tolist(),
         # the center, then the axes: right, down, forward
         "poses": np.concatenate((poses[:, None, :3, 3], poses[:, :3, :3].transpose(0, 2, 1)), axis=1).round(6).tolist(),
         "focal": [2 * fx / width, 2 * fy / height],
@@ -177,15 +176,17 @@ def _pack(rows: np.ndarray) -> str:
 
 
 def _describe_missing_geometry(clip: AnnotatedClip, scene: Scene | None) -> str:
-    """Returns the viewer's note that a clip has no 3-D view, or that some objects lack depth. Otherwise returns ""."""
+    """Returns the viewer's note on why a clip has no 3-D view, or on which parts of the view are not labels."""
     if scene is None:
         missing = "cameras" if clip.cameras is None else "pixel with depth"
         flags = clip.cameras.degenerate if clip.cameras else None
         cause = f" ({_format_flags(flags)})" if flags else ""
         return f"No 3-D view: this clip has no {missing}{cause}. Only its videos are shown."
+
+    note = "Dotted areas were not seen by the camera, or have no depth."
     if any(layer.name == "guess" for layer in scene.layers):
-        return "Hatched objects have no depth. They are drawn on the ground below them, so their distance is a guess."
-    return ""
+        note += " Hatched objects have no depth. They are drawn on the ground below them, so their distance is a guess."
+    return note
 
 
 def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 3"], list[str]]:

@@ -25,7 +25,7 @@ MOST_ROWS = 20_000
 """The number of rows after which sampling stops. Rows are in hash order, so the first ones are a fair sample."""
 THUMBNAIL_PX = 224
 """Pixels of the longer side of one label's panel."""
-PAGE_VERSION = 5
+PAGE_VERSION = 6
 """The version of the data format of clip pages. Raising it writes all their files anew."""
 THREADS = 2
 """The number of threads that make previews. Each holds one clip in memory."""

@@ -27,11 +27,14 @@ DYNAMIC_VERTICES, FLOW_LINES, TRACKS = 400_000, 60, 400
 """The rough budgets for the vertices of a clip's moving objects, the flow lines of a frame, and a clip's tracks."""
 FLOW_SECONDS, TRACK_FRAMES = 0.25, 8
 """The duration of motion that a line of scene flow shows, in seconds, and the length of a track's tail, in frames."""
+FEW_TRACKS = 8
+"""The most tracks that a frame shows until the user asks for more. Dozens would hide a distant person."""
 MAX_INSTANCES = 12
 """The number of instances, largest first, that get a trajectory and switches of their own."""
 PATH = (255, 176, 64)
 FRUSTUM = (240, 240, 245)
 FLOW = (90, 225, 255)
+TRACK = (157, 255, 168)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,8 +68,6 @@ class Scene:
     """The clip's median depth, which sets the viewer's initial distance from the scene."""
     up: Float32[np.ndarray, "3"] | None
     """The normal of the ground; None if no ground was found."""
-    sky_color: Float64[np.ndarray, "3"] | None
-    """The median color of the sky, from 0 to 255; None if the clip shows no sky."""
 
     def layer_vertices(self, layer: Layer, t: int) -> np.ndarray:
         """Returns the vertices that a layer draws in frame `t`."""
@@ -104,7 +105,7 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
     ]
     tracks = clip.tracks or find_trails(clip)
     if tracks is not None and tracks.valid.any():
-        layers.append(_build_track_layer(tracks, buffers))
+        layers += _build_track_layers(tracks, buffers)
 
     return Scene(
         vertices=np.concatenate(buffers.vertices),
@@ -114,7 +115,6 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
         step=buffers.step,
         distance=median_depth,
         up=static_scene.find_up(views),
-        sky_color=np.median(sky.color, axis=0) if len(sky.color) else None,
     )
 
 
@@ -282,15 +282,39 @@ def _build_camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) ->
     yield Layer(name="camera", mode="image", ranges=images)
 
 
-def _build_track_layer(tracks: Tracks, buffers: _Buffers) -> Layer:
-    """Builds the 3-D viewer's layer that draws point tracks as colored trails over the last `TRACK_FRAMES` frames."""
+def _build_track_layers(tracks: Tracks, buffers: _Buffers) -> Iterator[Layer]:
+    """Yields a layer with many tracks in different colors, and one with the few that the viewer shows at first."""
     every = max(1, tracks.valid.shape[1] // TRACKS)
     p = tracks.p_world[:, ::every]
     valid = tracks.valid[:, ::every]
     hue = np.linspace(0, 180, valid.shape[1], endpoint=False).astype(np.uint8)
     hsv = np.stack((hue, np.full_like(hue, 110), np.full_like(hue, 255)), axis=-1)
-    colors = cv2.cvtColor(hsv[None], cv2.COLOR_HSV2RGB)[0]
+    yield _build_trails("tracks", p, valid, cv2.cvtColor(hsv[None], cv2.COLOR_HSV2RGB)[0], buffers)
 
+    few = _choose_few_tracks(p, valid, buffers.step)
+    yield _build_trails("few_tracks", p[:, few], valid[:, few], np.tile(TRACK, (len(few), 1)), buffers)
+
+
+def _choose_few_tracks(p: Float32[np.ndarray, "T N 3"], valid: Bool[np.ndarray, "T N"], min_step: float) -> list[int]:
+    """Chooses tracks at random, so that no frame has more than `FEW_TRACKS`, and returns their indices.
+
+    It prefers tracks that leave a whole trail, by moving more than `min_step` in at least `TRACK_FRAMES` frames.
+    """
+    moves = valid[:-1] & valid[1:] & (np.linalg.norm(np.diff(p, axis=0), axis=-1) > min_step)
+    trail_length = moves.sum(0).clip(max=TRACK_FRAMES)
+    shuffled = np.random.default_rng(0).permutation(len(trail_length)).tolist()
+
+    chosen = []
+    for track in sorted(shuffled, key=lambda track: -trail_length[track]):
+        if valid[:, [*chosen, track]].sum(1).max() <= FEW_TRACKS:
+            chosen.append(track)
+    return chosen
+
+
+def _build_trails(
+    name: str, p: Float32[np.ndarray, "T N 3"], valid: Bool[np.ndarray, "T N"], colors: np.ndarray, buffers: _Buffers
+) -> Layer:
+    """Builds a layer that draws point tracks as trails over the last `TRACK_FRAMES` frames."""
     # The segments are stored by frame, so that those of the last few frames are one range of vertices.
     steps = [(0, 0)]
     for t in range(len(p) - 1):
@@ -302,4 +326,4 @@ def _build_track_layer(tracks: Tracks, buffers: _Buffers) -> Layer:
     for t in range(len(steps)):
         recent = steps[max(t - TRACK_FRAMES + 1, min(t, 1)) : t + 1]
         ranges.append((recent[0][0], sum(count for _, count in recent)))
-    return Layer(name="tracks", mode="lines", ranges=ranges)
+    return Layer(name=name, mode="lines", ranges=ranges)

@@ -301,6 +301,8 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
         if scene is None:
             continue
         for layer in scene.layers:
+            if layer.name == "few_tracks":
+                continue  # the layer "tracks" has them too
             if layer.name in ("camera", "sky") or (t and layer.ranges[t] == layer.ranges[t - 1]):
                 continue  # rerun draws cameras itself, has no infinite distance, and keeps what did not change
             vertices = scene.layer_vertices(layer, t)

@@ -111,6 +111,20 @@ def test_track_trails_end_at_the_points_current_positions(truth: AnnotatedClip) 
     np.testing.assert_allclose(points(scene_3d, "tracks", 5)[1::2][-4:], p_world[5], atol=2 * scene_3d.step)
 
 
+def test_the_few_tracks_are_moving_ones_from_every_part_of_a_shot(truth: AnnotatedClip) -> None:
+    """Only 40 of the 200 points move. Half of all points are tracked up to frame 4, and the others after it."""
+    p_world = np.repeat(truth.pointmap()[0].reshape(1, -1, 3)[:, :200], 9, axis=0).astype(np.float32)
+    p_world[:, 80:120] += 0.1 * np.arange(9)[:, None, None]
+    valid = (np.arange(9)[:, None] <= 4) == (np.arange(200) < 100)
+
+    scene_3d = build_scene(truth.with_(tracks=Tracks(p_world=p_world, valid=valid, visible=valid, source="test")))
+
+    segments = points(scene_3d, "few_tracks", 8).reshape(-1, 2, 3)
+    assert len(segments) == 8 * (4 + 3)
+    assert np.ptp(segments, axis=1).min() > 0.09
+    assert len(points(scene_3d, "tracks", 1)) == 2 * 100
+
+
 def test_a_clip_without_stored_tracks_has_trails_on_its_moving_objects(truth: AnnotatedClip) -> None:
     trails = points(build_scene(truth), "tracks", 1)
     distances, _ = KDTree(truth.pointmap()[1][truth.motion.dynamic[1]]).query(trails[1::2])

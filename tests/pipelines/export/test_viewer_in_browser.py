@@ -53,11 +53,22 @@ PIXELS = """new Promise((done) => requestAnimationFrame(() => requestAnimationFr
 })))"""
 
 
+def draw_through_the_camera(browser: Browser) -> np.ndarray:
+    address = browser.run("""
+        Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths').add('few_tracks');
+        stages[0].draw(true); stages[0].canvas.toDataURL()""")
+    return cv2.imdecode(np.frombuffer(base64.b64decode(address.partition(",")[2]), np.uint8), cv2.IMREAD_COLOR_RGB)
+
+
 def test_viewer_draws_the_scene_and_follows_the_time_slider_without_network_requests(
     run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
 ) -> None:
     page = look.look(run, truth.id, str(tmp_path))
     browser.open(f"{page.as_uri()}#0")
+    switched_off = browser.run("[...$('layers').querySelectorAll('[aria-pressed=false]')].map((b) => b.textContent)")
+    assert switched_off == ["More tracks", "Scene flow", "Through the camera"]
+
+    browser.run("hidden.add('haze')")  # so that only the scene is bright
     bright_share, first_checksum = browser.run(PIXELS)
     assert bright_share > 0.1
 
@@ -83,10 +94,7 @@ def test_viewer_rendering_from_the_clips_camera_reproduces_the_video_frame(
     clip = truth.with_(depth=depth, motion=replace(truth.motion, sky=sky & ~truth.motion.dynamic))
 
     browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
-    address = browser.run("""
-        Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths').add('tracks');
-        stages[0].draw(true); stages[0].canvas.toDataURL()""")
-    drawn = cv2.imdecode(np.frombuffer(base64.b64decode(address.partition(",")[2]), np.uint8), cv2.IMREAD_COLOR_RGB)
+    drawn = draw_through_the_camera(browser)
 
     border = (drawn.shape[1] - drawn.shape[0] * 64 // 48) // 2
     frame = cv2.resize(drawn[:, border:-border], (64, 48), interpolation=cv2.INTER_AREA)
@@ -94,6 +102,27 @@ def test_viewer_rendering_from_the_clips_camera_reproduces_the_video_frame(
     assert error[:7].mean() < 6, "the sky"
     assert error[11:].mean() < 8, "interpolating the noisy texture costs 6; the next frame differs by 12"
     assert browser.errors == []
+
+
+def test_a_hole_has_the_color_around_it_and_dots_that_no_surface_has(browser: Browser, tmp_path: Path) -> None:
+    clip = scene.tiny("static")
+    color = (230, 200, 150)
+    z = np.full(clip.shape, 3, np.float32)
+    z[:, 19:29, 27:37] = 0
+    wall = clip.with_(rgb=np.full_like(clip.rgb, color), depth=replace(clip.depth, z=z, valid=z > 0), motion=None)
+
+    browser.open(f"{viewer.show(wall, str(tmp_path)).as_uri()}#4")
+    drawn = draw_through_the_camera(browser)
+
+    row, column = np.array(drawn.shape[:2]) // 2
+    hole = np.s_[row - 20 : row + 20, column - 20 : column + 20]
+    assert np.median(drawn[hole], axis=(0, 1)) == pytest.approx(color, abs=30)
+    assert np.ptp(drawn[hole][..., 1]) > 30, "the dots"
+    assert (drawn[row - 20 : row + 20, column + 60 : column + 100] == color).all(), "the wall"
+    assert "Dotted areas were not seen" in browser.run("document.querySelector('.space').textContent")
+
+    browser.run("[...$('layers').children].find((button) => button.textContent === 'Haze').click()")
+    assert draw_through_the_camera(browser)[hole].max() < 60
 
 
 @pytest.mark.parametrize(("known", "shown"), [("person", "person 1"), ("", "object 1"), ("</script>", "</script> 1")])
@@ -114,6 +143,7 @@ def test_viewer_can_hide_isolate_and_freeze_an_instance(
         browser.run(f"document.querySelector('#instances [data-action={action}]').click()")
         return browser.run(PIXELS)
 
+    browser.run("hidden.add('haze')")
     whole = browser.run(PIXELS)
     hidden = click("hide")
     assert hidden[1] != whole[1]
