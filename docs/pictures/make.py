@@ -18,29 +18,38 @@ from PIL import Image
 sys.path.insert(0, str(Path(__file__).parents[2]))
 from tests.support.browser import Browser
 
+# Enlarges the four panels to the height of the 3-D view, and stops the page from drawing faster, coarser frames.
+SET_UP = """
+  document.querySelector(".stage").style.gridTemplateColumns = "1fr 480px";
+  document.querySelector(".space").style.height = "320px";
+  window.drawInFull = stages[0].draw.bind(stages[0], true);
+  stages[0].draw = () => {};
+  true
+"""
 FRAME = """(async (t) => {{
   const {{ video, clip }} = stages[0], shown = new Promise((done) => video.requestVideoFrameCallback(done));
-  Object.assign(view, {{ touched: true, yaw: INITIAL.yaw + 0.2 * Math.sin(2 * Math.PI * t / frames) }});
+  Object.assign(view, {{ touched: true, pitch: 0.06, yaw: 0.22 * Math.sin(2 * Math.PI * t / frames) }});
   seek(t);
   await shown;
   stages[0].fresh = true;
-  stages[0].draw(true);
+  drawInFull();
   const {{ x, y, width, height }} = document.getElementById("stages").getBoundingClientRect();
   return [x, y, x + width, y + height];
 }})({t})"""
 
 
 def main(page: str, to: str) -> None:
-    """Write the animation, 880 pixels wide."""
+    """Writes the animation to the file `to`."""
     images = []
-    with tempfile.TemporaryDirectory() as profile, Browser(Path(profile), width=880, height=580) as browser:
+    with tempfile.TemporaryDirectory() as profile, Browser(Path(profile), width=1040, height=520) as browser:
         browser.open(f"{Path(page).resolve().as_uri()}#1")
+        browser.run(SET_UP)
         frames, fps = json.loads(browser.run("JSON.stringify([frames, CLIPS[0].fps])"))
         for t in range(frames):
             box = browser.run(FRAME.format(t=t))
             images.append(Image.open(io.BytesIO(browser.screenshot())).convert("RGB").crop([round(x) for x in box]))
     first, *rest = images
-    first.save(to, save_all=True, append_images=rest, duration=round(1000 / fps), loop=0, quality=55, method=4)
+    first.save(to, save_all=True, append_images=rest, duration=round(1000 / fps), loop=0, quality=70, method=4)
     print(f"{to}: {Path(to).stat().st_size / 1e6:.2f} MB")
 
 
