@@ -107,6 +107,10 @@ class RawDepth(Depth):
     """Whether `z` was computed from the clip's cameras, or together with them, so that it needs no alignment."""
     marks_sky: bool = False
     """Whether the invalid pixels of the frames that the network saw are the sky."""
+    sky: Bool[np.ndarray, "T H W"] | None = None
+    """The network's sky mask for all frames. Unlike with `marks_sky`, other pixels may be invalid too."""
+    sigma: Float32[np.ndarray, "T H W"] | None = None
+    """The network's own estimate of the relative standard deviation of `z`. It can only lower the final confidence."""
     focal_px: float | None = None
     """The focal length that the network estimated, in pixels of the clip."""
 
