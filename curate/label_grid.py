@@ -18,7 +18,7 @@ from ..shared.clip import AnnotatedClip, Flow, depth_maps
 from ..shared.geometry import warp
 from ..shared.labels.occlusion import SAME_SURFACE
 from ..shared.labels.pixel_filter import REFERENCE_SIDE_PX
-from ..shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
+from ..shared.labels.weights import find_uncertain_sky
 
 NUM_POINTS = 4096
 """The approximate number of grid points per frame."""
@@ -115,9 +115,8 @@ class View:
             return self.scene
 
         is_static = self.scene & ~self.grid(motion.dynamic if motion.sky is None else motion.dynamic | motion.sky)
-        depth = self.clip.depth
-        if depth is not None and depth.confidence is not None:
-            is_static &= self.grid(depth.confidence) != UNCERTAIN_SKY_CONFIDENCE
+        if self.clip.depth is not None:
+            is_static &= ~self.grid(find_uncertain_sky(self.clip.depth))
         return is_static
 
     @cached_property

@@ -18,7 +18,7 @@ from jaxtyping import Bool, Float32, Int
 from .. import camera
 from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion
 from .pixel_filter import STEP_RATIO
-from .weights import UNCERTAIN_SKY_CONFIDENCE
+from .weights import find_uncertain_sky
 
 MAX_DEPTH_RATIO = 1.1
 """A pixel is behind the scene if its depth exceeds that of the background by more than this factor."""
@@ -219,8 +219,7 @@ class _StaticScene:
     def _sample_points(self, frame: int) -> Points:
         """Unprojects a frame's static background into world points: at most one per grid cell, none at depth edges."""
         z = self._depth.z[frame] * self._depth.valid[frame]
-        if self._depth.confidence is not None:
-            z *= self._depth.confidence[frame] != UNCERTAIN_SKY_CONFIDENCE
+        z *= ~find_uncertain_sky(self._depth, frame)
         if self._motion.sky is not None:
             z[self._motion.sky[frame]] = SKY_DEPTH
         z *= self._motion.static(frame) & ~np.isin(_instance_ids(self._motion, frame), self._moving_ids)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from ..clip import KEY_STRIDE, AnnotatedClip, Motion
+from ..clip import KEY_STRIDE, AnnotatedClip, Depth, Motion
 from . import pixel_filter
 from .exclusions import ACROSS, LOW_CONFIDENCE, UNSURE_DEPTH, Exclusion
 from .pixel_filter import PixelFilter
@@ -35,6 +35,13 @@ PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky"
 
 Mask = Bool[np.ndarray, "N H W"]
 Weight = Float32[np.ndarray, "N H W"]
+
+
+def find_uncertain_sky(depth: Depth, frames: int | slice = slice(None)) -> Bool[np.ndarray, "*frames H W"]:
+    """Marks the pixels of these frames that have depth, but may be sky."""
+    if depth.confidence is None:
+        return np.zeros_like(depth.valid[frames])
+    return depth.confidence[frames] == UNCERTAIN_SKY_CONFIDENCE
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -145,9 +152,9 @@ class LabelWeights:
     @cached_property
     def is_surface(self) -> Mask:
         """True where a pixel has depth, and is not marked as possibly sky."""
-        if self.clip.depth is None or self.clip.depth.confidence is None:
+        if self.clip.depth is None:
             return self.has_depth
-        return self.has_depth & (self.clip.depth.confidence != UNCERTAIN_SKY_CONFIDENCE)
+        return self.has_depth & ~find_uncertain_sky(self.clip.depth)
 
     @cached_property
     def has_own_depth(self) -> Mask:
