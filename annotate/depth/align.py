@@ -92,6 +92,7 @@ def align(clip: Inputs, flow: FlowModel) -> Labels:
         depth = _invalidate(depth, clip.motion.sky)  # clouds can be triangulated
     if clip.overlay is not None:
         depth = _invalidate(depth, clip.overlay)
+    depth = _down_weight_by_network(depth, raw)
     depth = _down_weight_unknown(depth, clip)
     depth = _down_weight_uncertain_sky(depth, clip)
 
@@ -152,6 +153,15 @@ def _invalidate(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
     return replace(depth, z=depth.z * valid, valid=valid, confidence=confidence)
 
 
+def _down_weight_by_network(depth: Depth, raw: RawDepth) -> Depth:
+    """Lowers the depth confidence to the network's own. A confident network cannot overrule the geometry."""
+    if raw.sigma is None:
+        return depth
+
+    limit = confidence(raw.sigma, depth.valid)
+    return replace(depth, confidence=limit if depth.confidence is None else np.minimum(depth.confidence, limit))
+
+
 def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
     """Lowers the depth confidence where motion segmentation could not decide whether a pixel moves.
 
@@ -195,7 +205,7 @@ def confidence(
 ) -> Float32[np.ndarray, "T H W"]:
     """Converts the relative standard deviation σ of depth to the confidence 1 / (1 + σ / 0.1), at full resolution.
 
-    The confidence is quantized in steps of 1/16, so that it is cheap to store.
+    The confidence is quantized in steps of 1/16, so that it is cheap to store and never equals that of uncertain sky.
     """
     levels = np.round(16 / (1 + rel_sigma / MAX_REL_SIGMA)).astype(np.float32) / 16
     enlarged = warping.resized(levels, valid.shape[1:], cv2.INTER_NEAREST_EXACT)

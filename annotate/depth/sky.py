@@ -1,8 +1,8 @@
 """Finds the sky of a clip: it has no parallax, and it follows the cameras' rotation.
 
-MoGe-2 marks the sky itself. For other depth, `sky_regions` outlines the regions at the top of a few frames, and
-`sky_verdict` judges them. This module adds the evidence of parallax and of the other frames, and propagates the result
-to the whole clip.
+MoGe-2 and some external models mark the sky themselves. For other depth, `sky_regions` outlines the regions at the top
+of a few frames, and `sky_verdict` judges them. This module adds the evidence of parallax and of the other frames, and
+propagates the result to the whole clip.
 """
 
 from dataclasses import dataclass
@@ -72,8 +72,11 @@ def find_sky(clip: AnnotatedClip, segment: Segment | None = None, every: int = 1
     if given is not None and (given.any() or raw.marks_sky):
         return Sky(given)
 
-    flow = warping.reduced(clip.flow)
     may_be_sky = np.ones(clip.shape, bool) if clip.instances is None else clip.instances.ids == 0
+    if raw.sky is not None:
+        return Sky(raw.sky & may_be_sky)
+
+    flow = warping.reduced(clip.flow)
     if raw.marks_sky:
         return Sky(_propagate_network_sky(clip, raw, flow) & may_be_sky)
     if raw.in_unit_of_cameras and raw.scale_source == "measured":  # a sensor gets no depth from the sky

@@ -1,35 +1,63 @@
-"""Runs Depth Anything 3 in its own environment: `python run_depth_anything_3.py [HUB_ID]`."""
+"""Runs Depth Anything 3 in its own environment: `python run_depth_anything_3.py [HUB_ID_OR_FOLDER]`."""
 
 # pyright: reportMissingImports=false
-import pathlib
 import sys
 
+import feed_forward
 import numpy as np
 from protocol import serve
+
+MIN_SKY_PIXELS = 14 * 14
+"""Pixels that cover less than one of the model's patches may have the same depth by chance."""
 
 
 def load():
     import torch
     from depth_anything_3.api import DepthAnything3
 
-    name = sys.argv[1] if len(sys.argv) > 1 else "depth-anything/DA3-BASE"
-    return DepthAnything3.from_pretrained(name).to("cuda" if torch.cuda.is_available() else "cpu")
+    device = feed_forward.choose_device()
+    model = DepthAnything3.from_pretrained(feed_forward.choose_weights("depth-anything/DA3-BASE")).to(device)
+    if device == "cpu":  # the package always turns on float16, which is several times slower there
+        model.model.forward = torch.autocast("cpu", enabled=False)(model.model.forward)
+    return model, device
 
 
-def annotate(model, request):
-    """Runs Depth Anything 3 on a request's frames, and saves their depth and any cameras to `labels.npz`."""
-    images = sorted(map(str, pathlib.Path(request["image_dir"]).glob("*.png")))
-    prediction = model.inference(images)
+def annotate(loaded, request):
+    """Saves the depth of a request's frames, and the confidence, sky and cameras if this model predicts them."""
+    import torch
+
+    model, device = loaded
+    torch.manual_seed(0)  # the package fits its scale and its poses to random samples
+
+    # The authors advise the middle frame as the reference of a video. Poses from the ray head are more accurate than
+    # those from the camera head, but fitting them takes seconds per frame on a CPU.
+    options = feed_forward.keep_supported(model.inference, ref_view_strategy="middle", use_ray_pose=device == "cuda")
+    prediction = model.inference(feed_forward.list_frames(request), **options)
 
     # `is_metric` is 1 for the nested models. Others give 0, or an empty dictionary.
-    labels = {"z": prediction.depth, "metric": bool(getattr(prediction, "is_metric", False))}
-    if prediction.extrinsics is not None:  # cam_from_world, 3x4; models for single images have none
-        cam_from_world = np.tile(np.eye(4), (len(images), 1, 1))
-        cam_from_world[:, :3] = prediction.extrinsics
-        k = prediction.intrinsics
-        labels["world_from_cam"] = np.linalg.inv(cam_from_world)
-        labels["intrinsics"] = np.stack((k[:, 0, 0], k[:, 1, 1], k[:, 0, 2], k[:, 1, 2]), axis=1)
-    np.savez(pathlib.Path(request["out"]) / "labels.npz", **labels)
+    is_nested = bool(getattr(prediction, "is_metric", False))
+    sky = getattr(prediction, "sky", None)
+    labels = {"z": prediction.depth, "metric": is_nested}
+    if prediction.conf is not None:
+        if is_nested and sky is None:
+            sky = _recover_sky(prediction.depth, prediction.conf)
+        labels["z_sigma"] = feed_forward.estimate_sigma(prediction.conf - 1, sky)
+    if prediction.extrinsics is not None:  # models for single images have none
+        labels["world_from_cam"] = feed_forward.invert_poses(prediction.extrinsics)
+        labels["intrinsics"] = feed_forward.unpack_intrinsics(prediction.intrinsics)
+    feed_forward.save_labels(request, sky=sky, **labels)
+
+
+def _recover_sky(z: np.ndarray, confidence: np.ndarray) -> np.ndarray:
+    """Finds the sky of a nested model, which gives all of it one common depth and a confidence of exactly 1.
+
+    The confidence alone would not tell, because that of a very doubtful surface is rounded to 1 too.
+    """
+    may_be_sky = confidence == 1
+    depths, counts = np.unique(z[may_be_sky], return_counts=True)
+    if counts.max(initial=0) < MIN_SKY_PIXELS:
+        return np.zeros_like(may_be_sky)
+    return may_be_sky & (z == depths[counts.argmax()])
 
 
 if __name__ == "__main__":

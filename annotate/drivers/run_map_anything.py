@@ -1,67 +1,55 @@
-"""Runs MapAnything in its own environment: `python run_map_anything.py [HUB_ID]`."""
+"""Runs MapAnything in its own environment: `python run_map_anything.py [HUB_ID_OR_FOLDER]`."""
 
 # pyright: reportMissingImports=false
-import pathlib
 import sys
 
+import feed_forward
 import numpy as np
 from protocol import serve
 
+HALF_PIXEL = np.array(((0, 0, 0.5), (0, 0, 0.5), (0, 0, 0)), np.float32)
+"""MapAnything's intrinsics put the center of the first pixel at 0, and ours put it at 0.5."""
+
 
 def load():
-    import torch
     from mapanything.models import MapAnything
 
-    name = sys.argv[1] if len(sys.argv) > 1 else "facebook/map-anything-apache"
-    return MapAnything.from_pretrained(name).to("cuda" if torch.cuda.is_available() else "cpu")
+    device = feed_forward.choose_device()
+    return MapAnything.from_pretrained(feed_forward.choose_weights("facebook/map-anything-apache")).to(device), device
 
 
-def annotate(model, request):
-    """Runs MapAnything on a request's frames, and saves their metric depth and cameras to `labels.npz`."""
-    from PIL import Image
+def annotate(loaded, request):
+    """Saves the metric depth, confidence, sky and cameras of a request's frames."""
+    from mapanything.utils.image import preprocess_inputs
 
-    images = sorted(map(str, pathlib.Path(request["image_dir"]).glob("*.png")))
-    inputs = _load_inputs(images, request.get("intrinsics"))
-    views = model.infer(inputs, use_amp=True, amp_dtype="bf16", apply_mask=True, mask_edges=False)
+    model, device = loaded
+    frames, calibration = feed_forward.read_frames(request, patch_px=14, long_side_px=518)
+    inputs = [{"img": frame} for frame in frames]
+    if calibration is not None:
+        for view in inputs:
+            view["intrinsics"] = calibration - HALF_PIXEL
+    _, height, width, _ = frames.shape
+    inputs = preprocess_inputs(inputs, resize_mode="fixed_size", size=(width, height))
 
-    def stacked(name):
-        return np.stack([view[name][0].float().cpu().numpy() for view in views])
-
-    k = stacked("intrinsics")
-    z = stacked("depth_z")[..., 0]
-    with Image.open(images[0]) as image:
-        crop = _crop(np.array(image.size), np.array(z.shape[:0:-1]))
-    np.savez(
-        pathlib.Path(request["out"]) / "labels.npz",
-        z=z,
-        crop=crop,
-        metric=True,
-        world_from_cam=stacked("camera_poses"),
-        # MapAnything counts pixel coordinates from the center of the first pixel
-        intrinsics=np.stack((k[:, 0, 0], k[:, 1, 1], k[:, 0, 2] + 0.5, k[:, 1, 2] + 0.5), axis=1),
+    # By default, the head's batches fill all free memory of a GPU that other networks share.
+    options = feed_forward.keep_supported(model.infer, minibatch_size=1)
+    views = model.infer(
+        inputs, use_amp=device == "cuda", amp_dtype="bf16", apply_mask=True, mask_edges=False, **options
     )
 
+    def stack(name: str) -> np.ndarray:
+        return np.stack([feed_forward.to_array(view[name]) for view in views])
 
-def _load_inputs(images, intrinsics):
-    """Loads the frames as MapAnything's views, together with the user's calibration if there is one."""
-    from mapanything.utils import image as loading
-    from PIL import Image
-
-    if intrinsics is None:
-        return loading.load_images(images)
-    fx, fy, cx, cy = intrinsics
-    k = np.array(((fx, 0, cx - 0.5), (0, fy, cy - 0.5), (0, 0, 1)), np.float32)
-    return loading.preprocess_inputs([{"img": np.array(Image.open(path)), "intrinsics": k.copy()} for path in images])
-
-
-def _crop(frame_size, map_size):
-    """Returns the region of a frame that MapAnything sees, as (left, top, right, bottom) in the frame's pixels.
-
-    Its `load_images` resizes the frame to cover `map_size`, and crops the center. Sizes are (width, height).
-    """
-    resized = np.floor(frame_size * (max(map_size / frame_size) + 1e-8))
-    corner = (resized - map_size) // 2
-    return np.concatenate((corner, corner + map_size)) * np.tile(frame_size / resized, 2)
+    sky = stack("non_ambiguous_mask") == 0
+    feed_forward.save_labels(
+        request,
+        z=stack("depth_z")[..., 0],
+        z_sigma=feed_forward.estimate_sigma(stack("conf") - 1, sky),
+        sky=sky,
+        metric=True,
+        world_from_cam=stack("camera_poses"),
+        intrinsics=feed_forward.unpack_intrinsics(stack("intrinsics") + HALF_PIXEL),
+    )
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """Annotators that get their labels from a script in another Python environment; see docs/external-models.md."""
 
+import logging
 import zipfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -14,14 +15,17 @@ from pydantic import Field
 from ...shared import files
 from ...shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError, report_unread
-from .. import drivers
+from ...shared.process import device
 from ..annotator import Annotate, Annotator, FlowModel, PairFlow
 from ..labels import Dynamic, Labels, RawCameras, RawSceneFlow
 from ..networks.sharing import shareable
 from ..stage import Stage
+from . import scripts
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from .process import ModelProcess
+
+log = logging.getLogger(__name__)
 
 Arrays = Mapping[str, np.ndarray]
 _Model = Callable[[Clip, float | None, dict[str, Any]], Arrays]
@@ -39,15 +43,11 @@ _READ_WITH = {
     "intrinsics": ("world_from_cam",),
     "metric": ("z", "world_from_cam"),
     "crop": ("z", "instances", "dynamic"),
-    "sky": ("instances", "dynamic"),
+    "z_sigma": ("z",),
+    "sky": ("z", "instances", "dynamic"),
     "classes": ("instances",),
 }
 """The optional arrays. Each is read only if the script also wrote one of the arrays that are listed for it."""
-_SCRIPT_REVISIONS = {"depth_anything_3": 1}
-"""How often the labels of a script that comes with worldreel have changed.
-
-It raises the version of only that script's stage.
-"""
 
 
 class _ExternalModel(Annotator):
@@ -62,12 +62,21 @@ class _ExternalModel(Annotator):
     """Command that starts the model, as a list: the Python of its environment, a script, and the script's arguments.
     For a script that comes with worldreel, such as depth_anything_3.py, the name is enough."""
     weights_licence: str = "unknown"
-    """Licence of the model's weights, as its model card states it. `curate` can filter clips by this licence."""
+    """Licence of the model's weights, as its model card states it. `curate` can filter clips by this licence.
+    For the default weights of the included scripts, worldreel knows the licence."""
     timeout_s: Annotated[float, Field(gt=0)] | None = None
-    """Time limit for one clip, in seconds. With null, the limit is 120 seconds plus 2 seconds per frame."""
+    """Time limit for one clip, in seconds. With null, the limit is 120 seconds plus 2 seconds per frame on a GPU, or
+    30 seconds per frame on the CPU."""
 
     def terms(self) -> str:
-        return self.weights_licence
+        return scripts.find_licence(self.command) if self.weights_licence == "unknown" else self.weights_licence
+
+    def check(self) -> None:
+        if not self.gpus and scripts.find_included(self.command) and device.cards():
+            log.warning(
+                f"{self.name()} will run on the CPU, which is slow, because no GPU is reserved for it. "
+                "Add `--set depth.gpus=1`, or `--set cameras.gpus=1` for a model under `cameras`."
+            )
 
     def name(self) -> str:
         """Returns the name of the model's script, which messages and labels show."""
@@ -81,9 +90,12 @@ class _ExternalModel(Annotator):
         """
         from .process import ModelProcess
 
-        return partial(
-            _run_model, ModelProcess([drivers.SCRIPTS.get(part, part) for part in self.command], self.name())
-        )
+        # A user's script may rely on a GPU that it has not reserved, so the GPUs are hidden only from our own.
+        environment = {"WORLDREEL_DEVICE": "cuda" if self.gpus else "cpu"}
+        if not self.gpus and scripts.find_included(self.command):
+            environment["CUDA_VISIBLE_DEVICES"] = ""
+        process = ModelProcess(scripts.resolve(self.command), self.name(), environment, has_gpu=self.gpus > 0)
+        return partial(_run_model, process)
 
 
 class External(_ExternalModel):
@@ -91,7 +103,7 @@ class External(_ExternalModel):
     writes are used too, unless the recipe has another network for them."""
 
     provides: ClassVar = tuple(_MAIN_ARRAYS)
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 4
 
     refine_cameras: bool = True
     """Whether bundle adjustment on the optical flow removes the jitter from the model's cameras."""
@@ -104,11 +116,8 @@ class External(_ExternalModel):
         required_label = f"raw_{key}"
         offers = tuple(label for label in self.provides if label != required_label)
         load = partial(self.load, _MAIN_ARRAYS[required_label])
-        version = self.version + _SCRIPT_REVISIONS.get(self.name().removeprefix("run_"), 0)
         stages = super().stages(key)
-        return tuple(
-            replace(stage, load=load, provides=(required_label,), offers=offers, version=version) for stage in stages
-        )
+        return tuple(replace(stage, load=load, provides=(required_label,), offers=offers) for stage in stages)
 
     def load(self, needed: str | None = None) -> Annotate:
         """Starts the script, which must write the array `needed` for each clip. Raises InputError if it cannot load."""
@@ -201,8 +210,16 @@ class _ModelOutput:
 
     def depth(self) -> RawDepth:
         z = self._read_resized_maps("z").astype(np.float32)
-        z = np.where(np.isfinite(z) & (z > 0), z, np.float32(0))
-        return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
+        valid = np.isfinite(z) & (z > 0)
+        sky = self._sky()
+        if sky is not None:
+            valid &= ~sky
+        z[~valid] = 0
+
+        sigma = None
+        if "z_sigma" in self.arrays:
+            sigma = np.fmax(self._read_resized_maps("z_sigma").astype(np.float32), 0)  # NaN becomes 0
+        return RawDepth(z=z, valid=valid, sky=sky, sigma=sigma, metric=self._is_metric(), source=self.source)
 
     def cameras(self) -> Cameras:
         """Returns the model's cameras, with poses in its own world frame and intrinsics in the clip's pixels."""

@@ -26,6 +26,10 @@ from ..networks.weights import release_gpu_memory
 START_SECONDS = 900.0
 """The time limit for a script to load its networks, enough for a cold disk."""
 
+GPU_FRAME_SECONDS = 2.0
+CPU_FRAME_SECONDS = 30.0
+"""What each frame adds to a clip's default time limit. A clip of 49 frames stays within `fleet.clip_timeout_s`."""
+
 TAIL_BYTES = 2000
 
 
@@ -69,11 +73,14 @@ _WHAT_HAPPENED = {
 class ModelProcess:
     """An external model that keeps running between clips. After any failure, the next clip gets a new process."""
 
-    def __init__(self, command: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, command: Sequence[str], name: str, environment: Mapping[str, str] | None = None, *, has_gpu: bool = True
+    ) -> None:
         """Starts the model, with `environment` added to the user's own. Raises InputError if it does not load."""
         self.name = name
         self.command = command
         self._environment = environment or {}
+        self._frame_seconds = GPU_FRAME_SECONDS if has_gpu else CPU_FRAME_SECONDS
         self._start()
 
     def run(self, clip: Clip, folder: Path, timeout_s: float | None, **extra_fields: Any) -> Path:
@@ -111,7 +118,7 @@ class ModelProcess:
                     **extra_fields,
                 }
             )
-            self._process.wait_for("done", timeout_s or 120 + 2.0 * len(clip.rgb))
+            self._process.wait_for("done", timeout_s or 120 + self._frame_seconds * len(clip.rgb))
         except ModelError as error:
             self.close()  # even an error that it survived may have left CUDA unusable
             raise error.convert(_RETRIED.get(error.kind), f"{clip.id}: ") from None

@@ -8,6 +8,7 @@ import sys
 import time
 import traceback
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -16,6 +17,7 @@ from tests.support import labeling, scene
 from worldreel.annotate import drivers
 from worldreel.annotate.annotator import CHAINING_VERSION
 from worldreel.annotate.external.annotators import External, ExternalFlow
+from worldreel.annotate.external.process import _ScriptProcess
 from worldreel.annotate.flow import stage as flow_stage
 from worldreel.annotate.flow.dis import Dis
 from worldreel.pipelines.engine.tasks import Done, Worker
@@ -24,6 +26,7 @@ from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared import files
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError, UnreadInput
+from worldreel.shared.labels.weights import LabelWeights
 
 pytestmark = pytest.mark.slow
 
@@ -37,8 +40,9 @@ class OutOfMemoryError(Exception):
     pass
 
 def load():
+    devices = [os.environ.get(name) for name in ("WORLDREEL_DEVICE", "CUDA_VISIBLE_DEVICES")]
     with open(pathlib.Path(__file__).with_name("starts.jsonl"), "a") as file:
-        print(json.dumps({"pid": os.getpid(), "path": sys.path}), file=file)
+        print(json.dumps({"pid": os.getpid(), "path": sys.path, "devices": devices}), file=file)
     return sys.argv[1:]
 
 def annotate(wanted, request):
@@ -174,6 +178,11 @@ def test_example_script_from_the_manual_gives_depth(command, clip, tmp_path):
     assert (External(command=command()).load()(clip, FLOW).raw_depth.z == 1).all()
 
 
+def test_example_script_from_the_manual_gives_cameras(command, clip, tmp_path):
+    shutil.copy(Path(__file__).parents[3] / "examples" / "fixed_camera.py", tmp_path / "my_model.py")
+    assert (External(command=command()).load()(clip, FLOW).raw_cameras.cameras.world_from_cam == np.eye(4)).all()
+
+
 def test_external_flow_model_receives_the_requested_frame_pairs(command, clip):
     filled = flow_stage.compute_flow(clip, ExternalFlow(command=command()).load())
     assert filled.flow.forward[2, 0, 0].tolist() == [2, 3]
@@ -307,93 +316,83 @@ def test_external_model_with_a_missing_interpreter_raises_a_helpful_error():
         External(command=("/nowhere/python", "x.py")).load()
 
 
+@pytest.mark.parametrize(("gpus", "device"), [(0, "cpu"), (1, "cuda")])
+def test_users_script_is_told_its_device_and_still_sees_the_gpus(command, tmp_path, monkeypatch, gpus, device):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3")
+    External(command=command(), gpus=gpus).load()
+    assert read_process_starts(tmp_path)[0]["devices"] == [device, "3"]
+
+
+@pytest.mark.parametrize(("gpus", "limit_s"), [(0, 270), (1, 130)])
+def test_default_time_limit_is_longer_without_a_gpu(command, clip, gpus, limit_s):
+    with mock.patch.object(_ScriptProcess, "wait_for", autospec=True, side_effect=_ScriptProcess.wait_for) as wait:
+        External(command=command(), gpus=gpus).load()(clip, FLOW)
+    assert wait.call_args.args[1:] == ("done", limit_s)
+
+
+@pytest.mark.parametrize(("script", "gpus", "warns"), [("pi3x.py", 0, True), ("pi3x.py", 1, False), ("a.py", 0, False)])
+def test_included_script_warns_if_it_leaves_a_gpu_unused(monkeypatch, caplog, script, gpus, warns):
+    monkeypatch.setattr("worldreel.shared.process.device.cards", lambda: ("a GPU",))
+    External(command=("python", script), gpus=gpus).check()
+    assert ("--set depth.gpus=1" in caplog.text) == warns
+
+
+def test_users_script_keeps_a_name_that_worldreel_now_uses_too(command, clip, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("my_model.py").rename("pi3x.py")
+    model = External(command=(sys.executable, "pi3x.py"))
+    assert model.load()(clip, FLOW).instances.classes == ["bird"]
+    assert model.terms() == "unknown"
+
+
+COPYING_SCRIPT = """
+import shutil, sys
+from protocol import serve
+serve(dict, lambda model, request: shutil.copy(sys.argv[1], request["out"]))
+"""
+
+
 @pytest.fixture
-def package(tmp_path, monkeypatch):
-    """Returns a function that writes a fake module onto PYTHONPATH, for an external model's script to import.
+def label_with(command, tmp_path):
+    """Returns a function that labels a scene with a model that writes the exact depth and the given arrays."""
+    truth = scene.clip("lateral", frames=5, height=96, width=128, focal=120.0)
+    (tmp_path / "my_model.py").write_text(COPYING_SCRIPT)
 
-    torch is faked too, because importing it takes seconds.
-    """
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    def label(**arrays):
+        np.savez(tmp_path / "labels.npz", **({"z": truth.depth.z, "metric": True} | arrays))
+        option = f"depth={{kind: external, command: {list(command(str(tmp_path / 'labels.npz')))}}}"
+        return labeling.label(labeling.bare(truth, cameras=truth.cameras), option)
 
-    def write(name, source):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(source)
-
-    write("torch.py", "class cuda:\n    is_available = bool")
-    return write
+    return label
 
 
-DEPTH_ANYTHING = """
-import types, numpy as np
-class DepthAnything3:
-    from_pretrained = classmethod(lambda cls, name: cls())
-    to = lambda self, device: self
-    inference = lambda self, images: types.SimpleNamespace(depth=np.full((len(images), 14, 28), 3.0), extrinsics=None)
-"""
+def test_models_sky_is_a_training_target_but_its_holes_and_cropped_borders_are_not(label_with):
+    z = np.full((5, 96, 112), 6.0)
+    z[:, 80:] = np.nan
+    sky = np.zeros(z.shape, bool)
+    sky[:, :16] = True
+
+    labeled = label_with(z=z, sky=sky, crop=(8, 0, 120, 96))
+
+    np.testing.assert_array_equal(labeled.motion.sky, np.pad(sky, ((0, 0), (0, 0), (8, 8))))
+    assert not labeled.depth.valid[:, :16].any()
+    weights = LabelWeights(labeled).geometry()
+    assert (weights[labeled.motion.sky] == 1).all()
+    assert not weights[:, 80:].any()
 
 
-def test_bundled_script_does_not_shadow_the_package_of_its_model(package, clip):
-    package("depth_anything_3/api.py", DEPTH_ANYTHING)
-    depth = External(command=(sys.executable, "depth_anything_3.py")).load()(clip, FLOW).raw_depth
-    assert depth.source == "depth_anything_3"
-    assert (depth.z == 3).all()
+def test_models_sigma_only_lowers_the_confidence_and_never_marks_uncertain_sky(label_with):
+    sigma = np.zeros((5, 6, 1))
+    sigma[:, :, 0] = (0, np.nan, -1, 0.7, 3.1, np.inf)  # 1 / (1 + 3.1 / 0.1) is 1/32
 
+    plain = label_with()
+    labeled = label_with(z_sigma=sigma)
 
-MAP_ANYTHING = """
-import numpy as np
-from PIL import Image
-
-def load_images(paths):  # as MapAnything treats 720x480
-    return [np.array(Image.open(path).resize((518, 345), Image.BILINEAR).crop((0, 4, 518, 340))) for path in paths]
-
-GIVEN = []
-def preprocess_inputs(views):
-    GIVEN.append(views[0]["intrinsics"])
-    return [view["img"] for view in views]
-
-class Tensor:
-    def __init__(self, array):
-        self.numpy = lambda: array
-    float = cpu = lambda self: self
-
-class MapAnything:
-    from_pretrained = classmethod(lambda cls, name: cls())
-    to = lambda self, device: self
-    def infer(self, images, **options):
-        k = np.array([[600 * 518 / 720, 0, 259 - 0.5], [0, 600 * 345 / 480, 172.5 - 4 - 0.5], [0, 0, 1]])
-        k = GIVEN[0] if GIVEN else k
-        views = [{"depth_z": image[..., :1], "intrinsics": k, "camera_poses": np.eye(4)} for image in images]
-        return [{name: [Tensor(array)] for name, array in view.items()} for view in views]
-"""
-
-
-def test_map_anything_depth_and_intrinsics_are_mapped_back_to_the_uncropped_frame(package):
-    """The fake MapAnything sees a focal length of 600 px, and returns the red channel as depth."""
-    package("mapanything/models.py", MAP_ANYTHING)
-    package("mapanything/utils/image.py", "from mapanything.models import load_images")
-    rgb = np.full((2, 480, 720, 3), 50, np.uint8)
-    rgb[:, 20:460] = 150
-    frames = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="made", frames=np.arange(2))
-
-    labeled = External(command=(sys.executable, "map_anything.py")).load()(frames, FLOW)
-
-    np.testing.assert_allclose(labeled.raw_cameras.cameras.intrinsics[0], (600, 600, 360, 240), atol=1e-6)
-    assert labeled.raw_cameras.refine
-    z = labeled.raw_depth.z[0, :, 300]
-    np.testing.assert_allclose(np.flatnonzero(z > 100)[[0, -1]], (20, 459), atol=1)
-    assert np.flatnonzero(z > 0)[[0, -1]].tolist() == [6, 472]  # the model has not seen the rows beyond
-
-
-def test_map_anything_receives_the_calibration(package, clip):
-    package("mapanything/models.py", MAP_ANYTHING)
-    package("mapanything/utils/image.py", "from mapanything.models import preprocess_inputs")
-    calibration = np.array((70.0, 71, 30, 25))
-
-    labeled = External(command=(sys.executable, "map_anything.py")).load()(
-        clip.with_(known_intrinsics=calibration), FLOW
-    )
-
-    np.testing.assert_allclose(labeled.raw_cameras.cameras.intrinsics[0], calibration)
+    np.testing.assert_array_equal(labeled.depth.confidence[:, :48], plain.depth.confidence[:, :48])
+    weights = LabelWeights(labeled)
+    assert weights.depth()[:, 48:64].max() == 0.25
+    assert not weights.depth()[:, 80:].any()
+    np.testing.assert_array_equal(weights.is_surface, LabelWeights(plain).is_surface)
 
 
 @pytest.mark.parametrize("option", ["flow.kind=dis", "flow.kind=sea_raft", "flow={kind: external, command: [driver]}"])

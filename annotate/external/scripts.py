@@ -1,0 +1,49 @@
+"""Recognizes the scripts that come with worldreel in a model's command, and knows the licences of their weights."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from ..drivers import SCRIPTS
+
+_NEWER_NAMES = ("pi3x.py", "vggt_omega.py")
+"""Earlier releases left these names to users, so a user's file of that name takes precedence."""
+
+_DEFAULT_LICENCES = {"run_depth_anything_3": "Apache-2.0", "run_map_anything": "Apache-2.0"}
+"""The licence of a script's default weights, for the models whose weights have several licences."""
+_ONLY_LICENCES = {"run_pi3x": "CC-BY-NC-4.0", "run_vggt_omega": "FAIR Noncommercial Research License"}
+"""The licence of a script's weights, wherever they are stored."""
+_HUB_LICENCES = {
+    "depth-anything/DA3-SMALL": "Apache-2.0",
+    "depth-anything/DA3-BASE": "Apache-2.0",
+    "depth-anything/DA3METRIC-LARGE": "Apache-2.0",
+    "depth-anything/DA3MONO-LARGE": "Apache-2.0",
+    "depth-anything/DA3-LARGE-1.1": "CC-BY-NC-4.0",
+    "depth-anything/DA3-GIANT-1.1": "CC-BY-NC-4.0",
+    "depth-anything/DA3NESTED-GIANT-LARGE-1.1": "CC-BY-NC-4.0",
+    "facebook/map-anything-apache": "Apache-2.0",
+    "facebook/map-anything": "CC-BY-NC-4.0",
+}
+
+
+def resolve(command: Sequence[str]) -> list[str]:
+    """Returns the command with the name of an included script replaced by its path."""
+    return [part if part in _NEWER_NAMES and Path(part).exists() else SCRIPTS.get(part, part) for part in command]
+
+
+def find_included(command: Sequence[str]) -> list[str]:
+    """Returns the included script that a command runs, followed by its arguments. A user's script gives no items."""
+    parts = resolve(command)
+    return next((parts[index:] for index, part in enumerate(parts) if part in SCRIPTS.values()), [])
+
+
+def find_licence(command: Sequence[str]) -> str:
+    """Returns the licence of the weights that a command loads, or "unknown"."""
+    included = find_included(command)
+    if not included:
+        return "unknown"
+
+    script, *arguments = included
+    name = Path(script).stem
+    if name in _ONLY_LICENCES:
+        return _ONLY_LICENCES[name]
+    return _HUB_LICENCES.get(arguments[0], "unknown") if arguments else _DEFAULT_LICENCES.get(name, "unknown")

@@ -1,0 +1,162 @@
+"""Stand-ins for the packages of Depth Anything 3, MapAnything, Pi3X and VGGT-Omega.
+
+They have the real packages' interfaces, conventions and pitfalls, but read their predictions from the colors of the
+frames: red is the depth, green marks a low confidence, and blue marks the sky. Their cameras are `make_poses`, with a
+field of view of `FOV_X` by `FOV_Y`. They raise an error if they are called in a way that is impractical on a CPU.
+"""
+
+import os
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import torch
+from PIL import Image, ImageOps
+
+FOV_X = 1.0
+FOV_Y = 0.8
+_MODULES = (
+    "depth_anything_3/api.py",
+    "mapanything/models.py",
+    "mapanything/utils/image.py",
+    "pi3/models/pi3x.py",
+    "vggt_omega/models.py",
+    "vggt_omega/utils/pose_enc.py",
+)
+
+
+def install(folder: Path) -> None:
+    """Makes the stand-ins importable from `folder` under the names of the real packages."""
+    shutil.copy(__file__, folder)
+    for name in _MODULES:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text("from external_packages import *")
+
+
+def make_poses(count):
+    """Returns camera-to-world poses that turn and travel. None of them is the origin."""
+    step = torch.tensor([[0, 0, 0.1, 0.5], [0, 0, 0, 0.1], [-0.1, 0, 0, 0.2], [0, 0, 0, 0]])
+    return torch.stack([torch.matrix_exp(step * (t + 1)) for t in range(count)])
+
+
+def make_intrinsics(height, width):
+    return np.array((width / 2 / np.tan(FOV_X / 2), height / 2 / np.tan(FOV_Y / 2), width / 2, height / 2))
+
+
+def _make_matrices(count, height, width, shift=0.0):
+    fx, fy, cx, cy = make_intrinsics(height, width).tolist()
+    return torch.tensor([[fx, 0, cx + shift], [0, fy, cy + shift], [0, 0, 1]]).repeat(count, 1, 1)
+
+
+def _to_tensor(image):
+    return torch.tensor(np.array(image)).permute(2, 0, 1) / 255
+
+
+class _Network(torch.nn.Module):
+    """Returns depth, confidence logits and the sky for images of the shape T 3 H W."""
+
+    def forward(self, images, patch_px=14):
+        assert images.shape[2] % patch_px == images.shape[3] % patch_px == 0
+        assert not self.training
+        assert not torch.is_grad_enabled()
+        assert not torch.is_autocast_enabled("cpu"), "float16 is slow on a CPU"
+        assert torch.backends.cuda.flash_sdp_enabled(), "the other CPU kernel stores the whole attention matrix"
+        assert os.environ["CUDA_VISIBLE_DEVICES"] == "", "no GPU was reserved"
+        red, green, blue = images.unbind(1)
+        return 255 * red * (1 + 1e-3 * torch.rand_like(red)), torch.where(green > 0.5, -20.0, 1.0), blue > 0.5
+
+
+class _Model(torch.nn.Module):
+    def __init__(self, name=""):
+        super().__init__()
+        self.name = name
+        self.model = _Network()
+
+
+class _HubModel(_Model):
+    @classmethod
+    def from_pretrained(cls, name):
+        return cls(name).eval()
+
+
+class DepthAnything3(_HubModel):
+    def inference(self, image, use_ray_pose=False, ref_view_strategy="saddle_balanced"):
+        assert ref_view_strategy == "middle"
+        frames = [Image.open(path) for path in image]
+        size = [round(36 * side / max(frames[0].size)) * 14 for side in frames[0].size]
+        with torch.no_grad(), torch.autocast("cpu", torch.float16):
+            z, logits, sky = self.model(torch.stack([_to_tensor(frame.resize(size)) for frame in frames]))
+
+        result = SimpleNamespace(depth=z.numpy(), conf=None, sky=None, extrinsics=None, intrinsics=None, is_metric={})
+        if "MONO" in self.name:
+            result.sky = sky.numpy()
+            return result
+        result.conf = 1 + logits.exp().numpy()
+        result.extrinsics = make_poses(len(z)).inverse()[:, :3].numpy()
+        result.intrinsics = _make_matrices(*z.shape).numpy()
+        if "NESTED" in self.name:
+            result.depth[sky] = 200
+            result.conf[sky] = 1
+            result.is_metric = 1
+        return result
+
+
+def preprocess_inputs(input_views, resize_mode="fixed_mapping", size=None):
+    """Crops MapAnything's views to the shape of the grid."""
+    size = size if resize_mode == "fixed_size" else (518, 336)
+    return [view | {"img": _to_tensor(ImageOps.fit(Image.fromarray(view["img"]), size))} for view in input_views]
+
+
+class MapAnything(_HubModel):
+    def infer(self, views, minibatch_size=None, use_amp=True, amp_dtype="bf16", apply_mask=True, mask_edges=True):
+        assert minibatch_size is not None, "the default fills the GPU"
+        with torch.no_grad(), torch.autocast("cpu", torch.float16, enabled=use_amp):
+            z, logits, sky = self.model(torch.stack([view["img"] for view in views]))
+        outputs = {
+            "depth_z": (z * ~sky)[..., None],
+            "conf": 1 + logits.exp(),
+            "non_ambiguous_mask": ~sky,
+            "camera_poses": make_poses(len(z)),
+            "intrinsics": _make_matrices(*z.shape, shift=-0.5),
+        }
+        if "intrinsics" in views[0]:
+            outputs["intrinsics"] = torch.stack([torch.from_numpy(view["intrinsics"]) for view in views])
+        return [{name: tensor[t : t + 1] for name, tensor in outputs.items()} for t in range(len(z))]
+
+
+class Pi3X(_HubModel):
+    def forward(self, imgs, intrinsics=None):
+        assert hasattr(torch.nn.attention.sdpa_kernel, "__wrapped__"), "Pi3X loads torch._dynamo, which reads this"
+        with torch.nn.attention.sdpa_kernel([torch.nn.attention.SDPBackend.MATH]):
+            z, logits, _ = self.model(imgs[0])
+        matrices = _make_matrices(*z.shape) if intrinsics is None else intrinsics[0]
+        rows, columns = torch.meshgrid(torch.arange(z.shape[1]), torch.arange(z.shape[2]), indexing="ij")
+        pixels = torch.stack((columns + 0.5, rows + 0.5, torch.ones_like(z[0])), -1)
+        rays = torch.einsum("tij,hwj->thwi", matrices.inverse(), pixels)
+        rays[..., :2] *= logits[..., None] > 0  # the rays of doubtful pixels are wrong
+        return {
+            "local_points": (rays * z[..., None])[None],
+            "conf": logits[None, ..., None],
+            "camera_poses": make_poses(len(z))[None],
+            "metric": torch.tensor([3.0]),  # it is already applied
+        }
+
+
+class VGGTOmega(_Model):
+    def __init__(self):
+        super().__init__()
+        self.gain = torch.nn.Parameter(torch.zeros(()))
+
+    def forward(self, images):
+        z, logits, _ = self.model(images, patch_px=16)
+        return {
+            "depth": self.gain * z[None, ..., None],
+            "depth_conf": 1 + logits.exp()[None],
+            "pose_enc": torch.zeros(1, len(z), 9),
+        }
+
+
+def encoding_to_camera(pose_encoding, image_size_hw):
+    count = pose_encoding.shape[1]
+    return make_poses(count).inverse()[None, :, :3], _make_matrices(count, *image_size_hw)[None]
