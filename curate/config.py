@@ -1,12 +1,15 @@
 """The options of `worldreel curate`."""
 
+import difflib
 import re
+from itertools import chain
 from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import Field, model_validator
+from pydantic import Field, field_validator, model_validator
 
 from ..shared.config import Config, load
 from ..shared.errors import InputError
+from ..shared.labels.motion_words import AXES
 from ..shared.labels.pixel_filter import PixelFilter
 from ..shared.old_names import OldOptions
 from . import upgrade
@@ -15,6 +18,12 @@ from .checks import Checks
 
 Facet = Literal["camera_motion", "object_motion", "class", "source"]
 """A property by which clips are grouped and balanced."""
+CAMERA_WORDS = (
+    ("static", *chain(*AXES), "orbit_left", "orbit_right"),
+    ("slow", "moderate", "fast"),
+    ("steady", "shaky"),
+)
+"""The words of the column `camera_motion`, by kind: movement, speed and steadiness."""
 
 
 class PerSource(Config):
@@ -57,7 +66,7 @@ class Balance(Config):
 
 
 class Best(Config):
-    """Keeps only the clips with the most consistent labels, counted over all splits. Clips that failed any check are
+    """Keeps only the clips with the highest quality score, counted over all splits. Clips that failed any check are
     then dropped entirely."""
 
     clips: Annotated[int, Field(ge=1)] | None = None
@@ -142,6 +151,12 @@ class CurateRecipe(Config):
     """Drop clips that have fewer frames than this."""
     fps: Annotated[float, Field(gt=0)] | None = None
     """Keep only clips whose frame rate is within 5% of this value. Null keeps every frame rate."""
+    camera_motion: tuple[str, ...] | None = None
+    """Keep only clips whose camera makes one of these movements, such as `[pan_left, pan_right]` or `[static]`. If the
+    list has words for speed or steadiness, such as `slow` or `steady`, a clip must match those too. Null keeps every
+    clip."""
+    object_classes: tuple[str, ...] | None = None
+    """Keep only clips in which an object of one of these classes moves, such as `[dog, cat]`. Null keeps every clip."""
     licences: Licences = Licences()
     keep_list: str | None = None
     """A file that lists the clips or videos to keep; all others are dropped. It has one clip ID or video path per
@@ -178,6 +193,24 @@ class CurateRecipe(Config):
                 checks_for(self.checks, entry)
             except InputError as error:
                 raise InputError(f"per_source.{index}.set: {str(error).removeprefix('recipe: ')}") from None
+        return self
+
+    @field_validator("camera_motion", "object_classes", mode="before")
+    @classmethod
+    def _accept_single_word(cls, words: Any) -> Any:
+        return (words,) if isinstance(words, str) else words
+
+    @model_validator(mode="after")
+    def _validate_camera_motion(self) -> "CurateRecipe":
+        known_words = list(chain(*CAMERA_WORDS))
+        for word in self.camera_motion or ():
+            if word not in known_words:
+                similar_words = difflib.get_close_matches(word, known_words, 1)
+                suggestion = f" (did you mean {similar_words[0]}?)" if similar_words else ""
+                raise InputError(
+                    f"camera_motion: {word} is not a camera motion{suggestion}. "
+                    f"Choose among these words: {', '.join(known_words)}."
+                )
         return self
 
     def describe_effects(self, path: str) -> list[str]:

@@ -33,7 +33,7 @@ from .corpus.ranking import Corpus
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import EvaluationSets, ScoreSample, Summary
-from .verdicts import clip_lists, jitter, quality, removed_duplicates, reviews, rules, unjudged
+from .verdicts import clip_lists, jitter, motion_filters, quality, removed_duplicates, reviews, rules, unjudged
 from .verdicts.rules import FAIL, JUDGED, JudgedTable
 
 BATCH = 50_000
@@ -93,6 +93,7 @@ def _select(
     summary = Summary()
     sample = ScoreSample(recipe.report.sample)
     splitter = Splitter(dataset_folder, recipe.splits)
+    filter_report = motion_filters.FilterReport(dataset_folder, recipe)
     # Users may copy tars directly into the dataset folder.
     shard_prefix = "shards/" if files.is_folder(files.join(dataset_folder, "shards")) else ""
     may_write_cache = target == dataset_folder and not dry_run
@@ -107,6 +108,7 @@ def _select(
             summary.count(judged)
             summary.not_judged_by.update(unjudged.count(judged, recipe))
             summary.outdated += unjudged.count_outdated(judged)
+            filter_report.add(judged.table, judged.annotated())
             sample.add(clip_hashes, judged)
 
             qualities = quality.quality(judged, recipe)
@@ -129,6 +131,8 @@ def _select(
                 "Fix that cause, and run `worldreel annotate` again"
             )
         unjudged.check_names(dataset_folder, summary.not_judged_by, summary.status["annotated"])
+        filter_report.check_classes()
+        filter_report.warn_of_unknown_clips()
 
         # These decisions depend on all clips.
         corpus.decide()

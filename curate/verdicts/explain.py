@@ -29,10 +29,12 @@ _COMPLAINTS = {
     "removed": "duplicates a clip that you removed",
     "splits": "shows footage that is held out for validation or testing",
     "balance": "its group already has the maximum number of clips",
-    "best": "other clips have a higher quality",
+    "best": "other clips have a higher quality score",
     "licences": "its licence is not allowed",
     "min_frames": "too short",
     "fps": "its frame rate is not the requested one",
+    "camera_motion": "it lacks the requested camera motion",
+    "object_classes": "it has no moving object of a requested class",
     "mixture": "its dataset is not in the mixture",
     "keep_list": "not in your list of clips to keep",
     "drop_list": "in your list of clips to drop",
@@ -43,7 +45,7 @@ _COMPLAINTS = {
 
 @dataclass(frozen=True, kw_only=True)
 class ExplainedScore:
-    """One quality score of a clip with its thresholds and outcome, as `--explain` and the report show it."""
+    """One score of a clip with its thresholds and outcome, as `--explain` and the report show it."""
 
     name: str
     value: float | None = None
@@ -154,7 +156,7 @@ def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
     quality = selected.get("quality")
     if quality is None:
         return []
-    return [("quality", f"{quality:.2f}"), ("usable labels", describe_usable_labels(selected))]
+    return [("quality score", f"{quality:.2f}"), ("usable labels", describe_usable_labels(selected))]
 
 
 def describe_usable_labels(selected: SelectionRow) -> str:

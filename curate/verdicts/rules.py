@@ -17,7 +17,7 @@ from jaxtyping import Bool, Float32, Int8, Int32, Int64
 
 from ...shared.config import Config
 from ...shared.labels.exclusions import ACROSS, LABELS, Exclusion
-from ...shared.shards.index import SCORE, distinct_texts
+from ...shared.shards.index import SCORE, WORDS, distinct_texts
 from ...shared.shards.selection import DUPLICATE_OF_REMOVED
 from .. import frame_ranges
 from ..check import (
@@ -36,7 +36,7 @@ from ..check import (
 from ..checks import Checks
 from ..checks.motion import DERIVED_MASKS, MIN_DETECTED, MIN_MASK
 from ..config import CurateRecipe, checks_for
-from . import licences
+from . import licences, motion_filters
 from .clip_lists import ClipList
 from .reviews import EXCLUDED_BY_MARK
 
@@ -100,7 +100,7 @@ class JudgedTable:
                 self._apply_thresholds(name, check, score, thresholds, rows)
 
     def _apply_thresholds(self, name: str, check: Config, score: str, thresholds: Thresholds, rows: Rows) -> None:
-        """Compares one quality score with its thresholds for the clips in `rows`, and records the consequences.
+        """Compares one score with its thresholds for the clips in `rows`, and records the consequences.
 
         A threshold can reject a clip or some of its labels, mask out a region, or merely flag the clip. If a clip
         crosses several thresholds, all take effect, but only the most severe one is reported.
@@ -133,7 +133,7 @@ class JudgedTable:
     def _list_excludable_regions(
         self, check: Config, score: str, labels: tuple[str, ...]
     ) -> list[tuple[Exclusion, str]]:
-        """Lists the parts of a clip's labels that are masked out in training if this quality score is bad.
+        """Lists the parts of a clip's labels that are masked out in training if this score is bad.
 
         For a depth score, that is a region of the depth maps. For a motion score, it is the scene flow of all objects
         or of single ones. Returns pairs of (part to mask, name of the score that decides it).
@@ -269,7 +269,7 @@ def columns(recipe: CurateRecipe) -> set[str]:
                 if isinstance(thresholds, RegionThresholds):
                     scores.update(_instance_names(score))
 
-    metadata = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
+    metadata = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators", *WORDS.names}
     if _judges_licences(recipe):
         metadata |= {"licence", "annotator_licences"}
     return {SCORE + score for score in scores} | metadata
@@ -326,7 +326,7 @@ def annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
 def _apply_metadata_filters(table: pa.Table, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
     """Yields the clips that each metadata filter rejects, with the reasons.
 
-    The filters look at the annotation status, the user's lists of clips, the length, frame rate, dataset and licence.
+    The filters look at the annotation status, the user's lists, the length, frame rate, motion, dataset and licence.
     """
     annotated = _annotated(table)
     missing = np.flatnonzero(~annotated)
@@ -347,6 +347,10 @@ def _apply_metadata_filters(table: pa.Table, recipe: CurateRecipe, lists: Sequen
         yield Finding(
             "fps", wrong_rate, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[wrong_rate].tolist()]
         )
+
+    for option, is_dropped, reason in motion_filters.find_mismatches(table, recipe):
+        rows = np.flatnonzero(annotated & is_dropped)
+        yield Finding(option, rows, [reason] * len(rows))
 
     if recipe.mixture:
         dataset = table["dataset"].fill_null("").to_numpy().astype(str)
