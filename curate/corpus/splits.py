@@ -134,6 +134,8 @@ class Splitter:
         keys = np.full(len(source), _NONE)
         for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
             keys = np.where(keys == _NONE, _MinLookup(owner, key)(owner), keys)
+        if (np.minimum(by_clip, by_source) == _NONE).all():
+            keys = self._avoid_empty_training_split(keys)
         self.keys = _MinLookup(source, keys)
 
         # A video that came as `train` may fill a missing held-out split, or stay in its previous one.
@@ -150,6 +152,18 @@ class Splitter:
                 "so that videos grouped by `splits.group` stay together."
             )
         self._report_leaks(source, related, splits, is_given=self._of_duplicates(source) < TRAIN)
+
+    def _avoid_empty_training_split(self, keys: Hashes) -> Hashes:
+        """Returns other keys for the videos of a new dataset, if the default fractions would hold them all out.
+
+        That happens to one in 50 datasets with a single video. The selection stores the keys, so the video stays in the
+        training split when others are added.
+        """
+        fractions = (self._config.test, self._config.validation)
+        if fractions != (Splits().test, Splits().validation) or (self._random_split(keys) == TRAIN).any():
+            return keys
+        held_out_range = np.uint64(sum(fractions) * 2.0**64)
+        return (keys * self._factor + held_out_range) * self._inverse
 
     def assign(self, source: Hashes, given_splits: Hashes) -> np.ndarray:
         """Returns `train`, `validation` or `test` for each clip."""

@@ -140,3 +140,29 @@ def test_held_out_videos_and_their_duplicates_stay_held_out_when_later_listed_as
     duplicates = [video(f"copy of {name}", phash=255 << int(name), split="train") for name in before]
     assigned = curate_splits(tmp_path, [*videos, *duplicates, video("v", split="validation"), video("t", split="test")])
     assert all(assigned[name] == assigned[f"copy of {name}"] == split for name, split in before.items())
+
+
+DEFAULT_SHARES = ["splits.validation=0.01", "splits.test=0.01"]
+
+
+@pytest.fixture
+def unlucky_name(tmp_path: Path) -> str:
+    """The name of a video that the default options hold out of a large dataset."""
+    splits = curate_splits(tmp_path / "large", videos_in_split(None, 200), *DEFAULT_SHARES)
+    return next(name for name, split in splits.items() if split != "train")
+
+
+@pytest.mark.parametrize("given", [None, "train"])
+def test_only_video_is_used_for_training_even_after_others_are_added(
+    tmp_path: Path, unlucky_name: str, given: str | None
+) -> None:
+    for videos in ([video(unlucky_name, split=given)], videos_in_split(given, 200)):
+        assert curate_splits(tmp_path / "small", videos, *DEFAULT_SHARES)[unlucky_name] == "train"
+
+
+def test_only_video_is_held_out_if_it_was_before_or_if_the_user_asks(tmp_path: Path, unlucky_name: str) -> None:
+    assert curate_splits(tmp_path / "large", [video(unlucky_name)], *DEFAULT_SHARES)[unlucky_name] != "train"
+    assert curate_splits(tmp_path / "fractions", [video(unlucky_name)])[unlucky_name] != "train"
+    assert (
+        curate_splits(tmp_path / "given", [video(unlucky_name, split="test")], *DEFAULT_SHARES)[unlucky_name] == "test"
+    )
