@@ -144,8 +144,7 @@ class Corpus:
         recipe = self._recipe
         level = columns["level"]
         passes_checks = level <= OUTCOMES.index(recipe.keep)
-        used = passes_checks | ~np.isin(columns["clip"], columns["clip"][passes_checks])  # a clip may be in two shards
-        used &= columns["is_chosen"]
+        used = _choose_one_row_per_clip(columns)
 
         if recipe.duplicates is not None:
             self._reject_duplicates(columns, used, recipe.duplicates)
@@ -312,6 +311,20 @@ class Corpus:
         self._rejections.append((columns["clip"][rows[order]], reason, ids))
         self.rejected_by[reason.partition(":")[0]] += len(rows)
         kept[rows] = False
+
+
+def _choose_one_row_per_clip(columns: Columns) -> Bool[np.ndarray, " N"]:
+    """Marks the rows that pass the filters. Of a clip that is stored in several shards, only the best row is marked.
+
+    Such a clip would otherwise be rejected as its own duplicate. `SortedRows` prefers the same row.
+    """
+    is_test = columns["withheld"] & withheld.IN_TEST > 0
+    is_validation = columns["withheld"] & withheld.IN_VALIDATION > 0
+    rows = _rank_rows(columns["is_chosen"], ~is_validation, ~is_test, columns["level"])
+    _, first_of_each_clip = np.unique(columns["clip"][rows], return_index=True)
+    is_used = np.zeros_like(columns["is_chosen"])
+    is_used[rows[first_of_each_clip]] = True
+    return is_used
 
 
 def _rank_rows(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np.ndarray, " M"]:

@@ -77,7 +77,7 @@ def read_stored_index(tar_uri: files.Uri, columns: Collection[str] | None = None
     assert name is not None
     tar, index = uris_of(folder, name)
     has_index = files.exists(index)
-    return _read_rows(CurrentShard(index if has_index else tar, "", has_index), columns)
+    return _read_rows(name, CurrentShard(index if has_index else tar, "", has_index), columns)
 
 
 def _iter_stored_indexes(shards_uri: files.Uri, folder: str, columns: Collection[str] | None) -> Iterator[pa.Table]:
@@ -89,16 +89,20 @@ def _iter_stored_indexes(shards_uri: files.Uri, folder: str, columns: Collection
             f"{os.fspath(shards_uri)}: holds no clips: run `worldreel annotate` first, or fetch a tar of the dataset"
         )
 
-    tables = map_ahead(lambda shard: _read_rows(shard, columns), listing.present.values(), folder)
+    tables = map_ahead(lambda name: _read_rows(name, listing.present[name], columns), listing.present, folder)
     for table, shard in zip(tables, listing.present.values()):
         has_version = VERSION in (columns or ())
         yield table.append_column(VERSION, pa.repeat(shard.version, len(table))) if has_version else table
 
 
-def _read_rows(shard: CurrentShard, columns: Collection[str] | None) -> pa.Table:
-    if shard.has_index:
-        return read_table(shard.index, columns)
-    return _select(without_secrets(lone_tars.rebuild_index(shard.index)), columns)
+def _read_rows(name: str, shard: CurrentShard, columns: Collection[str] | None) -> pa.Table:
+    """Reads a shard's index rows. They name its tar as it is called now, since merging datasets renames shards."""
+    if not shard.has_index:
+        return _select(without_secrets(lone_tars.rebuild_index(shard.index)), columns)
+    table = read_table(shard.index, columns)
+    if "shard" not in table.column_names:
+        return table
+    return table.set_column(table.column_names.index("shard"), "shard", pa.repeat(f"{name}.tar", len(table)))
 
 
 def _select(table: pa.Table, columns: Collection[str] | None) -> pa.Table:
