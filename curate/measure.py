@@ -1,4 +1,4 @@
-"""Measures all quality scores of an annotated clip. They are stored, and thresholds are applied to them later."""
+"""Measures all scores of an annotated clip. They are stored, and thresholds are applied to them later."""
 
 import math
 from collections.abc import Collection

@@ -52,7 +52,7 @@ _NEVER_EXPECTED = {
 
 @dataclass(frozen=True)
 class MissingScores:
-    """The quality scores that are missing from a clip's index row, and the checks that must run to add them."""
+    """The scores that are missing from a clip's index row, and the checks that must run to add them."""
 
     names: list[str]
     """The missing scores and motion columns."""
@@ -95,7 +95,7 @@ class InstalledChecks:
                 self._plug_in_scores[name] = scores
 
     def find_missing(self, row: IndexRow) -> MissingScores:
-        """Finds the quality scores that a clip should have but lacks, using only its index row."""
+        """Finds the scores that a clip should have but lacks, using only its index row."""
         absent_scores = [score for score in self._built_in_scores if row.get(SCORE + score) is None]
         names = [score for score in absent_scores if _is_expected(score, row)] + _find_missing_motion_columns(row)
         is_outdated = bool(names)

@@ -38,9 +38,10 @@ class Sampson(Check):
     doubts: ClassVar = GEOMETRY
     is_confidence: ClassVar[bool] = True
     sampson_px: Thresholds | None = error_above(1.2)
-    """The median Sampson distance of static matches that are four frames apart, in pixels at an image size of 720."""
+    """The median distance of static points from their epipolar lines (the Sampson distance), between frames that are
+    four apart. It is measured in pixels, with the image scaled to 720 pixels on its longer side."""
     sampson_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
-    """The 90th percentile of the Sampson distance of static matches, in pixels at an image size of 720."""
+    """The 90th percentile of the Sampson distance of static points, in the same unit as `sampson_px`."""
 
 
 class FormerRigidFlow(Check):

@@ -22,8 +22,9 @@ class Occlusion(Check):
     doubts: ClassVar = DEPTH
     depth_region: ClassVar = BEHIND_SCENE
     behind_scene_share: RegionThresholds | None = RegionThresholds(exclude_above=MAX_BEHIND_SHARE)
-    """The fraction of an object that is over 10% farther away than the background that it hides, for the worst object
-    and frame. Above `exclude_above`, training ignores the depth and the scene flow of such pixels."""
+    """The fraction of a moving object's pixels that lie behind the background. A pixel counts if its depth exceeds the
+    background's by more than 10%. The score is the largest such fraction of any object in any frame. Above
+    `exclude_above`, training ignores the depth and the scene flow of these pixels."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

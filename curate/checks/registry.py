@@ -59,7 +59,7 @@ _BUILT_IN = _discover_checks()
 
 
 def _disable_replaced_thresholds(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
-    """Switches off the default thresholds of each built-in quality score that a plug-in overrides.
+    """Switches off the default thresholds of each built-in score that a plug-in overrides.
 
     The plug-in computes the score in its own way, so the defaults do not fit it. Returns the updated `options`, in
     which thresholds that were set explicitly are kept.
@@ -78,7 +78,7 @@ def _disable_replaced_thresholds(checks: dict[str, type[Config]], options: dict[
 
 @with_installed("checks", switched_on=True, ours=_BUILT_IN)
 class Checks(Config):
-    """The checks, each of which compares some of a clip's quality scores with thresholds. Set a check or a score to
+    """The checks, each of which compares some of a clip's scores with thresholds. Set a check or a score to
     null to switch it off."""
 
     @model_validator(mode="before")

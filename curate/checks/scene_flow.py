@@ -139,7 +139,7 @@ class UnseenMotion(Check):
 def _score_instances_and_clip(
     score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray
 ) -> dict[str, float]:
-    """Returns a dictionary of quality scores with the error of each object, and an overall error for the clip.
+    """Returns a dictionary of scores with the error of each object, and an overall error for the clip.
 
     The overall error has the key `score`. It is the 25th percentile of the objects' errors, weighted by their area in
     `pixels`. The objects have the keys `score#ID`, for IDs below `MAX_INSTANCES`.

@@ -1,7 +1,9 @@
 """The reference of checks, from the `Check` classes."""
 
+import re
 from collections.abc import Iterator
 
+from worldreel.curate import upgrade
 from worldreel.curate.check import Check, Thresholds, describe_thresholds
 from worldreel.curate.checks import Checks
 
@@ -15,21 +17,43 @@ This page lists the [scores and checks](../concepts.md#scores-checks-and-the-sel
 `flag_above` and `flag_below` flag a clip, so that training samples it less often (see the option `flagged_weight`). The tables
 give the effect of every other threshold. If a threshold excludes some labels from training, the other labels stay usable.
 A score without default thresholds has no effect until you set one."""
+_APPENDIX = (
+    "Only clips that were labeled by older versions have these scores. `curate` still judges such clips by them."
+)
+_COLUMNS = ("Score", "What it measures", "Default thresholds and their effects")
+_RETIRED_NOTICE = re.compile(r"\s+Only clips labeled by older versions have this score\.")
+"""A sentence of the options' descriptions that the appendix does not need to repeat."""
 
 
 def blocks() -> Iterator[str]:
     """Yields the Markdown blocks of the reference page of quality checks, with a table of scores for each check."""
     yield "# Checks"
     yield _INTRODUCTION
+    retired_rows = []
     for name, check in Checks():
-        if check is not None:
+        if check is None:
+            continue
+        rows = []
+        for score in type(check).model_fields:
+            description = options.describe(type(check), score)
+            effects = _list_effects(check, score)
+            if _is_retired(check, score):
+                retired_rows.append((f"`{name}.{score}`", _RETIRED_NOTICE.sub("", description), effects))
+            else:
+                rows.append((f"`{score}`", description, effects))
+        if rows:
             yield f"## `{name}`"
             yield summary(type(check))
-            scores = type(check).model_fields
-            rows = (
-                (f"`{score}`", options.describe(type(check), score), _list_effects(check, score)) for score in scores
-            )
-            yield table(("Score", "What it measures", "Default thresholds and their effects"), rows)
+            yield table(_COLUMNS, rows)
+
+    yield "## Appendix: retired scores"
+    yield _APPENDIX
+    yield table(_COLUMNS, retired_rows)
+
+
+def _is_retired(check: Check, score: str) -> bool:
+    """Tells whether a score is declared among the code for earlier releases."""
+    return any(base.__module__ == upgrade.__name__ and score in base.__annotations__ for base in type(check).__mro__)
 
 
 def _list_effects(check: Check, score: str) -> str:

@@ -70,7 +70,8 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
     """
     if not (np.isfinite(z).all() and z.min(initial=0) >= 0):
         raise InputError(
-            f"a depth map holds {z[~np.isfinite(z) | (z < 0)][0]:g}, expected finite values of 0 (not valid) or more"
+            f"a depth map holds {z[~np.isfinite(z) | (z < 0)][0]:g}, "
+            "expected finite values that are 0 or more, where 0 means unknown"
         )
 
     valid = z > 0

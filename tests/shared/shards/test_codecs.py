@@ -73,7 +73,7 @@ def test_fine_and_default_depth_quantization_agree_on_extreme_values() -> None:
 def test_depth_codec_rejects_negative_and_non_finite_values(bad: float) -> None:
     z = np.ones((1, 2, 2), np.float32)
     z[0, 1, 1] = bad
-    with pytest.raises(InputError, match="expected finite values of 0"):
+    with pytest.raises(InputError, match="expected finite values that are 0 or more"):
         codecs.encode_depth(z)
 
 
