@@ -1,6 +1,5 @@
 """The reference of checks, from the `Check` classes."""
 
-import re
 from collections.abc import Iterator
 
 from worldreel.curate import upgrade
@@ -21,7 +20,7 @@ _APPENDIX = (
     "Only clips that were labeled by older versions have these scores. `curate` still judges such clips by them."
 )
 _COLUMNS = ("Score", "What it measures", "Default thresholds and their effects")
-_RETIRED_NOTICE = re.compile(r"\s+Only clips labeled by older versions have this score\.")
+_RETIRED_NOTICE = " Only clips labeled by older versions have this score."
 """A sentence of the options' descriptions that the appendix does not need to repeat."""
 
 
@@ -35,10 +34,10 @@ def blocks() -> Iterator[str]:
             continue
         rows = []
         for score in type(check).model_fields:
-            description = options.describe(type(check), score)
+            description = " ".join(options.describe(type(check), score).split())
             effects = _list_effects(check, score)
             if _is_retired(check, score):
-                retired_rows.append((f"`{name}.{score}`", _RETIRED_NOTICE.sub("", description), effects))
+                retired_rows.append((f"`{name}.{score}`", description.replace(_RETIRED_NOTICE, ""), effects))
             else:
                 rows.append((f"`{score}`", description, effects))
         if rows:

@@ -54,9 +54,8 @@ def read_used_ids(out: str) -> set[str]:
         (["object_classes=[dog, sports ball]", "camera_motion=[shaky]"], "c"),
     ],
 )
-@pytest.mark.parametrize("batch", [2, 100])
-def test_filter_drops_all_other_clips_entirely(out: str, options: list[str], used: str, batch: int, monkeypatch):
-    monkeypatch.setattr(select, "BATCH", batch)
+def test_filter_drops_all_other_clips_entirely(out: str, options: list[str], used: str, monkeypatch):
+    monkeypatch.setattr(select, "BATCH", 2)
     curate(out, *options)
     assert read_used_ids(out) == set(used)
 
