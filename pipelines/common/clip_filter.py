@@ -1,11 +1,10 @@
 """Chooses the clips that are published, exported or read from Python: all, or only those that `curate` kept."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-import numpy as np
 import pyarrow.compute as pc
 
 from ...curate.config import Licences
@@ -14,7 +13,7 @@ from ...curate.verdicts import licences
 from ...shared import config, shards
 from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.shards import exclusion_columns
+from ...shared.shards import current, exclusion_columns
 from ...shared.shards.kept import EXCLUSION_COLUMNS, WEIGHTING, kept_exclusions, longest_kept_range, sampling_weights
 from ...shared.shards.read_ahead import map_ahead
 from ...shared.shards.row_types import ColumnValues, IndexRow, SelectionRow, with_columns
@@ -46,15 +45,16 @@ class ClipFilter:
         pixel_filter = PixelFilter.of(read_schema(dataset_folder).metadata)
         folder = shards.folder_of(dataset_folder)
 
-        id_hashes = [np.zeros(0, np.uint64)]
+        tar_names = {f"shards/{name}.tar": f"{name}.tar" for name in current.list_current(folder)}
+        kept_tars = dict[int, str | None]()
         ranges = dict[str, Frames | None]()
         excluded: dict[str, ColumnValues] = {}
-        for batch in iter_row_groups(dataset_folder, ["clip_id", *EXCLUSION_COLUMNS, *WEIGHTING]):
+        for batch in iter_row_groups(dataset_folder, ["clip_id", "shard", *EXCLUSION_COLUMNS, *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
-            id_hashes.append(hash_texts(used["clip_id"]))
+            kept_tars.update(zip(hash_texts(used["clip_id"]).tolist(), map(tar_names.get, used["shard"].to_pylist())))
             ranges |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
             excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
-        rows = filter_index_rows(dataset_folder, np.concatenate(id_hashes), left_out, commercial=self.commercial)
+        rows = filter_index_rows(dataset_folder, kept_tars, left_out, commercial=self.commercial)
 
         def make_kept_row(row: IndexRow) -> IndexRow:
             return _add_exclusions(
@@ -107,22 +107,23 @@ def _add_exclusions(
 
 
 def filter_index_rows(
-    dataset_folder: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool
+    dataset_folder: str, kept: Mapping[int, str | None] | None, left_out: Counter[str], *, commercial: bool
 ) -> Iterator[IndexRow]:
     """Yields the index row of each labeled clip that passes the curation and licence filters, once per clip ID.
 
-    `kept` holds the ID hashes of the clips that `curate` kept, or is None to accept all. `left_out` counts the rejected
-    clips by reason.
+    `kept` maps the ID hash of each clip that `curate` kept to the name of its tar, if that is known. Without `kept`,
+    all clips are accepted. `left_out` counts the rejected clips by reason.
     """
     rule = Licences(commercial_ok=commercial)
-    kept_hashes = kept if kept is None else set(kept.tolist())
     seen = set[int]()
     for table in shards.iter_index(dataset_folder):
         for row, id_hash in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
             if row["status"] != "annotated" or id_hash in seen:
                 continue
+            if kept is not None and kept.get(id_hash) not in (None, row["shard"]):
+                continue  # `curate` chose the labels that another shard has for this clip
             seen.add(id_hash)
-            if kept_hashes is not None and id_hash not in kept_hashes:
+            if kept is not None and id_hash not in kept:
                 left_out["not kept by `worldreel curate`"] += 1
             elif reason := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
                 left_out[reason] += 1

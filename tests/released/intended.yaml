@@ -30,3 +30,11 @@ Frames with the same intrinsics share one camera.:
 A folder of the last release keeps ending its clips at dropped frames.:
   folders:
   - annotate.recipe.cut.bridge_drops was "absent", is false
+
+The filters by motion are new, and are off by default.:
+  folders:
+  - curate.recipe.camera_motion was "absent", is null
+  - curate.recipe.object_classes was "absent", is null
+  curate:
+  - recipe.camera_motion was "absent", is null
+  - recipe.object_classes was "absent", is null

@@ -138,3 +138,11 @@ def test_common_clip_stays_held_out_if_either_dataset_holds_it_out(splits: tuple
         curate(folder)
     merge()
     assert [(clip["keep"], clip["split"]) for clip in selected("merged").values()] == [(True, "test")]
+
+
+def test_readers_deliver_the_copy_of_a_common_clip_that_curate_kept(pixel_sums: dict[str, int]) -> None:
+    clip_id, _ = living.clips("first")["common", 0]
+    (index,) = Path("first/shards").glob("*.parquet")
+    living.correct_index(Path("first"), index.stem, {clip_id: {"score.pose_turn_deg": 99.0, "caption": "bad cameras"}})
+    merge()
+    assert [clip.caption for clip in read_clips("merged", kept=True) if clip.id == clip_id] == [""]
