@@ -85,7 +85,7 @@ class RawSceneFlow(SceneFlow):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Labels:
-    """A set of labels and quality scores of one clip, as labeling stages return them. A missing label is None.
+    """A set of labels and scores of one clip, as labeling stages return them. A missing label is None.
 
     `a | b` merges two sets, and `b` takes precedence.
     """

@@ -39,7 +39,7 @@ def least_reliable(sources: Iterable[ScaleSource]) -> ScaleSource:
 
 
 def scores_for(source: ScaleSource) -> dict[str, float]:
-    """Encodes how a clip's metric scale was obtained as numbers, which can be stored with its quality scores.
+    """Encodes how a clip's metric scale was obtained as numbers, which can be stored with its scores.
 
     For example, "network" gives `{"is_scale_guessed": 1.0}`. `source_of_meters` decodes them.
     """
@@ -72,7 +72,7 @@ def source_of_meters(
 
     Args:
         annotators: The name of the method or dataset that provided each label, such as `depth` and `cameras`.
-        scores: The clip's quality scores, some of which record how the scale was obtained.
+        scores: The clip's scores, some of which record how the scale was obtained.
         from_network: Whether the depth is known to be a network's estimate.
     """
     # These scores imply that the check against object sizes passed, because a clip that fails it is not metric.

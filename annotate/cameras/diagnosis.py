@@ -27,7 +27,7 @@ MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.3
 
 
 def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
-    """Checks a clip's cameras against its optical flow, and returns quality scores and warning flags.
+    """Checks a clip's cameras against its optical flow, and returns scores and warning flags.
 
     The flags, such as "static_camera" or "poor_fit", become `cameras.degenerate`. Flags that the camera estimator has
     already set are kept.

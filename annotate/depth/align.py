@@ -38,7 +38,7 @@ def align(clip: Inputs, flow: FlowModel) -> Labels:
     Both are brought to one scale, and a depth network's errors are corrected. Depth that already has the cameras' scale
     keeps its values.
 
-    Returns the depth, the factor by which to scale the cameras (`unit`), and quality scores. Depth is invalid under
+    Returns the depth, the factor by which to scale the cameras (`unit`), and scores. Depth is invalid under
     overlays such as logos.
     """
     raw = clip.raw_depth
@@ -120,7 +120,7 @@ def align(clip: Inputs, flow: FlowModel) -> Labels:
 def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tuple[Depth, dict[str, float]]:
     """Adds a per-pixel confidence to depth that was estimated together with the cameras, for example by ViPE.
 
-    Returns the depth and its quality scores. The depth keeps its values, except that the sky becomes invalid.
+    Returns the depth and its scores. The depth keeps its values, except that the sky becomes invalid.
     """
     assert clip.cameras is not None
     assert clip.motion is not None
@@ -282,7 +282,7 @@ def _correct_network_depth(
 ) -> tuple[Depth, float, dict[str, float]]:
     """Corrects a network's depth by triangulation, and propagates it to the frames that the network skipped.
 
-    Returns the depth at the cameras' scale, the log of the factor back to the network's scale, and quality scores.
+    Returns the depth at the cameras' scale, the log of the factor back to the network's scale, and scores.
     """
     network_z = raw.z[triangulation.frames]
     if raw.inverse:

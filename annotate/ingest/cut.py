@@ -1,6 +1,6 @@
 """Cuts videos into clips.
 
-`screen_and_cut` decodes a video once, finds its shots, and lists its clips with cheap quality scores. `load_clip` then
+`screen_and_cut` decodes a video once, finds its shots, and lists its clips with cheap scores. `load_clip` then
 reads the pixels of one clip.
 """
 
@@ -51,7 +51,7 @@ _LONGEST_SHAPE = 3.0
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Span:
-    """Describes a clip without holding its pixels: which frames of a video it has, and their quality scores.
+    """Describes a clip without holding its pixels: which frames of a video it has, and their scores.
 
     A span with a `reason` describes frames that are skipped and get no labels.
     """
@@ -384,7 +384,7 @@ class _SegmentCutter:
         return self._lens.assign(spans, ends_shot=True)
 
     def _cut_shot(self, video: Video, seconds: Float64[np.ndarray, " N"], shot: range, *, is_cut: bool) -> list[Span]:
-        """Cuts the frames of one shot into clips with quality scores.
+        """Cuts the frames of one shot into clips with scores.
 
         Transitions and split screens are marked as skipped.
 
@@ -452,7 +452,7 @@ class _SegmentCutter:
         return marked
 
     def _score_clip(self, span: Span) -> Span:
-        """Adds a clip's quality scores and perceptual hash, and a reason to skip it if a score is out of range."""
+        """Adds a clip's scores and perceptual hash, and a reason to skip it if a score is out of range."""
         first, last = (bisect_left(self._numbers, span.frames[end]) for end in (0, -1))
         scores = self._meter.scores(first, last, span.video)
         display_size = self._mapping.shown_size

@@ -1,4 +1,4 @@
-"""Measures cheap quality scores while a video is decoded, so that useless clips never reach the expensive models.
+"""Measures cheap scores while a video is decoded, so that useless clips never reach the expensive models.
 
 Frames are measured at the area of 640 x 360 pixels or less, so that a threshold means the same for videos of any size.
 Text has no score: without a trained detector, the edges of letters cannot be told from those of leaves.
@@ -66,7 +66,7 @@ class Screen(Config):
     """Interval, in seconds, between the frames on which motion, sharpness, contrast and borders are measured."""
 
     def reason(self, scores: dict[str, float], *, has_moving_subject: bool = False) -> str:
-        """Explains why a clip is not worth labeling, by listing its quality scores that are out of range ("" if none).
+        """Explains why a clip is not worth labeling, by listing its scores that are out of range ("" if none).
 
         With `has_moving_subject`, only the ranges that the user has changed are checked. The defaults judge averages
         over the frame, and could mistake a clip with a small subject for an empty one.
@@ -103,7 +103,7 @@ class _FrameMeasurements:
 
 
 class QualityMeter:
-    """Measures the frames of a video once, and then computes the quality scores of any frame range."""
+    """Measures the frames of a video once, and then computes the scores of any frame range."""
 
     def __init__(self, sample_seconds: float, lowest_fps: float) -> None:
         """Prepares to measure sharpness and flow every `sample_seconds`, and to test rates down to `lowest_fps`."""
@@ -139,7 +139,7 @@ class QualityMeter:
         self._recent.append(thumbnail)
 
     def scores(self, first: int, last: int, video: Video) -> dict[str, float]:
-        """Computes the quality scores, such as brightness, blur and motion, of the frames `first` to `last`, inclusive.
+        """Computes the scores, such as brightness, blur and motion, of the frames `first` to `last`, inclusive.
 
         A score that cannot be measured is left out.
         """

@@ -1,4 +1,4 @@
-"""Labels one clip: runs the stages of the recipe, and then computes the quality scores that `curate` reads."""
+"""Labels one clip: runs the stages of the recipe, and then computes the scores that `curate` reads."""
 
 import functools
 from collections.abc import Collection
@@ -56,7 +56,7 @@ class Labeler:
         self._runner = Runner(plan, self._skipped)
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
-        """Runs the labeling stages on a clip, and adds the quality scores that curation uses.
+        """Runs the labeling stages on a clip, and adds the scores that curation uses.
 
         `earlier` reads the clip's stored labels for reuse. Raises StagesNotLoaded if the clip needs a stage that this
         worker did not load.

@@ -63,7 +63,7 @@ def score(
         bool, typer.Option("--retry", help="Try again to measure the scores that a check could not measure earlier.")
     ] = False,
 ) -> None:
-    """Add the quality scores of checks that were installed after the clips were labeled. Existing scores stay."""
+    """Add the scores of checks that were installed after the clips were labeled. Existing scores stay."""
     from ..curate.score import add_scores
 
     add_scores(out, workers=workers, address=address, retry=retry)

@@ -1,4 +1,4 @@
-"""`worldreel tools score`: adds the quality scores and motion tags that were introduced after a clip was labeled.
+"""`worldreel tools score`: adds the scores and motion tags that were introduced after a clip was labeled.
 
 Workers measure single clips. The main process commits the index of a shard once all its clips are measured, so an
 interrupted command loses only the shards in progress.
@@ -55,7 +55,7 @@ class ScoreArguments(TypedDict):
 
 
 def add_scores(out: str, *, workers: int | None = None, address: str | None = None, retry: bool = False) -> int:
-    """Adds missing quality scores and motion tags to a dataset's index, and returns the number of annotated clips.
+    """Adds missing scores and motion tags to a dataset's index, and returns the number of annotated clips.
 
     Existing scores stay, because they were measured before the labels were compressed.
 
@@ -102,7 +102,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
 
 
 class Scorer:
-    """The worker of `worldreel tools score`, which reads one clip per task and measures its missing quality scores."""
+    """The worker of `worldreel tools score`, which reads one clip per task and measures its missing scores."""
 
     def __init__(self, *, folder: str, versions: dict[str, str]) -> None:
         """Prepares a worker to score clips. Raises InputError if its checks differ from the main process's.
@@ -152,7 +152,7 @@ class _ShardUpdate:
 
 
 class _Indexes:
-    """Reads the shards' Parquet indexes, and writes new quality scores into them.
+    """Reads the shards' Parquet indexes, and writes new scores into them.
 
     It handles many shards at once, because each request to a bucket costs a round trip.
     """
@@ -217,7 +217,7 @@ class _Indexes:
 
 
 class _Scoring:
-    """Has workers measure the quality scores that clips lack, and stores the results shard by shard."""
+    """Has workers measure the scores that clips lack, and stores the results shard by shard."""
 
     def __init__(self, indexes: _Indexes, checks: InstalledChecks, cpu_workers: CpuWorkers, *, retry: bool) -> None:
         self._retry = retry
@@ -231,7 +231,7 @@ class _Scoring:
         self._reported_errors: set[tuple[str, str]] = set()
 
     def run(self) -> Counter[str]:
-        """Measures the clips' missing quality scores on the workers, and saves them a few shards at a time.
+        """Measures the clips' missing scores on the workers, and saves them a few shards at a time.
 
         Returns how many of `all` clips were `scored`, needed no score (`complete`), or `failed`. Clips that still lack
         a score are `unmeasured`, even if they have gained another.
@@ -272,7 +272,7 @@ class _Scoring:
             )
 
     def _make_tasks(self) -> Iterator[Task]:
-        """Yields a worker task for each clip that may lack a quality score.
+        """Yields a worker task for each clip that may lack a score.
 
         Without `retry`, a clip is skipped if an earlier run has measured it with the same inputs and checks.
         """

@@ -98,7 +98,7 @@ def _with_path_set(set_paths: set[str], path: str, value: Any) -> set[str]:
 def _find_implied_overrides(recipe: Config, override: str) -> Iterator[str]:
     """Yields `path=value` overrides for the config options that must change along with one that the user overrides.
 
-    For example, raising a quality score's `flag_above` threshold can also raise its `exclude_above`. Config classes
+    For example, raising a score's `flag_above` threshold can also raise its `exclude_above`. Config classes
     declare such dependencies in `implied_by`.
     """
     path, value = _parse_override(override)

@@ -49,7 +49,7 @@ Scores = dict[str, float]
 
 @dataclass(kw_only=True, eq=False)
 class CorruptionScores:
-    """The quality scores of clips with ground-truth labels, before and after artificial errors are added to them.
+    """The scores of clips with ground-truth labels, before and after artificial errors are added to them.
 
     `true` holds the scores of the untouched clips. `mild` and `harmful` hold, by the name of the corruption, the scores
     at a strength that training tolerates and at one that it does not.
@@ -69,7 +69,7 @@ class CorruptionScores:
 
 
 def score_corruptions(clips: Iterable[AnnotatedClip], seed: int = 0) -> CorruptionScores:
-    """Computes the quality scores of each clip, first untouched and then with every corruption at every strength.
+    """Computes the scores of each clip, first untouched and then with every corruption at every strength.
 
     A corruption that leaves the labels unchanged is skipped. Raises InputError if a clip lacks a ground-truth label.
     """
@@ -225,7 +225,7 @@ def rejected_share(rows: list[Scores], checks: Checks) -> float:
 
 
 def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
-    """Computes, for each quality score, the fraction of clips that are rejected because of it.
+    """Computes, for each score, the fraction of clips that are rejected because of it.
 
     The extra key `any` has the fraction that is rejected by at least one score.
     """

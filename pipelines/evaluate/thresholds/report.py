@@ -220,7 +220,7 @@ def _rate_thresholds(
 def _correlate(
     scores: Float64[np.ndarray, " N"], side: Side, reference: ReferenceVerdicts, error: Criterion
 ) -> float | None:
-    """Returns Spearman's correlation between a quality score and a true error, or None if it cannot be estimated.
+    """Returns Spearman's correlation between a score and a true error, or None if it cannot be estimated.
 
     It is positive if a worse score goes with a worse error.
     """

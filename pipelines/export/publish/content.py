@@ -109,7 +109,7 @@ def _complete_members(folder: str, row: IndexRow, conversion: Conversion) -> dic
 
 
 def _score_again(kept: AnnotatedClip, stored: AnnotatedClip) -> AnnotatedClip:
-    """Recomputes the quality scores of a clip whose unreliable frames and pixels were removed for publishing.
+    """Recomputes the scores of a clip whose unreliable frames and pixels were removed for publishing.
 
     `kept` is the reduced clip, and `stored` the original. Whole-clip scores that cannot be measured again keep their
     original values.
