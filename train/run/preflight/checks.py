@@ -21,9 +21,9 @@ from ....shared.errors import InputError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import kinds
-from ....shared.process import device, limits
+from ....shared.process import compiler, device, limits
 from ... import bases
-from ...config import ScheduledPhase, TrainRecipe
+from ...config import Generator, Joint, Rendering, ScheduledPhase, Stage, TrainRecipe
 from ...data import unlabeled, worker_count
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection
@@ -61,8 +61,28 @@ def is_long(recipe: TrainRecipe) -> bool:
 
 
 def check_device(recipe: TrainRecipe) -> None:
-    """Reports the device. Raises InputError if a large run would use the CPU only because torch cannot use the GPU."""
-    device.announce(is_large=is_long(recipe) or bases.is_published(recipe.model.base))
+    """Reports the device. Raises InputError if a large run cannot use the GPU, or if a compiler is missing."""
+    chosen = device.announce(is_large=is_long(recipe) or bases.is_published(recipe.model.base))
+    check_kernels(recipe, chosen)
+
+
+def check_kernels(recipe: TrainRecipe, rank_device: torch.device) -> None:
+    """Raises InputError if the recipe needs a compiler, and this machine lacks it.
+
+    Every rank calls it. A dry run does not, because it may run on a login node.
+    """
+    on_gpu = rank_device.type == "cuda"
+    if recipe.adam.bits == 8:  # torchao compiles the optimizer's step
+        compiler.check("adam.bits=8", "adam.bits=32", on_gpu=on_gpu)
+    if not any(_trains_transformer(phase.stage) for phase in recipe.phases):
+        return
+
+    if recipe.parallel.compile:
+        compiler.check("parallel.compile=true", "parallel.compile=false", on_gpu=on_gpu)
+
+
+def _trains_transformer(stage: Stage) -> bool:
+    return isinstance(stage, Generator | Joint) or (isinstance(stage, Rendering) and stage.latent_weight > 0)
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:

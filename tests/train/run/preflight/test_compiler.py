@@ -1,0 +1,62 @@
+"""A run that compiles is refused at its start on a machine that cannot compile."""
+
+import socket
+import sysconfig
+
+import pytest
+import torch
+
+from tests.support.training import ranks, runs
+from worldreel.shared.errors import InputError
+from worldreel.train.bases import snapshot
+from worldreel.train.config import Adam, Parallel
+from worldreel.train.config.recipes import PAPER
+from worldreel.train.run.preflight import checks, dry_run
+
+COMPILED = ranks.quick(("generator", 1), parallel=Parallel(compile=True))
+
+
+@pytest.fixture
+def no_compiler(monkeypatch):
+    monkeypatch.setenv("CC", "no-gcc")
+    monkeypatch.setenv("CXX", "no-g++")
+
+
+def test_a_run_is_refused_before_any_download(small, tmp_path, monkeypatch, no_compiler):
+    monkeypatch.setattr(snapshot, "fetch", lambda *_: pytest.fail("it downloads"))
+    with pytest.raises(InputError, match=r"parallel\.compile=false"):
+        runs.train(PAPER.changed(sizes=COMPILED.sizes), small, tmp_path / "run")
+
+
+@pytest.mark.parametrize(("kind", "program"), [("cpu", "no-g++"), ("cuda", "no-gcc")])
+def test_the_error_names_the_machine_and_the_compiler_of_its_device(kind, program, no_compiler):
+    with pytest.raises(InputError) as error:
+        checks.check_kernels(COMPILED, torch.device(kind))
+    assert program in str(error.value)
+    assert socket.gethostname() in str(error.value)
+
+
+def test_missing_headers_are_reported(tmp_path, monkeypatch):
+    checks.check_kernels(COMPILED, torch.device("cuda"))
+
+    monkeypatch.setattr(sysconfig, "get_path", lambda *_: str(tmp_path))
+    with pytest.raises(InputError, match=r"Python\.h.*python3\.\d+-dev"):
+        checks.check_kernels(COMPILED, torch.device("cuda"))
+
+
+def test_the_8_bit_optimizer_needs_a_compiler_too(no_compiler):
+    with pytest.raises(InputError, match=r"adam\.bits=32"):
+        checks.check_kernels(ranks.recipe(adam=Adam(bits=8)), torch.device("cuda"))
+
+
+def test_a_run_that_compiles_nothing_needs_no_compiler(no_compiler, monkeypatch):
+    checks.check_kernels(ranks.BASE, torch.device("cuda"))
+    checks.check_kernels(ranks.quick(("decoder", 1), parallel=COMPILED.parallel), torch.device("cuda"))
+
+    monkeypatch.setenv("TORCHDYNAMO_DISABLE", "1")
+    checks.check_kernels(COMPILED, torch.device("cuda"))
+
+
+@pytest.mark.slow
+def test_a_dry_run_needs_no_compiler(small, tmp_path, no_compiler):
+    assert dry_run.report(COMPILED, str(small), str(tmp_path / "run"), 1).rows
