@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from ...shared.process import messages
 from .common import (
     LOCAL,
     Address,
@@ -120,20 +121,25 @@ WeightsRecipe = Annotated[
         help="The recipe whose networks you need. "
         "It is a recipe of `annotate` (embedded, light, open, paper), a recipe of `train` (such as wan-2.1 or "
         "wan-2.2), or a .yaml file of either command. "
+        "`train:paper` selects the training recipe `paper`, which needs only its base model. "
         "`evaluate` selects the networks that `worldreel evaluate model` uses.",
     ),
 ]
 
 
-def _is_training_recipe(name_or_file: str) -> bool:
-    """Returns whether `--recipe` names a recipe of `train`. `paper` exists for both commands, and means `annotate`."""
+def _find_training_recipe(name_or_file: str) -> str | None:
+    """Returns the recipe of `train` that `--recipe` names, or None. `paper` without `train:` means `annotate`."""
     from ...shared import config
     from .. import recipes
 
+    if name_or_file.startswith("train:"):
+        return name_or_file.removeprefix("train:")
     if config.is_file_name(name_or_file):
         options = config.read_yaml(name_or_file)
-        return isinstance(options, dict) and ("phases" in options or "model" in options)
-    return name_or_file in (*recipes.TRAIN, recipes.FINETUNE) and name_or_file not in recipes.ANNOTATE
+        is_training = isinstance(options, dict) and ("phases" in options or "model" in options)
+    else:
+        is_training = name_or_file in (*recipes.TRAIN, recipes.FINETUNE) and name_or_file not in recipes.ANNOTATE
+    return name_or_file if is_training else None
 
 
 @weights_app.command("list")
@@ -146,10 +152,10 @@ def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> Non
     if recipe == "evaluate":
         weights.show(vbench_weights.rows())
         return
-    if _is_training_recipe(recipe):
+    if training_recipe := _find_training_recipe(recipe):
         from ..train import base_weights
 
-        weights.show(base_weights.list_rows(recipes.train_recipe(recipe, set_)))
+        weights.show(base_weights.list_rows(recipes.train_recipe(training_recipe, set_)))
         return
 
     rows = weights.list_rows(*recipes.load_for_cluster_and_this_machine(recipe, set_))
@@ -169,7 +175,7 @@ def weights_fetch(
         typer.Option(
             "--training",
             help="With a recipe of `annotate`, also download CogVideoX-5B-I2V (21 GB), which "
-            "`train --recipe paper` starts from.",
+            "`train --recipe paper` starts from. To download only that model, use `--recipe train:paper` instead.",
         ),
     ] = False,
 ) -> None:
@@ -182,12 +188,14 @@ def weights_fetch(
     if recipe == "evaluate":
         weights.show(vbench_weights.rows(fetched=True))
         return
-    if _is_training_recipe(recipe):
+    if training_recipe := _find_training_recipe(recipe):
         from ..train import base_weights
 
-        weights.show(base_weights.fetch(recipes.train_recipe(recipe, set_)))
+        weights.show(base_weights.fetch(recipes.train_recipe(training_recipe, set_)))
         return
 
+    if recipe == "paper":
+        messages.note("`paper` means the labeling recipe here. For training, you only need `--recipe train:paper`.")
     weights.show(weights.fetch(*recipes.load_for_cluster_and_this_machine(recipe, set_)))
     if training:
         from ..train import base_weights
@@ -206,10 +214,10 @@ def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> No
         vbench_weights.check()
         weights.show(vbench_weights.rows())
         return
-    if _is_training_recipe(recipe):
+    if training_recipe := _find_training_recipe(recipe):
         from ..train import base_weights
 
-        weights.show(base_weights.check(recipes.train_recipe(recipe, set_)))
+        weights.show(base_weights.check(recipes.train_recipe(training_recipe, set_)))
         return
 
     config = recipes.annotate_recipe(recipe, [*recipes.cpu_fallback_overrides(recipe), *set_])

@@ -5,7 +5,7 @@ import shutil
 import pytest
 from huggingface_hub import constants, hf_api
 
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.servers import hub_server
 from tests.support.training import tiny_bases
 from worldreel.pipelines import recipes
@@ -58,3 +58,21 @@ def test_a_file_is_recognized_as_a_training_recipe(tmp_path):
 
 def test_a_recipe_with_random_weights_needs_no_download():
     assert "needs no weights" in worldreel("tools", "weights", "fetch", "--recipe=tiny")
+
+
+@pytest.mark.parametrize("command", ["list", "fetch", "check"])
+def test_the_prefix_selects_only_the_base_model_of_the_training_recipe(command, tmp_path):
+    for network in ("transformer", "vae"):
+        (tmp_path / network).mkdir()
+        (tmp_path / network / "weights.safetensors").touch()
+
+    output = worldreel("tools", "weights", command, "--recipe=train:paper", f"--set=model.base={tmp_path}")
+
+    assert output.count("Used for") == output.count("`train`: model.base") == 1
+
+
+def test_paper_still_means_the_labeling_recipe_and_points_to_the_other():
+    error = terminal_output("tools", "weights", "fetch", "--recipe=paper", "--training", code=1)
+
+    assert "accept_licence=true" in error
+    assert "--recipe train:paper" in error
