@@ -16,7 +16,8 @@ from .sample import prompt
 MAX_OBJECTS = 3
 """Only the largest dynamic objects are named, because their words take the caption's room in the text encoder."""
 MAX_NAMED_WORDS = 10
-_APPENDED = re.compile(r"( Camera: [^.:]*\.)?( Objects: [^.:]*\.)?( \(\d+ frames a second\))?\Z")
+_FRAME_RATE = re.compile(r"\(\d+ frames a second\)")
+_APPENDED = re.compile(rf"( Camera: [^.:]*\.)?( Objects: [^.:]*\.)?( {_FRAME_RATE.pattern})?\Z")
 """Matches what `with_motion` and `prompt` append to a caption."""
 
 Fits = Callable[[str], bool]
@@ -111,8 +112,11 @@ def describe_unknown(texts: Collection[str], find_unknown: Callable[[str], list[
 
 
 def describe_long(texts: Collection[str], fits: Fits) -> str:
-    """Returns a warning about prompts that are too long for the text encoder, or "" if there are none."""
-    count = sum(not fits(text) for text in texts)
+    """Returns a warning about prompts that are too long for the text encoder, or "" if there are none.
+
+    The prompt of a clip without a caption may hold only its frame rate. Such a prompt is not reported.
+    """
+    count = sum(not fits(text) and not _FRAME_RATE.fullmatch(text) for text in texts)
     if not count:
         return ""
     return f"{count} of {len(texts)} prompts are too long for the text encoder, so they are truncated."

@@ -53,3 +53,10 @@ def test_text_cache_rewrites_embeddings_of_differently_truncated_prompts(encoder
 
     assert torch.equal(text_encoders.CachedText(tmp_path)([LONG_PROMPT]), encoder([LONG_PROMPT]))
     assert not torch.equal(encoder([LONG_PROMPT]), encoder([LONG_PROMPT[:99]]))
+
+
+def test_a_frame_rate_without_a_caption_is_not_reported_as_a_long_prompt() -> None:
+    texts = [prompts.plain(ROW | {"caption": caption, "fps": 24.0}) for caption in (None, "A dog.")]
+
+    assert not prompts.describe_long(texts[:1], lambda text: len(text) < 16)
+    assert prompts.describe_long(texts, lambda text: len(text) < 16).startswith("1 of 2")
