@@ -6,6 +6,8 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from torch import Tensor
+
 from ...shared.errors import InputError
 from ...shared.process import limits
 from ..config import Reading, Size
@@ -63,26 +65,29 @@ def choose(reading: Reading, sizes: Sequence[Size], micro_batch: int, machine: M
     """
     if reading.keep:
         return WorkerCount(0)
-    batch_bytes = micro_batch * _largest_sample_bytes(sizes)
-    limit = _most_workers(reading, batch_bytes, machine)
+    tensor_bytes = _measure_tensors(sizes, micro_batch)
+    limit = _most_workers(reading, tensor_bytes, machine)
     if reading.workers is None:
         return limit
 
-    _check_shared_memory(reading.workers * machine.num_ranks, reading.prefetch * batch_bytes, machine)
+    _check_shared_memory(reading.workers * machine.num_ranks, reading.prefetch * sum(tensor_bytes), machine)
     if reading.workers < limit.count:
         return WorkerCount(reading.workers, f"Start more loader workers with `--set reading.workers={limit.count}`.")
     return WorkerCount(reading.workers, limit.remedy)
 
 
-def _most_workers(reading: Reading, batch_bytes: float, machine: Machine) -> WorkerCount:
+def _most_workers(reading: Reading, tensor_bytes: Sequence[float], machine: Machine) -> WorkerCount:
     """Returns the most data loader workers per rank that the machine's cores, RAM and shared memory allow.
 
     The count is at most `MAX_WORKERS`. Below that, it comes with advice on the resource that limits it.
     """
     by_cores = max(1, int(CORE_SHARE * machine.num_cores / machine.num_ranks))
 
+    # Batches wait for a GPU in pinned memory, where torch rounds each tensor up to a power of two.
+    batch_bytes = sum(tensor_bytes)
+    pinned_bytes = sum(2 ** math.ceil(math.log2(num_bytes)) for num_bytes in tensor_bytes if num_bytes)
     worker_bytes = _IDLE_WORKER_BYTES + reading.memory_gb * 2**30
-    worker_bytes += (reading.prefetch + _BATCHES_WHILE_DECODING) * batch_bytes
+    worker_bytes += reading.prefetch * pinned_bytes + _BATCHES_WHILE_DECODING * batch_bytes
     by_memory = max(1, int(MEMORY_SHARE * machine.memory_bytes / machine.num_ranks / worker_bytes))
 
     num_shared_batches = machine.shared_memory_bytes / machine.num_ranks / batch_bytes - _BATCHES_IN_TRAINER
@@ -111,9 +116,13 @@ def _check_shared_memory(num_workers: int, bytes_per_worker: float, machine: Mac
         )
 
 
-def _largest_sample_bytes(sizes: Sequence[Size]) -> float:
-    """Measures a small sample and scales the result, because a sample of the full size can take gigabytes."""
+def _measure_tensors(sizes: Sequence[Size], micro_batch: int) -> list[float]:
+    """Returns the bytes of each tensor of the largest micro-batch.
+
+    It measures a small sample and scales the result, because a sample of the full size can take gigabytes.
+    """
     largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
     side = 64
     small_sample = placeholder(largest.frames, side, side, id="any")
-    return small_sample.num_bytes * largest.height * largest.width / side**2
+    scale = micro_batch * largest.height * largest.width / side**2
+    return [scale * value.nbytes for value in vars(small_sample).values() if isinstance(value, Tensor)]

@@ -22,13 +22,13 @@ SMALL = Size(frames=9, height=32, width=48)
         (SERVER, 12, "more CPU cores"),
         (replace(SERVER, num_cores=4), 1, "more CPU cores"),
         (replace(SERVER, num_ranks=1), 16, ""),
-        (replace(SERVER, memory_bytes=2e11), 3, "more main memory"),
+        (replace(SERVER, memory_bytes=2e11), 2, "more main memory"),
         (replace(SERVER, shared_memory_bytes=6e10), 4, "--shm-size"),
         (CONTAINER, 0, "--shm-size"),
     ],
 )
 def test_loader_worker_count_is_limited_by_cores_ram_or_shared_memory(machine, count, remedy):
-    """A sample of 49x480x720 takes about 0.65 GB."""
+    """A sample of 49x480x720 takes about 0.65 GB, and 0.97 GB in pinned memory."""
     workers = choose(Reading(), [SMALL, Size()], 1, machine)
 
     assert workers.count == count
