@@ -1,20 +1,22 @@
 #!/usr/bin/env bash
-# What one GPU does, in blocks that are each useful alone. First activate the environment that has torch for it, install
-# '.[dev]', and run `worldreel tools weights fetch --recipe open`.
+# What one GPU does, in blocks that are each useful alone. docs/first-gpu-hour.md says what to install first.
 #
 #     make gpu                                   all blocks, about an hour
 #     make gpu BLOCK=steps                       one; or several, in quotes
 #     PYTHONPATH=tests/support/gpu make gpu      a rehearsal on the simulated GPU, at tiny sizes
 #
 # What a block prints is kept in build/gpu/BLOCK.txt, for docs/results.md. If a block fails, the others still run.
+# However the script ends, it writes build/gpu/report.txt, which a user can attach to an issue.
 cd "$(dirname "$0")/../.." || exit 1
 export PYTHONPATH=$PWD${PYTHONPATH:+:$PYTHONPATH} PYTHONUNBUFFERED=1 OUT=${GPU_OUT:-build/gpu} BENCH=tests/benchmarks
 ALL="tests steps wan float8 networks annotation overlap rooms"
+MAX_MINUTES=25
 blocks=${*:-$ALL}
 
 worldreel() { python -m worldreel.pipelines.cli "$@"; }
 
-tests() { python -m pytest -rs -m "$MARKS" $(grep -rlE 'mark\.gpu|@needs_gpu' --include='test_*.py' tests); }
+# A long traceback would show the values of arguments, such as parts of the environment.
+tests() { python -m pytest -rfEs --tb=short -m "$MARKS" $(grep -rlE 'mark\.gpu|@needs_gpu' --include='test_*.py' tests); }
 
 steps() { python $BENCH/bench_step.py $TINY --ways diffusers $WAYS; }
 
@@ -55,33 +57,73 @@ rooms() {
 for block in $blocks; do
   [[ " $ALL " == *" $block "* ]] || { echo "$block: is no block, expected one of $ALL" >&2; exit 1; }
 done
-machine=$(python -c '
+
+# Checks what the blocks need, and chooses their sizes.
+start() {
+  machine=$(python -c '
 import importlib.util, sys
 import psutil, pytest, torch
-from worldreel.shared.process import device
-if device.announce(is_large=False).type != "cuda":
-    sys.exit("make gpu needs a GPU that torch can use")
+from worldreel.shared.errors import InputError
+from worldreel.shared.process import compiler, device
+if device.default().type != "cuda":
+    sys.exit(device.why_unusable() or "make gpu needs an NVIDIA GPU, but found none. Check that nvidia-smi lists one.")
+print(f"{torch.cuda.get_device_name()}, torch {torch.__version__}, CUDA {torch.version.cuda}", file=sys.stderr)
+try:
+    if {"tests", "steps", "wan", "float8"} & set(sys.argv):
+        compiler.check("make gpu", "BLOCK=networks", on_gpu=True)
+except InputError as error:
+    sys.exit(str(error))
 has_float8 = torch.cuda.get_device_capability() >= (8, 9) and importlib.util.find_spec("torchao") is not None
-print("second_device" in sys.modules, has_float8)') || exit 1
-export HAS_FLOAT8=${machine#* } TINY="" MARKS=gpu WAYS="full eager compiled" SIZE="49 480 720"
-if [ "${machine% *}" = True ]; then
-  export TINY=--tiny MARKS="gpu and not release" WAYS="eager --steps 1" SIZE="5 64 96" HEIGHT=32 WIDTH=48 ROOMS=4 STEPS=1 BATCH=1
-  OUT=$OUT/simulated
-elif [[ $blocks == *annotation* || $blocks == *overlap* ]]; then
-  worldreel tools weights check --recipe open || exit 1
-  [ -z "$VIDEOS" ] || [ -e "$VIDEOS" ] || { echo "$VIDEOS: no such folder" >&2; exit 1; }
-fi
+print("second_device" in sys.modules, has_float8)' $blocks) || return
+  export HAS_FLOAT8=${machine#* } TINY="" MARKS=gpu WAYS="full eager compiled" SIZE="49 480 720"
+  if [ "${machine% *}" = True ]; then
+    export TINY=--tiny MARKS="gpu and not release" WAYS="eager --steps 1" SIZE="5 64 96" HEIGHT=32 WIDTH=48 ROOMS=4 STEPS=1 BATCH=1
+    OUT=$OUT/simulated
+    mkdir -p "$OUT"
+  elif [[ $blocks == *annotation* || $blocks == *overlap* ]]; then
+    worldreel tools weights check --recipe open || return
+    [ -z "$VIDEOS" ] || [ -e "$VIDEOS" ] || { echo "$VIDEOS: no such folder"; return 1; }
+  fi
+}
 
-mkdir -p $OUT
-export -f worldreel $ALL
-failed=()
-for block in $blocks; do
-  echo "== $block"
-  timeout --kill-after=60 1500 bash -ec "$block" 2>&1 | tee "$OUT/$block.txt"
-  case $block:${PIPESTATUS[0]} in
-    *:0) ;;
-    rooms:124) echo "Out of time; the same command resumes." ;;
-    *) failed+=("$block") ;;
+begin() {
+  echo "== $1"
+  printf -v "result_$1" interrupted
+  logs+=("$OUT/$1.txt")
+}
+
+# Records the result of a block, given its name and its exit status. Fails if the block has failed.
+finish() {
+  case $1:$2 in
+    *:0) result=passed ;;
+    rooms:124) result="out of time; the same command resumes" ;;
+    *:124) result="failed to finish in $MAX_MINUTES minutes" ;;
+    *) result="failed with status $2" ;;
   esac
+  printf -v "result_$1" %s "$result"
+  [[ $result != failed* ]]
+}
+
+report() {
+  results=$(for block in start $blocks; do variable=result_$block; echo "$block: ${!variable:-not run}"; done)
+  "$(command -v python || echo python3)" $BENCH/gpu_report.py "$results" "${logs[@]}" > "$OUT/report.txt" || exit 1
+  printf '== results\n%s\nReport: %s\n' "$results" "$OUT/report.txt"
+}
+
+mkdir -p "$OUT" || exit 1
+logs=()
+trap report EXIT
+
+begin start
+start > "${logs[0]}" 2>&1
+status=$?
+cat "${logs[0]}"
+finish start $status || exit 1
+
+export -f worldreel $ALL
+for block in $blocks; do
+  begin $block
+  timeout --kill-after=60 ${MAX_MINUTES}m bash -ec "$block" 2>&1 | tee "$OUT/$block.txt"
+  finish $block "${PIPESTATUS[0]}" || status=1
 done
-[ ${#failed[@]} = 0 ] || { echo "Failed: ${failed[*]}; see $OUT" >&2; exit 1; }
+exit $status

@@ -1,10 +1,16 @@
 """Checks that the benchmarks of `make gpu` run, at a tiny size and without a GPU."""
 
+import os
+import platform
 import re
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
 from tests.benchmarks import bench_networks, bench_overlap, bench_step
+from tests.support import manual
 from tests.support.command import KNOWN_FOCAL
 
 
@@ -41,3 +47,39 @@ def test_simulated_overlap_benchmark_is_marked_and_stays_within_its_throughput_l
     output = capsys.readouterr().out
     assert output.startswith("SIMULATION")
     assert 0 < float(re.findall(r"over the slower side: ([\d.]+)", output)[0]) <= 1
+
+
+def make(folder: Path, python: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Runs `make` in an active environment whose Python is a shell script, except when it writes the report."""
+    script = f'#!/bin/sh\ncase $1 in *gpu_report.py) exec "{sys.executable}" -S "$@";; -EP) exit;; esac\n'
+    (folder / "python").write_text(script + python)
+    (folder / "python").chmod(0o755)
+    environment = {"PATH": f"{folder}:{os.environ['PATH']}", "GPU_OUT": str(folder), "MY_API_KEY": "swordfish"}
+    return subprocess.run(["make", *arguments], cwd=manual.ROOT, env=environment, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize(
+    ("failing", "results"),
+    [
+        ("nothing", "start: passed\ntests: passed\nsteps: passed\n"),
+        ("-m", "start: passed\ntests: failed with status 3\nsteps: passed\n"),
+        ("-c", "start: failed with status 3\ntests: not run\nsteps: not run\n"),
+    ],
+)
+def test_make_gpu_always_ends_with_a_report_without_secrets(failing: str, results: str, tmp_path: Path) -> None:
+    (tmp_path / "steps.txt").write_text("an earlier call")
+    secrets = f"$MY_API_KEY https://me:hunter2@example.com/a hf_{'x' * 34}"
+    python = f'echo "the cause {secrets}" >&2; [ "$1" != {failing} ] || exit 3; echo False False'
+
+    process = make(tmp_path, python, "gpu", "BLOCK=tests steps")
+
+    report = (tmp_path / "report.txt").read_text()
+    assert (process.returncode == 0) == (failing == "nothing")
+    assert process.stdout.endswith(f"{results}Report: {tmp_path}/report.txt\n")
+    assert all(text in report for text in (results, "the cause", platform.python_version(), "Main memory"))
+    assert not re.search("swordfish|hunter2|hf_x|an earlier call", report)
+
+
+def test_the_public_benchmarks_use_the_active_environment(tmp_path: Path) -> None:
+    process = make(tmp_path, 'echo "active: $1"', "bench-public", "DATA=data", "RECIPE=open")
+    assert "active: tests/benchmarks/bench_public.py" in process.stdout
