@@ -6,7 +6,7 @@ Each page runs in a new folder with `video.mp4`, `first_frame.png`, and three sm
 Unless the page makes the dataset folder `out` itself, it also gets those videos annotated and curated. `CLIP_ID` stands
 for a clip of `out`. No weights are downloaded, so `annotate` falls back to the recipe `embedded`.
 `tests/support/manual.py` says how a page marks commands that cannot run here. Those of docs/paper.md run on tiny
-networks; see `docs_paper`.
+networks; see `docs_paper`. Those of docs/first-gpu-hour.md run on the simulated GPU; see `docs_gpu_hour`.
 """
 
 import os
@@ -40,8 +40,6 @@ NEEDS_MORE = re.compile(r"^(make|pip|git|source|cd|sudo|ray|sbatch|docker|kubect
 
 def main(pages: list[Path]) -> None:
     """Prints every command with its real output. Ends with status 1 if one has failed or differs from its page."""
-    if not (INPUTS / "out" / "selection.parquet").exists():
-        write_inputs()
     problems = []
     for page in pages:
         print(f"\n== {page.name}", flush=True)
@@ -72,7 +70,13 @@ def check_page(page: Path, folder: Path) -> list[str]:
 
         docs_paper.check(page, folder)
         return []
+    if page.name == "first-gpu-hour.md":
+        from tests.benchmarks import docs_gpu_hour
 
+        return docs_gpu_hour.check(page, folder)
+
+    if not (INPUTS / "out" / "selection.parquet").exists():
+        write_inputs()
     examples = [example for example in manual.find_examples(page) if can_run(example)]
     makes_dataset = any(re.match(r"worldreel annotate \S+ out( |$)", example.command) for example in examples)
     shutil.copytree(INPUTS, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("out") if makes_dataset else None)
@@ -81,16 +85,21 @@ def check_page(page: Path, folder: Path) -> list[str]:
     (folder / "train" / "weights").symlink_to(manual.ROOT / "train" / "weights")
 
     problems = []
-    for command, shown, comments in examples:
-        if "prepare" in comments:
-            run(comments["prepare"], folder).check_returncode()
-        process = run(f"{command} {comments.get('check with', '')}", folder)
-        shows_error = re.search("^worldreel: ", shown or "", re.MULTILINE)
-        if process.returncode and not shows_error:
-            problems.append(f"`{command}` ended with status {process.returncode}")
-        elif shown is not None and not manual.matches(shown, process.stdout):
-            problems.append(f"`{command}` printed something other than the page shows")
+    for example in examples:
+        if "prepare" in example.comments:
+            run(example.comments["prepare"], folder).check_returncode()
+        problems += find_problems(example, run(f"{example.command} {example.comments.get('check with', '')}", folder))
     return problems
+
+
+def find_problems(example: manual.Example, process: subprocess.CompletedProcess[str]) -> list[str]:
+    """Compares the exit status and the output of a command with what its page shows."""
+    shows_error = re.search("^worldreel: ", example.output or "", re.MULTILINE)
+    if process.returncode and not shows_error:
+        return [f"`{example.command}` ended with status {process.returncode}"]
+    if example.output is not None and not manual.matches(example.output, process.stdout):
+        return [f"`{example.command}` printed something other than the page shows"]
+    return []
 
 
 def can_run(example: manual.Example) -> bool:
@@ -100,12 +109,13 @@ def can_run(example: manual.Example) -> bool:
     return True
 
 
-def run(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
+def run(command: str, folder: Path, variables: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     """Runs a shell command of the manual in `folder`, with a real ID for `CLIP_ID`, and prints it with its output."""
     if "CLIP_ID" in command:
         command = command.replace("CLIP_ID", find_clip_id(folder / "out"))
     output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-    process = subprocess.run(["bash", "-c", command], cwd=folder, env=ENVIRONMENT, stdin=subprocess.DEVNULL, **output)
+    environment = ENVIRONMENT | (variables or {})
+    process = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, stdin=subprocess.DEVNULL, **output)
     print(f"$ {command}\n{process.stdout}", end="", flush=True)
     return process
 
