@@ -5,8 +5,6 @@ import shlex
 import shutil
 from pathlib import Path
 
-import cv2
-import numpy as np
 import pytest
 
 from tests.support import manual
@@ -19,8 +17,6 @@ SUBSTITUTES = {
     "--ranks 8": "",  # `test_ranks` starts several
     "> my.yaml": "",
     "rooms:8": "rooms:1",
-    "hf://USER/NAME": "published",
-    "first_frame.png": "first_frame.png --steps 1",
 }
 ONE_STEP = (
     "--set=phases=[{stage: {kind: generator}, steps: 1}]",
@@ -36,7 +32,6 @@ def test_commands_of_the_training_guide_run_at_a_tiny_size(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     shutil.copytree(trained / "data", "out")
-    cv2.imwrite("first_frame.png", np.full((64, 96, 3), 99, np.uint8))
 
     for command, shown, _ in manual.find_examples(PAGE):
         if "weights fetch" in command:  # it downloads 21 GB; `export/test_hub` runs it on less
