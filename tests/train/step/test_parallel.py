@@ -304,7 +304,7 @@ def test_float8_computes_gradients_for_any_number_of_tokens(monkeypatch):
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (9, 0))
     transformer = nn.ModuleDict({"blocks": nn.ModuleList([nn.Sequential(nn.Linear(32, 64, device="meta"))])})
 
-    parallel._convert_to_float8(transformer, torch.device("cuda"))
+    parallel.preparation._convert_to_float8(transformer, torch.device("cuda"))
     (layer,) = transformer.blocks[0]
     assert type(layer) is not nn.Linear
 

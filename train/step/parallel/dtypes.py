@@ -1,0 +1,81 @@
+"""Sets the precision in which networks compute. On GPUs, it is bfloat16 by default."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+import torch
+from torch import nn
+from torch.nn.attention import SDPBackend, sdpa_kernel
+
+from ....shared.process.device import default as default_device
+from ...config import Parallel
+
+FLOAT32_PARTS = (
+    *("heads", "motion_branch", "motion_blend"),
+    *("dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out"),
+)
+"""Submodules that always compute in float32: parts of the decoder, and the last layers of the geometry head."""
+
+
+def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
+    """Returns the dtype of the arithmetic. Trained weights, gradients and their reduction are always float32."""
+    if config.precision == "float32" or (config.precision == "auto" and device.type != "cuda"):
+        return torch.float32
+    return torch.bfloat16
+
+
+def precision(config: Parallel, device: torch.device) -> torch.autocast:
+    """Returns the autocast context for the configured precision. With float32, autocast is off."""
+    dtype = computes_in(config, device)
+    return torch.autocast(device.type, dtype=dtype, enabled=dtype != torch.float32)
+
+
+@contextmanager
+def attention(config: Parallel, device: torch.device) -> Iterator[None]:
+    """Selects the math backend of attention for bfloat16 on a CPU, where the fused kernel takes four times as long.
+
+    The context must enclose the backward pass too, in which checkpointed blocks are recomputed.
+    """
+    if device.type != "cpu" or computes_in(config, device) == torch.float32:
+        yield
+        return
+
+    was_allowed = torch.backends.cuda.fp16_bf16_reduction_math_sdp_allowed()  # despite its name, for all devices
+    torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(True)
+    try:
+        with sdpa_kernel(SDPBackend.MATH):
+            yield
+    finally:
+        torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(was_allowed)
+
+
+def freeze(module: nn.Module, config: Parallel, device: torch.device) -> None:
+    """Freezes a module, and casts it to bfloat16 if that is the compute dtype on `device`.
+
+    `FLOAT32_PARTS` stay float32, and so do the parts that diffusers keeps in float32, such as rotary tables.
+    """
+    module.requires_grad_(False).eval()
+    dtype = computes_in(config, device)
+    if dtype == torch.float32:
+        return
+
+    float32_names = {*FLOAT32_PARTS, *(getattr(module, "_keep_in_fp32_modules", None) or ())}
+    for name, tensor in (*module.named_parameters(), *module.named_buffers()):
+        if tensor.is_floating_point() and float32_names.isdisjoint(name.split(".")):
+            tensor.data = tensor.data.to(dtype)
+
+
+@contextmanager
+def inference(modules: Iterable[nn.Module], config: Parallel) -> Iterator[None]:
+    """Freezes the modules, moves them to the default device, and enters autocast without gradients.
+
+    A GPU computes in the precision of training, and a CPU in float32.
+    """
+    device = default_device()
+    if device.type == "cpu":
+        config = config.model_copy(update={"precision": "float32"})
+    for module in modules:
+        freeze(module, config, device)
+        module.to(device)
+    with precision(config, device), torch.no_grad():
+        yield
