@@ -133,17 +133,22 @@ class Parallel(Config):
     """How the model is distributed over GPUs, and in which precision it computes. A rank is one training process with
     one GPU."""
 
-    mode: Literal["auto", "ddp", "fsdp"] = "auto"
+    mode: Literal["auto", "ddp", "fsdp", "hybrid"] = "auto"
     """With `ddp`, every GPU holds the whole model, which is faster for small models. With `fsdp`, the model is
-    sharded over the GPUs, which saves memory. `auto` chooses `fsdp`, except for a single process on a CPU."""
+    sharded over all GPUs, which needs the least memory. With `hybrid`, it is sharded within each machine, and the
+    machines exchange only gradients. `auto` chooses `hybrid` on several machines if that fits into GPU memory and
+    `offload` is off. Otherwise it chooses `fsdp`, except for a single process on a CPU."""
+    gradient_precision: Literal["float32", "bfloat16"] = "float32"
+    """The precision in which the GPUs exchange and sum their gradients. bfloat16 halves the bytes of that exchange,
+    but rounds each sum by up to 0.4%. The optimizer works in float32 either way."""
     micro_batch: Count = 1
     """The number of samples that each GPU processes at once. Gradients are accumulated until the GPU's share of
     `batch` is done."""
     offload: bool = False
     """Keep weights, gradients and optimizer state in host memory, and run the optimizer there. A GPU holds only the
-    blocks that it is computing."""
+    blocks that it is computing, and with `mode=hybrid` also its share of the gradients."""
     precision: Literal["auto", "bfloat16", "float32", "float8"] = "auto"
-    """The precision of the computation; weights and gradients are always float32. auto is bfloat16 on GPUs. float8 is
+    """The precision of the computation; the trained weights are always float32. auto is bfloat16 on GPUs. float8 is
     bfloat16 with 8-bit matrix products in the transformer, and needs torchao and an H100 or newer GPU."""
     activation_checkpointing: Literal["none", "full", "selective"] = "selective"
     """How much the backward pass recomputes to save memory. `none` is fastest. `full` recomputes whole blocks, and

@@ -130,10 +130,13 @@ class Request:
     @cached_property
     def command(self) -> Command:
         """The user's command line, or an equivalent one if `train` was called from Python."""
+        options = self.recipe.model_dump(mode="json")
+        if self.recipe.parallel.gradient_precision == "float32":
+            del options["parallel"]["gradient_precision"]  # the hash stays that of the releases without this option
         return self.typed or Command(
             outs=_normalize_folders(self.outs),
             places=_resolve_folders(self.outs),
-            recipe=config.digest(self.recipe.model_dump(mode="json")),
+            recipe=config.digest(options),
             back_to=self.back_to,
         )
 
@@ -182,6 +185,7 @@ class Request:
                 pins=pins.read(self.run),
                 base_replaces_defaults=False,
                 encodes_whole_batches=False,
+                shards_over_all_ranks=False,
             )
             return StartingPoint(checkpoint=None, record=new_history, goes_back=goes_back)
 

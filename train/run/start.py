@@ -36,7 +36,7 @@ from .checkpoint import checkpoints, export, lineage, pins, trained_on
 from .checkpoint.record import TrainingHistory
 from .data import Data, Loader
 from .monitoring import first_samples, predictions, waiting
-from .preflight import checks, overview
+from .preflight import checks, layout, overview
 from .request import WENT_BACK, Command, Request, StartingPoint
 from .state import RunState
 from .trainer import Outcome, Trainer
@@ -163,7 +163,7 @@ def _build_trainer(
         images.PredictionsImage(state, networks, data, held_out),
         checkpointing.CheckpointCommit(state),
     )
-    world.on_first(lambda: _report_start(state, data, networks.models))
+    world.on_first(lambda: _report_start(state, data, networks))
     return trainer
 
 
@@ -209,6 +209,11 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
         with nullcontext() if world.is_first else torch.device("meta"):
             models = export.build(run_folder, history)
 
+    if not history.shards_over_all_ranks:
+        device_bytes = min(world.gather(layout.device_bytes(world.device)))
+        chosen = world.on_first(partial(layout.choose, recipe.changed(sizes=data.sizes), models, world, device_bytes))
+        recipe = recipe.changed(parallel=world.gather(chosen)[0])
+
     needs_preflight = recipe.preflight and start.checkpoint is None
     if needs_preflight:
         checks.check_data(recipe.schedule, data, world)
@@ -247,10 +252,11 @@ def _record_base_and_data(
         history.camera_range = camera_range.inherit(pins.locate(history.recipe, run_folder, history.pins).model.base)
 
 
-def _report_start(state: RunState, data: Data, models: Models) -> None:
+def _report_start(state: RunState, data: Data, networks: Networks) -> None:
     """Logs the start of training, and prints an overview of the run with warnings about its data."""
     step = state.step
     request = state.request
+    models = networks.models
     origin = f"resuming at step {step}" if step else models.describe_origin()
     state.log.event(
         "start",
@@ -266,6 +272,10 @@ def _report_start(state: RunState, data: Data, models: Models) -> None:
     )
 
     rows, findings = overview.describe(state.record.recipe, data, models)
+    if state.world.spans_machines:
+        description = layout.describe(networks.config, state.world)
+        rows.append(("Layout", description))
+        state.log.event("layout", step=step, message=description)
     base = models.config.base if bases.is_published(models.config.base) else "random weights"
     log.info("\n".join([f"Resuming at step {step}:" if step else f"Training from {base}:", *messages.table(rows)]))
     log.debug(models.describe_origin())

@@ -1,17 +1,23 @@
-"""If one rank finds a problem at the start of a run, every rank ends with its message."""
+"""The ranks share a problem that one finds at the start of a run. A rank that fails later does not wait for them."""
 
 import os
+import threading
 from contextlib import nullcontext
+from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+import torch
 import torch.distributed as dist
 
 from tests.support.processes import forked
 from tests.support.training import corpus, ranks
 from worldreel.shared.errors import InputError
 from worldreel.train import loop
+from worldreel.train.run.callbacks import previews
+from worldreel.train.step import parallel
 
 pytestmark = pytest.mark.slow
 
@@ -63,3 +69,38 @@ def test_every_rank_reports_a_fault_of_one_machine(tmp_path: Path, function: str
     errors = collect_errors(tmp_path, function, preflight=function.startswith("preflight"))
 
     assert errors == ["a fault of this machine"] * 2
+
+
+def run_out_of_memory_alone(rank: int, folder: Path, function: str) -> None:
+    """Trains as one of two ranks. In `function`, rank 1 runs out of memory, and rank 0 waits as if for its shards."""
+    os.environ.update(GLOO_SOCKET_IFNAME="lo", WORLD_SIZE="2")
+    connect = partial(dist.init_process_group, init_method=f"file://{folder}/store", rank=rank, world_size=2)
+    previews.OUT_OF_MEMORY_TIMEOUT = timedelta(seconds=0.1)
+    all_failed_at = parallel.World.all_failed_at
+
+    def ask_briefly(world, step):
+        world.rescue_group.set_timeout(timedelta(seconds=0.1))
+        return all_failed_at(world, step)
+
+    def fail(*_, **__):
+        if rank == 0:
+            threading.Event().wait()
+        raise torch.OutOfMemoryError("no room on this GPU")
+
+    recipe = ranks.quick(("generator", 2), batch=2, logging=ranks.BASE.logging.changed(sample_every=1))
+    with (
+        patch.object(dist, "init_process_group", connect),
+        patch.object(dist, "destroy_process_group", side_effect=AssertionError("NCCL would wait here")),
+        patch.object(parallel.World, "all_failed_at", ask_briefly),
+        patch(f"worldreel.train.{function}", fail),
+        pytest.raises((torch.OutOfMemoryError, InputError), match="no room on this GPU"),
+    ):
+        loop.train(recipe, str(folder / "data"), str(folder / "run"))
+
+
+@pytest.mark.parametrize("function", ["step.stages.loss", "run.callbacks.previews.generate"])
+def test_a_rank_that_fails_alone_ends_with_its_own_error(tmp_path: Path, function: str) -> None:
+    corpus.write(tmp_path / "data", height=16, width=16)
+
+    with forked.started(run_out_of_memory_alone, 0, tmp_path, function):
+        forked.run(run_out_of_memory_alone, 1, tmp_path, function)

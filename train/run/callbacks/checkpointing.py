@@ -1,8 +1,15 @@
 """Decides when a checkpoint is saved. `run/checkpoint/checkpoints.py` writes the files."""
 
+import socket
+
+from torch import Tensor
+
+from ....shared.errors import InputError, StorageError
+from ....shared.process import messages
 from ...config import Autoencoder, ScheduledPhase
 from ...step import parallel
 from ...step.networks import Networks
+from ...step.step import MicroBatch
 from . import Callback, Optimizer, RunState, Step
 from .divergence import Diverged
 
@@ -18,6 +25,8 @@ class Checkpointing(Callback):
         self._saved_step = state.step
         self._updating_step: int | None = None
         """The last step that has started to change the model. Until it ends, the model must not be saved."""
+        self._is_in_pass = False
+        """Whether a micro-batch's forward or backward pass is under way."""
 
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
         """Restores the optimizer's state if the run resumes in the middle of this phase."""
@@ -27,8 +36,12 @@ class Checkpointing(Callback):
             self.state.checkpoints.restore(checkpoint, self.networks.trained, self._optimizer, self.networks.ema)
 
     def before_forward(self, step: Step) -> None:
+        self._is_in_pass = True
         if isinstance(step.phase.stage, Autoencoder):  # its forward pass updates running statistics
             self._updating_step = step.number
+
+    def after_backward(self, step: Step, micro: MicroBatch, losses: dict[str, Tensor]) -> None:
+        self._is_in_pass = False
 
     def before_update(self, step: Step) -> None:
         self._updating_step = step.number
@@ -46,12 +59,17 @@ class Checkpointing(Callback):
         not diverged.
         """
         state = self.state
+        world = state.world
+        if world.size > 1 and not isinstance(error, InputError | StorageError):  # the ranks share those two kinds
+            messages.error(f"Rank {world.rank} on {socket.gethostname()} failed: {type(error).__name__}: {error}")
         state.log.event("failed", step=state.step, reason=str(error), diverged=isinstance(error, Diverged))
         has_diverged = isinstance(error, Diverged) or state.record.health.num_diverged
-        can_save = self._updating_step != state.step and not has_diverged
+        # If the ranks left a pass at different points, copying from a GPU would wait for a collective that never ends.
+        may_block = self._is_in_pass and world.size > 1 and world.device.type == "cuda"
+        can_save = self._updating_step != state.step and not has_diverged and not may_block
 
         try:
-            if not state.world.all_failed_at(state.step if can_save else -1):
+            if not world.all_failed_at(state.step if can_save else -1):
                 return
 
             is_uploaded = state.checkpoints.finish_or_keep()

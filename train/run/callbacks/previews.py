@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from datetime import timedelta
 
 import numpy as np
 import torch
@@ -22,6 +23,8 @@ from ..data import Data
 from ..monitoring import preview
 from . import Callback, Step
 
+OUT_OF_MEMORY_TIMEOUT = timedelta(minutes=5)
+"""How long a rank that ran out of memory in a preview waits for the others, which may still be decoding their video."""
 NUM_STEPS = 20
 """The most denoising steps of a preview. A good clip takes more, but these are enough to judge a model."""
 
@@ -91,7 +94,10 @@ class Previews(Callback):
         state.log.videos(state.step, videos)
 
     def _generate(self, example: PreviewInput) -> AnnotatedClip:
-        """Generates one preview clip. If any rank runs out of memory, all ranks raise OutOfMemoryError."""
+        """Generates one preview clip. If any rank runs out of memory, all ranks raise OutOfMemoryError.
+
+        If the other ranks are left waiting for that rank's shards instead, it ends the job with an InputError.
+        """
         models = self.networks.models
         clip = None
         reason = ""
@@ -111,9 +117,15 @@ class Previews(Callback):
         except torch.OutOfMemoryError as error:
             reason = str(error)
 
-        reasons = list(filter(None, self.state.world.gather(reason)))
-        if reasons:
-            raise torch.OutOfMemoryError(reasons[0])
+        world = self.state.world
+        reasons = world.gather_within(OUT_OF_MEMORY_TIMEOUT, reason) if reason else world.gather(reason)
+        if reasons is None:
+            raise InputError(
+                f"Rank {world.rank} ran out of memory in a preview, and the other ranks cannot go on without it. To "
+                f"resume without previews, set logging.sample_every=0 and validation.prompts=''. {reason}"
+            )
+        if any(reasons):
+            raise torch.OutOfMemoryError(next(filter(None, reasons)))
         assert clip is not None
         return clip
 

@@ -117,6 +117,8 @@ class TrainingHistory(BaseModel):
     """True for a run of a release up to 0.2.1475, whose base model replaced options that were set to their default."""
     encodes_whole_batches: bool = True
     """True for a run that a release up to 0.2.1728 started; see `Models.encodes_whole_batches`."""
+    shards_over_all_ranks: bool = True
+    """True for a run that was started before the mode `hybrid` existed. For it, `auto` never chooses that mode."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Starts a new range of steps in the history. `data` and `changes` describe its datasets and new options."""

@@ -20,18 +20,18 @@ from ...data import latent_cache, supervision, worker_count
 from ...data.clips import Selection
 from ...models import integrity, world_model
 from ...step import parallel
-from ...step.costs import memory
+from ...step.costs import memory, traffic
 from ...step.parallel import World
 from ..callbacks import previews
 from ..checkpoint import pins
 from ..data import Data
 from ..request import Command, Request
-from . import cache_plan, checks, duration, overview
+from . import cache_plan, checks, duration, layout, overview
 
 MAX_CPU_PARAMETERS = 100_000_000
 """A larger transformer is forecast for GPUs, even if the dry run is made on a machine without one."""
-SLOW_NETWORK_GBITS = 25
-"""The speed of an ordinary Ethernet link, with which the forecast shows what the network between the machines costs."""
+ETHERNET_GBITS = (100, 25)
+"""The speeds of common Ethernet links, for which the forecast shows what the network between the machines costs."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,7 +75,7 @@ def report(
     data = checks.open_data(recipe, dataset_folders, selection, machine)
 
     back_to = typed.back_to if typed else None
-    recipe = _resolve_recipe(
+    recipe, shards_over_all_ranks = _resolve_recipe(
         Request(
             recipe=recipe,
             outs=dataset_folders,
@@ -101,9 +101,23 @@ def report(
     details = ["How much of the data each loss uses:", *(f"  {line}" for line in losses)]
 
     uses_gpus = _uses_gpus(recipe, models, typed)
-    world = World(rank=0, size=gpus, device=torch.device("cuda" if uses_gpus else "cpu"), group=None)
+    world = World(
+        rank=0,
+        size=gpus,
+        device=torch.device("cuda" if uses_gpus else "cpu"),
+        group=None,
+        ranks_per_machine=math.gcd(gpus, machine.num_ranks) if uses_gpus else None,
+    )
+    rows.append(("Model", _describe_base(recipe.model.base)))
+    if world.spans_machines:
+        device_bytes = layout.device_bytes(world.device)
+        if not shards_over_all_ranks:
+            recipe = recipe.changed(
+                parallel=layout.choose(recipe.changed(sizes=data.sizes), models, world, device_bytes)
+            )
+        rows.append(("Layout", layout.describe(recipe.parallel, world)))
+        rows.append(("", f"assuming that a GPU has {_format_gib(device_bytes)}"))
     rows += [
-        ("Model", _describe_base(recipe.model.base)),
         *_describe_memory(recipe, data, models, world),
         *_describe_disk(recipe, models, paths.of(run)),
     ]
@@ -132,7 +146,7 @@ def report(
             machine=machine,
             has_shards=has_shards,
         )
-        rows += _describe_time(forecaster)
+        rows += _describe_time(forecaster, world)
     else:
         # The run would use this machine, so it must have room for the workers.
         worker_count.choose(recipe.reading, data.sizes, recipe.largest_micro_batch, worker_count.Machine.here())
@@ -140,13 +154,17 @@ def report(
     return Forecast(rows=rows, details=details, findings=findings)
 
 
-def _resolve_recipe(request: Request) -> TrainRecipe:
-    """Returns the recipe that the run would use, with its inherited options and its pinned base model."""
-    recipe = request.recipe if request.is_done() else request.start().record.recipe
+def _resolve_recipe(request: Request) -> tuple[TrainRecipe, bool]:
+    """Returns the recipe that the run would use, with its inherited options and its pinned base model.
+
+    The second result is the run's `TrainingHistory.shards_over_all_ranks`.
+    """
+    history = None if request.is_done() else request.start().record
+    recipe = history.recipe if history else request.recipe
     pinned = pins.read(request.run)
     if recipe.model.base not in pinned and Path(recipe.model.base).is_dir():  # other bases would have to be downloaded
         integrity.check_base(recipe.model)
-    return pins.locate(recipe, request.run, pinned)
+    return pins.locate(recipe, request.run, pinned), history is not None and history.shards_over_all_ranks
 
 
 def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command | None) -> bool:
@@ -173,7 +191,8 @@ def _describe_memory(
     if recipe.validation.prompts or recipe.logging.sample_every:
         yield "", f"{_format_gib(memory.of_video(recipe, models, world))} while generating a preview"
     if recipe.parallel.offload:
-        yield "", f"{_format_gib(memory.of_host(recipe, models))} of host memory, over all machines"
+        num_replicas = world.size // parallel.num_shards(recipe.parallel, world)
+        yield "", f"{_format_gib(num_replicas * memory.of_host(recipe, models))} of host memory, over all machines"
 
 
 def _describe_disk(
@@ -193,7 +212,7 @@ def _format_gib(num_bytes: float) -> str:
     return "under 1 GiB" if num_bytes < 2**30 else f"about {num_bytes / 2**30:,.0f} GiB"
 
 
-def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]:
+def _describe_time(forecaster: duration.Forecaster, world: World) -> Iterator[tuple[str, str]]:
     """Yields the (title, text) rows of the dry run's report on the training time and the hardware that it assumes."""
     machine = forecaster.machine
     phases = [forecaster.time_phase(phase) for phase in forecaster.recipe.schedule]
@@ -217,13 +236,44 @@ def _describe_time(forecaster: duration.Forecaster) -> Iterator[tuple[str, str]]
     ):
         yield "", forecaster.data.how_to_add_workers
 
-    if forecaster.num_gpus > machine.num_ranks:
-        gigabits = [8 * forecaster.exchanged_bytes(phase) / 1e9 for phase in forecaster.recipe.schedule]
-        needed_rate = max(amount / phase.seconds for amount, phase in zip(gigabits, phases) if phase.seconds)
-        yield "Network", f"these times need {math.ceil(needed_rate):,} Gbit/s between each machine and the others"
-        if needed_rate > SLOW_NETWORK_GBITS:
-            slow_time = messages.duration(sum(gigabits) / SLOW_NETWORK_GBITS)
-            yield "", f"at {SLOW_NETWORK_GBITS} Gbit/s, exchanging weights and gradients alone would take {slow_time}"
+    if world.spans_machines:
+        recipe = forecaster.recipe.changed(sizes=forecaster.data.sizes)
+        yield from _describe_network(recipe, forecaster.models, world, phases)
+
+
+def _describe_network(
+    recipe: TrainRecipe, models: world_model.Models, world: World, durations: list[duration.Duration]
+) -> Iterator[tuple[str, str]]:
+    """Yields the (title, text) rows on the network that a run needs. `durations` are those of its phases."""
+    gigabits = [8e-9 * traffic.of_step(recipe, phase, models, world) * len(phase.steps) for phase in recipe.schedule]
+    rates = [amount / time.seconds if time.seconds else 0.0 for amount, time in zip(gigabits, durations)]
+    yield "Network", f"the GPUs need {math.ceil(max(rates)):,} Gbit/s between each machine and the others"
+    yield "", "at that rate, the exchange takes as long as the computing, and only partly overlaps with it"
+
+    speeds = [speed for speed in ETHERNET_GBITS if speed < max(rates)]
+    suggests_batch = bool(speeds) and _larger_batch_helps(recipe, models, world)
+    for speed in speeds:
+        text = f"at {speed} Gbit/s, the exchange alone would take {messages.duration(sum(gigabits) / speed)}"
+        if suggests_batch:
+            multiple = world.size // recipe.parallel.sequence_parallel * recipe.parallel.micro_batch
+            batch = recipe.batch * max(rates) / speed
+            text += f"; batch={math.ceil(batch / multiple) * multiple} would fit that network"
+        yield "", text
+    if suggests_batch and recipe.parallel.gradient_precision == "float32":
+        yield "", "To halve the exchange, set parallel.gradient_precision=bfloat16."
+
+
+def _larger_batch_helps(recipe: TrainRecipe, models: world_model.Models, world: World) -> bool:
+    """Checks whether more micro-batches in a step would fit into memory, and add nothing to the step's exchange."""
+    if any(phase.batch for phase in recipe.phases):  # the option `batch` does not reach such a phase
+        return False
+
+    larger = recipe.changed(batch=2 * recipe.batch)
+    exchanges_no_more = all(
+        traffic.of_step(larger, new, models, world) == traffic.of_step(recipe, old, models, world)
+        for old, new in zip(recipe.schedule, larger.schedule)
+    )
+    return exchanges_no_more and layout.fits(larger, models, world, layout.device_bytes(world.device))
 
 
 def _describe_base(base: str) -> str:

@@ -19,7 +19,7 @@ from ...data import timing
 from ...data.stream import Stream
 from ...data.worker_count import Machine
 from ...models.world_model import Models
-from ...step import parallel, stages
+from ...step import stages
 from ...step.costs import encoders, flops
 from ..data import Data
 from .cache_plan import CachePlan, CacheUse
@@ -105,19 +105,6 @@ class Forecaster:
         loading = self._time_loading(stream, phase.stage, miss_share=miss_share, hit_share=hit_share)
         seconds, bottleneck = self._find_bottleneck(self._time_gpu(phase, use), loading)
         return Duration(phase.stage.kind, seconds * num_samples / self._num_shares, bottleneck)
-
-    def exchanged_bytes(self, phase: ScheduledPhase) -> float:
-        """Estimates the bytes of weights and gradients that each machine receives from the others during a phase."""
-        trainable = stages.trainable(phase.stage, self.models).values()
-        gradient_bytes = torch.float32.itemsize * sum(map(_count_parameters, trainable))
-        if self.recipe.parallel.mode == "ddp":
-            return 2.0 * gradient_bytes * len(phase.steps)  # an all-reduce sends everything twice
-
-        # FSDP gathers the weights for the forward pass, and again for the backward pass.
-        networks = [getattr(self.models, name) for name in stages.networks([phase.options], self.models)]
-        itemsize = parallel.computes_in(self.recipe.parallel, torch.device("cuda")).itemsize
-        weight_bytes = itemsize * sum(map(_count_parameters, networks))
-        return (2.0 * weight_bytes + gradient_bytes) * len(phase.steps) * phase.num_micro_batches(self._num_shares)
 
     @property
     def _num_shares(self) -> int:
@@ -217,7 +204,3 @@ class Forecaster:
 def _mean(counts: Mapping[Size, int], value_at: Callable[[Size], float]) -> float:
     """Averages a value over sizes, each weighted by its count."""
     return sum(value_at(size) * count for size, count in counts.items()) / sum(counts.values())
-
-
-def _count_parameters(module: torch.nn.Module) -> int:
-    return sum(parameter.numel() for parameter in module.parameters())

@@ -62,14 +62,29 @@ def _working_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, w
 
     # The backward pass starts with all activations and no gradient, and ends the other way round.
     gathered = _gathered_bytes(recipe, phase, models, world)
-    gradients = 4.0 * _num_trained(phase.stage, models) * _device_share(recipe, world)
+    accumulated, gradients = _gradient_bytes(recipe, phase.stage, models, world)
     early_peak = max(encoding, gathered + transformer.stored + decoder, gathered + transformer.in_last_block)
     late_peak = gathered + transformer.in_first_block + gradients
 
     # A second micro-batch runs beside the gradients of the first.
     if phase.num_micro_batches(world.size // recipe.parallel.sequence_parallel) > 1:
-        early_peak += gradients
+        early_peak += accumulated
     return max(early_peak, late_peak)
+
+
+def _gradient_bytes(recipe: TrainRecipe, stage: Stage, models: Models, world: World) -> tuple[float, float]:
+    """Returns the bytes of gradients on each device between two micro-batches, and at the end of the last one."""
+    config = recipe.parallel
+    num_shards = parallel.num_shards(config, world)
+    final = 4.0 * _num_trained(stage, models) * _device_share(recipe, world)
+    if num_shards == world.size:
+        return final, final
+
+    # Replicas keep what they exchange on the device until the backward pass ends. In float32, the final gradients are
+    # views of those buffers.
+    dtype = parallel.reduces_in(config, world.size)
+    exchanged = dtype.itemsize * _num_trained(stage, models) / num_shards
+    return exchanged, exchanged if dtype == torch.float32 else exchanged + final
 
 
 def _gathered_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: World) -> float:
@@ -105,7 +120,7 @@ def _device_share(recipe: TrainRecipe, world: World) -> float:
     """Returns the fraction of the trained weights, their gradients and their optimizer state that one device holds."""
     if recipe.parallel.offload:
         return 0.0
-    return 1.0 if recipe.parallel.mode == "ddp" else 1 / world.size
+    return 1 / parallel.num_shards(recipe.parallel, world)
 
 
 def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
@@ -117,7 +132,7 @@ def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
 
 
 def of_host(recipe: TrainRecipe, models: Models) -> float:
-    """Returns the bytes of training state that all ranks together offload to host memory; 0 without offloading."""
+    """Returns the bytes of training state that each replica of the model offloads to host memory, if any."""
     return state_bytes(recipe, models) if recipe.parallel.offload else 0.0
 
 

@@ -1,7 +1,7 @@
 """Runs a model on one or many ranks."""
 
-from .dtypes import attention, computes_in, freeze, inference, precision
-from .preparation import ATTENTION, checkpoint_activations, prepare_for_training
+from .dtypes import FLOAT32_PARTS, attention, computes_in, freeze, inference, precision, reduces_in
+from .preparation import ATTENTION, check_float8, checkpoint_activations, prepare_for_training
 from .sharding import (
     blocks,
     broadcast_weights,
@@ -9,6 +9,8 @@ from .sharding import (
     copy_unsharded,
     gather_full_tensor,
     local,
+    num_shards,
+    reduces_once,
     reshard,
     set_gradient_sync,
     uses_fsdp,
@@ -17,11 +19,13 @@ from .world import World, check, join, with_sequence_parallel
 
 __all__ = [
     "ATTENTION",
+    "FLOAT32_PARTS",
     "World",
     "attention",
     "blocks",
     "broadcast_weights",
     "check",
+    "check_float8",
     "checkpoint_activations",
     "clip",
     "computes_in",
@@ -31,8 +35,11 @@ __all__ = [
     "inference",
     "join",
     "local",
+    "num_shards",
     "precision",
     "prepare_for_training",
+    "reduces_in",
+    "reduces_once",
     "reshard",
     "set_gradient_sync",
     "uses_fsdp",

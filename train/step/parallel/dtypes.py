@@ -18,10 +18,15 @@ FLOAT32_PARTS = (
 
 
 def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
-    """Returns the dtype of the arithmetic. Trained weights, gradients and their reduction are always float32."""
+    """Returns the dtype of the arithmetic. The optimizer always gets weights and gradients in float32."""
     if config.precision == "float32" or (config.precision == "auto" and device.type != "cuda"):
         return torch.float32
     return torch.bfloat16
+
+
+def reduces_in(config: Parallel, num_ranks: int) -> torch.dtype:
+    """Returns the dtype in which the ranks exchange and sum their gradients."""
+    return torch.bfloat16 if config.gradient_precision == "bfloat16" and num_ranks > 1 else torch.float32
 
 
 def precision(config: Parallel, device: torch.device) -> torch.autocast:

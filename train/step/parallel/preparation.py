@@ -52,20 +52,23 @@ def prepare_for_training(module: nn.Module, config: Parallel, world: World) -> N
         module.to(world.device)
 
 
-def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
-    """Converts the linear layers of the transformer's blocks to float8 training, keeping their weights and names.
-
-    Raises InputError if the GPU does not support float8, or if torchao is not installed.
-    """
+def check_float8(device: torch.device) -> None:
+    """Raises InputError if the GPU does not support float8, or if torchao is not installed."""
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < (8, 9):
         raise InputError(
             f"parallel.precision=float8 needs an H100 or newer GPU, but the device is {device}. "
             "Set parallel.precision=bfloat16."
         )
     try:
-        from torchao import float8  # pyright: ignore[reportMissingImports]
+        import torchao.float8  # noqa: F401  # pyright: ignore[reportMissingImports]
     except ImportError:
         raise InputError("parallel.precision=float8 needs the package torchao: pip install torchao") from None
+
+
+def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
+    """Converts the linear layers of the transformer's blocks to float8 training, keeping their weights and names."""
+    check_float8(device)
+    from torchao import float8  # pyright: ignore[reportMissingImports]
 
     # the weight gradient is a product over the tokens, whose number must be a multiple of 16 like the widths
     config = float8.Float8LinearConfig(pad_inner_dim=True)

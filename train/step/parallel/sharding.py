@@ -1,4 +1,8 @@
-"""Distributes weights and gradients over the ranks with FSDP2."""
+"""Distributes weights and gradients over the ranks with FSDP2.
+
+The modes differ in how many ranks share one replica of the model: all ranks (`fsdp`), those of a machine (`hybrid`),
+or a single one (`ddp`). Weights are gathered only within a replica, and replicas exchange only gradients.
+"""
 
 import warnings
 from collections.abc import Iterable, Iterator
@@ -8,7 +12,6 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from torch import Tensor, nn
-from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import (
     CPUOffloadPolicy,
     FSDPModule,
@@ -20,20 +23,28 @@ from torch.distributed.fsdp import (
 from torch.distributed.tensor import DTensor, Partial
 
 from ...config import Parallel
-from .dtypes import FLOAT32_PARTS, computes_in
+from .dtypes import FLOAT32_PARTS, computes_in, reduces_in
 from .world import World
 
 
 def uses_fsdp(config: Parallel, world: World) -> bool:
     """Returns whether FSDP manages the trained networks, as shards or as replicas."""
-    return world.size > 1 or config.mode == "fsdp" or (config.mode == "auto" and world.device.type == "cuda")
+    if world.size > 1 or config.mode in ("fsdp", "hybrid"):
+        return True
+    return config.mode == "auto" and world.device.type == "cuda"
+
+
+def num_shards(config: Parallel, world: World) -> int:
+    """Returns the number of ranks that share one replica of the model. Here, the mode `auto` counts as `fsdp`."""
+    if config.mode == "hybrid":
+        return world.ranks_per_machine or world.size
+    return 1 if config.mode == "ddp" else world.size
 
 
 def shard_network(module: nn.Module, config: Parallel, world: World) -> None:
     """Shards a network with FSDP2, so that each block gathers its weights in the compute dtype just before it runs.
 
-    In the mode `ddp`, the weights are replicated instead. Each block is sharded before the next one moves to the
-    device, to save memory.
+    Each block is sharded before the next one moves to the device, to save memory.
 
     The root module is resharded after its forward pass like all others. By default it would stay gathered until a
     backward pass, which validation and previews do not have. `parameters()` would then give temporary copies to the
@@ -42,12 +53,11 @@ def shard_network(module: nn.Module, config: Parallel, world: World) -> None:
     # The warning is about modifying outputs in place, which nothing here does.
     warnings.filterwarnings("ignore", message="FSDP2-wrapped module .* returned a view tensor")
 
-    if config.mode == "ddp":
-        mesh = init_device_mesh(world.device.type, (world.size, 1), mesh_dim_names=("replica", "shard"))
-    else:
-        mesh = init_device_mesh(world.device.type, (world.size,), mesh_dim_names=("shard",))
+    mesh = world.mesh(num_shards(config, world))
     dtype = computes_in(config, world.device)
-    policy = MixedPrecisionPolicy(param_dtype=dtype, reduce_dtype=torch.float32, cast_forward_inputs=False)
+    policy = MixedPrecisionPolicy(
+        param_dtype=dtype, reduce_dtype=reduces_in(config, world.size), cast_forward_inputs=False
+    )
     offload = CPUOffloadPolicy(pin_memory=world.device.type == "cuda") if config.offload else OffloadPolicy()
     shard = partial(fully_shard, mesh=mesh, offload_policy=offload, reshard_after_forward=True)
 
@@ -58,7 +68,7 @@ def shard_network(module: nn.Module, config: Parallel, world: World) -> None:
     for block in [*blocks(module), module]:
         broadcast_weights(block, world)
         shard(block, mp_policy=policy)
-    if hasattr(module, "encode"):
+    if _is_vae(module):
         _register_vae_methods(module)
 
     # FSDP2 takes the precision of gradients from the weights that are trainable at its first forward pass. If that came
@@ -92,6 +102,10 @@ def _initialize_sharding(module: Any) -> None:
             if isinstance(submodule, FSDPModule):
                 submodule.unshard()
                 submodule.reshard()
+
+
+def _is_vae(network: nn.Module) -> bool:
+    return hasattr(network, "encode")
 
 
 def _register_vae_methods(vae: Any) -> None:
@@ -167,6 +181,18 @@ def set_gradient_sync(modules: Iterable[nn.Module], config: Parallel, *, last: b
     for module in modules:
         if isinstance(module, FSDPModule):
             module.set_requires_gradient_sync(last or config.mode != "ddp")
+            module.set_requires_all_reduce(last or not reduces_once(module, config))
+
+
+def reduces_once(network: nn.Module, config: Parallel) -> bool:
+    """Returns whether replicas exchange a network's gradients only once in a step, instead of in every micro-batch.
+
+    Until then, hybrid FSDP2 sums each block's gradients in one flat buffer, so the same weights must have a gradient
+    every time. That holds across micro-batches for the same reason as across ranks: a missing label gives its loss the
+    weight 0, but never removes it. It does not hold for a VAE, whose decoder and encoder are reduced one after the
+    other.
+    """
+    return config.mode == "ddp" or (config.mode == "hybrid" and not _is_vae(network))
 
 
 @torch.no_grad()

@@ -5,14 +5,17 @@ There is always a process group, even for a single rank, so that training, savin
 
 import math
 import os
+import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from itertools import groupby
 from typing import Any, TypeVar
 
 import torch
 import torch.distributed as dist
+from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
 
 from ....shared.errors import InputError, StorageError
 from ....shared.process.device import default as default_device
@@ -48,6 +51,9 @@ class World:
     """Number of neighboring ranks that divide the tokens of each sample."""
     sequence_group: Any = None
     """The process group of the ranks that divide the tokens of one sample."""
+    ranks_per_machine: int | None = None
+    """See `count_ranks_per_machine`. None means that all ranks are on one machine."""
+    _meshes: dict[int, DeviceMesh] = field(default_factory=dict, compare=False)
     _entered_groups: list[Any] = field(default_factory=list, compare=False)
     """The process groups of the open `stepping` and `transferring` contexts, with the innermost last."""
 
@@ -65,6 +71,28 @@ class World:
         """Number of shares of the batch."""
         return self.size // self.sequence
 
+    @property
+    def spans_machines(self) -> bool:
+        return self.ranks_per_machine not in (None, self.size)
+
+    def mesh(self, num_shards: int) -> DeviceMesh:
+        """Returns the device mesh in which `num_shards` neighboring ranks hold one replica. Every rank must call it.
+
+        All networks share the mesh, because each of NCCL's process groups takes GPU memory.
+        """
+        if num_shards == self.size:
+            return init_device_mesh(self.device.type, (self.size,), mesh_dim_names=("shard",))
+
+        if num_shards not in self._meshes:
+            # `init_device_mesh` would give these groups NCCL's default timeout of ten minutes.
+            ranks = torch.arange(self.size).view(-1, num_shards)
+            groups: list[Any] = [
+                dist.new_subgroups_by_enumeration(rows.tolist(), timeout=STEP_TIMEOUT)[0] for rows in (ranks.T, ranks)
+            ]
+            names = "replica", "shard"
+            self._meshes[num_shards] = DeviceMesh.from_group(groups, self.device.type, ranks, mesh_dim_names=names)
+        return self._meshes[num_shards]
+
     def sum(self, values: list[float]) -> list[float]:
         summed = torch.tensor(values, dtype=torch.float64)
         dist.all_reduce(summed, group=self._current_group)
@@ -75,6 +103,17 @@ class World:
         values: list[Any] = [None] * self.size
         dist.all_gather_object(values, value, group=self._current_group)
         return values
+
+    def gather_within(self, timeout: timedelta, value: Any) -> list[Any] | None:
+        """Takes part in a `gather`, but returns None if the other ranks do not come in time. The job must then end."""
+        group = self._current_group
+        group.set_timeout(timeout)
+        try:
+            return self.gather(value)
+        except RuntimeError:
+            return None
+        finally:
+            group.set_timeout(STEP_TIMEOUT if group is self.step_group else TRANSFER_TIMEOUT)
 
     def gather_samples(self, items: list[T]) -> list[T]:
         """Concatenates the ranks' per-sample lists, counting each sequence-parallel group once."""
@@ -150,6 +189,9 @@ def join() -> Iterator[World]:
 
     It joins the ranks that torchrun or Ray Train started, or else creates a group of one. On exit, it destroys the
     default process group only if it created it.
+
+    After an error on one of several ranks, the group is left to the end of the process. Destroying or aborting it with
+    NCCL would wait for the other ranks, which wait in a collective for this one, so nobody would ever see the error.
     """
     device = default_device()
     is_cuda = device.type == "cuda"
@@ -163,7 +205,7 @@ def join() -> Iterator[World]:
         dist.init_process_group(backend, timeout=STEP_TIMEOUT, **options)
 
     try:
-        yield World(
+        world = World(
             rank=dist.get_rank(),
             size=dist.get_world_size(),
             device=device,
@@ -171,9 +213,24 @@ def join() -> Iterator[World]:
             step_group=dist.new_group(backend="gloo", timeout=STEP_TIMEOUT),
             rescue_group=dist.new_group(backend="gloo", timeout=RESCUE_TIMEOUT),
         )
-    finally:
-        if creates_group:
+        machines = world.gather((socket.gethostname(), int(os.environ.get("LOCAL_WORLD_SIZE", world.size))))
+        yield replace(world, ranks_per_machine=count_ranks_per_machine(machines))
+    except BaseException:
+        if creates_group and dist.get_world_size() == 1:
             dist.destroy_process_group()
+        raise
+    if creates_group:
+        dist.destroy_process_group()
+
+
+def count_ranks_per_machine(machines: list[tuple[str, int]]) -> int:
+    """Returns the size of the largest equal groups of neighboring ranks that each lie within one machine.
+
+    For example, machines with 8 and 4 ranks give 4. `machines` has each rank's host name and LOCAL_WORLD_SIZE. Both
+    count, because containers on different machines can have one name, and not every launcher sets that variable.
+    """
+    lengths = [len(list(neighbors)) for _, neighbors in groupby(machines)]
+    return math.gcd(*lengths, *(local_size for _, local_size in machines))
 
 
 def with_sequence_parallel(world: World, config: Parallel) -> World:

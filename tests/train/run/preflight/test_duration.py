@@ -7,7 +7,7 @@ import pytest
 from tests.support.training import ranks
 from worldreel.train.data import timing
 from worldreel.train.run.preflight import checks, dry_run, duration
-from worldreel.train.step.costs import encoders, flops, memory
+from worldreel.train.step.costs import encoders, flops, memory, traffic
 
 pytestmark = pytest.mark.slow
 
@@ -90,13 +90,52 @@ def test_receiving_large_samples_can_be_the_bottleneck(forecast):
     assert "decoder: 20.0 hours, limited by passing the samples" in text
 
 
-def test_forecast_for_several_machines_counts_eight_network_bytes_per_weight_and_step(forecast, monkeypatch):
-    monkeypatch.setattr(duration, "_count_parameters", lambda _: 10**9)
+@pytest.fixture
+def large_decoder(monkeypatch):
+    """Gives the decoder five billion weights. One of its samples takes 1.5 s."""
+
+    def count(networks, dtype):
+        weights = list(networks[0].parameters())
+        return dict.fromkeys(weights, 5e9 * dtype.itemsize / len(weights))
+
+    monkeypatch.setattr(traffic, "_bytes_by_weight", count)
+
+
+def test_the_suggested_batch_fits_the_slower_network(forecast, large_decoder):
+    text = forecast("decoder", gpus=16)
+
+    assert "hybrid: 2 copies of the model, each on 8 ranks" in text
+    assert "need 107 Gbit/s" in text
+    assert "at 25 Gbit/s, the exchange alone would take 64.0 hours; batch=80 would fit" in text
+    assert "need 22 Gbit/s" in forecast("decoder", gpus=16, batch=80)
+    assert "need 54 Gbit/s" in forecast("decoder", gpus=16, parallel={"gradient_precision": "bfloat16"})
+
+
+def test_a_model_that_is_too_large_for_a_machine_is_sharded_over_all(forecast, large_decoder, monkeypatch):
+    monkeypatch.setattr(
+        memory, "of_step", lambda recipe, *_: (75 if recipe.parallel.mode == "hybrid" else 40) * 2.0**30
+    )
+
+    text = forecast("decoder", gpus=32, batch=64)
+
+    assert "sharded over all 32 ranks" in text
+    assert "about 40 GiB on each" in text
+    assert "need 207 Gbit/s" in text
+    assert "would fit" not in text
+
+
+def test_no_batch_is_suggested_that_would_not_fit_into_memory(forecast, large_decoder, monkeypatch):
+    monkeypatch.setattr(memory, "of_step", lambda recipe, *_: (75 if recipe.batch > 16 else 60) * 2.0**30)
 
     text = forecast("decoder", gpus=16)
 
-    assert "need 43 Gbit/s" in text
-    assert "alone would take 25.6 hours" in text
+    assert "hybrid: 2 copies" in text
+    assert "would fit" not in text
+
+
+@pytest.mark.parametrize("options", [{"mode": "fsdp"}, {"offload": True}])
+def test_fsdp_and_offloading_shard_over_all_machines(forecast, options):
+    assert "sharded over all 16 ranks" in forecast("decoder", gpus=16, parallel=options)
 
 
 def test_one_machine_needs_no_network(forecast):
