@@ -5,8 +5,8 @@
     python tests/benchmarks/bench_feeding.py kills DATASET
 
 `hours` prints `worldreel train --dry-run` for networks of the published dimensions, with one sample on each GPU. The
-training times in docs/clusters.md come from it. With `--size`, the selection claims that the clips have this many
-frames, rows and columns. If they are in fact shorter, the loader cannot be timed.
+training times in docs/planning.md come from it. With `--size`, the selection claims that the clips have this many
+frames, rows and columns. If they are in fact shorter, the loader cannot be timed. `--set` changes an option.
 
 `kills` trains a tiny Wan on two ranks from MinIO. It kills the run once while it encodes and once while it trains, and
 resumes with empty local disks. It fails unless the losses equal those of an undisturbed run without a cache, or if any
@@ -68,13 +68,15 @@ def train_command(selection_file: str, run: object, recipe: str, ranks: int, *op
     return [WORLDREEL, "train", selection_file, str(run), f"--recipe={recipe}", f"--ranks={ranks}", *settings]
 
 
-def print_hours(selection_file: str, bucket: str, work: Path, recipes: list[str], rank_counts: list[int]) -> None:
+def print_hours(
+    selection_file: str, bucket: str, work: Path, recipes: list[str], rank_counts: list[int], options: list[str]
+) -> None:
     """Prints the estimates of `worldreel train --dry-run` for each recipe and number of GPUs."""
     for recipe in recipes:
         base = tiny_bases.write_published_configs(BASES[recipe], work / recipe)
         for ranks in rank_counts:
             command = train_command(
-                selection_file, f"{bucket}/run", recipe, ranks, f"model.base={base}", f"batch={ranks}"
+                selection_file, f"{bucket}/run", recipe, ranks, f"model.base={base}", f"batch={ranks}", *options
             )
             subprocess.run([*command, "--dry-run"], check=True)
 
@@ -135,6 +137,7 @@ def main() -> None:
     parser.add_argument("--recipes", nargs="+", choices=BASES, default=["wan-2.2", "paper"])
     parser.add_argument("--ranks", nargs="+", type=int, default=[32])
     parser.add_argument("--size", nargs=3, type=int, default=[], metavar=("FRAMES", "HEIGHT", "WIDTH"))
+    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE")
     arguments = parser.parse_args()
 
     with minio.serve() as endpoint, tempfile.TemporaryDirectory() as work:
@@ -145,7 +148,7 @@ def main() -> None:
         selection_file = write_large_selection(arguments.dataset, f"{bucket}/large", f"{bucket}/out", arguments.size)
 
         if arguments.part == "hours":
-            print_hours(selection_file, bucket, Path(work), arguments.recipes, arguments.ranks)
+            print_hours(selection_file, bucket, Path(work), arguments.recipes, arguments.ranks, arguments.set)
         else:
             check_kills(selection_file, bucket, Path(work))
 
