@@ -38,3 +38,12 @@ The filters by motion are new, and are off by default.:
   curate:
   - recipe.camera_motion was "absent", is null
   - recipe.object_classes was "absent", is null
+
+A run of the last release keeps exchanging its gradients in float32.:
+  folders:
+  - run.recipe.parallel.gradient_precision was "absent", is "float32"
+  - tuned.recipe.parallel.gradient_precision was "absent", is "float32"
+  - sweep.recipe.parallel.gradient_precision was "absent", is "float32"
+  - ablation.recipe.parallel.gradient_precision was "absent", is "float32"
+  train:
+  - recipe.parallel.gradient_precision was "absent", is "float32"

@@ -213,7 +213,11 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
                 f"the cluster has no room for {ranks} ranks now, because other jobs use its {', '.join(per_rank)}s"
             )
         actors = _start_actors(ray, group, per_rank, ranks)
-        environments = _describe_ranks(ray.get([actor.find_address.remote() for actor in actors]))
+        addresses = ray.get([actor.find_address.remote() for actor in actors])
+        # Ray places bundles in any order, but only neighboring ranks share a replica of the model.
+        order = sorted(range(ranks), key=lambda index: addresses[index][0])
+        actors = [actors[index] for index in order]
+        environments = _describe_ranks([addresses[index] for index in order])
         calls = [
             actor.train.remote(environment, os.getcwd(), train) for actor, environment in zip(actors, environments)
         ]

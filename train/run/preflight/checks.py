@@ -246,10 +246,8 @@ def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> f
     """Estimates the local disk space that this machine needs to stage a checkpoint or the model for upload."""
     ranks = find_sharing_ranks(local_copy.cache_folder(), world) if world else [0]
     checkpoint = memory.checkpoint_bytes(recipe, models)
-    if recipe.parallel.mode == "ddp":
-        checkpoint = checkpoint if 0 in ranks else 0.0  # only the first replica writes
-    elif world:
-        checkpoint *= len(ranks) / world.size
+    num_writers = parallel.num_shards(recipe.parallel, world) if world else 1  # only the first replica writes
+    checkpoint *= sum(rank < num_writers for rank in ranks) / num_writers
     return max(checkpoint, memory.model_bytes(models) if 0 in ranks else 0.0)
 
 
@@ -289,7 +287,7 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
             f"which has only {available_gib:.0f} GiB. {_MEMORY_ADVICE}"
         )
 
-    share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / world.size
+    share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / parallel.num_shards(recipe.parallel, world)
     host_needed = share * memory.of_host(recipe, models) / 2**30
     host_available = limits.memory_gib()
     if host_needed > host_available:
@@ -331,9 +329,9 @@ def _check_gradient(phase: ScheduledPhase, data: Data, networks: Networks) -> No
     noise = Noise(seed=stream.seed, positions=loaded.positions)
 
     # A second micro-batch needs more memory, because it runs beside the gradient of the first.
-    for _ in range(min(2, phase.num_micro_batches(world.data_size))):
+    for is_last in (False, True) if phase.num_micro_batches(world.data_size) > 1 else (True,):
         batch = loaded.batch.to(world.device)
-        with networks.accumulating():
+        with networks.accumulating(is_last=is_last):
             with networks.autocast():
                 losses = stages.loss(phase.stage, networks.models, batch, noise)
             losses["total"].backward()
