@@ -7,6 +7,7 @@ from jaxtyping import Int64, UInt8
 from pydantic import Field
 
 from ...shared.config import FREE, RECORDED
+from ...shared.process import compiler
 from ..annotator import Annotator, FlowModel, PairFlow
 from ..networks.cache import cached
 from ..networks.sharing import shareable
@@ -71,9 +72,15 @@ class SeaRaft(Annotator):
             ),
         )
 
+    def check_compiler(self) -> None:
+        """Raises InputError if this machine cannot compile the network. Unlike `check`, it concerns only workers."""
+        if self.compiled:
+            compiler.check("flow.compiled=true", "flow.compiled=false", on_gpu=self.gpus > 0)
+
     @shareable
     def load(self) -> FlowModel:
         """Loads SEA-RAFT. Raises InputError if the weights are unavailable, or belong to another network or variant."""
+        self.check_compiler()
         net = self._build().load_checkpoint(get(self.networks()[0]))
         return LoadedSeaRaft(self, net)
 

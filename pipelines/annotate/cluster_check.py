@@ -6,6 +6,7 @@ import shutil
 from importlib.metadata import distributions
 from typing import Any
 
+from ...annotate.flow.sea_raft import SeaRaft
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import device, messages
@@ -111,6 +112,8 @@ def find_problems(
     if cpus:
         config = AnnotateRecipe.model_validate(recipe)
         checks += [*(annotator.check for annotator in config.annotators), lambda: weights.check(config, name) and None]
+        if isinstance(config.flow, SeaRaft):
+            checks.append(config.flow.check_compiler)
     if source is not None:
         checks.append(lambda: _check_source(source))
     if out is not None and mark is not None:

@@ -97,6 +97,8 @@ def start_run(
                 typed=typed,
             )
             is_done = request.is_done()
+            if not is_done:
+                checks.check_kernels(recipe, world.device)
         if is_done:
             repeated = "" if back_to is None else f" {request.describe_repetition()}"
             message = (
@@ -203,10 +205,12 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
     history = start.record
     recipe = history.recipe
     _record_base_and_data(history, run_folder, data, world)
+    # Memory and disk space follow from the networks' shapes, so they are checked before the weights are downloaded.
+    is_on_hub = history.pins.get(recipe.model.base, "").startswith("@")
     with world.together():
         checks.check_sizes(pins.locate(recipe, run_folder, history.pins))
         # Only the first rank reads the weights, and it sends them to the others later.
-        with nullcontext() if world.is_first else torch.device("meta"):
+        with nullcontext() if world.is_first and not is_on_hub else torch.device("meta"):
             models = export.build(run_folder, history)
 
     if not history.shards_over_all_ranks:
@@ -220,6 +224,10 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
         with world.together():
             checks.check_memory(recipe.changed(sizes=data.sizes), models, world)
         checks.check_disk(recipe, models, run_folder, world)
+    if is_on_hub:
+        models = world.on_first(lambda: export.build(run_folder, history)) or models
+        if needs_preflight:  # the download may have used the same disk
+            checks.check_disk(recipe, models, run_folder, world)
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world)
     if needs_preflight:
         checks.check_gradients(recipe, data, networks)

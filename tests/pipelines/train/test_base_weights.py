@@ -50,6 +50,16 @@ def test_an_interrupted_download_does_not_count_as_complete(hub, monkeypatch):
     assert "could not be downloaded" in refusal("tools", "weights", "fetch", "--recipe=wan-2.2")
 
 
+@pytest.mark.slow
+def test_a_run_that_does_not_fit_the_disk_downloads_no_weights(hub, tmp_path):
+    options = ("sizes=[{frames: 9, height: 32, width: 32}]", "model.decoder=tiny", f"checkpoints.keep={10**12}")
+
+    error = refusal("train", "rooms:1", tmp_path / "run", "--recipe=wan-2.2", *(f"--set={one}" for one in options))
+
+    assert "Use a larger disk" in error
+    assert not list((tmp_path / "cache").rglob("*.safetensors"))
+
+
 def test_a_file_is_recognized_as_a_training_recipe(tmp_path):
     (tmp_path / "my.yaml").write_text(worldreel("config", "train", "--recipe=wan-2.1"))
 

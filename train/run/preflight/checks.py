@@ -61,13 +61,12 @@ def is_long(recipe: TrainRecipe) -> bool:
 
 
 def check_device(recipe: TrainRecipe) -> None:
-    """Reports the device. Raises InputError if a large run cannot use the GPU, or if a compiler is missing."""
-    chosen = device.announce(is_large=is_long(recipe) or bases.is_published(recipe.model.base))
-    check_kernels(recipe, chosen)
+    """Reports the device. Raises InputError if a large run would use the CPU only because torch cannot use the GPU."""
+    device.announce(is_large=is_long(recipe) or bases.is_published(recipe.model.base))
 
 
 def check_kernels(recipe: TrainRecipe, rank_device: torch.device) -> None:
-    """Raises InputError if the recipe needs a compiler, and this machine lacks it.
+    """Raises InputError if the recipe needs a compiler or float8, and this machine lacks it.
 
     Every rank calls it. A dry run does not, because it may run on a login node.
     """
@@ -79,6 +78,8 @@ def check_kernels(recipe: TrainRecipe, rank_device: torch.device) -> None:
 
     if recipe.parallel.compile:
         compiler.check("parallel.compile=true", "parallel.compile=false", on_gpu=on_gpu)
+    if recipe.parallel.precision == "float8":
+        parallel.check_float8(rank_device)
 
 
 def _trains_transformer(stage: Stage) -> bool:

@@ -7,6 +7,7 @@ import pytest
 import torch
 
 from tests.support.training import ranks, runs
+from worldreel.annotate.flow.sea_raft import SeaRaft
 from worldreel.shared.errors import InputError
 from worldreel.train.bases import snapshot
 from worldreel.train.config import Adam, Parallel
@@ -55,6 +56,18 @@ def test_a_run_that_compiles_nothing_needs_no_compiler(no_compiler, monkeypatch)
 
     monkeypatch.setenv("TORCHDYNAMO_DISABLE", "1")
     checks.check_kernels(COMPILED, torch.device("cuda"))
+
+
+def test_float8_is_checked_with_the_compiler():
+    with pytest.raises(InputError, match="needs an H100"):
+        checks.check_kernels(ranks.recipe(parallel=Parallel(precision="float8")), torch.device("cpu"))
+
+
+def test_compiled_optical_flow_is_refused_by_the_worker_before_it_looks_for_weights(no_compiler):
+    flow = SeaRaft(compiled=True)
+    flow.check()  # the command may run on a login node
+    with pytest.raises(InputError, match=r"flow\.compiled=false"):
+        flow.load()
 
 
 @pytest.mark.slow
