@@ -230,8 +230,10 @@ class TrainRecipe(Config):
         Size(height=720, width=480),
         Size(),
     )
-    """The sizes to which clips are resized and cropped for training. Each clip gets the size with the nearest aspect
-    ratio, and among those the longest that it has enough frames for. All samples of a step have the same size."""
+    """The sizes of the training samples, each with a number of frames, a height and a width. A clip can use only the
+    sizes for which it has enough frames. Among those, it is resized and cropped to the size with the nearest aspect
+    ratio. If several are equally near, it gets the size with the most frames, and then the nearest resolution.
+    All samples of a step have the same size."""
     mixture: Annotated[dict[str, Annotated[float, Field(gt=0)]] | None, DATA] = None
     """The relative share of the samples that comes from each dataset, such as `{real: 1, rooms: 3}`. A key is the
     name of a dataset folder, or of a dataset inside one. With null, all clips are sampled by the weights that
