@@ -7,13 +7,14 @@ from pathlib import Path
 
 import numpy as np
 
-SIGMA_AT_EVEN_ODDS = 1 / 30
-"""With this factor, the odds of 1 to 9, below which Pi3X's authors discard a pixel, give a standard deviation of 30 %.
+MIN_ODDS = 1 / 9
+"""The odds below which Pi3X's authors discard a pixel. Lower odds are not told apart."""
+MAX_SIGMA = 0.3
+"""The relative standard deviation at `MIN_ODDS`, which halves a pixel's training weight.
 
-That is where `curate` begins to call depth unreliable.
+Above it, `curate` would exclude the depth. A model's doubt is not enough for that, because such models tend to doubt
+whatever moves or is far away.
 """
-MIN_ODDS = 0.05
-"""Lower odds are not told apart. Depth Anything 3's authors discard the pixels whose confidence is below 1.05."""
 
 
 def choose_weights(default: str) -> str:
@@ -41,8 +42,7 @@ def choose_device() -> str:
 def keep_supported(function, **options) -> dict:
     """Returns those of the options that the installed version of a model's function accepts."""
     parameters = inspect.signature(function).parameters
-    accepts_all = any(parameter.kind == parameter.VAR_KEYWORD for parameter in parameters.values())
-    return {name: value for name, value in options.items() if accepts_all or name in parameters}
+    return {name: value for name, value in options.items() if name in parameters}
 
 
 def list_frames(request: dict) -> "list[str]":
@@ -115,7 +115,8 @@ def estimate_sigma(odds: np.ndarray, sky: "np.ndarray | None" = None) -> np.ndar
     """
     odds = np.fmax(odds, MIN_ODDS)
     surface_odds = odds if sky is None or sky.all() else odds[~sky]
-    return SIGMA_AT_EVEN_ODDS * min(float(np.median(surface_odds)), 1.0) / odds
+    relative_odds = odds / min(float(np.median(surface_odds)), 1.0)
+    return MAX_SIGMA * MIN_ODDS / relative_odds
 
 
 def save_labels(request: dict, **arrays) -> None:

@@ -19,28 +19,31 @@ def load():
     model = DepthAnything3.from_pretrained(feed_forward.choose_weights("depth-anything/DA3-BASE")).to(device)
     if device == "cpu":  # the package always turns on float16, which is several times slower there
         model.model.forward = torch.autocast("cpu", enabled=False)(model.model.forward)
-    return model, device
+    return model
 
 
-def annotate(loaded, request):
+def annotate(model, request):
     """Saves the depth of a request's frames, and the confidence, sky and cameras if this model predicts them."""
     import torch
 
-    model, device = loaded
-    torch.manual_seed(0)  # the package fits its scale and its poses to random samples
+    torch.manual_seed(0)  # the package fits its scale to random samples
 
-    # The authors advise the middle frame as the reference of a video. Poses from the ray head are more accurate than
-    # those from the camera head, but fitting them takes seconds per frame on a CPU.
-    options = feed_forward.keep_supported(model.inference, ref_view_strategy="middle", use_ray_pose=device == "cuda")
+    # The authors advise the middle frame as the reference of a video. Their option `use_ray_pose` stays off, because
+    # its fit shifts an off-center principal point the wrong way, which refinement does not correct.
+    options = feed_forward.keep_supported(model.inference, ref_view_strategy="middle")
     prediction = model.inference(feed_forward.list_frames(request), **options)
 
     # `is_metric` is 1 for the nested models. Others give 0, or an empty dictionary.
     is_nested = bool(getattr(prediction, "is_metric", False))
     sky = getattr(prediction, "sky", None)
+    if sky is None and is_nested:
+        sky = _recover_sky(prediction.depth, prediction.conf)
+    elif sky is not None and sky.any():
+        # The mask begins at a sky score of 0.5, but the package overwrites the depth with one value from 0.3 on.
+        sky = sky | (prediction.depth == prediction.depth[sky].max())
+
     labels = {"z": prediction.depth, "metric": is_nested}
     if prediction.conf is not None:
-        if is_nested and sky is None:
-            sky = _recover_sky(prediction.depth, prediction.conf)
         labels["z_sigma"] = feed_forward.estimate_sigma(prediction.conf - 1, sky)
     if prediction.extrinsics is not None:  # models for single images have none
         labels["world_from_cam"] = feed_forward.invert_poses(prediction.extrinsics)

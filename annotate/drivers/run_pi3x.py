@@ -34,7 +34,6 @@ def annotate(loaded, request):
     import torch
 
     model, device = loaded
-    torch.manual_seed(0)  # the package samples the frames that get a condition
     frames, calibration = feed_forward.read_frames(request, patch_px=14, num_pixels=255_000)
     count, height, width, _ = frames.shape
     condition = None if calibration is None else torch.from_numpy(calibration).to(device).repeat(1, count, 1, 1)

@@ -75,7 +75,8 @@ class _ExternalModel(Annotator):
         if not self.gpus and scripts.find_included(self.command) and device.cards():
             log.warning(
                 f"{self.name()} will run on the CPU, which is slow, because no GPU is reserved for it. "
-                "Add `--set depth.gpus=1`, or `--set cameras.gpus=1` for a model under `cameras`."
+                "Add `--set depth.gpus=1`, or `--set cameras.gpus=1` for a model under `cameras`. "
+                "A dataset folder that has clips already also needs `--redo`."
             )
 
     def name(self) -> str:

@@ -16,7 +16,7 @@ from PIL import Image, ImageOps
 
 FOV_X = 1.0
 FOV_Y = 0.8
-_MODULES = (
+MODULES = (
     "depth_anything_3/api.py",
     "mapanything/models.py",
     "mapanything/utils/image.py",
@@ -29,7 +29,7 @@ _MODULES = (
 def install(folder: Path) -> None:
     """Makes the stand-ins importable from `folder` under the names of the real packages."""
     shutil.copy(__file__, folder)
-    for name in _MODULES:
+    for name in MODULES:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text("from external_packages import *")
 
@@ -61,8 +61,9 @@ class _Network(torch.nn.Module):
         assert not self.training
         assert not torch.is_grad_enabled()
         assert not torch.is_autocast_enabled("cpu"), "float16 is slow on a CPU"
-        assert torch.backends.cuda.flash_sdp_enabled(), "the other CPU kernel stores the whole attention matrix"
-        assert os.environ["CUDA_VISIBLE_DEVICES"] == "", "no GPU was reserved"
+        if os.environ["WORLDREEL_DEVICE"] == "cpu":
+            assert torch.backends.cuda.flash_sdp_enabled(), "the other CPU kernel stores the whole attention matrix"
+            assert os.environ["CUDA_VISIBLE_DEVICES"] == "", "no GPU was reserved"
         red, green, blue = images.unbind(1)
         return 255 * red * (1 + 1e-3 * torch.rand_like(red)), torch.where(green > 0.5, -20.0, 1.0), blue > 0.5
 
@@ -83,6 +84,7 @@ class _HubModel(_Model):
 class DepthAnything3(_HubModel):
     def inference(self, image, use_ray_pose=False, ref_view_strategy="saddle_balanced"):
         assert ref_view_strategy == "middle"
+        assert not use_ray_pose, "the fit to the rays moves the principal point the wrong way"
         frames = [Image.open(path) for path in image]
         size = [round(36 * side / max(frames[0].size)) * 14 for side in frames[0].size]
         with torch.no_grad(), torch.autocast("cpu", torch.float16):
@@ -90,7 +92,9 @@ class DepthAnything3(_HubModel):
 
         result = SimpleNamespace(depth=z.numpy(), conf=None, sky=None, extrinsics=None, intrinsics=None, is_metric={})
         if "MONO" in self.name:
+            result.depth[sky] = 200
             result.sky = sky.numpy()
+            result.sky[..., :28] = False  # the mask has a stricter threshold than the overwritten depth
             return result
         result.conf = 1 + logits.exp().numpy()
         result.extrinsics = make_poses(len(z)).inverse()[:, :3].numpy()

@@ -106,7 +106,7 @@ def test_doubtful_pixels_get_a_large_sigma_and_do_not_change_the_intrinsics(pred
     labels = predict(model, rgb)
 
     assert labels.raw_depth.sigma[:, :36].max() < 0.1
-    assert labels.raw_depth.sigma[:, 36:].min() > 0.3
+    assert labels.raw_depth.sigma[:, 36:].min() == pytest.approx(0.3)
     expected = external_packages.make_intrinsics(48, 72)
     np.testing.assert_allclose(labels.raw_cameras.cameras.intrinsics[0], expected, atol=0.01)
 
@@ -122,7 +122,7 @@ def test_large_sky_does_not_hide_doubts_about_the_ground(predict):
     rgb = make_frames()
     rgb[:, :30, :, BLUE] = 255
     rgb[:, 44:, :, GREEN] = 255
-    assert predict("da3 nested", rgb).raw_depth.sigma[:, 44:].min() > 0.3
+    assert predict("da3 nested", rgb).raw_depth.sigma[:, 44:].min() == pytest.approx(0.3)
 
 
 def test_model_that_samples_randomly_gives_the_same_labels_each_time(predict):

@@ -16,6 +16,7 @@ import pytest
 from tests.support import labeling, scene
 from worldreel.annotate import drivers
 from worldreel.annotate.annotator import CHAINING_VERSION
+from worldreel.annotate.depth.sky import find_sky
 from worldreel.annotate.external.annotators import External, ExternalFlow
 from worldreel.annotate.external.process import _ScriptProcess
 from worldreel.annotate.flow import stage as flow_stage
@@ -24,7 +25,7 @@ from worldreel.pipelines.engine.tasks import Done, Worker
 from worldreel.pipelines.engine.workers.guard import Guard
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared import files
-from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
 from worldreel.shared.errors import InputError, UnreadInput
 from worldreel.shared.labels.weights import LabelWeights
 
@@ -335,6 +336,7 @@ def test_included_script_warns_if_it_leaves_a_gpu_unused(monkeypatch, caplog, sc
     monkeypatch.setattr("worldreel.shared.process.device.cards", lambda: ("a GPU",))
     External(command=("python", script), gpus=gpus).check()
     assert ("--set depth.gpus=1" in caplog.text) == warns
+    assert ("--redo" in caplog.text) == warns
 
 
 def test_users_script_keeps_a_name_that_worldreel_now_uses_too(command, clip, tmp_path, monkeypatch):
@@ -379,6 +381,19 @@ def test_models_sky_is_a_training_target_but_its_holes_and_cropped_borders_are_n
     weights = LabelWeights(labeled).geometry()
     assert (weights[labeled.motion.sky] == 1).all()
     assert not weights[:, 80:].any()
+
+
+def test_models_sky_does_not_cover_an_object():
+    truth = scene.tiny("orbit")
+    ids = np.zeros(truth.shape, np.int32)
+    ids[:, :4, :4] = 1
+    depth = RawDepth(
+        z=truth.depth.z, valid=truth.depth.valid, metric=False, source="made", sky=np.ones(truth.shape, bool)
+    )
+
+    mask, _ = find_sky(truth.with_(raw_depth=depth, instances=Instances(ids=ids, classes=["bird"], source="made")))
+
+    np.testing.assert_array_equal(mask, ids == 0)
 
 
 def test_models_sigma_only_lowers_the_confidence_and_never_marks_uncertain_sky(label_with):
