@@ -153,8 +153,8 @@ class CurateRecipe(Config):
     """Keep only clips whose frame rate is within 5% of this value. Null keeps every frame rate."""
     camera_motion: tuple[str, ...] | None = None
     """Keep only clips whose camera makes one of these movements, such as `[pan_left, pan_right]` or `[static]`. If the
-    list has words for speed or steadiness, such as `slow` or `steady`, a clip must match those too. Null keeps every
-    clip."""
+    list has words for speed or steadiness, such as `slow` or `steady`, a clip must match those too. `[static, slow]`
+    keeps both static and slow cameras. Null keeps every clip."""
     object_classes: tuple[str, ...] | None = None
     """Keep only clips in which an object of one of these classes moves, such as `[dog, cat]`. Null keeps every clip."""
     licences: Licences = Licences()
@@ -205,10 +205,8 @@ class CurateRecipe(Config):
         known_words = list(chain(*CAMERA_WORDS))
         for word in self.camera_motion or ():
             if word not in known_words:
-                similar_words = difflib.get_close_matches(word, known_words, 1)
-                suggestion = f" (did you mean {similar_words[0]}?)" if similar_words else ""
                 raise InputError(
-                    f"camera_motion: {word} is not a camera motion{suggestion}. "
+                    f"camera_motion: {word} is not a camera motion{suggest_word(word, known_words)}. "
                     f"Choose among these words: {', '.join(known_words)}."
                 )
         return self
@@ -218,6 +216,12 @@ class CurateRecipe(Config):
             case ["checks", check, score]:
                 return describe_thresholds(getattr(self.checks, check), score, all_fail=self.keep == "pass")
         return []
+
+
+def suggest_word(word: str, known_words: list[str]) -> str:
+    """Returns a hint such as " (did you mean person?)" for a misspelled word, or "" if no known word is similar."""
+    similar_words = difflib.get_close_matches(word, known_words, 1)
+    return f" (did you mean {similar_words[0]}?)" if similar_words else ""
 
 
 def checks_for(checks: Checks, entry: PerSource) -> Checks:

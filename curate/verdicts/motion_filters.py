@@ -1,6 +1,5 @@
 """Filters clips by the words that describe their camera motion, and by the classes of their moving objects."""
 
-import difflib
 import logging
 from collections import Counter
 from collections.abc import Collection, Iterator
@@ -14,7 +13,7 @@ from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number, plain
 from ...shared.shards.index import distinct_texts
-from ..config import CAMERA_WORDS, CurateRecipe
+from ..config import CAMERA_WORDS, CurateRecipe, suggest_word
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +55,14 @@ def _match_camera_motion(table: pa.Table, wanted: Collection[str]) -> tuple[np.n
     """Marks the clips that have a wanted word of each kind, and the clips whose camera motion is unknown."""
     lists = table["camera_motion"].combine_chunks()
     words = _Words(lists.flatten(), lists.value_parent_indices().to_numpy(), len(table))
-    wanted_by_kind = (set(kind).intersection(wanted) for kind in CAMERA_WORDS)
+    movements, speeds, steadiness = (set(kind).intersection(wanted) for kind in CAMERA_WORDS)
+    if speeds and "static" in movements:
+        # A static camera has no word for its speed, so `[static, slow]` means "static or slow".
+        speeds.add("static")
+        if movements == {"static"}:
+            movements.clear()
+
+    wanted_by_kind = (movements, speeds, steadiness)
     matches = np.all([words.has_any(alternatives) for alternatives in wanted_by_kind if alternatives], axis=0)
     return matches, table["camera_motion"].is_null().to_numpy()
 
@@ -90,9 +96,9 @@ class FilterReport:
             self._num_unknown += Counter({option: int((is_unknown & is_annotated).sum())})
 
     def check_classes(self) -> None:
-        """Raises InputError if no clip has a requested class. There is no fixed list, since detectors differ."""
-        missing = min(self._wanted_classes - self._classes, default=None)
-        if missing is None:
+        """Warns of the requested classes that no clip has, or raises InputError if that is true of them all."""
+        missing = self._wanted_classes - self._classes
+        if not missing:
             return
         if not self._classes:
             raise InputError(
@@ -101,12 +107,15 @@ class FilterReport:
             )
 
         names = sorted(self._classes)
-        suggestion = "".join(f" (did you mean {name}?)" for name in difflib.get_close_matches(missing, names, 1))
+        asked_for = " or ".join(name + suggest_word(name, names) for name in sorted(missing))
         listing = ", ".join(names[:MAX_LISTED_CLASSES]) + (" and others" if names[MAX_LISTED_CLASSES:] else "")
-        raise InputError(
-            f"object_classes: no moving object in {self._dataset_folder} has the class {missing}{suggestion}. "
+        message = (
+            f"object_classes: no moving object in {self._dataset_folder} has the class {asked_for}. "
             f"Choose among these classes: {listing}."
         )
+        if missing == self._wanted_classes:
+            raise InputError(message)
+        log.warning(plain(message))
 
     def warn_of_unknown_clips(self) -> None:
         causes = {

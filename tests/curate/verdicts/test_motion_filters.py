@@ -49,6 +49,8 @@ def read_used_ids(out: str) -> set[str]:
         (["camera_motion=[static, orbit_left]"], "bd"),
         (["camera_motion=[pan_left, static, steady]"], "ab"),
         (["camera_motion=[slow, moderate, shaky]"], "d"),
+        (["camera_motion=[static, slow]"], "abd"),
+        (["camera_motion=[static, pan_left, slow]"], "ab"),
         (["object_classes=dog"], "a"),
         (["object_classes=[dog, sports ball]"], "ac"),
         (["object_classes=[dog, sports ball]", "camera_motion=[shaky]"], "c"),
@@ -78,13 +80,19 @@ def test_filter_warns_about_the_clips_that_it_cannot_judge(out: str, option: str
     ("option", "message"),
     [
         ("camera_motion=[static, doly_in]", r"doly_in.*did you mean dolly_in\?"),
-        ("object_classes=[dog, persn]", r"persn.*did you mean person\?.*dog, person, sports ball"),
+        ("object_classes=[persn]", r"persn.*did you mean person\?.*dog, person, sports ball"),
     ],
 )
 def test_misspelled_word_is_refused_before_anything_is_written(out: str, option: str, message: str):
     with pytest.raises(InputError, match=message):
         curate(out, option)
     assert not selection.has_selection(out)
+
+
+def test_absent_class_causes_only_a_warning_if_another_one_occurs(out: str, caplog):
+    curate(out, "object_classes=[dog, cat, persn]")
+    assert read_used_ids(out) == {"a"}
+    assert "the class cat or persn (did you mean person?)" in caplog.text
 
 
 def test_class_filter_is_refused_if_no_object_has_a_class(tmp_path: Path):
