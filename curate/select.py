@@ -29,7 +29,7 @@ from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets
 from .corpus.duplicates import stored
-from .corpus.ranking import Corpus
+from .corpus.ranking import Corpus, rank_copies
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import EvaluationSets, ScoreSample, Summary
@@ -119,6 +119,7 @@ def _select(
                     _build_preliminary_rows(judged, source_hashes, recipe, shard_prefix),
                     quality=qualities,
                     given=given_splits,
+                    copy_rank=rank_copies(judged, given_splits),
                 ),
             )
 

@@ -27,6 +27,7 @@ from .duplicates.finder import DuplicateFinder
 from .duplicates.hashes import follow_to_roots, group_alike
 from .similar import Embeddings
 from .sorted_rows import Hashes, hash_texts
+from .splits import TRAIN
 
 log = logging.getLogger(__name__)
 
@@ -115,6 +116,7 @@ class Corpus:
             "clip": clip[needed_rows],
             "source": source[needed_rows],
             "is_chosen": judged.is_chosen[needed_rows],
+            "copy_rank": rank_copies(judged, given_splits)[needed_rows],
             "withheld": why_withheld[needed_rows],
             "barred_by": withheld.find_forbidden_footage(judged, given_splits)[needed_rows],
             "phash": phash.fill_null(0).to_numpy().astype(np.uint64),
@@ -313,14 +315,22 @@ class Corpus:
         kept[rows] = False
 
 
+def rank_copies(judged: JudgedTable, given_splits: Hashes) -> Int8[np.ndarray, " N"]:
+    """Computes the rank that decides which copy is used if a clip is stored in several shards. The lowest one wins.
+
+    As among duplicates, a copy that passes the filters comes first, then a held-out one, and then the best verdict.
+    """
+    split = np.minimum(given_splits, TRAIN).astype(np.int8)
+    criteria = (~judged.is_chosen, split, judged.levels())
+    return np.ravel_multi_index(criteria, (2, TRAIN + 1, len(OUTCOMES))).astype(np.int8)
+
+
 def _choose_one_row_per_clip(columns: Columns) -> Bool[np.ndarray, " N"]:
     """Marks the rows that pass the filters. Of a clip that is stored in several shards, only the best row is marked.
 
     Such a clip would otherwise be rejected as its own duplicate. `SortedRows` prefers the same row.
     """
-    is_test = columns["withheld"] & withheld.IN_TEST > 0
-    is_validation = columns["withheld"] & withheld.IN_VALIDATION > 0
-    rows = _rank_rows(columns["is_chosen"], ~is_validation, ~is_test, columns["level"])
+    rows = _rank_rows(columns["is_chosen"], columns["copy_rank"])
     _, first_of_each_clip = np.unique(columns["clip"][rows], return_index=True)
     is_used = np.zeros_like(columns["is_chosen"])
     is_used[rows[first_of_each_clip]] = True

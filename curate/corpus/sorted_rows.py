@@ -107,13 +107,12 @@ class SortedRows:
 def _sort_and_deduplicate(hashes: Hashes, table: pa.Table) -> tuple[UInt64[np.ndarray, " M"], pa.Table]:
     """Sorts a table of clips by the hashes of their IDs, and keeps one row per clip.
 
-    If a clip is stored in several shards, the copy with the best verdict (pass, flag or fail) stays. Ties go to a
-    copy that the user held out, and then to the first shard.
+    If a clip is stored in several shards, the copy with the lowest `copy_rank` stays. Ties go to the first shard.
     """
     order = np.argsort(hashes, kind="stable")
     if (hashes[order[1:]] == hashes[order[:-1]]).any():
-        keyed = table.select(["level", "given", "shard"]).append_column("hash", pa.array(hashes))
-        keys = [(name, "ascending") for name in ("hash", "level", "given", "shard")]
+        keyed = table.select(["copy_rank", "shard"]).append_column("hash", pa.array(hashes))
+        keys = [(name, "ascending") for name in ("hash", "copy_rank", "shard")]
         order = pc.sort_indices(keyed, keys).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
         order = order[np.r_[True, hashes[order[1:]] != hashes[order[:-1]]]]
     return hashes[order], table.take(pa.array(order))

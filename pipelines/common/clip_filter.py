@@ -1,7 +1,7 @@
 """Chooses the clips that are published, exported or read from Python: all, or only those that `curate` kept."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -39,22 +39,20 @@ class ClipFilter:
         dataset has not been curated since its labels last changed.
         """
         if not self.kept:
-            return filter_index_rows(dataset_folder, None, left_out, commercial=self.commercial)
+            return filter_index_rows(dataset_folder, None, {}, left_out, commercial=self.commercial)
 
         check_current(dataset_folder)
         pixel_filter = PixelFilter.of(read_schema(dataset_folder).metadata)
         folder = shards.folder_of(dataset_folder)
 
-        tar_names = {f"shards/{name}.tar": f"{name}.tar" for name in current.list_current(folder)}
-        kept_tars = dict[int, str | None]()
         ranges = dict[str, Frames | None]()
         excluded: dict[str, ColumnValues] = {}
-        for batch in iter_row_groups(dataset_folder, ["clip_id", "shard", *EXCLUSION_COLUMNS, *WEIGHTING]):
+        for batch in iter_row_groups(dataset_folder, ["clip_id", *EXCLUSION_COLUMNS, *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
-            kept_tars.update(zip(hash_texts(used["clip_id"]).tolist(), map(tar_names.get, used["shard"].to_pylist())))
             ranges |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
             excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
-        rows = filter_index_rows(dataset_folder, kept_tars, left_out, commercial=self.commercial)
+        tars = _read_kept_tars(dataset_folder)
+        rows = filter_index_rows(dataset_folder, tars.keys(), tars, left_out, commercial=self.commercial)
 
         def make_kept_row(row: IndexRow) -> IndexRow:
             return _add_exclusions(
@@ -63,8 +61,26 @@ class ClipFilter:
 
         return map_ahead(make_kept_row, rows, folder, depth=_ROWS_AHEAD)
 
+    def rows_with_dropped(self, dataset_folder: str) -> Iterator[IndexRow]:
+        """Iterates like `rows`, and in the same order, but with the clips, frames and pixels that `curate` dropped."""
+        tars = _read_kept_tars(dataset_folder) if self.kept else {}
+        return filter_index_rows(dataset_folder, None, tars, Counter(), commercial=self.commercial)
+
 
 ALL_CLIPS = ClipFilter()
+
+
+def _read_kept_tars(dataset_folder: str) -> dict[int, str | None]:
+    """Maps the ID hash of each kept clip to the name of its tar, or to None if that is not a shard of this dataset."""
+    listing = current.list_shards(shards.folder_of(dataset_folder))
+    _, prefix = current.locate(listing.folder)
+    tar_names = {f"{prefix}{name}.tar": f"{name}.tar" for name in (*listing.present, *listing.absent)}
+
+    tars = {}
+    for batch in iter_row_groups(dataset_folder, ["clip_id", "shard", *WEIGHTING]):
+        used = batch.filter(sampling_weights(batch) > 0)
+        tars.update(zip(hash_texts(used["clip_id"]).tolist(), map(tar_names.get, used["shard"].to_pylist())))
+    return tars
 
 
 def _exclusions_of(selected: SelectionRow) -> ColumnValues:
@@ -107,12 +123,17 @@ def _add_exclusions(
 
 
 def filter_index_rows(
-    dataset_folder: str, kept: Mapping[int, str | None] | None, left_out: Counter[str], *, commercial: bool
+    dataset_folder: str,
+    kept: Container[int] | None,
+    tars: Mapping[int, str | None],
+    left_out: Counter[str],
+    *,
+    commercial: bool,
 ) -> Iterator[IndexRow]:
     """Yields the index row of each labeled clip that passes the curation and licence filters, once per clip ID.
 
-    `kept` maps the ID hash of each clip that `curate` kept to the name of its tar, if that is known. Without `kept`,
-    all clips are accepted. `left_out` counts the rejected clips by reason.
+    `kept` holds the ID hashes of the clips that `curate` kept, or is None to accept all. A clip that is in several
+    shards comes from the one that `tars` names, or else from the first. `left_out` counts the rejected clips by reason.
     """
     rule = Licences(commercial_ok=commercial)
     seen = set[int]()
@@ -120,7 +141,7 @@ def filter_index_rows(
         for row, id_hash in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
             if row["status"] != "annotated" or id_hash in seen:
                 continue
-            if kept is not None and kept.get(id_hash) not in (None, row["shard"]):
+            if tars.get(id_hash) not in (None, row["shard"]):
                 continue  # `curate` chose the labels that another shard has for this clip
             seen.add(id_hash)
             if kept is not None and id_hash not in kept:

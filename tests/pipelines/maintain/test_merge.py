@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -13,13 +14,17 @@ from tests.support.curation import row, selected, write
 from tests.support.workers.threads import run_annotate
 from worldreel import read_clips
 from worldreel.curate import select
+from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate import decisions
+from worldreel.pipelines.export import shots
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards import selection
 
 pytestmark = pytest.mark.slow
 PAGE = manual.ROOT / "docs/maintain.md"
 (EXAMPLE,) = (example for example in manual.find_examples(PAGE) if "curate merged" in example.command)
+BAD_CAMERAS = {"annotators": {"cameras": "x"}, "score_pose_turn_deg": 99.0}
 
 
 @pytest.fixture(autouse=True)
@@ -146,3 +151,40 @@ def test_readers_deliver_the_copy_of_a_common_clip_that_curate_kept(pixel_sums: 
     living.correct_index(Path("first"), index.stem, {clip_id: {"score.pose_turn_deg": 99.0, "caption": "bad cameras"}})
     merge()
     assert [clip.caption for clip in read_clips("merged", kept=True) if clip.id == clip_id] == [""]
+
+
+def test_held_out_copy_is_preferred_to_a_training_copy_with_better_labels() -> None:
+    common = {"source_sha256": "same", "phash": 1}
+    training = row("common", source="/train/a.mp4", split="train", **common)
+    held_out = row("common", source="/test/a.mp4", split="test", **common, **BAD_CAMERAS)
+    curate(write(Path("merged"), [training], [held_out]))
+    assert selected("merged")["common"]["split"] == "test"
+
+
+def test_partly_usable_copy_is_preferred_to_one_whose_labeling_failed() -> None:
+    curate(write(Path("merged"), [row("common", status="failed")], [row("common", **BAD_CAMERAS)]))
+    (clips,) = selection.iter_selection("merged", ["partial_weight"])
+    assert clips == [{"partial_weight": 0.5}]
+
+
+def test_limits_judge_a_common_clip_by_its_chosen_copy() -> None:
+    curate(write(Path("merged"), [row("common", **BAD_CAMERAS)], [row("common"), row("other")]), "best.clips=1")
+    assert len(read_kept_ids("merged")) == 1
+
+
+@pytest.mark.parametrize("folder", ["merged", "tars"])
+def test_shots_have_every_kept_clip_and_are_solved_from_the_chosen_copies(folder: str) -> None:
+    write(Path("merged"), [row("common", **BAD_CAMERAS), row("a")], [row("common", caption="good"), row("b")])
+    shutil.copytree("merged/shards", "tars")
+    curate(folder)
+
+    groups = shots.choose_groups(folder, ClipFilter(kept=True), Counter())
+
+    captions = {clip["clip_id"]: clip["caption"] for group in groups for clip in group.solved_rows}
+    assert captions == {"a": "", "common": "good", "b": ""}
+
+
+def test_rejected_copy_does_not_replace_a_kept_one_whose_tar_is_missing() -> None:
+    curate(write(Path("merged"), [row("common", **BAD_CAMERAS), row("a")], [row("common")]))
+    Path("merged/shards/x-000001.tar").unlink()
+    assert [clip["clip_id"] for clip in ClipFilter(kept=True).rows("merged", Counter())] == ["a"]
