@@ -3,7 +3,7 @@
 import itertools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from ....shared.shards.row_types import IndexRow
 from ...common.clip_filter import ClipFilter
@@ -40,7 +40,7 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
     explainer = BreakExplainer(dataset_folder, commercial=filters.commercial)
     chosen_rows = filters.rows(dataset_folder, left_out)
     next_chosen = next(chosen_rows, None)
-    for video_rows in _group_by_video(replace(filters, kept=False).rows(dataset_folder, Counter())):
+    for video_rows in _group_by_video(filters.rows_with_dropped(dataset_folder)):
         # Both iterators follow the order of the index, so memory holds the rows of only one video.
         video_ids = {row["clip_id"] for row in video_rows}
         chosen_by_id = {}
