@@ -92,6 +92,13 @@ begin() {
   logs+=("$OUT/$1.txt")
 }
 
+# Runs a block. `timeout` starts its own process group, which Ctrl-C does not reach, so the signal is passed on.
+run() {
+  trap 'kill -INT $!' INT TERM HUP
+  (trap - INT; exec timeout --kill-after=60 ${MAX_MINUTES}m bash -ec "$1") &
+  wait $!
+}
+
 # Records the result of a block, given its name and its exit status. Fails if the block has failed.
 finish() {
   case $1:$2 in
@@ -113,6 +120,7 @@ report() {
 mkdir -p "$OUT" || exit 1
 logs=()
 trap report EXIT
+trap 'exit 130' INT
 
 begin start
 start > "${logs[0]}" 2>&1
@@ -123,7 +131,7 @@ finish start $status || exit 1
 export -f worldreel $ALL
 for block in $blocks; do
   begin $block
-  timeout --kill-after=60 ${MAX_MINUTES}m bash -ec "$block" 2>&1 | tee "$OUT/$block.txt"
+  run $block 2>&1 | tee -i "$OUT/$block.txt"
   finish $block "${PIPESTATUS[0]}" || status=1
 done
 exit $status

@@ -13,6 +13,12 @@ from tests.benchmarks import bench_networks, bench_overlap, bench_step
 from tests.support import manual
 from tests.support.command import KNOWN_FOCAL
 
+INTERRUPT = """import os, signal, time
+os.killpg(os.getsid(0), signal.SIGINT)
+time.sleep(30)
+"""
+"""A program that sends SIGINT to the process group of `make`, as a terminal does after Ctrl-C."""
+
 
 @pytest.mark.parametrize("base", bench_step.BASES)
 def test_step_benchmark_times_each_base_model_and_skips_unsupported_float8(
@@ -55,7 +61,10 @@ def make(folder: Path, python: str, *arguments: str) -> subprocess.CompletedProc
     (folder / "python").write_text(script + python)
     (folder / "python").chmod(0o755)
     environment = {"PATH": f"{folder}:{os.environ['PATH']}", "GPU_OUT": str(folder), "MY_API_KEY": "swordfish"}
-    return subprocess.run(["make", *arguments], cwd=manual.ROOT, env=environment, capture_output=True, text=True)
+    command = ["env", "--default-signal=INT", "make", *arguments]  # pytest ignores SIGINT if it runs in the background
+    return subprocess.run(
+        command, cwd=manual.ROOT, env=environment, capture_output=True, text=True, start_new_session=True
+    )
 
 
 @pytest.mark.parametrize(
@@ -83,3 +92,22 @@ def test_make_gpu_always_ends_with_a_report_without_secrets(failing: str, result
 def test_the_public_benchmarks_use_the_active_environment(tmp_path: Path) -> None:
     process = make(tmp_path, 'echo "active: $1"', "bench-public", "DATA=data", "RECIPE=open")
     assert "active: tests/benchmarks/bench_public.py" in process.stdout
+
+
+def test_ctrl_c_ends_the_running_block_and_starts_no_other(tmp_path: Path) -> None:
+    python = f'[ "$1" != -m ] || exec "{sys.executable}" -S "{tmp_path}/interrupt.py"; echo False False'
+    (tmp_path / "interrupt.py").write_text(INTERRUPT)
+
+    process = make(tmp_path, python, "gpu", "BLOCK=tests steps")
+
+    report = (tmp_path / "report.txt").read_text()
+    assert process.returncode != 0
+    assert "tests: interrupted\nsteps: not run\n" in report
+    assert "KeyboardInterrupt" in report
+
+
+def test_running_out_of_time_is_a_failure_unless_the_block_can_resume(tmp_path: Path) -> None:
+    process = make(tmp_path, '[ "$1" = -c ] || exit 124; echo False False', "gpu", "BLOCK=steps rooms")
+
+    assert process.returncode != 0
+    assert re.search("steps: failed to finish.*\nrooms: out of time", process.stdout)
