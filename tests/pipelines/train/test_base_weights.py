@@ -11,6 +11,7 @@ from tests.support.training import tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.train.bases import snapshot
 from worldreel.train.models import world_model
+from worldreel.train.run.preflight import checks
 
 WAN = recipes.TRAIN["wan-2.2"].model
 
@@ -51,13 +52,18 @@ def test_an_interrupted_download_does_not_count_as_complete(hub, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_run_that_does_not_fit_the_disk_downloads_no_weights(hub, tmp_path):
-    options = ("sizes=[{frames: 9, height: 32, width: 32}]", "model.decoder=tiny", f"checkpoints.keep={10**12}")
+def test_disk_space_is_checked_before_and_after_the_download(hub, tmp_path, monkeypatch):
+    options = ("--recipe=wan-2.2", "--set=sizes=[{frames: 9, height: 32, width: 32}]", "--set=model.decoder=tiny")
+    command = ("train", "rooms:1", tmp_path / "run", *options, "--set=phases=[{stage: {kind: decoder}, steps: 1}]")
 
-    error = refusal("train", "rooms:1", tmp_path / "run", "--recipe=wan-2.2", *(f"--set={one}" for one in options))
+    def has_weights() -> bool:
+        return any((tmp_path / "cache").rglob("*.safetensors"))
 
-    assert "Use a larger disk" in error
-    assert not list((tmp_path / "cache").rglob("*.safetensors"))
+    assert "Use a larger disk" in refusal(*command, f"--set=checkpoints.keep={10**12}")
+    assert not has_weights()
+
+    monkeypatch.setattr(checks, "disk_gib", lambda *_: (1.0, 0.0 if has_weights() else 2.0))
+    assert "Use a larger disk" in refusal(*command, "--set=batch=1", "--set=reading.workers=0")
 
 
 def test_a_file_is_recognized_as_a_training_recipe(tmp_path):

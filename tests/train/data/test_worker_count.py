@@ -35,6 +35,10 @@ def test_loader_worker_count_is_limited_by_cores_ram_or_shared_memory(machine, c
     assert remedy in workers.remedy
 
 
+def test_larger_micro_batches_leave_room_for_fewer_workers():
+    assert choose(Reading(), [Size()], 4, SERVER).count < choose(Reading(), [Size()], 1, SERVER).count
+
+
 @pytest.mark.parametrize("count", [0, 2, 20])
 def test_explicit_worker_count_is_used_unchanged(count):
     assert choose(Reading(workers=count), [Size()], 1, SERVER).count == count

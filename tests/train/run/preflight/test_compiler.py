@@ -8,9 +8,11 @@ import torch
 
 from tests.support.training import ranks, runs
 from worldreel.annotate.flow.sea_raft import SeaRaft
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import cluster_check
 from worldreel.shared.errors import InputError
 from worldreel.train.bases import snapshot
-from worldreel.train.config import Adam, Parallel
+from worldreel.train.config import Adam, Parallel, Phase, Rendering
 from worldreel.train.config.recipes import PAPER
 from worldreel.train.run.preflight import checks, dry_run
 
@@ -58,6 +60,16 @@ def test_a_run_that_compiles_nothing_needs_no_compiler(no_compiler, monkeypatch)
     checks.check_kernels(COMPILED, torch.device("cuda"))
 
 
+def test_the_renderer_needs_a_compiler_only_if_it_trains_the_transformer_too(no_compiler):
+    def check(stage: Rendering) -> None:
+        recipe = COMPILED.model_copy(update={"phases": (Phase(stage=stage, steps=1),)})
+        checks.check_kernels(recipe, torch.device("cuda"))
+
+    check(Rendering())
+    with pytest.raises(InputError, match=r"parallel\.compile=false"):
+        check(Rendering(latent_weight=1.0))
+
+
 def test_float8_is_checked_with_the_compiler():
     with pytest.raises(InputError, match="needs an H100"):
         checks.check_kernels(ranks.recipe(parallel=Parallel(precision="float8")), torch.device("cpu"))
@@ -68,6 +80,16 @@ def test_compiled_optical_flow_is_refused_by_the_worker_before_it_looks_for_weig
     flow.check()  # the command may run on a login node
     with pytest.raises(InputError, match=r"flow\.compiled=false"):
         flow.load()
+
+
+def test_the_cluster_check_reports_a_worker_that_cannot_compile(no_compiler, monkeypatch):
+    monkeypatch.setattr(cluster_check.ray_pool, "forget_missing_folders", lambda: None)  # it would unset variables
+    recipe = recipes.annotate_recipe("embedded", ["flow={kind: sea_raft, compiled: true}"]).model_dump()
+    versions = cluster_check._read_package_versions()
+
+    problems = cluster_check.find_problems(1.0, 0.0, "embedded", recipe, versions, source=None, out=None, mark=None)
+
+    assert any("flow.compiled=false" in problem for problem in problems)
 
 
 @pytest.mark.slow
