@@ -4,12 +4,14 @@ A base is always loaded from a folder. Given a name instead, diffusers and trans
 is cached.
 """
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from ...shared import files, output, tables
-from ...shared.errors import InputError
+from ...shared.errors import InputError, StorageError
 from ...shared.files import local_copy, paths
 
 PARTS = ("transformer", "vae", "text_encoder", "tokenizer", "image_encoder", "image_processor")
@@ -49,7 +51,7 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
     """Returns a local folder with a model's files that match `patterns`, and downloads those that are missing.
 
     `base` is a folder, a bucket URL, or a hub name with an optional `@revision`. Without a network, the hub's cached
-    snapshot is used. Raises OSError if there is none.
+    snapshot is used. Raises OSError if there is none, and StorageError if a download breaks off.
     """
     if files.is_remote(base):
         return _download(paths.of(base), patterns)
@@ -58,13 +60,52 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
 
     from huggingface_hub import snapshot_download
     from huggingface_hub.errors import HFValidationError
+    from huggingface_hub.utils import httpx
+
+    # The client warns about each optional file that a model does not have.
+    logging.getLogger(snapshot_download.__module__).setLevel(logging.ERROR)
+    has_whole_folders = any(Path(pattern).name == "*" for pattern in patterns)
+    shows_progress = has_whole_folders and not local_files_only and not _is_cached(base, patterns)
 
     name, _, revision = str(base).partition("@")
     options: dict[str, Any] = {"allow_patterns": list(patterns), "local_files_only": local_files_only}
     try:
-        return Path(snapshot_download(name, revision=revision or None, **options))
+        with _progress_bars(are_shown=shows_progress):
+            return Path(snapshot_download(name, revision=revision or None, **options))
     except HFValidationError:
         raise FileNotFoundError("it is neither a folder nor a name on the hub") from None
+    except (httpx.TransportError, RuntimeError) as error:  # Xet, which transfers large files, raises RuntimeError
+        raise StorageError(
+            f"{base}: the download has failed ({error}). Check the network connection and the free space of the "
+            "Hugging Face cache (HF_HOME), and repeat the command."
+        ) from None
+
+
+def _is_cached(base: str | Path, patterns: Sequence[str]) -> bool:
+    try:
+        fetch(base, patterns, local_files_only=True)
+    except OSError:
+        return False
+    return True
+
+
+@contextmanager
+def _progress_bars(*, are_shown: bool) -> Iterator[None]:
+    """Switches the hub's progress bars on or off for a block, unless the user's environment decides about them."""
+    from huggingface_hub import constants
+    from huggingface_hub.utils.tqdm import are_progress_bars_disabled, disable_progress_bars, enable_progress_bars
+
+    if constants.HF_HUB_DISABLE_PROGRESS_BARS is not None:
+        yield
+        return
+
+    restore = disable_progress_bars if are_progress_bars_disabled() else enable_progress_bars
+    switch = enable_progress_bars if are_shown else disable_progress_bars
+    switch()
+    try:
+        yield
+    finally:
+        restore()
 
 
 def without_address(base: str) -> str:

@@ -1,6 +1,7 @@
 """`worldreel tools weights` downloads and checks the base model of a training recipe."""
 
 import shutil
+import time
 
 import pytest
 from huggingface_hub import constants, hf_api
@@ -64,6 +65,40 @@ def test_disk_space_is_checked_before_and_after_the_download(hub, tmp_path, monk
 
     monkeypatch.setattr(checks, "disk_gib", lambda *_: (1.0, 0.0 if has_weights() else 2.0))
     assert "Use a larger disk" in refusal(*command, "--set=batch=1", "--set=reading.workers=0")
+
+
+@pytest.mark.slow
+def test_a_connection_that_breaks_during_the_download_is_explained(hub, monkeypatch):
+    send_file = hub_server._Request.send_file
+
+    def send_only_headers(request, repository, name):
+        if request.command == "GET":
+            raise ConnectionResetError
+        send_file(request, repository, name)
+
+    monkeypatch.setattr(hub_server._Request, "send_file", send_only_headers)
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+
+    assert "repeat the command" in refusal("tools", "weights", "fetch", "--recipe=wan-2.2")
+
+
+@pytest.mark.slow
+def test_looking_for_an_optional_file_prints_nothing(hub, capsys, caplog):
+    assert snapshot.find_file(WAN.base, "model.yaml") is None
+    assert "Fetching" not in capsys.readouterr().err
+    assert "No files matched" not in caplog.text
+
+
+@pytest.mark.slow
+def test_a_download_of_weights_shows_its_progress_even_after_a_text_encoder_was_built(hub, capsys):
+    world_model.build(recipes.TRAIN["tiny"].model)  # it switches off the progress bars
+    snapshot.fetch(WAN.base, ["vae/config.json"])
+
+    snapshot.fetch(WAN.base, ["vae/*"])
+    assert "Fetching" in capsys.readouterr().err
+
+    snapshot.fetch(WAN.base, ["vae/*"])
+    assert "Fetching" not in capsys.readouterr().err
 
 
 def test_a_file_is_recognized_as_a_training_recipe(tmp_path):
