@@ -4,6 +4,7 @@ Each rank gets the environment variables that torchrun would set, and the traine
 not used, because it needs pandas, tensorboardX and more.
 """
 
+import atexit
 import contextlib
 import os
 import signal
@@ -134,6 +135,7 @@ def _run_local_rank(rank: int, train: Callable[[], Any], environment: dict[str, 
     import torch
 
     system.die_with(os.getppid())
+    atexit.register(os._exit, 1)  # after an exception, NCCL's destructors could wait for the other ranks
     if "OMP_NUM_THREADS" not in os.environ:
         torch.set_num_threads(1)
 

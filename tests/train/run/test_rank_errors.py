@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import MagicMock, patch
 
 import pytest
 import torch
@@ -14,9 +14,10 @@ import torch.distributed as dist
 
 from tests.support.processes import forked
 from tests.support.training import corpus, ranks
+from worldreel.pipelines.engine.cluster.ranks import run_here
 from worldreel.shared.errors import InputError
 from worldreel.train import loop
-from worldreel.train.run.callbacks import previews
+from worldreel.train.run.callbacks import checkpointing, previews
 from worldreel.train.step import parallel
 
 pytestmark = pytest.mark.slow
@@ -104,3 +105,48 @@ def test_a_rank_that_fails_alone_ends_with_its_own_error(tmp_path: Path, functio
 
     with forked.started(run_out_of_memory_alone, 0, tmp_path, function):
         forked.run(run_out_of_memory_alone, 1, tmp_path, function)
+
+
+def stand_in(kind: type) -> MagicMock:
+    """Returns a mock that passes the suite's type checks. Several real GPUs are not available to a test."""
+    mock = MagicMock()
+    mock.__class__ = kind
+    return mock
+
+
+@pytest.mark.parametrize("is_in_pass", [True, False])
+def test_gpus_that_fail_together_save_only_outside_a_pass(capsys, is_in_pass: bool) -> None:
+    state = stand_in(checkpointing.RunState)
+    state.world = MagicMock(rank=1, size=2, device=torch.device("cuda"))
+    state.step = 0
+    state.record.health.num_diverged = 0
+    callback = checkpointing.Checkpointing(state, stand_in(checkpointing.Networks), 100)
+    state.step = 5
+    step = stand_in(checkpointing.Step)
+    callback.before_forward(step)
+    if not is_in_pass:
+        callback.after_backward(step, stand_in(checkpointing.MicroBatch), {})
+
+    callback.on_error(torch.OutOfMemoryError("no room"))
+
+    assert state.checkpoints.save.called != is_in_pass
+    assert "failed: OutOfMemoryError: no room" in capsys.readouterr().err
+
+
+def test_a_failed_local_rank_runs_no_destructors(tmp_path: Path) -> None:
+    """Those of NCCL could wait for the other ranks, and the launcher sees the error only once the rank has ended."""
+    script = f"""
+import os, sys
+
+class Group:
+    def __del__(self, mkdir=os.mkdir):
+        mkdir({str(tmp_path / "destroyed")!r})
+
+sys.group = Group()
+raise RuntimeError("no room on this GPU")
+"""
+
+    with pytest.raises(torch.multiprocessing.ProcessRaisedException, match="no room on this GPU"):
+        run_here(partial(exec, script, {}), 1)
+
+    assert not (tmp_path / "destroyed").exists()

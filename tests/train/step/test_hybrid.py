@@ -10,15 +10,16 @@ import pytest
 import torch
 import torch.distributed as dist
 
-from tests.support.training import corpus, ranks, runs, two_machines
+from tests.support.training import corpus, examples, ranks, runs, two_machines
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Phase
 from worldreel.train.models import world_model
 from worldreel.train.run import request
 from worldreel.train.run.checkpoint import export
 from worldreel.train.run.checkpoint.record import TrainingHistory
 from worldreel.train.run.monitoring.log import read
+from worldreel.train.run.preflight import checks
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import traffic
+from worldreel.train.step.costs import memory, traffic
 
 pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings
 
@@ -45,6 +46,7 @@ OTHER_STAGES = BASE.changed(
         Phase(stage=Autoencoder(), steps=1),
     ],
 )
+WORLD = parallel.World(rank=0, size=4, device=torch.device("cpu"), group=None, ranks_per_machine=2)
 RECIPES = {
     "flat": BASE,
     "hybrid": BASE,
@@ -66,7 +68,7 @@ def train_all(folder):
     # The flat run starts with the record of an earlier release.
     with patch.object(request, "TrainingHistory", lambda shards_over_all_ranks, **fields: TrainingHistory(**fields)):
         train("flat", BASE)
-    train("hybrid", BASE)
+    train("hybrid", BASE.changed(preflight=True))  # the trial step must leave no gradient behind
     train("to_hybrid", with_parallel(BASE, mode="hybrid"), resumes="flat")
     train("to_flat", with_parallel(BASE, mode="fsdp"), resumes="hybrid")
 
@@ -138,10 +140,9 @@ def test_lora_muon_the_decoder_and_the_vae_train_as_on_one_rank(folder, tmp_path
 @pytest.mark.parametrize("name", RECIPES)
 def test_the_forecast_agrees_with_the_bytes_that_cross_between_the_machines(folder, name):
     recipe = with_parallel(RECIPES[name], mode="fsdp" if name == "flat" else "hybrid")
-    world = parallel.World(rank=0, size=4, device=torch.device("cpu"), group=None, ranks_per_machine=2)
     models = world_model.build(recipe.model)
 
-    forecast = [traffic.of_step(recipe, phase, models, world) for phase in recipe.schedule for _ in phase.steps]
+    forecast = [traffic.of_step(recipe, phase, models, WORLD) for phase in recipe.schedule for _ in phase.steps]
 
     assert received_bytes(folder, name) == pytest.approx(forecast, rel=0.02)
 
@@ -166,3 +167,26 @@ def test_a_step_of_two_micro_batches_sends_each_gradient_once(folder, name, byte
 )
 def test_a_replica_never_spans_two_machines(hosts, local_sizes, expected):
     assert parallel.world.count_ranks_per_machine(list(zip(hosts, local_sizes))) == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "bytes_per_weight"),
+    [({}, [2, 2]), ({"offload": True}, [2, 2]), ({"gradient_precision": "bfloat16"}, [1, 3])],
+)
+def test_the_memory_forecast_counts_the_gradients_that_wait_for_the_exchange(options, bytes_per_weight):
+    models = examples.built()
+    num_weights = sum(weight.numel() for weight in models.dit.parameters())
+
+    forecast = memory._gradient_bytes(with_parallel(BASE, mode="hybrid", **options), Generator(), models, WORLD)
+
+    assert [num_bytes / num_weights for num_bytes in forecast] == bytes_per_weight
+
+
+@pytest.mark.parametrize(("mode", "share"), [("fsdp", 0.5), ("hybrid", 0)])
+def test_the_second_machine_needs_disk_space_only_for_shards_that_the_first_lacks(monkeypatch, mode, share):
+    monkeypatch.setattr(checks, "find_sharing_ranks", lambda *_: [2, 3])
+    models = examples.built()
+
+    needed_bytes = checks._upload_bytes(with_parallel(BASE, mode=mode), models, WORLD)
+
+    assert needed_bytes == share * memory.checkpoint_bytes(BASE, models)
