@@ -62,8 +62,7 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
     from huggingface_hub.errors import HFValidationError
     from huggingface_hub.utils import httpx
 
-    # The client warns about each optional file that a model does not have.
-    logging.getLogger(snapshot_download.__module__).setLevel(logging.ERROR)
+    logging.getLogger(snapshot_download.__module__).addFilter(_is_worth_logging)
     has_whole_folders = any(Path(pattern).name == "*" for pattern in patterns)
     shows_progress = has_whole_folders and not local_files_only and not _is_cached(base, patterns)
 
@@ -79,6 +78,11 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
             f"{base}: the download has failed ({error}). Check the network connection and the free space of the "
             "Hugging Face cache (HF_HOME), and repeat the command."
         ) from None
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """Rejects the warning that the hub's client gives for each optional file that a model does not have."""
+    return not record.getMessage().startswith("No files matched")
 
 
 def _is_cached(base: str | Path, patterns: Sequence[str]) -> bool:

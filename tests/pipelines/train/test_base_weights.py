@@ -90,6 +90,17 @@ def test_looking_for_an_optional_file_prints_nothing(hub, capsys, caplog):
 
 
 @pytest.mark.slow
+def test_a_download_that_could_not_be_found_offline_causes_a_warning(hub, caplog):
+    reference = snapshot.fetch(WAN.base, ["vae/config.json"]).parents[1] / "refs/main"
+    reference.unlink()
+    reference.mkdir()  # now the client cannot store which commit it has downloaded
+
+    snapshot.fetch(WAN.base, ["vae/config.json"])
+
+    assert str(reference) in caplog.text
+
+
+@pytest.mark.slow
 def test_a_download_of_weights_shows_its_progress_even_after_a_text_encoder_was_built(hub, capsys):
     world_model.build(recipes.TRAIN["tiny"].model)  # it switches off the progress bars
     snapshot.fetch(WAN.base, ["vae/config.json"])
