@@ -116,7 +116,20 @@ def describe_long(texts: Collection[str], fits: Fits) -> str:
 
     The prompt of a clip without a caption may hold only its frame rate. Such a prompt is not reported.
     """
-    count = sum(not fits(text) and not _FRAME_RATE.fullmatch(text) for text in texts)
-    if not count:
+    long_texts = [text for text in texts if not fits(text) and not _FRAME_RATE.fullmatch(text)]
+    if not long_texts:
         return ""
-    return f"{count} of {len(texts)} prompts are too long for the text encoder, so they are truncated."
+
+    message = f"{len(long_texts)} of {len(texts)} prompts are too long for the text encoder, so they are truncated."
+    if count := sum(_has_long_motion_words(text, fits) for text in long_texts):
+        message += (
+            f" In {count} of them, the description that `motion_words` adds is too long even without a caption. "
+            "Use a recipe with a larger `model.text.length`, or add `--set motion_words=0`."
+        )
+    return message
+
+
+def _has_long_motion_words(text: str, fits: Fits) -> bool:
+    """Whether a prompt describes motion, and would not fit the text encoder even without its caption."""
+    match = _APPENDED.search(" " + text)
+    return match is not None and any(match.group(1, 2)) and not fits(match[0].lstrip())

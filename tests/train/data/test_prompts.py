@@ -60,3 +60,14 @@ def test_a_frame_rate_without_a_caption_is_not_reported_as_a_long_prompt() -> No
 
     assert not prompts.describe_long(texts[:1], lambda text: len(text) < 16)
     assert prompts.describe_long(texts, lambda text: len(text) < 16).startswith("1 of 2")
+
+
+@pytest.mark.parametrize("caption", [None, "A dog."])
+def test_warning_says_so_if_the_description_of_the_motion_is_too_long_by_itself(caption: str | None) -> None:
+    text = prompts.with_motion(ROW | {"caption": caption})
+    assert "motion_words" in prompts.describe_long([text], lambda text: len(text) < 16)
+
+
+def test_warning_does_not_blame_the_description_of_the_motion_for_a_long_caption() -> None:
+    assert "motion_words" not in prompts.describe_long([LONG_PROMPT], lambda text: len(text) < 16)
+    assert "motion_words" not in prompts.describe_long(["A dog. " * 9 + APPENDED], lambda text: len(text) < 99)
