@@ -58,7 +58,7 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         reading=Reading(workers=0 if base_recipe.reading.workers == 0 else None),
         # Reset the options that were chosen for the machine on which the base was trained.
         parallel=base_recipe.parallel.changed(
-            precision="auto", compile=False, sequence_parallel=1, micro_batch=micro_batch
+            precision="auto", gradient_precision="float32", compile=False, sequence_parallel=1, micro_batch=micro_batch
         ),
         checkpoints=Saving(every=MAX_STEPS // 2, keep=2),
         latent_cache="latents",

@@ -51,6 +51,14 @@ def test_finetuning_uses_the_stages_of_the_base_except_vae_training():
     assert generator.least_time == joint.least_time == 1  # the shipped model samples in one step
 
 
+def test_finetuning_does_not_inherit_the_precision_of_gradients(monkeypatch):
+    history = finetuning.record.of_model(SHIPPED / "model")
+    recipe = history.recipe.changed(parallel=history.recipe.parallel.changed(gradient_precision="bfloat16"))
+    monkeypatch.setattr(finetuning.record, "of_model", lambda _: history.model_copy(update={"recipe": recipe}))
+
+    assert recipes.train_recipe("finetune", []).parallel.gradient_precision == "float32"
+
+
 def test_finetuning_rejects_a_base_with_random_weights(root, tmp_path):
     message = refusal("train", root, tmp_path, "--recipe", "finetune", "--set", "model.base=tiny")
     assert "tiny: is not a model that worldreel trained" in message

@@ -190,3 +190,8 @@ def test_the_second_machine_needs_disk_space_only_for_shards_that_the_first_lack
     needed_bytes = checks._upload_bytes(with_parallel(BASE, mode=mode), models, WORLD)
 
     assert needed_bytes == share * memory.checkpoint_bytes(BASE, models)
+
+
+@pytest.mark.parametrize(("mode", "advice"), [("fsdp", "more GPUs"), ("hybrid", "parallel.mode=fsdp")])
+def test_more_gpus_are_advised_only_if_they_would_save_memory(mode, advice):
+    assert advice in checks._advise_on_memory(with_parallel(BASE, mode=mode), WORLD)

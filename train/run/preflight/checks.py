@@ -48,10 +48,6 @@ MAX_READ_ATTEMPTS = 3
 """The number of a source's first clips that must all be unreadable for the source to count as unreadable."""
 LARGE_RUN_PIXELS = 1e9
 """The total pixels of all samples above which a run takes hours on a CPU. The recipe `small` has a fifth of this."""
-_MEMORY_ADVICE = (
-    "Use more GPUs, or set one of parallel.activation_checkpointing=full, adam.bits=8, model.lora_rank=64 and "
-    "parallel.offload=true. docs/train.md explains these options."
-)
 
 
 def is_long(recipe: TrainRecipe) -> bool:
@@ -285,18 +281,29 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     if needed_gib > available_gib:
         raise InputError(
             f"Weights, gradients, optimizer and activations take about {needed_gib:.0f} GiB on each GPU, "
-            f"which has only {available_gib:.0f} GiB. {_MEMORY_ADVICE}"
+            f"which has only {available_gib:.0f} GiB. {_advise_on_memory(recipe, world)}"
         )
 
     share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / parallel.num_shards(recipe.parallel, world)
     host_needed = share * memory.of_host(recipe, models) / 2**30
     host_available = limits.memory_gib()
     if host_needed > host_available:
+        remedy = "Use more machines" if recipe.parallel.mode != "hybrid" else "Use parallel.mode=fsdp"
         raise InputError(
             "With parallel.offload, weights, "
             f"gradients and optimizer take {host_needed:.0f} GiB of this machine's memory, "
-            f"which has only {host_available:.0f} GiB. Use more machines, or set adam.bits=8 or model.lora_rank=64."
+            f"which has only {host_available:.0f} GiB. {remedy}, or set adam.bits=8 or model.lora_rank=64."
         )
+
+
+def _advise_on_memory(recipe: TrainRecipe, world: World) -> str:
+    """Says how to need less memory on each GPU. More GPUs help only if the model is sharded over all of them."""
+    has_replicas = parallel.num_shards(recipe.parallel, world) < world.size
+    remedy = "Shard the model over all GPUs with parallel.mode=fsdp" if has_replicas else "Use more GPUs"
+    return (
+        f"{remedy}, or set one of parallel.activation_checkpointing=full, adam.bits=8, model.lora_rank=64 and "
+        "parallel.offload=true. docs/train.md explains these options."
+    )
 
 
 def check_gradients(recipe: TrainRecipe, data: Data, networks: Networks) -> None:
@@ -316,7 +323,7 @@ def check_gradients(recipe: TrainRecipe, data: Data, networks: Networks) -> None
         except torch.OutOfMemoryError:
             raise InputError(
                 f"The GPU ran out of memory in a trial step of the stage `{phase.stage.kind}`, which reserved "
-                f"{reserved_bytes / 2**30:.1f} GiB for the optimizer. {_MEMORY_ADVICE}"
+                f"{reserved_bytes / 2**30:.1f} GiB for the optimizer. {_advise_on_memory(recipe, world)}"
             ) from None
 
 
