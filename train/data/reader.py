@@ -12,6 +12,7 @@ import math
 import multiprocessing
 from collections.abc import Collection, Generator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -495,7 +496,7 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
     report_receiver, report_sender = multiprocessing.Pipe(duplex=False)
     with report_receiver, report_sender, spawning.parcel(samples) as parcel:
         try:
-            yield from _make_loader(
+            loader = _make_loader(
                 parcel,
                 len(samples),
                 pin,
@@ -504,6 +505,7 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
                 prefetch_factor=samples.config.prefetch,
                 worker_init_fn=partial(loader_workers.initialize, report_sender),
             )
+            yield from _stop_workers_on_error(iter(loader))
         except StorageError as error:  # torch puts a worker's traceback before the message
             raise StorageError(str(error).strip().rpartition("StorageError: ")[2]) from None
         except RuntimeError as error:
@@ -511,6 +513,20 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
                 raise
             explanation = loader_workers.explain_death(error, report_receiver, samples.config.workers)
             raise InputError(f"a decoding worker {explanation}") from error
+
+
+def _stop_workers_on_error(loader_iterator: Any) -> Generator[LoadedBatch, None, None]:
+    """Yields from a DataLoader's iterator, and stops its workers before an error leaves.
+
+    torch stops them when the iterator is freed, but the error's traceback keeps it alive. The workers ignore SIGTERM,
+    so the failed process would wait for them forever when it exits.
+    """
+    try:
+        yield from loader_iterator
+    except Exception:
+        with suppress(RuntimeError):  # torch reports another worker's death here, which would hide the first error
+            loader_iterator._shutdown_workers()
+        raise
 
 
 def _make_loader(samples: Any, length: int, pin: bool, **options: Any) -> DataLoader:

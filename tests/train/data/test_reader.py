@@ -376,6 +376,22 @@ def one_batch(kind, root):
     return kind(stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=1, micro_batch=1)
 
 
+class Faulty(reader.Samples):
+    def __getitem__(self, item):
+        raise KeyError("a plug-in's bug")
+
+
+@pytest.mark.slow
+def test_no_loader_worker_outlives_an_error_whose_traceback_is_still_held(root, forked_workers):
+    others = set(multiprocessing.active_children())
+
+    with pytest.raises(KeyError) as held:
+        next(reader.batches(one_batch(Faulty, root)))
+
+    survivors = set(multiprocessing.active_children()) - others
+    assert not survivors, held
+
+
 @pytest.mark.slow
 def test_loader_worker_survives_sighup(root, forked_workers):
     assert [loaded.failures for loaded in reader.batches(one_batch(HungUp, root))] == [()]
