@@ -288,7 +288,9 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     host_needed = share * memory.of_host(recipe, models) / 2**30
     host_available = limits.memory_gib()
     if host_needed > host_available:
-        remedy = "Use more machines" if recipe.parallel.mode != "hybrid" else "Use parallel.mode=fsdp"
+        remedy = (
+            "Use more machines" if recipe.parallel.mode != "hybrid" else "Use parallel.mode=fsdp on several machines"
+        )
         raise InputError(
             "With parallel.offload, weights, "
             f"gradients and optimizer take {host_needed:.0f} GiB of this machine's memory, "
