@@ -2,6 +2,7 @@
 
 import difflib
 import re
+from collections.abc import Iterable
 from itertools import chain
 from typing import Annotated, Any, ClassVar, Literal
 
@@ -218,7 +219,7 @@ class CurateRecipe(Config):
         return []
 
 
-def suggest_word(word: str, known_words: list[str]) -> str:
+def suggest_word(word: str, known_words: Iterable[str]) -> str:
     """Returns a hint such as " (did you mean person?)" for a misspelled word, or "" if no known word is similar."""
     similar_words = difflib.get_close_matches(word, known_words, 1)
     return f" (did you mean {similar_words[0]}?)" if similar_words else ""

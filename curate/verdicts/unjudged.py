@@ -1,6 +1,5 @@
 """Counts the clips that lack a score which would judge them."""
 
-import difflib
 from collections import Counter
 
 import numpy as np
@@ -11,7 +10,7 @@ from ...shared.shards.index import SCORE
 from ..check import thresholds_of
 from ..checks import Checks
 from ..checks.image import is_listed_score
-from ..config import CurateRecipe
+from ..config import CurateRecipe, suggest_word
 from ..upgrade import FORMER_DEFAULTS
 from . import rules
 from .rules import JudgedTable
@@ -60,7 +59,7 @@ def check_names(dataset_folder: str, counts: Counter[str], num_annotated: int) -
             score = gate.partition(".")[2]
             columns = next(shards.iter_index(dataset_folder)).column_names
             others = {name.removeprefix(SCORE) for name in columns if name.startswith(SCORE)} - {score}
-            suggestion = "".join(f" (did you mean {name}?)" for name in difflib.get_close_matches(score, others, 1))
+            suggestion = suggest_word(score, others)
             raise InputError(
                 f"checks.{gate}: no clip of {dataset_folder} has this score{suggestion}; add the column {SCORE}{score} "
                 f"to the list of videos and run `worldreel annotate` again, or --set checks.{gate}=null"
