@@ -526,6 +526,9 @@ def _stop_workers_on_error(loader_iterator: Any) -> Generator[LoadedBatch, None,
     except Exception:
         with suppress(RuntimeError):  # torch reports another worker's death here, which would hide the first error
             loader_iterator._shutdown_workers()
+        for worker in loader_iterator._workers:  # one that is stuck, such as in a read, has not seen the request
+            worker.kill()
+            worker.join()
         raise
 
 

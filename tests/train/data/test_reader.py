@@ -377,7 +377,14 @@ def one_batch(kind, root):
 
 
 class Faulty(reader.Samples):
+    """The first item raises an error, and the worker then gets stuck while it prefetches the second."""
+
+    def __len__(self):
+        return 2
+
     def __getitem__(self, item):
+        if item:
+            threading.Event().wait(30)
         raise KeyError("a plug-in's bug")
 
 
