@@ -127,7 +127,7 @@ walk-through: $(VENV)/dev.stamp $(MINIO) $(if $(filter-out ray,$(or $(ONLY),all)
 
 chaos: $(VENV)/dev.stamp  ## kill processes and hosts, break machines and interrupt storage, many times; no work may be lost
 	$(BIN)/python tests/benchmarks/chaos.py
-	$(BIN)/pytest tests/pipelines/engine/test_bad_machines.py
+	$(BIN)/pytest tests/pipelines/annotate/scheduling/test_bad_machines.py
 	$(BIN)/python tests/hosts/commands.py
 	$(BIN)/python tests/benchmarks/chaos_training.py
 	$(BIN)/python tests/hosts/cluster.py

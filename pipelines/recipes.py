@@ -55,9 +55,9 @@ from ..train.experiments.recipes import (
 )
 from ..train.run import saved_options
 from . import path_options, sources, upgrade
-from .engine import manifest
+from .dataset import manifest
+from .dataset.manifest import saved_recipe
 from .engine.config import Fleet
-from .engine.manifest import saved_recipe
 from .engine.workers.pool import this_machine
 from .self_tests import verdicts
 from .sources import datasets

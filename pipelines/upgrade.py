@@ -11,8 +11,8 @@ from typing import Any
 from ..shared import files, shards
 from ..shared.old_names import OldOptions
 from ..shared.shards.clip_formats import ClipFormats
-from .engine import journal, shard_statistics, source_time
-from .engine.progress import Progress
+from .dataset import journal, shard_statistics, source_time
+from .dataset.progress import Progress
 
 ANNOTATE_OPTIONS: OldOptions = {
     "cameras.second_opinion": "",

@@ -8,9 +8,9 @@ from typing import Any
 
 from ...shared import files
 from .. import sources
-from ..engine.batch import video_key
-from ..engine.manifest import Manifest, VideoBatch
-from ..engine.progress import Progress
+from ..dataset.batch import video_key
+from ..dataset.manifest import Manifest, VideoBatch
+from ..dataset.progress import Progress
 from ..maintain.changes import SourceChanges
 from ..maintain.stored import DatasetContents
 from ..sources.lists import Entry

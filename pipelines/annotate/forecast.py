@@ -21,9 +21,10 @@ from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from .. import sources
-from ..engine import manifest, ray_pool
-from ..engine.progress import Progress
-from ..engine.task_arguments import AnnotateArguments, CutArguments
+from ..dataset import manifest
+from ..dataset.progress import Progress
+from ..dataset.task_arguments import AnnotateArguments, CutArguments
+from ..engine import ray_pool
 from ..engine.tasks import Task
 from ..engine.workers import pool
 from ..recipes import AnnotateRecipe

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from ...shared import files
 from ...shared.process import messages
 from .. import recipes
-from ..engine import manifest
+from ..dataset import manifest
 from . import given_labels, overview
 
 

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from ...annotate.networks import weights
 from ...annotate.networks.weights import Network
 from ...shared.process import messages, terminal
-from ..engine.manifest import saved_recipe
+from ..dataset.manifest import saved_recipe
 from ..recipes import AnnotateRecipe
 
 log = logging.getLogger(__name__)

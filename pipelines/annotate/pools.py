@@ -10,8 +10,8 @@ from ...shared.files import url_secrets
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from .. import sources
-from ..engine.batch import Folders
-from ..engine.manifest import LabelingSetup
+from ..dataset.batch import Folders
+from ..dataset.manifest import LabelingSetup
 from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, count_gpus, fit_workers

@@ -7,9 +7,9 @@ from ...shared import config, files
 from ...shared.errors import InputError
 from ...shared.output import Output, RecordEntry
 from .. import sources, upgrade
-from ..engine import manifest
-from ..engine.manifest import LabelingSetup
-from ..engine.tars import Tars
+from ..dataset import manifest
+from ..dataset.manifest import LabelingSetup
+from ..dataset.tars import Tars
 from ..maintain import changes, replacement
 from ..maintain.options import label_options, stored_options
 from ..recipes import AnnotateRecipe

@@ -15,12 +15,10 @@ from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from .. import sources
-from ..engine import manifest, shard_statistics
-from ..engine.batch import Folders, artifacts_folder, artifacts_folders, remove_leftovers
-from ..engine.display import Display
-from ..engine.journal import Journal
-from ..engine.progress import Progress
-from ..engine.scheduling.scheduler import Scheduler
+from ..dataset import manifest, shard_statistics
+from ..dataset.batch import Folders, artifacts_folder, artifacts_folders, remove_leftovers
+from ..dataset.journal import Journal
+from ..dataset.progress import Progress
 from ..engine.workers.pool import WorkerPool
 from ..maintain import changes, folder, replacement
 from ..maintain.stored import DatasetContents
@@ -30,6 +28,8 @@ from . import given_labels, pools, preflight, resuming
 from .batches import OpenBatches
 from .formats import FormatReport
 from .options import complete_recipe
+from .scheduling.display import Display
+from .scheduling.scheduler import Scheduler
 from .summary import RETRY_ADVICE, Summary, describe_leftover
 
 

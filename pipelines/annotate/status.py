@@ -13,8 +13,8 @@ from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current
 from .. import upgrade
-from ..engine import manifest, shard_statistics, source_time, tars
-from ..engine.progress import Progress, describe_left_out
+from ..dataset import manifest, shard_statistics, source_time, tars
+from ..dataset.progress import Progress, describe_left_out
 from ..sources import left_out
 from .formats import FormatReport
 from .summary import RETRY_ADVICE

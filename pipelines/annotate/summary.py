@@ -8,7 +8,7 @@ from ...shared import shards
 from ...shared.errors import InputError, StorageError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ..engine.source_time import SourceTime
+from ..dataset.source_time import SourceTime
 from .formats import FormatReport
 
 RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--retry failed`."

@@ -26,8 +26,8 @@ from ...shared.errors import InputError, UnreadInput
 from ...shared.files import url_secrets
 from ...shared.process.clock import Clock
 from ...shared.shards import sketch
-from ..engine import packing
-from ..engine.batch import read_source_hash, write_source_hash
+from ..dataset import packing
+from ..dataset.batch import read_source_hash, write_source_hash
 from ..engine.tasks import Task
 from ..engine.workers import calls
 from ..maintain.label_changes import HASH_SEPARATOR

@@ -72,7 +72,7 @@ def annotate(
     from ...shared.files import url_secrets
     from ...shared.output import kinds
     from ..annotate import captions, options, run
-    from ..engine import manifest
+    from ..dataset import manifest
 
     source = url_secrets.remember(source)
     with manifest.remembered(out):

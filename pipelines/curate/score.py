@@ -23,7 +23,7 @@ from ...shared.shards import current
 from ...shared.shards.index import SCORE
 from ...shared.shards.read_ahead import map_ahead
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
-from ..engine import shard_statistics
+from ..dataset import shard_statistics
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 

@@ -86,7 +86,7 @@ class Task:
     """The key of the video, the clip or the tar."""
     batch: str
     arguments: Mapping[str, Any] = field(default_factory=dict)
-    """A `TypedDict`: one of `task_arguments` for `annotate`, or one that another command declares beside its worker."""
+    """A `TypedDict`: one of `dataset.task_arguments` for `annotate`, or one that another command declares."""
     timeout_s: float
     num_bytes: int = 0
     """The estimated memory of the task."""

@@ -27,7 +27,7 @@ from ...shared.shards.selection import check_current, find_selected, in_shards, 
 from ..annotate import status
 from ..annotate.summary import find_long_videos
 from ..common.viewer import MAIN_PAGE, render_page, write_pages
-from ..engine.batch import find_waiting
+from ..dataset.batch import find_waiting
 from . import shots
 from .formats import ply as ply_files
 from .shots.grouping import group_video

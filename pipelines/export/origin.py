@@ -12,8 +12,8 @@ from ...shared.output import kinds, record
 from ...shared.shards import absent, current, lone_tars, removals, selection
 from ...shared.shards.members import unseal
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
-from ..engine import journal
-from ..engine.progress import Progress
+from ..dataset import journal
+from ..dataset.progress import Progress
 
 _LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")
 """The entries of a clip's JSON member that determine its frames and labels."""

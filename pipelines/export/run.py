@@ -17,7 +17,7 @@ from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.shards import current
 from ..common.clip_filter import ClipFilter
-from ..engine import journal
+from ..dataset import journal
 from ..engine.cpu_workers import CpuWorkers
 from . import look, upgrade
 from .deletion import DeletionRule, VideoHashes, show_deleted

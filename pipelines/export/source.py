@@ -12,7 +12,7 @@ from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.source_map import Size, SourceMap, Window
-from ..engine import manifest
+from ..dataset import manifest
 from .shots.lens import Undistortion
 
 _THUMBNAIL = (32, 32)

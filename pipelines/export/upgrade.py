@@ -13,7 +13,7 @@ from ...shared import config
 from ...shared.errors import InputError
 from ...shared.output import Output, RecordEntry
 from ..common.clip_filter import ClipFilter
-from ..engine import journal
+from ..dataset import journal
 from . import descriptions
 from .deletion import VideoHashes
 from .origin import SourceDataset, has_index

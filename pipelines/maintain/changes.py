@@ -21,7 +21,7 @@ from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
-from ..engine.batch import video_key
+from ..dataset.batch import video_key
 from ..sources import Entry, Listing, origins
 from ..sources.lists import with_stamps
 from . import incomplete, label_changes, moves

@@ -15,9 +15,9 @@ from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.output import RecordEntry
 from ...shared.shards.row_types import ColumnValues, with_columns
-from ..engine import manifest, tars
-from ..engine.batch import failure_files, video_key
-from ..engine.manifest import LabelingSetup
+from ..dataset import manifest, tars
+from ..dataset.batch import failure_files, video_key
+from ..dataset.manifest import LabelingSetup
 from ..sources import Entry
 from . import rewriting
 from .stored import CHANGED, EVERY_ROW, DatasetContents, StoredVideo

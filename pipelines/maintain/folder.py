@@ -9,8 +9,8 @@ from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ..engine import manifest, shard_statistics
-from ..engine.tars import NAME, Tars
+from ..dataset import manifest, shard_statistics
+from ..dataset.tars import NAME, Tars
 from ..sources import left_out
 from . import rewriting, upgrade
 from .changes import MISSING

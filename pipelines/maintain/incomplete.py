@@ -14,7 +14,7 @@ from ...shared.files import stamps, url_secrets
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import IndexRow
-from ..engine.tars import batch_key
+from ..dataset.tars import batch_key
 from ..sources.imports import stamping
 from .edit import DatasetEdit, with_replaced
 from .stored import EVERY_ROW, DatasetContents, StoredRow, StoredVideo

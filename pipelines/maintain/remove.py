@@ -15,8 +15,8 @@ from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current, selection
 from ...shared.shards.removals import clip_ids as read_removed_ids
-from ..engine import journal
-from ..engine.progress import Progress
+from ..dataset import journal
+from ..dataset.progress import Progress
 from ..sources import Entry
 from ..sources.lists import with_stamps
 from . import folder, incomplete, publications, removed

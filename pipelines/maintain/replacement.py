@@ -15,9 +15,9 @@ from ...shared.errors import InputError
 from ...shared.files import stamps
 from ...shared.output import Output, RecordEntry
 from ...shared.process import terminal
-from ..engine import tars
-from ..engine.batch import failure_files, read_failures, remove_leftovers, video_key
-from ..engine.manifest import LabelingSetup, batch_name
+from ..dataset import tars
+from ..dataset.batch import failure_files, read_failures, remove_leftovers, video_key
+from ..dataset.manifest import LabelingSetup, batch_name
 from ..sources import Entry
 from ..sources.imports import stamping
 from . import incomplete

@@ -18,8 +18,8 @@ from ...shared.output import Output, RecordEntry
 from ...shared.process import messages
 from ...shared.shards import current
 from ...shared.shards.row_types import ColumnValues, IndexRow
-from ..engine import shard_statistics
-from ..engine.packing import Item
+from ..dataset import shard_statistics
+from ..dataset.packing import Item
 
 _DRAFT_PREFIX = "drafts/"
 _MAX_THREADS = 8

@@ -16,10 +16,10 @@ from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.output import Output, RecordEntry
 from ...shared.shards.row_types import IndexRow, with_columns
-from ..engine import manifest, shard_statistics
-from ..engine.batch import artifacts_folders, read_source_hash, video_key
-from ..engine.progress import Progress
-from ..engine.tars import Tars, batch_key, batch_number
+from ..dataset import manifest, shard_statistics
+from ..dataset.batch import artifacts_folders, read_source_hash, video_key
+from ..dataset.progress import Progress
+from ..dataset.tars import Tars, batch_key, batch_number
 from ..sources import Entry
 from .options import stored_options
 

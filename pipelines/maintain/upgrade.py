@@ -9,8 +9,8 @@ from typing import Any
 from ...shared import files
 from ...shared.output import Output, RecordEntry
 from ...shared.shards.current import EDIT_PLAN, result_of
-from ..engine import journal, manifest, tars
-from ..engine.manifest import LabelingSetup
+from ..dataset import journal, manifest, tars
+from ..dataset.manifest import LabelingSetup
 from ..sources.lists import Entry
 from ..upgrade import finished_batches, plan_files
 from . import removed

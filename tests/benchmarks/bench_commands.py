@@ -31,8 +31,9 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import sources
 from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate import score
-from worldreel.pipelines.engine import cpu_workers, tars
-from worldreel.pipelines.engine.manifest import Manifest
+from worldreel.pipelines.dataset import tars
+from worldreel.pipelines.dataset.manifest import Manifest
+from worldreel.pipelines.engine import cpu_workers
 from worldreel.pipelines.engine.tasks import Done, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import completed_future
 from worldreel.pipelines.export.publish import clips

@@ -17,7 +17,7 @@ import numpy as np
 from worldreel.annotate.ingest import cut_list
 from worldreel.annotate.ingest.cut import Span
 from worldreel.pipelines.annotate import run
-from worldreel.pipelines.engine import packing
+from worldreel.pipelines.dataset import packing
 from worldreel.pipelines.engine.tasks import Task, Worker
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.recipes import AnnotateRecipe

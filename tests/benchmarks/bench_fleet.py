@@ -26,8 +26,8 @@ from tests.support.servers import latency, minio
 from worldreel.annotate.ingest.cut_list import ListedClip
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run, status
-from worldreel.pipelines.engine import shard_statistics, tars
-from worldreel.pipelines.engine.manifest import Manifest
+from worldreel.pipelines.dataset import shard_statistics, tars
+from worldreel.pipelines.dataset.manifest import Manifest
 from worldreel.pipelines.engine.tasks import Done, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import completed_future
 from worldreel.pipelines.maintain import folder

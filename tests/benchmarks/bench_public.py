@@ -24,7 +24,7 @@ from tests.benchmarks.public_report import Benchmark
 from worldreel.annotate.datasets import reading
 from worldreel.annotate.networks import cache, weights
 from worldreel.pipelines import recipes
-from worldreel.pipelines.engine.progress import Progress
+from worldreel.pipelines.dataset.progress import Progress
 from worldreel.pipelines.evaluate.ground_truth import layouts
 from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.evaluate.labels import by_protocol, protocols

@@ -20,7 +20,7 @@ from tests.support.miniatures.independent import extra_sets, files
 from tests.support.miniatures.independent.world import World
 from tests.support.wrong_labels import write_run
 from worldreel.annotate.ingest.cut import clip_size
-from worldreel.pipelines.engine.progress import Progress
+from worldreel.pipelines.dataset.progress import Progress
 from worldreel.pipelines.evaluate.labels.protocols import for_benchmark
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared.errors import InputError

@@ -19,7 +19,7 @@ from ....shared.shards.selection import check_current
 from ....train.config import LATENT, TrainRecipe
 from ....train.data.stream import Stream
 from ....train.models import world_model
-from ...engine import progress
+from ...dataset import progress
 from ...recipes import AnnotateRecipe
 from . import baselines, decoder, inputs, measures, report
 from .judge import Judge, MetricNetworkPaths, fingerprint

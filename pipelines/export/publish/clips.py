@@ -22,7 +22,7 @@ from ....shared.shards.read_ahead import map_ahead
 from ....shared.shards.row_types import IndexRow
 from ...common import hub, upgrade
 from ...common.clip_filter import ALL_CLIPS, ClipFilter
-from ...engine import journal
+from ...dataset import journal
 from ..deletion import show_deleted
 from ..origin import SourceDataset
 from ..withdrawal import withdraw_on_refusal

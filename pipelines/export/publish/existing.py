@@ -12,7 +12,7 @@ from ....shared.shards.index_file import read_table
 from ....shared.shards.read_ahead import map_ahead
 from ....shared.shards.row_types import IndexRow
 from ...common import hub
-from ...engine import journal
+from ...dataset import journal
 from .. import deletion
 from ..deletion import ABSENT_SHARD, DeletionRule, VideoHashes
 from ..origin import SourceDataset, has_index

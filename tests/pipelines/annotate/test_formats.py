@@ -10,7 +10,7 @@ from tests.support.command import terminal_output
 from tests.support.workers import quick
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate.summary import Summary
-from worldreel.pipelines.engine import shard_statistics
+from worldreel.pipelines.dataset import shard_statistics
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.shared import config, shards
 

@@ -34,8 +34,9 @@ from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import cli
 from worldreel.pipelines.annotate import pools, status
-from worldreel.pipelines.engine import manifest, tasks
-from worldreel.pipelines.engine.scheduling import scheduler
+from worldreel.pipelines.annotate.scheduling import scheduler
+from worldreel.pipelines.dataset import manifest
+from worldreel.pipelines.engine import tasks
 from worldreel.pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.export import look

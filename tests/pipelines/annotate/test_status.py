@@ -15,9 +15,9 @@ from worldreel.annotate.datasets import reading
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
-from worldreel.pipelines.engine import manifest, shard_statistics
-from worldreel.pipelines.engine.display import Display
-from worldreel.pipelines.engine.progress import Progress
+from worldreel.pipelines.annotate.scheduling.display import Display
+from worldreel.pipelines.dataset import manifest, shard_statistics
+from worldreel.pipelines.dataset.progress import Progress
 from worldreel.pipelines.engine.tasks import Done
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.shared import files, output, shards, video
@@ -184,8 +184,8 @@ def test_progress_display_logs_a_line_only_when_the_progress_changes(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("worldreel.shared.process.messages._SECONDS_BETWEEN_LOG_LINES", 0.0)
-    monkeypatch.setattr("worldreel.pipelines.engine.display._UPDATE_S", 0.0)
-    monkeypatch.setattr("worldreel.pipelines.engine.display._LONG_JOB_S", -1.0)
+    monkeypatch.setattr("worldreel.pipelines.annotate.scheduling.display._UPDATE_S", 0.0)
+    monkeypatch.setattr("worldreel.pipelines.annotate.scheduling.display._LONG_JOB_S", -1.0)
     display = Display("out")
 
     for progress, doing in (

@@ -10,7 +10,7 @@ import pytest
 from tests.support import living, shot
 from tests.support.command import terminal_output
 from tests.support.published import visible_files
-from worldreel.pipelines.engine import journal
+from worldreel.pipelines.dataset import journal
 from worldreel.shared import config, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.labels.pixel_filter import PixelFilter

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support import living
 from worldreel.pipelines import sources
-from worldreel.pipelines.engine import manifest
+from worldreel.pipelines.dataset import manifest
 from worldreel.pipelines.maintain import changes, folder
 from worldreel.shared.errors import InputError
 

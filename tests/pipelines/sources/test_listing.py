@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.miniatures import capture
 from worldreel.pipelines import sources
-from worldreel.pipelines.engine import manifest
-from worldreel.pipelines.engine.manifest import LabelingSetup, Manifest
+from worldreel.pipelines.dataset import manifest
+from worldreel.pipelines.dataset.manifest import LabelingSetup, Manifest
 from worldreel.shared import files, output
 from worldreel.shared.errors import InputError
 from worldreel.shared.output import kinds

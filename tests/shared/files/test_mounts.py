@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from worldreel.pipelines.engine import journal
+from worldreel.pipelines.dataset import journal
 from worldreel.shared import output
 from worldreel.shared.errors import InputError
 from worldreel.shared.output import kinds

@@ -24,17 +24,17 @@ from typing import Any
 
 from ....shared import files
 from ....shared.errors import InputError
-from ..batch import FindRows, FirstClips, Folders, OpenBatch, SavedBatchState
-from ..config import Fleet
-from ..display import Display
-from ..journal import Journal
-from ..manifest import VideoBatch
-from ..progress import Progress, describe_left_out
-from ..tars import Tars
-from ..tasks import RULES, Device, Done, Failure, FailureKind, Outcome, PendingTask, TaskKind, wait_before
-from ..workers.pool import WorkerPool
+from ...dataset.batch import FindRows, FirstClips, Folders, OpenBatch, SavedBatchState
+from ...dataset.journal import Journal
+from ...dataset.manifest import VideoBatch
+from ...dataset.progress import Progress, describe_left_out
+from ...dataset.tars import Tars
+from ...engine.config import Fleet
+from ...engine.tasks import RULES, Device, Done, Failure, FailureKind, Outcome, PendingTask, TaskKind, wait_before
+from ...engine.workers.pool import WorkerPool
 from .background import RESUME, Background
 from .commits import Commits
+from .display import Display
 from .placement import Placement
 
 _POLL_S = 0.25

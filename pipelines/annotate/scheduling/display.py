@@ -3,9 +3,9 @@
 import time
 from collections.abc import Collection, Iterable
 
-from ...shared.process import messages
-from ...shared.process.terminal import number
-from .progress import Progress
+from ....shared.process import messages
+from ....shared.process.terminal import number
+from ...dataset.progress import Progress
 
 _UPDATE_S = 0.25
 _MAX_LISTED_TASKS = 2

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 
-from ..config import Fleet
-from ..tasks import TIME_LIMITS, Device, PendingTask, Task, TaskKind, Worker
-from ..workers.sizing import count_gpus
+from ...engine.config import Fleet
+from ...engine.tasks import TIME_LIMITS, Device, PendingTask, Task, TaskKind, Worker
+from ...engine.workers.sizing import count_gpus
 from .backlog import Backlog
 from .health import Health
 

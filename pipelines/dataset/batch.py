@@ -23,14 +23,14 @@ from ...shared.files import local_copy
 from ...shared.shards import removals
 from ...shared.shards.index import SCORE
 from ...shared.shards.row_types import ColumnValues
+from ..engine.config import Fleet
+from ..engine.tasks import TIME_LIMITS, Failure, PendingTask, Task, TaskKind, is_given_up
 from ..sources import Entry
 from . import shard_statistics
-from .config import Fleet
 from .manifest import VideoBatch, estimate_bytes, saved_recipe
 from .progress import Progress
 from .tars import NAME
 from .task_arguments import AnnotateArguments, CutArguments, DraftRow, PackArguments, VideoToPack
-from .tasks import TIME_LIMITS, Failure, PendingTask, Task, TaskKind, is_given_up
 
 FindRows = Callable[[VideoBatch, Entry], Sequence[ColumnValues]]
 """A function that returns the index rows which a video had in the dataset's shards when the command began."""

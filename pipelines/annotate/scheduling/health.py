@@ -13,7 +13,7 @@ import time
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 
-from ..tasks import RULES, Device, Failure, PendingTask
+from ...engine.tasks import RULES, Device, Failure, PendingTask
 
 _MAX_STRIKES = 3
 _TRIALS = 2

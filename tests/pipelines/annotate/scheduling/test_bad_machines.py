@@ -16,10 +16,11 @@ from tests.support.command import worldreel
 from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
-from worldreel.pipelines.engine import journal, tasks
-from worldreel.pipelines.engine.progress import Progress
-from worldreel.pipelines.engine.scheduling import scheduler
-from worldreel.pipelines.engine.scheduling.scheduler import Scheduler
+from worldreel.pipelines.annotate.scheduling import scheduler
+from worldreel.pipelines.annotate.scheduling.scheduler import Scheduler
+from worldreel.pipelines.dataset import journal
+from worldreel.pipelines.dataset.progress import Progress
+from worldreel.pipelines.engine import tasks
 from worldreel.pipelines.engine.tasks import Done, Failure, Outcome, Task, Worker
 from worldreel.pipelines.engine.workers.pool import completed_future
 from worldreel.shared import files, shards

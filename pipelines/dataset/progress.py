@@ -12,7 +12,7 @@ from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process.messages import duration
 from ...shared.process.terminal import number
-from .tasks import Done
+from ..engine.tasks import Done
 
 MAX_EXAMPLES = 3
 _MAX_UNUSED = 100

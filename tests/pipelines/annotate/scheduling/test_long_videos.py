@@ -11,11 +11,11 @@ from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.annotate.ingest import cut_list
-from worldreel.pipelines.engine.batch import Folders, OpenBatch
-from worldreel.pipelines.engine.display import Display
-from worldreel.pipelines.engine.manifest import VideoBatch
-from worldreel.pipelines.engine.progress import Progress
-from worldreel.pipelines.engine.scheduling.backlog import Backlog
+from worldreel.pipelines.annotate.scheduling.backlog import Backlog
+from worldreel.pipelines.annotate.scheduling.display import Display
+from worldreel.pipelines.dataset.batch import Folders, OpenBatch
+from worldreel.pipelines.dataset.manifest import VideoBatch
+from worldreel.pipelines.dataset.progress import Progress
 from worldreel.pipelines.engine.workers.pool import InlinePool
 from worldreel.pipelines.sources import Entry
 from worldreel.shared import files, shards
@@ -37,7 +37,7 @@ def videos(tmp_path: Path) -> Path:
 def test_short_videos_are_labeled_before_a_long_one_and_each_shard_is_packed_when_ready(
     videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("worldreel.pipelines.engine.scheduling.backlog._NUM_CANDIDATES", 1)
+    monkeypatch.setattr("worldreel.pipelines.annotate.scheduling.backlog._NUM_CANDIDATES", 1)
     count_time = Backlog.count_time
     monkeypatch.setattr(
         Backlog, "count_time", lambda self, kind, _: count_time(self, kind, 100.0 if kind == "cut" else 1.0)

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 
 from ....shared.output import RecordEntry
 from ....shared.shards import current
-from ..shard_statistics import FACT, Sums
-from ..tars import Tars, batch_key, batch_number, tar_key
+from ...dataset.shard_statistics import FACT, Sums
+from ...dataset.tars import Tars, batch_key, batch_number, tar_key
 from .background import Background
 
 

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TypeVar
 
 from ....shared.errors import StorageError
-from ..tasks import MAX_WAIT_S
+from ...engine.tasks import MAX_WAIT_S
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection
 from itertools import islice
 
-from ..tasks import PendingTask, Task, TaskKind
+from ...engine.tasks import PendingTask, Task, TaskKind
 
 _NUM_CANDIDATES = 4
 """The next task is picked at random from this many at the head of its queue.
