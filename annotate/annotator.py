@@ -3,7 +3,7 @@
 An annotator is a class of options with a `kind`, the labels that it reads and writes, and `load()`. That returns the
 loaded model: a `FlowModel` for flow, an `Annotate` for everything else. It runs once in each worker, or once for each
 GPU if it is marked `@shareable` (`annotate.networks.sharing`). To add a method, write one file in `annotate/flow`,
-`annotate/depth` or `annotate/cameras`; recipes find it there by its `kind`.
+`annotate/depth` or `annotate/cameras`, and list its class in `pipelines/recipes.py`.
 """
 
 from dataclasses import dataclass

@@ -35,7 +35,7 @@ from ..shared.config.store import Store
 from ..shared.errors import InputError, NotFound
 from ..shared.files import paths
 from ..shared.old_names import OldOptions
-from ..shared.plugins import Kinds, find_subclasses, with_installed
+from ..shared.plugins import Kinds, with_installed
 from ..train.config import TrainRecipe
 from ..train.config.model import NEW_BASES
 from ..train.config.recipes import PAPER, WAN_2_1, WAN_2_2
@@ -68,11 +68,9 @@ log = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Config)
 
-FlowChoice = Annotated[Annotator, Kinds("flow", *find_subclasses("worldreel.annotate.flow", Annotator), ExternalFlow)]
-CamerasChoice = Annotated[
-    Annotator, Kinds("cameras", *find_subclasses("worldreel.annotate.cameras", Annotator), External)
-]
-DepthChoice = Annotated[Annotator, Kinds("depth", *find_subclasses("worldreel.annotate.depth", Annotator), External)]
+FlowChoice = Annotated[Annotator, Kinds("flow", Dis, SeaRaft, ExternalFlow)]
+CamerasChoice = Annotated[Annotator, Kinds("cameras", FlowBA, Vipe, External)]
+DepthChoice = Annotated[Annotator, Kinds("depth", GeometryCrafter, MoGe2, Multiview, Transformers, External)]
 CaptionChoice = Annotated[Annotator, Kinds("caption", Off, TransformersCaptioner, ServerCaptioner)]
 EmbeddingChoice = Annotated[Annotator, Kinds("embedding", Off, Embedding)]
 

@@ -7,9 +7,7 @@ name means the plug-in, because it may be older than our class.
 
 from collections.abc import Callable, Mapping
 from functools import cache, partial
-from importlib import import_module
 from importlib.metadata import entry_points
-from pathlib import Path
 from types import MappingProxyType
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args
 
@@ -109,21 +107,6 @@ def kinds(choice: Any) -> tuple[Any, ...]:
     """Returns all classes that an `Annotated[A | B, Kinds(...)]` accepts, including plug-ins."""
     union, group = get_args(choice)
     return group.members(union)
-
-
-def find_subclasses(package: str, base: type[Config]) -> list[type[Config]]:
-    """Finds the direct subclasses of `base` that a package's modules define, without searching its subpackages.
-
-    Only files whose text has a class with `base` as its sole base are imported, because many others load torch, which
-    takes seconds.
-    """
-    classes = []
-    for path in sorted(Path(import_module(package).__path__[0]).glob("*.py")):
-        if f"({base.__name__}):" in path.read_text(encoding="utf-8"):
-            module = import_module(f"{package}.{path.stem}")
-            defined = (value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__)
-            classes += [value for value in defined if isinstance(value, type) and base in value.__bases__]
-    return classes
 
 
 def with_installed(
