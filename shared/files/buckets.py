@@ -24,7 +24,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
-from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
+from typing import IO, TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 from urllib.parse import unquote, urlsplit
 
 from ..errors import InputError, NotFound, StorageError
@@ -54,8 +54,20 @@ _SILENCE_SECONDS = 20.0
 _GOOGLE_TIMEOUT_SECONDS = 5.0  # per attempt; by default the client retries for 15 minutes
 
 Uri = str | os.PathLike[str]
-Settings = tuple[str | None, ...]
 T = TypeVar("T")
+
+
+class Settings(NamedTuple):
+    """How the environment configures a kind of storage. Equal settings share a connection."""
+
+    scheme: str
+    endpoint: str | None = None
+    region: str | None = None
+    addressing_style: str | None = None
+    certificates: str | None = None
+    account: tuple[str | None, ...] = ()
+    """Names the credentials. pyarrow reads them itself, but a change must make a new connection."""
+
 
 _TRANSIENT_ERRNOS = {errno.EAGAIN, errno.EINTR, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ECONNRESET}
 _BUSY_WORDS = re.compile(r"SLOW_DOWN|THROTTLING|INTERNAL_FAILURE|HTTP status (5\d\d|429)|Status\(INTERNAL", re.I)
@@ -146,21 +158,21 @@ def stamp_of_object(info: "FileInfo") -> str:
 
 
 def settings(scheme: str) -> Settings:
-    """Reads the environment variables that configure S3 or Google Cloud Storage, starting with the endpoint.
-
-    The result also serves as the cache key of the connection.
-    """
+    """Reads the environment variables that configure S3 or Google Cloud Storage."""
     environment = os.environ.get
     if scheme == "s3":
-        endpoint = environment("AWS_ENDPOINT_URL_S3") or environment("AWS_ENDPOINT_URL")
-        region = environment("AWS_REGION") or environment("AWS_DEFAULT_REGION")
-        style = environment("AWS_S3_ADDRESSING_STYLE")
-        certificates = environment("AWS_CA_BUNDLE")
-        # pyarrow reads the credentials itself; they are returned so that a change makes a new connection
-        return endpoint, region, style, certificates, environment("AWS_ACCESS_KEY_ID"), environment("AWS_PROFILE")
+        return Settings(
+            scheme,
+            endpoint=environment("AWS_ENDPOINT_URL_S3") or environment("AWS_ENDPOINT_URL"),
+            region=environment("AWS_REGION") or environment("AWS_DEFAULT_REGION"),
+            addressing_style=environment("AWS_S3_ADDRESSING_STYLE"),
+            certificates=environment("AWS_CA_BUNDLE"),
+            account=(environment("AWS_ACCESS_KEY_ID"), environment("AWS_PROFILE")),
+        )
     if scheme == "gs":
-        return environment("STORAGE_EMULATOR_HOST"), environment("GOOGLE_APPLICATION_CREDENTIALS")
-    return ()
+        account = (environment("GOOGLE_APPLICATION_CREDENTIALS"),)
+        return Settings(scheme, endpoint=environment("STORAGE_EMULATOR_HOST"), account=account)
+    return Settings(scheme)
 
 
 @functools.lru_cache(maxsize=16)
@@ -175,7 +187,7 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
     if scheme == "file":
         return fs.LocalFileSystem()
 
-    server = settings[0] or ""
+    server = settings.endpoint or ""
     endpoint = urlsplit(server if "://" in server else f"http://{server}")
     if scheme == "gs":
         from .google_storage import GoogleStorage
@@ -190,11 +202,11 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
         "allow_delayed_open": True,  # small objects in one request
         "retry_strategy": fs.AwsDefaultS3RetryStrategy(max_attempts=2),  # `retry` repeats whole operations
         "request_timeout": _SILENCE_SECONDS,
-        "force_virtual_addressing": settings[2] == "virtual",
-        "region": settings[1] or ("us-east-1" if server else None),  # without a region, pyarrow asks Amazon
+        "force_virtual_addressing": settings.addressing_style == "virtual",
+        "region": settings.region or ("us-east-1" if server else None),  # without a region, pyarrow asks Amazon
     }
-    if settings[3]:
-        certificates = os.path.expanduser(settings[3])
+    if settings.certificates:
+        certificates = os.path.expanduser(settings.certificates)
         if not os.path.isfile(certificates):
             raise StorageError(
                 f"{certificates}: no such file, but AWS_CA_BUNDLE names it; correct or unset that variable"
@@ -279,7 +291,7 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
     A lasting OSError is raised as `NotFound` or `StorageError`. `verb`, such as "read", is used in the message.
     """
     scheme, path = split(uri)
-    server = (path.partition("/")[0],) if is_web(uri) else settings(scheme)
+    server = Settings("http", endpoint=path.partition("/")[0]) if is_web(uri) else settings(scheme)
     began = time.monotonic()
     wait = FIRST_WAIT_SECONDS
     has_warned = False
@@ -364,23 +376,21 @@ def _sleep(seconds: float) -> None:
 
 
 def _retry_seconds(server: Settings, error: OSError) -> float:
-    """Decides for how many seconds a storage operation that fails with this error is retried; 0 means not at all.
-
-    `server` identifies the remote endpoint, and is empty for a local disk.
-    """
+    """Decides for how many seconds a storage operation that fails with this error is retried; 0 means not at all."""
     if isinstance(error, FileNotFoundError):
         return 0.0
 
+    is_remote = server.scheme != "file"
     refusals = (_DENIED_WORDS, _EXPIRED_WORDS, _REFUSED_HEAD)
-    if server and _WAITS_FOR_ACCESS in os.environ and any(words.search(str(error)) for words in refusals):
+    if is_remote and _WAITS_FOR_ACCESS in os.environ and any(words.search(str(error)) for words in refusals):
         return patience_seconds
     if isinstance(error, PermissionError):
         return 0.0
 
-    if server and _BUSY_WORDS.search(str(error)):
+    if is_remote and _BUSY_WORDS.search(str(error)):
         return patience_seconds
     if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)) or _REDIRECT_WORDS.search(str(error)):
-        has_answered_before = bool(server) and server in _answered
+        has_answered_before = is_remote and server in _answered
         return patience_seconds if has_answered_before else min(BRIEF_SECONDS, patience_seconds)
     return 0.0
 

@@ -34,7 +34,7 @@ def local_path_of(path: AnyPath) -> Path:
     scheme, key = files.split(path)
     if ".." in key.split("/") or key.startswith("/"):
         raise InputError(f"{path}: has a name that leads out of its folder (with `..` or a leading slash); rename it")
-    server = _hash(f"{scheme} {files.settings(scheme)[0]}")
+    server = _hash(f"{scheme} {files.settings(scheme).endpoint}")
     return cache_folder() / "buckets" / server / key
 
 
