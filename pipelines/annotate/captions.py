@@ -4,11 +4,11 @@ Workers look at one clip at a time, and the main process alone writes the indexe
 so the same command resumes.
 """
 
-import time
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Literal, cast
 
 import yaml
@@ -84,21 +84,21 @@ def add(
     counts = Counts()
     with shards.amend(dataset_folder) as target:
         pool, options = _create_pool(dataset_folder, label, overrides, address=address, inline=inline)
-        with closing(pool):
-            tasks = _create_tasks(dataset_folder, label, options.fleet, counts, redo=redo)
-            with (
-                closing(_IndexWriter(dataset_folder, target, options, label)) as indexes,
-                messages.ProgressBar() as bar,
-            ):
-                for task, outcome in map_tasks(pool, tasks):
-                    if isinstance(outcome, Done):
-                        counts.added += 1
-                        indexes.add(task, outcome.value)
-                        bar.update(f"Adding {label}s: {counts.added} done", counts.added, None)
-                    else:
-                        counts.failures[outcome.message] += 1
-                        if counts.failures.total() <= SHOWN_FAILURES:
-                            messages.warning(f"Clip {task.key} got no {label}: {outcome.message}")
+        model: Describer = getattr(options, label)
+        save_model = partial(_save_embedding_model, dataset_folder, target, model)
+        updates = shards.IndexUpdates(target, min_interval_s=SAVE_EVERY_S, before_commit=save_model)
+        tasks = _create_tasks(dataset_folder, label, options.fleet, counts, redo=redo)
+        with closing(pool), closing(updates), messages.ProgressBar() as bar:
+            for task, outcome in map_tasks(pool, tasks):
+                if isinstance(outcome, Done):
+                    counts.added += 1
+                    licences = sorted({*(task.arguments["annotator_licences"] or ()), model.terms()})
+                    updates.add(task.batch, {task.key: outcome.value | {"annotator_licences": licences}})
+                    bar.update(f"Adding {label}s: {counts.added} done", counts.added, None)
+                else:
+                    counts.failures[outcome.message] += 1
+                    if counts.failures.total() <= SHOWN_FAILURES:
+                        messages.warning(f"Clip {task.key} got no {label}: {outcome.message}")
 
     other_counts = f"{counts.failures.total()} failed, {number(counts.skipped, 'clip')} already had one"
     messages.result(f"Added {number(counts.added, label)} ({other_counts}).")
@@ -214,7 +214,8 @@ def _create_tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Count
 
     With `redo`, clips whose caption a model wrote get a task too.
     """
-    for table in shards.iter_index(dataset_folder, ["clip_id", "status", "shard", "parts", "caption_source", label]):
+    columns = ["clip_id", "status", "shard", "parts", "caption_source", "annotator_licences", label]
+    for table in shards.iter_index(dataset_folder, columns):
         has_label = table[label].to_pylist() if label == "caption" else table[label].is_valid().to_pylist()
         for row, is_present in zip(table.drop_columns([label]).to_pylist(), has_label):
             if row["status"] != "annotated":
@@ -226,45 +227,11 @@ def _create_tasks(dataset_folder: str, label: Label, fleet: Fleet, counts: Count
             yield Task(kind="describe", key=row["clip_id"], batch=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
 
 
-class _IndexWriter:
-    """Buffers new captions or embeddings, and writes them to the shards' indexes periodically and when it is closed."""
-
-    def __init__(self, dataset_folder: str, target: Output, options: Options, label: Label) -> None:
-        self._dataset_folder = dataset_folder
-        self._target = target
-        self._label = label
-        self._model = getattr(options, label)
-        self._unsaved: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
-        self._saved_at = time.monotonic()
-
-    def add(self, task: Task, values: dict[str, Any]) -> None:
-        self._unsaved[task.batch][task.key] = values
-        if time.monotonic() - self._saved_at > SAVE_EVERY_S:
-            self.close()
-
-    def close(self) -> None:
-        """Flushes the buffered captions or embeddings to the Parquet index of each shard.
-
-        With a dataset's first embeddings, it also saves the options of the model that made them.
-        """
-        if self._unsaved and self._label == "embedding" and read_saved_model(self._dataset_folder, "embedding") is None:
-            recorded = {"embedding": self._model.model_dump(mode="json")}
-            self._target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})
-
-        folder = shards.folder_of(self._dataset_folder)
-        while self._unsaved:
-            shard, changes = self._unsaved.popitem()
-            self._add_licence(folder, shard, changes)
-            shards.update_index(self._target, shard, changes)
-        self._saved_at = time.monotonic()
-
-    def _add_licence(self, folder: str, shard: str, changes: dict[str, dict[str, Any]]) -> None:
-        """Adds the model's licence to the pending index update of each clip, besides the licences that the clip has."""
-        index = shards.read_stored_index(files.join(folder, f"{shard}.tar"), ["clip_id", "annotator_licences"])
-        for row in index.to_pylist():
-            if row["clip_id"] in changes:
-                licences = {*(row["annotator_licences"] or ()), self._model.terms()}
-                changes[row["clip_id"]]["annotator_licences"] = sorted(licences)
+def _save_embedding_model(dataset_folder: str, target: Output, model: Describer) -> None:
+    """Saves the options of the model that makes a dataset's first embeddings, which search needs for its query."""
+    if isinstance(model, Embedding) and read_saved_model(dataset_folder, "embedding") is None:
+        recorded = {"embedding": model.model_dump(mode="json")}
+        target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})
 
 
 def load_network(*, options: dict[str, Any], label: Label, folder: str) -> sharing.Host:

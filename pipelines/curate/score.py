@@ -5,10 +5,9 @@ interrupted command loses only the shards in progress.
 """
 
 import socket
-import time
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, TypedDict, cast
 
 from ...curate import measure
@@ -16,7 +15,6 @@ from ...curate.missing_scores import InstalledChecks, MissingScores
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
-from ...shared.output import Output, RecordEntry
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards import current
@@ -36,12 +34,9 @@ _WITHOUT_VALUE = "plug_ins_without_value"
 """The key under which a worker names those plug-ins, beside the new values of a clip's index row."""
 _ERRORS = "plug_in_errors"
 """The key under which a worker returns the error message of each plug-in that failed."""
-_MAX_SHARDS_PER_COMMIT = 64
 _TINY_DATASET_BYTES = 10 << 20
 _MAX_INLINE_CLIPS = 32
 """In a tiny dataset, measuring this many clips takes about as long as starting the workers."""
-_MAX_COMMIT_SHARE = 0.1
-"""The share of its time that the main process may spend on commits, during which it hands out no task."""
 
 
 class ScoreArguments(TypedDict):
@@ -71,7 +66,8 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
     folder = files.absolute(shards.folder_of(out))
     checks = InstalledChecks()
     with shards.amend(out) as target:
-        indexes = _Indexes(target, folder, only_shard=current.split_uri(out)[1])
+        updates = shards.IndexUpdates(target)
+        indexes = _Indexes(updates, folder, only_shard=current.split_uri(out)[1])
         is_tiny = sum(files.sizes(folder).values()) <= _TINY_DATASET_BYTES
         with CpuWorkers(
             Scorer,
@@ -85,6 +81,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
         ) as cpu_workers:
             scoring = _Scoring(indexes, checks, cpu_workers, retry=retry)
             counts = scoring.run()
+            updates.close()
 
     summary = f"Added scores to {number(counts['scored'], 'clip')}. {number(counts['complete'], 'clip')} needed none."
     if counts["unmeasured"]:
@@ -152,68 +149,34 @@ class _ShardUpdate:
 
 
 class _Indexes:
-    """Reads the shards' Parquet indexes, and writes new scores into them.
+    """Reads the shards' Parquet indexes, and writes new scores into them."""
 
-    It handles many shards at once, because each request to a bucket costs a round trip.
-    """
-
-    def __init__(self, target: Output, folder: str, only_shard: str | None) -> None:
-        self._target = target
+    def __init__(self, updates: shards.IndexUpdates, folder: str, only_shard: str | None) -> None:
+        self._updates = updates
         self._folder = folder
-        self._prefix = current.locate(folder)[1]
         self._names = [only_shard] if only_shard else list(current.list_current(folder))
-        self._keys = {current.name_of(result): key for key, result in target.results.items() if result.is_current}
 
     def count_clips(self) -> int | None:
         """Returns the number of annotated clips, or None if the folder's record does not have it."""
-        facts = [self._result(name).facts for name in self._names]
+        facts = [self._updates.read_facts(name) for name in self._names]
         if not all(shard_statistics.FACT in of_shard for of_shard in facts):
             return None
         return sum(of_shard[shard_statistics.FACT].get("annotated", 0) for of_shard in facts)
 
     def read(self) -> Iterator[tuple[str, list[IndexRow], dict[str, list[str]]]]:
         """Yields each shard's name, the rows of its annotated clips, and the earlier attempts to score them."""
-        tables = map_ahead(shards.read_index, map(self._tar_uri, self._names), self._folder)
-        for name, table in zip(self._names, tables, strict=True):
+        tars = (current.uris_of(self._folder, name)[0] for name in self._names)
+        for name, table in zip(self._names, map_ahead(shards.read_index, tars, self._folder), strict=True):
             rows = [row for row in table.to_pylist() if row["status"] == "annotated"]
-            attempts = (text.split(",") for text in self._result(name).facts.get(_ATTEMPTS, "").split())
+            attempts = (text.split(",") for text in self._updates.read_facts(name).get(_ATTEMPTS, "").split())
             yield name, rows, {attempt: plug_ins for attempt, *plug_ins in attempts}
 
-    def commit(self, updates: list[_ShardUpdate]) -> None:
-        """Writes newly measured scores into the indexes of several shards, in one atomic step.
-
-        It also stores which clips were tried, so that the next run does not measure them again.
-        """
-        # A shard that was copied into the folder must be in the record before its index may be replaced.
-        self._target.commit({self._key(update.name): self._result(update.name) for update in updates})
-
-        results = {}
-        for update in updates:
-            # The shard's new version must not depend on the order in which its clips finished.
-            result = current.with_corrections(self._result(update.name), dict(sorted(update.values.items())))
-            facts = {name: fact for name, fact in result.facts.items() if name != _ATTEMPTS}
-            if update.attempts:
-                texts = (",".join([attempt, *plug_ins]) for attempt, plug_ins in update.attempts.items())
-                facts[_ATTEMPTS] = " ".join(sorted(texts))
-            results[self._key(update.name)] = replace(result, facts=facts)
-
-        changed = {self._tar_uri(update.name): update for update in updates if update.values}
-        staged_indexes = files.for_each(lambda uri: self._stage_index(changed[uri]), changed)
-        self._target.commit(results, dict(staged_indexes))
-        self._target.snapshot_if_due()
-
-    def _stage_index(self, update: _ShardUpdate) -> tuple[str, str]:
-        index_file, _ = current.files_of(update.name, self._prefix)
-        return index_file, self._target.stage(shards.edit_index(self._folder, update.name, update.values))
-
-    def _tar_uri(self, name: str) -> str:
-        return current.uris_of(self._folder, name)[0]
-
-    def _key(self, name: str) -> str:
-        return self._keys.get(name, f"shards/{name}")
-
-    def _result(self, name: str) -> RecordEntry:
-        return self._target.results.get(self._key(name), RecordEntry(files=current.files_of(name, self._prefix)))
+    def write(self, update: _ShardUpdate) -> None:
+        """Stores a shard's new scores, and which clips were tried, so that the next run does not measure them again."""
+        attempts = sorted(",".join([attempt, *plug_ins]) for attempt, plug_ins in update.attempts.items())
+        # The shard's new version must not depend on the order in which its clips finished.
+        values = dict(sorted(update.values.items()))
+        self._updates.add(update.name, values, {_ATTEMPTS: " ".join(attempts) or None})
 
 
 class _Scoring:
@@ -236,8 +199,6 @@ class _Scoring:
         Returns how many of `all` clips were `scored`, needed no score (`complete`), or `failed`. Clips that still lack
         a score are `unmeasured`, even if they have gained another.
         """
-        finished_updates = []
-        next_commit_time = 0.0
         for task, outcome in self._cpu_workers.run(self._make_tasks()):
             update = self._updates_by_task.pop(task.key)
             row = task.arguments["row"]
@@ -249,15 +210,7 @@ class _Scoring:
 
             update.num_waiting_clips -= 1
             if not update.num_waiting_clips:
-                finished_updates.append(update)
-
-            now = time.monotonic()
-            if len(finished_updates) >= _MAX_SHARDS_PER_COMMIT or (finished_updates and now >= next_commit_time):
-                self._indexes.commit(finished_updates)
-                finished_updates = []
-                next_commit_time = now + (time.monotonic() - now) / _MAX_COMMIT_SHARE
-
-        self._indexes.commit(finished_updates)
+                self._indexes.write(update)
         return self._counts
 
     def report_plug_ins(self, dataset_folder: str) -> None:

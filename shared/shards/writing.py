@@ -89,25 +89,6 @@ def amend(uri: files.Uri) -> AbstractContextManager[Output]:
     return output.write(dataset_folder, output.kind_of(dataset_folder) or kinds.CLIPS)
 
 
-def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
-    """Atomically changes values in a shard's Parquet index (clip ID -> column -> value), and leaves its tar alone.
-
-    A change that can affect curation gives the shard a new version, so that `curate` must run again.
-    """
-    folder = folder_of(target.folder)
-    key = f"shards/{name.partition('.')[0]}"
-    names = current.files_of(name, current.locate(folder)[1])
-
-    # The folder's record may list the shard under another key, or not at all.
-    if target.results.get(key, RecordEntry()).files != names:
-        key = next((key for key, result in target.results.items() if current.name_of(result) == name), f"shards/{name}")
-        target.commit({key: target.results.get(key, RecordEntry(files=names))})
-
-    target.commit(
-        {key: current.with_corrections(target.results[key], changes)}, {names[0]: edit_index(folder, name, changes)}
-    )
-
-
 def edit_index(
     folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]], dropped: Collection[str] = ()
 ) -> bytes:

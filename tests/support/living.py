@@ -116,7 +116,9 @@ def ids_in_tars(out: Path) -> set[str]:
 def correct_index(out: Path, name: str, changes: dict[str, dict[str, Any]]) -> None:
     """Changes values in the index of a shard, as `worldreel tools caption` does."""
     with shards.amend(out) as target:
-        shards.update_index(target, name, changes)
+        updates = shards.IndexUpdates(target)
+        updates.add(name, changes)
+        updates.close()
 
 
 def flip_bit(dataset: Path, clip_id: str, member: str = "depth.wrz") -> None:
