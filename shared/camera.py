@@ -1,15 +1,19 @@
 """The camera model: projection, unprojection and their Jacobians, for any batch shape. Conventions: see `shared`.
 
 Intrinsics broadcast like the points, so each frame may have its own. Functions of an `Array` take numpy or torch, and
-return the same kind.
+return the same kind. torch is imported only by the functions that need it, because most exports use only numpy.
 """
 
-from typing import Any, TypeVar
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import numpy as np
-import torch
 from jaxtyping import Float, Float64
-from torch import Tensor
+
+if TYPE_CHECKING:
+    from torch import Tensor
+else:
+    Tensor = Any
 
 Array = TypeVar("Array", np.ndarray, Tensor)
 
@@ -22,6 +26,8 @@ def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[
 
     The grid has the dtype and device of `like`. By default, it is float64 on the CPU.
     """
+    import torch
+
     dtype = like.dtype if like is not None else torch.float64
     device = like.device if like is not None else None
     v, u = torch.meshgrid(
@@ -123,7 +129,7 @@ def invert(target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*bat
 
 
 def _library(array: np.ndarray | Tensor) -> Any:
-    return torch if isinstance(array, Tensor) else np
+    return np if isinstance(array, np.ndarray) else import_module("torch")
 
 
 def pointmap(
@@ -140,7 +146,7 @@ def pointmap(
     column = rotation[:, :, 0] * x[:, None]
     row = rotation[:, :, 1] * y[:, None] + rotation[:, :, 2]
     axes = [(column[:, i, None] + row[:, i, :, None]) * z + translation[:, i] for i in range(3)]
-    return torch.stack(axes, dim=-1)
+    return _library(z).stack(axes, -1)
 
 
 def rigid_flow(

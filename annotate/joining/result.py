@@ -8,6 +8,9 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, Float64
 
+VERSION = 4
+"""Changes whenever `solve` gives the same clips another result, so that exports of shots are written again."""
+
 Method = Literal["single_clip", "chain", "bundle_adjustment"]
 
 

@@ -3,12 +3,10 @@
 from dataclasses import dataclass
 
 import numpy as np
-import torch
 from jaxtyping import Bool, Float, UInt8
 
 from ...shared import camera
 from ...shared.clip import AnnotatedClip, Flow
-from ...shared.geometry import warp
 from ..flow.dis import Dis
 
 MAX_MATCHES = 4000
@@ -36,6 +34,15 @@ def seam_flow(last_rgb: UInt8[np.ndarray, "H W 3"], first_rgb: UInt8[np.ndarray,
     return Flow(forward=flows[:1], backward=flows[1:], source=model.source)
 
 
+def find_consistent(flow: Flow) -> Bool[np.ndarray, "H W"]:
+    """Marks the pixels before a seam whose flow passes the forward-backward check."""
+    import torch  # imported late: exporting single clips needs no torch
+
+    from ...shared.geometry import warp
+
+    return warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward))[0].numpy()
+
+
 def find_matches(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, *, with_depth: bool) -> SeamMatches:
     """Matches a random sample of static pixels in one clip's last frame to the next clip's first frame.
 
@@ -43,8 +50,7 @@ def find_matches(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, *, wi
     depth are matched. Otherwise all matches get the depth 1.
     """
     find_usable = static_with_depth if with_depth else _static
-    is_consistent = warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward))[0].numpy()
-    is_usable = is_consistent & find_usable(earlier, -1)
+    is_usable = find_consistent(flow) & find_usable(earlier, -1)
     last_uv = np.argwhere(is_usable)[:, ::-1] + camera.CENTER
     first_uv = last_uv + flow.forward[0][is_usable]
     matched = np.flatnonzero(sample_nearest(find_usable(later, 0), first_uv))

@@ -19,9 +19,6 @@ from .reading import ClipSummary, ReadClip, read_groups
 from .result import Piece, Placement
 from .tracking import ClipTracks
 
-VERSION = 4
-"""Changes whenever the same clips give another result, so that exports of shots are written again."""
-
 
 def solve_shot(num_clips: int, read_clip: ReadClip) -> Iterator[Piece]:
     """Aligns the consecutive clips of a shot into one world frame, and yields their cameras and depth corrections.
@@ -29,9 +26,6 @@ def solve_shot(num_clips: int, read_clip: ReadClip) -> Iterator[Piece]:
     There is one result for the shot, or several if some adjacent clips cannot be aligned. Each clip is read once, and
     memory holds two at a time. The same clips always give the same result.
     """
-    if num_clips == 1:
-        yield Piece(clips=range(1))
-        return
     for group in read_groups(num_clips, read_clip):
         yield from _solve_group(group)
 

@@ -1,7 +1,4 @@
-"""Turns the depth map of one frame into colored triangles that do not bridge depth edges.
-
-It does not use `shared.camera`, because importing torch would take longer than most reports.
-"""
+"""Turns the depth map of one frame into colored triangles that do not bridge depth edges."""
 
 from dataclasses import dataclass, field
 

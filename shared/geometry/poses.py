@@ -1,7 +1,4 @@
-"""Rotations, poses and points in float64, for converting the conventions of other people's files.
-
-Recipes import the readers of datasets and must load without torch, so this module cannot use `shared.camera`.
-"""
+"""Rotations, poses and points in float64, for converting the conventions of other people's files."""
 
 import numpy as np
 from jaxtyping import Float32, Float64, Real

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import TextIO
 
 import numpy as np
-from scipy.spatial.transform import Rotation
 
 from ....annotate.cameras.flags import WITHOUT_PARALLAX
 from ....shared import camera
@@ -70,6 +69,8 @@ def _write_clips(
 
     Images with the same intrinsics share a camera.
     """
+    from scipy.spatial.transform import Rotation  # imported late: other formats need no SciPy
+
     first_image = 1
     first_point = 1
     camera_ids: dict[str, int] = {}

@@ -3,13 +3,11 @@
 from dataclasses import dataclass
 
 import numpy as np
-import torch
 from jaxtyping import Float32, Float64, Int64, UInt8
 
 from ....annotate.joining.seams import sample_nearest, static_with_depth
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
-from ....shared.geometry import warp
 from ....shared.geometry.resize import Resize
 from ..shots.lens import distort_pixels, undistort_pixels
 
@@ -93,6 +91,10 @@ def build_sparse_cloud(clip: AnnotatedClip, view: Resize, k1: float = 0.0) -> Sp
 
 
 def _sample(flow: Float32[np.ndarray, "H W 2"], uv: Float64[np.ndarray, "N 2"]) -> Float32[np.ndarray, "N 2"]:
+    import torch  # imported late: formats without a point cloud need no torch
+
+    from ....shared.geometry import warp
+
     return warp.sample(torch.tensor(flow), torch.from_numpy(uv)).numpy()
 
 

@@ -14,10 +14,7 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 from jaxtyping import Int32
-from scipy import sparse
-from scipy.sparse.linalg import spsolve
 
-from ....annotate.depth.scene_layers.bodies import label_moving_objects
 from ....annotate.joining.result import Placement
 from ....shared import camera
 from ....shared.clip import AnnotatedClip, Flow
@@ -92,6 +89,9 @@ def measure_jumps(
 
 def solve_offsets(jumps: Sequence[Jump], num_clips: int) -> list[dict[int, float]]:
     """Finds the offsets of each clip's objects that remove their jumps, by regularized least squares."""
+    from scipy import sparse  # imported late: exporting single clips needs no SciPy
+    from scipy.sparse.linalg import spsolve
+
     offsets: list[dict[int, float]] = [{} for _ in range(num_clips)]
     if not jumps:
         return offsets
@@ -122,6 +122,8 @@ def _place_ends(clip: AnnotatedClip, placement: Placement, lens: Undistortion | 
 
 
 def _label_objects(clip: AnnotatedClip) -> Int32[np.ndarray, "T H W"]:
+    from ....annotate.depth.scene_layers.bodies import label_moving_objects  # it imports SciPy
+
     return np.zeros(clip.shape, np.int32) if clip.motion is None else label_moving_objects(clip.motion)
 
 

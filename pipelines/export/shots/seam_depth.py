@@ -9,13 +9,12 @@ from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
-import torch
 from jaxtyping import Bool, Float32
 
 from ....annotate.joining.result import Placement
+from ....annotate.joining.seams import find_consistent
 from ....shared import camera
 from ....shared.clip import AnnotatedClip, Flow
-from ....shared.geometry import warp
 from .lens import sample_image
 
 MEASURING_PARTS = (
@@ -69,7 +68,7 @@ def measure_pixel_jumps(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow
     predicted_z = camera.transform(camera.invert(later.cameras.world_from_cam[0]), p_world)[..., 2]
     jumps = _log(sample_image(first_z, end_uv, cv2.INTER_LINEAR)) - _log(predicted_z)
 
-    is_measured = warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward))[0].numpy()
+    is_measured = find_consistent(flow)
     is_measured &= _is_inside_surface(last_z) & sample_image(is_usable_end, end_uv, cv2.INTER_NEAREST)
     is_measured &= last_dynamic == sample_image(first_dynamic, end_uv, cv2.INTER_NEAREST)
     is_measured &= np.abs(jumps) < MAX_LOG_JUMP

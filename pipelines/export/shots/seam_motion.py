@@ -3,13 +3,11 @@
 from dataclasses import dataclass
 
 import numpy as np
-import torch
 from jaxtyping import Bool, Float32
 
-from ....annotate.joining.seams import sample_nearest, static_with_depth
+from ....annotate.joining.seams import find_consistent, sample_nearest, static_with_depth
 from ....shared import camera
 from ....shared.clip import AnnotatedClip, Flow
-from ....shared.geometry import warp
 
 PARTS = ("overlay", "cameras", "depth", "flow.backward", "motion")
 """The members that must be read of both clips."""
@@ -50,7 +48,7 @@ def measure_seam(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> Se
     p_start, start_z = _lift(earlier, -1, uv)
     p_end, end_z = _lift(later, 0, end_uv)
     step = p_end - p_start
-    is_matched = warp.cycle_ok(torch.from_numpy(flow.forward), torch.from_numpy(flow.backward)).numpy().ravel()
+    is_matched = find_consistent(flow).ravel()
     is_moving = is_known & is_matched & earlier.motion.dynamic[-1].ravel() & (start_z > 0) & (end_z > 0)
 
     # Each clip estimated the distance of a moving object alone. Their disagreement must not be taken for motion.

@@ -1,14 +1,14 @@
 """Solves consecutive clips together, and reads them in their common world. The shards do not change."""
 
 import functools
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
 from jaxtyping import Float64
 
 from ....annotate.ingest.sampling import measure_unevenness
-from ....annotate.joining import solve
+from ....annotate.joining import result
 from ....annotate.joining.result import Piece, Placement
 from ....shared.clip import AnnotatedClip, Flow
 from ....shared.process import heartbeat
@@ -22,7 +22,7 @@ from .lens import Undistortion
 from .placing import cut_placement, place_clip, place_frames
 from .seam_motion import SeamMotion, measure_seam
 
-VERSION = (solve.VERSION, 4)
+VERSION = (result.VERSION, 4)
 """A part of the fingerprint of exported shots. Raise the second number if the same solution gives other labels."""
 _MAX_CACHED_SEAMS = 16
 """Exports read a shot several times, but the corrections of a long shot's seams would fill the memory."""
@@ -256,7 +256,7 @@ def join_clips(
     """
     chosen_by_id = {row["clip_id"]: row for row in chosen_rows or rows}
     split_reasons = []
-    for piece in solve.solve_shot(len(rows), lambda index, parts: read(rows[index], parts)):
+    for piece in _solve_pieces(rows, read):
         world = World(rows=[rows[index] for index in piece.clips], piece=piece, read=read)
         if piece.split_reason:
             split_reasons.append(piece.split_reason)
@@ -268,6 +268,16 @@ def join_clips(
                 world=world, rows=shot_rows, first_index=indices[0], split_reasons=split_reasons, break_note=note
             )
             split_reasons = []
+
+
+def _solve_pieces(rows: Sequence[IndexRow], read: Read) -> Iterable[Piece]:
+    """Aligns consecutive clips. A single clip needs no alignment, and so does not wait for the solver to load torch."""
+    if len(rows) == 1:
+        return [Piece(clips=range(1))]
+
+    from ....annotate.joining import solve
+
+    return solve.solve_shot(len(rows), lambda index, parts: read(rows[index], parts))
 
 
 def _find_unbroken_runs(rows: Sequence[IndexRow], chosen_by_id: dict[str, IndexRow]) -> list[list[int]]:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
-from scipy.spatial import KDTree
 
 from ... import camera
 from ...geometry.rigid import fit_motions
@@ -54,6 +53,8 @@ class NeighborMotion:
         has_neighbors = np.isin(owners, sample.owners[usable])
         if not has_neighbors.any():
             return carried
+
+        from scipy.spatial import KDTree  # imported late: clips without hidden moving points need no SciPy
 
         p_world = p_world[has_neighbors]
         tree = KDTree(_set_apart(sample.p_world[usable], sample.owners[usable]), balanced_tree=False)
