@@ -137,6 +137,9 @@ DOCUMENTED = {
     "c9ccd00": """
         worldreel: Shot ShotFrame read_shots
     """,
+    "53de6f2": """
+        annotate.annotator: PairFlow
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py

@@ -28,6 +28,7 @@ OLDER = (
     "27e8fa2",
     "808721d",
     "ff3c33c",
+    "c9ccd00",
 )
 """The releases whose tests are all left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
