@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from ...shared.errors import InputError
-from ...shared.process import messages
+from ...shared.process import heap, messages
 from .common import (
     LOCAL,
     Address,
@@ -187,8 +187,9 @@ def evaluate_model(
     networks, which `worldreel tools weights fetch --recipe evaluate` downloads. They are then used unless you pass
     other weights.
     """
-    from .. import recipes
-    from ..evaluate.model import judge, run
+    with heap.importing():
+        from .. import recipes
+        from ..evaluate.model import judge, run
 
     options = judge.MetricNetworkPaths(
         subject=subject,
@@ -212,8 +213,9 @@ def evaluate_latents(
     clips: Annotated[int, typer.Option(min=1, help="Measure at most this many kept clips.")] = 8,
 ) -> None:
     """Measure how much depth and flow change when the video VAE encodes and decodes them."""
-    from .. import recipes
-    from ..evaluate.model import run
+    with heap.importing():
+        from .. import recipes
+        from ..evaluate.model import run
 
     run.evaluate_latents(out, recipes.train_recipe(recipe, set_), clips)
 
@@ -234,7 +236,8 @@ def evaluate_rooms(
     ] = False,
 ) -> None:
     """Generate synthetic rooms from their first frame and caption, and compare them with the true continuation."""
-    from ..evaluate.model import rooms
+    with heap.importing():
+        from ..evaluate.model import rooms
 
     scores = rooms.evaluate(run, folder, count=count, render=render, match_objects=match_objects)
     messages.result(*(f"{name:28} {value:.3f}" for name, value in scores.items()))

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from ...shared.process import messages, terminal
+from ...shared.process import heap, messages, terminal
 from .common import LOCAL, RESULTS, Verbose, app
 
 
@@ -161,9 +161,10 @@ def generate(
     model = str(hub.model_folder(run[0])) if run else None
 
     # These imports take seconds, so they come after a bad image or folder has been rejected.
-    from ...train.generate.sampling import Sampler
-    from ..common import viewer
-    from ..generate import run as command
+    with heap.importing():
+        from ...train.generate.sampling import Sampler
+        from ..common import viewer
+        from ..generate import run as command
 
     options = Sampler(
         method=sampler,

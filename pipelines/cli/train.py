@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from ...shared.process import messages
+from ...shared.process import heap, messages
 from .common import SetTrain, UsageError, Verbose, app
 
 
@@ -58,9 +58,10 @@ def train(
     Repeat the command to resume a run. To use several GPUs, add --ranks or --address, or start it with torchrun.
     In place of a dataset folder, `rooms:64` trains on 64 synthetic clips of rooms.
     """
-    from ...train.data import clips
-    from .. import recipes
-    from ..train import rooms
+    with heap.importing():
+        from ...train.data import clips
+        from .. import recipes
+        from ..train import rooms
 
     *dataset_folders, run_folder = outs_and_run
     if not dataset_folders:
@@ -71,10 +72,10 @@ def train(
             clips.find(dataset_folder)
 
     # These imports take seconds, so they come after a dataset without a selection has been rejected.
-    from ...train.run import finetuning, saved_options
-    from ...train.run.request import Command
-    from ..engine.cluster.ranks import count_default_ranks
-    from ..train import run as training
+    with heap.importing():
+        from ...train.run import finetuning, saved_options
+        from ...train.run.request import Command
+        from ..engine.cluster.ranks import count_default_ranks
 
     if recipe == recipes.FINETUNE and saved_options.find_recipe(run_folder) is None:
         num_ranks = ranks or (1 if dry_run else count_default_ranks(address))
@@ -83,10 +84,14 @@ def train(
     launch_options = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
     command_line = Command.from_arguments(dataset_folders, run_folder, recipe, set_, back_to, launch_options)
     if messages.is_first_rank():
-        messages.result(training.describe_recipe(recipe, run_folder))
+        messages.result(_describe_recipe(recipe, run_folder))
     if dry_run:
-        training.show_forecast(dataset_folders, run_folder, config, ranks or 1, command_line)
+        from ..train.forecast import show_forecast
+
+        show_forecast(dataset_folders, run_folder, config, ranks or 1, command_line)
     else:
+        from ..train import run as training
+
         training.train(
             dataset_folders,
             run_folder,
@@ -97,3 +102,13 @@ def train(
             typed=command_line,
             is_last_work=True,
         )
+
+
+def _describe_recipe(name_or_file: str, run_folder: str) -> str:
+    """Returns the line that says where the options of a command come from."""
+    from ...shared import config
+    from ...train.run import saved_options
+
+    if not config.is_file_name(name_or_file) and (saved := saved_options.find_recipe(run_folder)):
+        return f"Recipe: {saved}"
+    return f"Recipe: {name_or_file}" + (", a quick test that learns nothing useful" if name_or_file == "tiny" else "")

@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ...shared import config, output
+from ...shared import output
 from ...shared.files import paths
 from ...shared.output import kinds
 from ...shared.process import device, messages
@@ -15,8 +15,6 @@ from ...train.config import TrainRecipe
 from ...train.data import clips, prompts
 from ...train.encoding import text_encoders
 from ...train.models import origin, text_cache, world_model
-from ...train.run import saved_options
-from ...train.run.preflight import checks, dry_run
 from ...train.run.request import Command
 from ..common import viewer
 from ..engine.cluster.ranks import run_here, run_on_cluster
@@ -92,36 +90,6 @@ def _show_outcome(outcome: loop.Outcome, run_folder: str) -> None:
     if (curves := paths.of(run_folder) / "loss.png").exists():
         messages.result(f"Loss curves: {curves}")
     status.warn_about_decoder(outcome.decoder_errors)
-
-
-def describe_recipe(name_or_file: str, run_folder: str) -> str:
-    """Returns the line that says where the options of a command come from."""
-    if not config.is_file_name(name_or_file) and (saved := saved_options.find_recipe(run_folder)):
-        return f"Recipe: {saved}"
-    return f"Recipe: {name_or_file}" + (", a quick test that learns nothing useful" if name_or_file == "tiny" else "")
-
-
-def show_forecast(
-    datasets: Sequence[str], run_folder: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None
-) -> None:
-    """Prints the report of `train --dry-run`: the data that training would read, and the resources that it needs.
-
-    A synthetic dataset is rendered only if it is mixed with other data.
-    """
-    checks.check_folders(
-        [dataset for dataset in datasets if rooms.source_of(dataset) is None], run_folder, unlabeled=recipe.unlabeled
-    )
-    table = rooms.predict_selection(datasets[0], paths.of(run_folder), recipe.sizes[0]) if len(datasets) == 1 else None
-    if table is None:
-        datasets = [rooms.prepare_data(dataset, paths.of(run_folder), recipe.sizes[0]) for dataset in datasets]
-
-    with messages.warnings_last():
-        forecast = dry_run.report(recipe, datasets, run_folder, ranks, table, typed)
-        messages.result(*messages.table(forecast.rows), *(forecast.details if messages.is_verbose() else ()))
-        for finding in forecast.findings:
-            report = messages.warning if finding.is_warning else messages.note
-            report(finding.text)
-        messages.next_step("repeat the command without `--dry-run` to train.")
 
 
 def cache_text(dataset_folder: str, folder: str, recipe: TrainRecipe) -> None:

@@ -1,4 +1,4 @@
-"""Makes a worker's memory management cheap. `keep` and `release` need glibc, and do nothing with another C library.
+"""Makes a process's memory management cheap. `keep` and `release` need glibc, and do nothing with another C library.
 
 By default, every large array gets fresh pages, which the kernel must map and clear. That takes a tenth or more of the
 CPU time for a clip.
@@ -6,9 +6,8 @@ CPU time for a clip.
 
 import contextlib
 import gc
+import sys
 from collections.abc import Iterator
-
-from . import system
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_MAX = -4
@@ -17,6 +16,8 @@ _NEVER = -1
 
 def keep() -> None:
     """Makes freed memory stay with this process until `release`."""
+    from . import system  # psutil would slow down `--help`
+
     mallopt = system.c_function("mallopt")
     if mallopt is not None:
         mallopt(_M_MMAP_MAX, 0)
@@ -25,6 +26,8 @@ def keep() -> None:
 
 def release() -> None:
     """Gives the free memory back to the system."""
+    from . import system
+
     malloc_trim = system.c_function("malloc_trim")
     if malloc_trim is not None:
         malloc_trim(0)
@@ -43,3 +46,22 @@ def freeze_after_loading() -> Iterator[None]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@contextlib.contextmanager
+def importing() -> Iterator[None]:
+    """Pauses garbage collection while the block imports large libraries, which then take a quarter less time.
+
+    The collector would search their million objects again and again. If the block has imported anything, all live
+    objects are frozen, so that later collections skip them.
+    """
+    num_modules = len(sys.modules)
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if len(sys.modules) > num_modules:
+            gc.freeze()
+        if was_enabled:
+            gc.enable()

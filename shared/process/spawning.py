@@ -13,6 +13,7 @@ from multiprocessing import reduction
 from typing import Any
 
 from ..errors import InputError
+from . import heap
 
 GUARD_ADVICE = 'a script must call worldreel under `if __name__ == "__main__":`, because each new process imports it'
 
@@ -32,7 +33,7 @@ class _PickledViaFile:
 
 
 def _unpack(descriptor: Any) -> Any:
-    with open(descriptor.detach(), "rb") as file:
+    with open(descriptor.detach(), "rb") as file, heap.importing():  # the value's classes bring their libraries
         return pickle.load(file)  # only the parent had this file, which has no name
 
 
