@@ -157,7 +157,7 @@ def _describe_gaps(num_skipped: int) -> str:
 
 def _describe_keyframes(labels: LabelFile, num_solved: int, step: int | None) -> str:
     note = f"has poses that are far apart, so the {num_solved} frames between them are solved from the video"
-    if step is None and labels.seconds is not None and (np.diff(labels.seconds) == 1).all():
+    if step is None and labels.seconds is not None and may_be_counter(labels.seconds):
         return f"{note}. If its times count frames instead of seconds, match them with `poses_start` and `poses_step`"
     return note
 
@@ -172,6 +172,8 @@ def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | Non
         return labels
     numbers = seconds if start is None else seconds - seconds[0]
     if np.ptp(numbers) <= video_seconds[-1] + 1:
+        return labels
+    if start is not None and _is_slow_log(labels.uri, numbers, len(video_seconds) - start):
         return labels
 
     # With about one pose for each frame, a counter only serves to show which pose is missing.
@@ -189,6 +191,26 @@ def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | Non
             f"them by 1000. {_ADVICE}"
         )
     return replace(labels, numbers=numbers.astype(np.int64), seconds=None)
+
+
+def _is_slow_log(uri: str, times: np.ndarray, num_frames: int) -> bool:
+    """Tells whether whole numbers from 0 on are the seconds of a log that outlasts a video of `num_frames` frames.
+
+    A log has regular steps, whereas frame numbers cover most of the video. Raises InputError if both are as likely.
+    """
+    steps = np.diff(times)
+    step = usual_step(times)
+    frames_after_last_pose = num_frames - 1 - times[-1]
+    if step > MAX_SOLVED_SECONDS or (steps == step).mean() < 0.75 or -1 <= frames_after_last_pose <= step:
+        return False
+    if not 0 < frames_after_last_pose < num_frames / 2:
+        return True
+    if (steps == step).all():
+        raise InputError(
+            f"{uri}: its times may be seconds or frame numbers. If they are seconds, give the time of the video's "
+            f"first frame in `poses_time` instead of `poses_start`. Otherwise, set `poses_step` to {step:g}."
+        )
+    return False
 
 
 def _describe_missing_maps(labels: LabelFile, is_complete: np.ndarray) -> str:

@@ -218,11 +218,27 @@ def test_microseconds_of_keyframes_are_not_taken_for_nanoseconds(tmp_path):
     assert_covers(file_with_times(tmp_path, [0, 30], [0, 1e6]), range(31))
 
 
+@pytest.mark.parametrize("seconds", [range(10), range(100, 110), range(40, 130), [0, 1, 2, 3, 5, 6, 7, 8, 9]], ids=str)
+def test_a_log_with_one_pose_a_second_is_read_in_seconds_although_it_outlasts_the_video(tmp_path, seconds):
+    labels = file_with_times(tmp_path, (np.array(seconds) - seconds[0]) * FPS, seconds)
+    assert_covers(labels, range(31), start=0)
+
+
+def test_whole_numbers_that_could_be_seconds_or_frames_are_refused_with_both_remedies(tmp_path):
+    with pytest.raises(InputError, match=r"`poses_time`.*`poses_step` to 1"):
+        match_frames(file_with_times(tmp_path, range(30), range(30)), VIDEO_SECONDS, start=0)
+
+
 def test_reading_whole_seconds_as_a_counter_is_noted_and_can_be_overridden(tmp_path):
-    labels = tum_file(tmp_path, range(0, 300, FPS))
+    labels = tum_file(tmp_path, range(0, 40 * FPS, FPS))
 
     assert "`poses_time`" in match_frames(labels, VIDEO_SECONDS, start=0).note
     assert_covers(labels, range(31), first_timestamp=0.0)
+
+
+@pytest.mark.parametrize("frames", [range(8, 40), range(8, 39, 3), [8, 11, 17, 19]], ids=str)
+def test_a_counter_that_ends_with_the_video_or_lists_keyframes_is_not_read_in_seconds(tmp_path, frames):
+    assert_covers(file_with_times(tmp_path, frames, frames), range(8, frames[-1] + 1), start=8)
 
 
 def test_ticks_of_a_slow_video_in_the_names_are_not_taken_for_microseconds(tmp_path):
