@@ -63,6 +63,8 @@ class View:
         grid = camera.pixel_centers(self.height, self.width)[self._sparse, self._sparse]
         self.grid_shape = grid.shape[:2]
         self.uv: Float64[Tensor, "N 2"] = grid.reshape(-1, 2)
+        self.durations: Float64[Tensor, "P 1"] = torch.from_numpy(np.diff(clip.frame_times)[:, None])
+        """How long each step to the next frame lasts, in units of `1 / fps`."""
 
     def grid(self, images: np.ndarray) -> Tensor:
         """Samples T images at the N grid points, and returns a tensor of shape (T, N, ...)."""

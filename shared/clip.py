@@ -15,6 +15,7 @@ from .errors import InputError
 from .scale import ScaleSource, source_of_meters
 from .short_repr import ShortRepr
 from .source_map import SourceMap
+from .video import timing
 
 _ScaledLabel = TypeVar("_ScaledLabel", bound="Scaled")
 
@@ -297,14 +298,14 @@ class Tracks(ShortRepr):
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
 class Clip(ShortRepr):
-    """A short sequence of frames from one shot, at a fixed rate and size, with a reference to its source video."""
+    """A short sequence of frames from one shot, with a reference to its source video."""
 
     id: str
     """The clip's ID, as `worldreel clips` prints it. It is a hash of the source and the frame numbers."""
     rgb: UInt8[np.ndarray, "T H W 3"]
     """The frames."""
     fps: float
-    """The frame rate of the clip, which may be lower than that of its source video."""
+    """The mean frame rate of the clip, which may be lower than that of its source video."""
     source: str
     """The path or URL of the video or scene that the clip was cut from."""
     frames: Int64[np.ndarray, " T"]
@@ -327,6 +328,19 @@ class Clip(ShortRepr):
     def shape(self) -> tuple[int, int, int]:
         """The number of frames, their height and their width."""
         return self.rgb.shape[0], self.rgb.shape[1], self.rgb.shape[2]
+
+    @property
+    def uneven_seconds(self) -> Float64[np.ndarray, " T"] | None:
+        """The time of each frame since the first, if the video dropped frames or changed its rate; otherwise None."""
+        seconds = np.array((self.source_map and self.source_map.seconds) or ())
+        is_uneven = len(seconds) == len(self.frames) and not timing.is_even(seconds, self.frames)
+        return seconds - seconds[0] if is_uneven else None
+
+    @property
+    def frame_times(self) -> Float64[np.ndarray, " T"]:
+        """The time of each frame since the first, in units of `1 / fps`. Evenly spaced frames have 0, 1, 2, ..."""
+        seconds = self.uneven_seconds
+        return np.arange(len(self.rgb), dtype=float) if seconds is None else seconds * self.fps
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
@@ -449,7 +463,7 @@ class AnnotatedClip(Clip):
 
         The new clip shares this clip's arrays and its world frame. It has no scores, because they describe the whole
         clip. It has `key_flow` and `key_scene_flow` only if `first` is a multiple of four. If the range covers all
-        frames, this clip itself is returned, with its scores.
+        frames, this clip itself is returned, with its scores. `fps` is the rate of the frames in the range.
         """
         if not 0 <= first <= last < len(self.rgb):
             raise InputError(f"{self.id}: frames {first} to {last} were asked for, expected 0 to {len(self.rgb) - 1}")
@@ -463,10 +477,12 @@ class AnnotatedClip(Clip):
         motion_slices: dict[str, slice | None] = dict.fromkeys(("scene_flow", "scene_flow_valid"), steps)
         motion_slices |= dict.fromkeys(("key_scene_flow", "key_scene_flow_valid"), key_steps)
         per_frame_labels = ("depth", "points", "cameras", "tracks", "instances")
+        seconds = self.uneven_seconds
 
         return replace(
             self,
             rgb=self.rgb[frames],
+            fps=self.fps if seconds is None else timing.mean_fps(seconds[frames], self.fps),
             frames=self.frames[frames],
             overlay=None if self.overlay is None else self.overlay[frames],
             source_map=self.source_map and self.source_map.cut(frames, int(self.frames[0])),

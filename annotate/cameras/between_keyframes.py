@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import pairwise
 
 import numpy as np
-from jaxtyping import Float64, Int64
+from jaxtyping import Float64, Int64, Real
 
 from ...shared.clip import Cameras, Clip
 from ...shared.geometry import poses
@@ -26,7 +26,8 @@ def solve_between_keyframes(clip: Clip, cameras: Cameras, keys: Int64[np.ndarray
     solved = FlowBA().load()(Inputs.from_labels(clip, attached), flow).cameras
     assert solved is not None
 
-    world_from_cam = bend_through_keyframes(solved.world_from_cam, cameras.world_from_cam, keys, clip.frames)
+    times = clip.frames if clip.uneven_seconds is None else clip.frame_times
+    world_from_cam = bend_through_keyframes(solved.world_from_cam, cameras.world_from_cam, keys, times)
     return replace(cameras, world_from_cam=world_from_cam, degenerate=solved.degenerate)
 
 
@@ -34,7 +35,7 @@ def bend_through_keyframes(
     solved: Float64[np.ndarray, "T 4 4"],
     given: Float64[np.ndarray, "T 4 4"],
     keys: Int64[np.ndarray, " K"],
-    frames: Int64[np.ndarray, " T"],
+    times: Real[np.ndarray, " T"],
 ) -> Float64[np.ndarray, "T 4 4"]:
     """Returns poses in the world and the unit of `given`, which move like `solved` and equal `given` at `keys`."""
     solved_steps, given_steps = (
@@ -49,5 +50,5 @@ def bend_through_keyframes(
         ends = [before, after]
         given_from_solved = given[ends] @ poses.inverse(solved[ends])
         for t in range(before + 1, after):
-            world_from_cam[t] = poses.interpolate(frames[ends], given_from_solved @ solved[t], frames[[t]])[0]
+            world_from_cam[t] = poses.interpolate(times[ends], given_from_solved @ solved[t], times[[t]])[0]
     return world_from_cam

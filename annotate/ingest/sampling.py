@@ -7,6 +7,7 @@ from itertools import groupby, pairwise
 import numpy as np
 from jaxtyping import Int64
 
+from ...shared.video.timing import mean_fps
 from . import frame_ranges
 from .frame_ranges import FrameRange, Seconds
 from .options import Cut, RestMode
@@ -184,7 +185,7 @@ def _cut_uneven_range(times: Seconds, cut: Cut, least_fps: float, rest_mode: Res
         frames = _sample_by_time(times, int(frames[-1]), cut, min_fps)
         clips.append(frames[: cut.frames])
     return [
-        Window(frames=frames, fps=_mean_fps(times[frames], cut), has_uneven_source=True)
+        Window(frames=frames, fps=mean_fps(times[frames], cut.fps), has_uneven_source=True)
         for frames in _settle_leftover(clips, cut, rest_mode)
     ]
 
@@ -204,7 +205,7 @@ def _sample_by_time(times: Seconds, start: int, cut: Cut, min_fps: float) -> Fra
         stride = max(round(source_fps / fps), 1)
 
     all_frames = np.arange(start, min(start + cut.frames + 1, len(times)))
-    is_too_fast = cut.max_fps and _mean_fps(times[all_frames], cut) > cut.max_fps * (1 + _SAME_RATE)
+    is_too_fast = cut.max_fps and mean_fps(times[all_frames], cut.fps) > cut.max_fps * (1 + _SAME_RATE)
     if _find_stride(source_fps, fps) == 1 and not is_too_fast:
         return all_frames
 
@@ -228,14 +229,6 @@ def _settle_leftover(clips: list[Frames], cut: Cut, rest_mode: RestMode) -> list
         count = min(cut.min_frames, len(last_frames) // 2)
         return [*clips[:-2], last_frames[:-count], last_frames[-count:]]
     return [*full_clips, leftover] if len(leftover) >= cut.min_frames else full_clips
-
-
-def _mean_fps(times: Seconds, cut: Cut) -> float:
-    """Returns the mean rate of a clip's frames. It is rounded within 1 %, so that most clips of a video share one."""
-    if len(times) < 2:
-        return cut.fps
-    fps = (len(times) - 1) / float(times[-1] - times[0])
-    return float(round(fps)) if abs(round(fps) / fps - 1) < 0.01 else round(fps, 3)
 
 
 def _find_stride(source_fps: float, fps: float) -> int | None:

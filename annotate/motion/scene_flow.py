@@ -95,6 +95,7 @@ class _SceneFlowEstimator:
 
         self._config = config
         self._cameras = clip.cameras
+        self._times = clip.frame_times
         self._points = clip.points
         self._dynamic = clip.motion.dynamic
         self._instances = clip.motion.instances
@@ -130,7 +131,8 @@ class _SceneFlowEstimator:
         shares = {test: count / num_tested for test, count in passed.items()}
 
         # Discard the outliers in speed, and store the rest.
-        speeds = [displacements.norm(dim=-1).numpy() for _, displacements in results]
+        durations = (np.diff(self._times[:: flow.stride]) / flow.stride).tolist()
+        speeds = [moved.norm(dim=-1).numpy() / durations[pair] for pair, (_, moved) in zip(pairs, results)]
         count = sum(map(len, speeds))
         if count:
             max_speed = self._config.max_speed_ratio * np.percentile(np.concatenate(speeds), 99.5)

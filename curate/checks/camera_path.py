@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 Centers = Float64[np.ndarray, "N 3"]
+Durations = Float64[np.ndarray, "P 1"] | float
+"""How long each step between two centers lasts, relative to the mean step."""
 
 ANOMALY_DISTANCE = 0.03
 """SpatialVID's threshold on the error of an extrapolated camera center, in its units."""
@@ -81,7 +83,9 @@ class CameraPath(Check):
 
         # SpatialVID's statistics use about five poses per second.
         poses = view.clip.cameras.world_from_cam
-        sampled_poses = poses[:: max(1, int(0.2 * view.clip.fps))]
+        times = view.clip.frame_times
+        stride = max(1, int(0.2 * view.clip.fps))
+        sampled_poses = poses[::stride]
         scores = {
             **reduce_by_frame_range("pose_turn_deg", np.degrees(rotation_angles(poses))),
             "rot_angle_rad": float(rotation_angles(sampled_poses).sum()),
@@ -104,9 +108,9 @@ class CameraPath(Check):
             right, down, forward = camera_steps(sampled_poses).sum(0) / path_length(sampled_poses[:, :3, 3])
             scores |= {"dolly": float(forward), "truck": float(right), "pedestal": float(-down)}
         if len(sampled_centers) >= 4:
-            scores["pose_anomaly"] = float(count_anomalies(sampled_centers))
+            scores["pose_anomaly"] = float(count_anomalies(sampled_centers, np.diff(times[::stride])[:, None] / stride))
         if path_length(centers) > MAX_STILL_STEP * view.near_depth * len(centers) and len(centers) >= 3:
-            scores["pose_jerk"] = measure_shake(centers)
+            scores["pose_jerk"] = measure_shake(centers, np.diff(times)[:, None])
         return scores
 
 
@@ -129,22 +133,21 @@ def rotation_angles(world_from_cam: Float64[np.ndarray, "N 4 4"]) -> Float64[np.
     return np.arctan2(sine, (np.trace(between, axis1=1, axis2=2) - 1) / 2)
 
 
-def count_anomalies(centers: Centers) -> int:
+def count_anomalies(centers: Centers, durations: Durations = 1.0) -> int:
     """Counts the jumps in a camera path, where two positions in a row are far from their extrapolation.
 
     As in SpatialVID, p̂[t+3] = p[t+2] + v₁ + ½ (v₁ - v₂), where v₁ is the last step and v₂ the one before.
     """
-    steps = np.diff(centers, axis=0)
-    last = steps[1:-1]
-    before = steps[:-2]
-    extrapolated = centers[2:-1] + last + 0.5 * (last - before)
-    missed = np.linalg.norm(extrapolated - centers[3:], axis=1) > ANOMALY_DISTANCE
+    velocity = np.diff(centers, axis=0) / durations
+    last = velocity[1:-1]
+    before = velocity[:-2]
+    missed = np.linalg.norm(last + 0.5 * (last - before) - velocity[2:], axis=1) > ANOMALY_DISTANCE
     return int((missed[1:] & missed[:-1]).sum())
 
 
-def measure_shake(centers: Centers) -> float:
+def measure_shake(centers: Centers, durations: Durations = 1.0) -> float:
     """Measures camera shake as the 95th percentile of the acceleration over the median speed, both per frame."""
-    velocity = np.diff(centers, axis=0)
+    velocity = np.diff(centers, axis=0) / durations
     speed = float(np.median(np.linalg.norm(velocity, axis=1)))
     acceleration = np.linalg.norm(np.diff(velocity, axis=0), axis=1)
     return float(np.percentile(acceleration, 95) / max(speed, 1e-12))

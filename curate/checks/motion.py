@@ -147,5 +147,5 @@ def _measure_object_speed(view: "View") -> float | None:
     moving = view.grid(view.clip.motion.dynamic[:-1]) & (view.z[:-1] > 0) & (reprojected.z > 0)
     if not moving.any():
         return 0.0
-    object_flow_px = (cycle.forward - (reprojected.uv - view.uv))[moving].norm(dim=-1)
+    object_flow_px = ((cycle.forward - (reprojected.uv - view.uv)).norm(dim=-1) / view.durations)[moving]
     return float(object_flow_px.median()) / max(view.height, view.width)

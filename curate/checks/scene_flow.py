@@ -76,7 +76,7 @@ class SceneFlow(Check):
         return {
             "sf_static": float(static.max()) if static.numel() else None,
             "sf_kept": float(valid[with_depth].double().mean()) if with_depth.double().mean() > MIN_MASK else None,
-            "sf_speed": quantile(length[valid & moving], 0.99),
+            "sf_speed": quantile((length / view.durations)[valid & moving], 0.99),
             "sf_reproj_px": _reprojection_px(view),
         }
 

@@ -258,7 +258,8 @@ def _flow_lines(clip: AnnotatedClip, t: int, view: View) -> Float32[np.ndarray, 
     shown = shown[grid] & scene_flow.any(-1)
 
     p = view.to_world(view.rays[grid][shown] * view.z[grid][shown][:, None])
-    return np.stack((p, p + FLOW_SECONDS * clip.fps * scene_flow[shown]), axis=1).reshape(-1, 3)
+    step_fps = clip.fps / float(np.diff(clip.frame_times)[t])
+    return np.stack((p, p + FLOW_SECONDS * step_fps * scene_flow[shown]), axis=1).reshape(-1, 3)
 
 
 def _build_camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Iterator[Layer]:

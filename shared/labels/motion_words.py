@@ -66,21 +66,21 @@ def camera_motion(clip: AnnotatedClip) -> list[str] | None:
     if clip.motion is not None and (static := valid & ~clip.motion.dynamic[sample]).any():
         valid = static
     if valid.any():
-        return camera_words(clip.cameras, float(np.median(z[valid])), clip.fps)
+        return camera_words(clip.cameras, float(np.median(z[valid])), clip.fps, clip.frame_times)
 
     # Without valid depth, only a camera that stays in place can be described.
     translates = np.ptp(clip.cameras.world_from_cam[:, :3, 3], axis=0).any()
-    return None if translates else camera_words(clip.cameras, 1.0, clip.fps)
+    return None if translates else camera_words(clip.cameras, 1.0, clip.fps, clip.frame_times)
 
 
-def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
+def camera_words(cameras: Cameras, depth: float, fps: float, times: Float64[np.ndarray, " T"]) -> list[str]:
     """Describes a camera trajectory in words, such as `["dolly_in", "pan_left", "slow", "steady"]`.
 
     The list has the motions, largest first, and the speed, or else `static`. It ends with `steady` or `shaky`. `depth`
-    is the median depth of the scene, in the unit of the cameras.
+    is the median depth of the scene, in the unit of the cameras. `times` are in units of `1 / fps`.
     """
     trajectory = _accumulate_motion(cameras, depth)
-    smooth = _smooth(trajectory, fps)
+    smooth = _smooth(trajectory, fps, times)
     shake = np.sqrt(np.square(trajectory - smooth).sum(1).mean())
     steadiness = "shaky" if shake > SHAKY_ABOVE else "steady"
 
@@ -112,14 +112,14 @@ def _accumulate_motion(cameras: Cameras, depth: float) -> Trajectory:
     return np.vstack((np.zeros(len(AXES)), np.hstack((translation, rotation, zoom)).cumsum(0)))
 
 
-def _smooth(trajectory: Trajectory, fps: float) -> Trajectory:
+def _smooth(trajectory: Trajectory, fps: float, times: Float64[np.ndarray, " T"]) -> Trajectory:
     """Smooths with a quadratic Savitzky-Golay filter. SciPy's would take a second to import in every worker."""
     count = len(trajectory)
     window = min(count, max(5, round(SMOOTHING_S * fps) | 1))
-    powers = np.vander(np.arange(window, dtype=float), 3)
-    fit = powers @ np.linalg.pinv(powers)
     starts = (np.arange(count) - window // 2).clip(0, count - window)
-    return np.stack([fit[t - start] @ trajectory[start : start + window] for t, start in enumerate(starts)])
+    windows = starts[:, None] + np.arange(window)
+    powers = (times[windows] - times[:, None])[..., None] ** np.arange(3)
+    return (np.linalg.pinv(powers) @ trajectory[windows])[:, 0]
 
 
 def _name_motions(trajectory: Trajectory) -> list[str]:

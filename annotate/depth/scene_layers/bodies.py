@@ -15,7 +15,7 @@ from jaxtyping import Bool, Float32, Float64, Int32
 from scipy import ndimage
 
 from ....shared import camera
-from ....shared.clip import AnnotatedClip, Cameras, Motion
+from ....shared.clip import AnnotatedClip, Motion
 from ....shared.geometry.nearest import nearest
 from ....shared.geometry.solver import cauchy_weight
 from ...flow import warping
@@ -103,7 +103,6 @@ def paint_object_depth(
     An object's log depth is the sum of one distance per frame and a per-pixel shape, which are smoothed separately.
     """
     assert clip.cameras is not None
-    assert clip.flow is not None
     assert clip.motion is not None
     patches = list(_crop_object_masks(ids))
     if not patches:
@@ -122,7 +121,7 @@ def paint_object_depth(
     object_log_z = np.stack([shape + medians[t][ids[t]] for t, shape in zip(evidence.frames, measured)])
     flicker = trust.measure_flicker(object_log_z, evidence.frames, ids, clip, evidence.flicker)
     drift = (sizes * DRIFT_SIGMA) ** 2 / np.float32(clip.fps)
-    shapes, shifts = smooth_shapes(dict(zip(evidence.frames, measured)), flicker.shape, drift, ids, clip.flow)
+    shapes, shifts = smooth_shapes(dict(zip(evidence.frames, measured)), flicker.shape, drift, ids, clip)
 
     # Collect all measurements of the distances.
     sightings: dict[int, dict[int, distance.Sighting]] = {}
@@ -139,7 +138,7 @@ def paint_object_depth(
             sightings.setdefault(patch.number, {})[t] = sighting
 
     distances = np.full(sizes.shape, np.nan, np.float32)
-    for object_id, solved in _solve_distances(sightings, clip.cameras, clip.fps, flicker.distance).items():
+    for object_id, solved in _solve_distances(sightings, clip, flicker.distance).items():
         distances[list(solved), object_id] = list(solved.values())
     for t, shape in enumerate(shapes):
         log_z[t][ids[t] > 0] = distances[t][ids[t][ids[t] > 0]] + shape
@@ -166,7 +165,7 @@ def _split_object_depths(
 
 
 def _solve_distances(
-    sightings: dict[int, dict[int, distance.Sighting]], cameras: Cameras, fps: float, flicker: float
+    sightings: dict[int, dict[int, distance.Sighting]], clip: AnnotatedClip, flicker: float
 ) -> dict[int, dict[int, float]]:
     """Solves the log distance of each moving object from the camera, and returns it by object ID and frame.
 
@@ -179,7 +178,7 @@ def _solve_distances(
         if all(np.isnan(sighting.network) for sighting in track.values()):
             without_depth[object_id] = track
         else:
-            solved[object_id] = distance.solve(track, cameras, fps, flicker)
+            solved[object_id] = distance.solve(track, clip, flicker)
 
     inferred = {}
     for object_id, track in without_depth.items():
@@ -188,7 +187,7 @@ def _solve_distances(
             for t, sighting in track.items()
             if sighting.touches in solved
         }
-        inferred[object_id] = distance.solve(track | borrowed, cameras, fps, trust.MAX_FLICKER)
+        inferred[object_id] = distance.solve(track | borrowed, clip, trust.MAX_FLICKER)
     return solved | inferred
 
 

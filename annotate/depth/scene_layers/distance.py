@@ -13,7 +13,7 @@ from jaxtyping import Float64
 from scipy.ndimage import gaussian_filter1d
 
 from ....shared import camera
-from ....shared.clip import Cameras
+from ....shared.clip import AnnotatedClip
 from ....shared.geometry.solver import cauchy_weight
 from .trust import MAX_FLICKER
 
@@ -78,13 +78,15 @@ class _LinearConstraints:
     weight: Float64[np.ndarray, " N"] | float = 1.0
 
 
-def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: float) -> dict[int, float]:
+def solve(sightings: Mapping[int, Sighting], clip: AnnotatedClip, flicker: float) -> dict[int, float]:
     """Solves a moving object's log distance from the camera in each frame that shows it.
 
     It combines the depth network (whose noise is `flicker`), contact with the ground, the object's growth in the
     optical flow, and a prior of smooth motion. The result is NaN if no frame has depth on, below or behind the object.
     """
+    assert clip.cameras is not None
     frames = np.arange(min(sightings), max(sightings) + 1)
+    times = clip.frame_times[frames]
     indices = np.array(list(sightings)) - frames[0]
     eye = np.eye(len(frames) + 1)
     cues = {
@@ -100,14 +102,15 @@ def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flick
     has_depth = np.isfinite(initial)
     if not has_depth.any():
         return dict.fromkeys(sightings, np.nan)
-    start = np.interp(np.arange(len(frames)), indices[has_depth], initial[has_depth])
-    size = cues["size_px"] / cameras.intrinsics[indices + frames[0], 0]
+    start = np.interp(times, times[indices[has_depth]], initial[has_depth])
+    size = cues["size_px"] / clip.cameras.intrinsics[indices + frames[0], 0]
 
     def constrain(
         where: np.ndarray, offset: np.ndarray | float, target: Vector, sigma: Vector | float, weight: float = 1
     ) -> _LinearConstraints:
         """Pulls the log distance to `target` in the frames `where`. Frames close in time share their weight."""
-        neighbors = (np.abs(indices[where, None] - indices[where]) < CORRELATED_S * fps / 2).sum(1)
+        seen = times[indices[where]]
+        neighbors = (np.abs(seen[:, None] - seen) < CORRELATED_S * clip.fps / 2).sum(1)
         sigmas = np.broadcast_to(sigma, where.shape)[where]
         return _LinearConstraints(
             matrix=eye[indices[where]] + offset, target=target[where], sigma=sigmas, weight=weight / neighbors
@@ -131,9 +134,7 @@ def solve(sightings: Mapping[int, Sighting], cameras: Cameras, fps: float, flick
         ),
     ]
 
-    motion = _MotionPrior(
-        frames, indices, cues["center"], cameras, fps, size=float(np.median(size * np.exp(start[indices])))
-    )
+    motion = _MotionPrior(frames, indices, cues["center"], clip, size=float(np.median(size * np.exp(start[indices]))))
     unknowns = _minimize(np.append(start, 0), measured, motion)
     return dict(zip(sightings, unknowns[indices].tolist()))
 
@@ -159,25 +160,28 @@ class _MotionPrior:
     """The prior that a moving object accelerates little along the line of sight, even if the camera shakes."""
 
     def __init__(
-        self, frames: np.ndarray, at: np.ndarray, centers: np.ndarray, cameras: Cameras, fps: float, size: float
+        self, frames: np.ndarray, at: np.ndarray, centers: np.ndarray, clip: AnnotatedClip, size: float
     ) -> None:
         """Computes a smooth line of sight from the camera to the object in each of `frames`.
 
         `centers` has the object's pixel positions in `frames[at]`, and `size` is its size in the unit of the cameras.
         """
+        cameras = clip.cameras
+        assert cameras is not None
         poses = cameras.world_from_cam[frames]
-        steps = np.arange(len(frames))
+        times = clip.frame_times[frames]
         rays = np.einsum("fab,fb->fa", poses[at, :3, :3], camera.rays(centers, cameras.intrinsics[frames[at]]))
         # Smooth the rays in world coordinates, where the camera's shake is gone and only the mask's jitter is left.
-        rays = gaussian_filter1d(
-            np.stack([np.interp(steps, at, axis) for axis in rays.T], 1), 2, axis=0, mode="nearest"
-        )
+        even_times = np.arange(times[0], times[-1] + 1)
+        smooth = gaussian_filter1d([np.interp(even_times, times[at], axis) for axis in rays.T], 2, mode="nearest")
+        rays = np.stack([np.interp(times, even_times, axis) for axis in smooth], 1)
 
         self._sight = rays / np.linalg.norm(rays, axis=1, keepdims=True)
         self._rays = self._sight / np.sum(self._sight * poses[:, :3, 2], 1, keepdims=True).clip(0.2)
         self._origins = poses[:, :3, 3]
         self._size = size
-        self._fps = fps
+        self._fps = clip.fps
+        self._steps = np.diff(times)[:, None]
 
     def linearize(self, unknowns: np.ndarray) -> tuple[_LinearConstraints, ...]:
         """Builds the least-squares equations that penalize an object's acceleration and speed in depth.
@@ -194,7 +198,9 @@ class _MotionPrior:
     def _penalize_derivative(self, unknowns: np.ndarray, order: int, sigma: float, weight: float) -> _LinearConstraints:
         """Returns linear equations that pull the object's speed (order 1) or acceleration (order 2) in depth to 0."""
         offsets = np.exp(unknowns[:-1, None]) * self._rays
-        difference = np.diff(np.eye(len(offsets)), order, axis=0)
+        difference = np.diff(np.eye(len(offsets)), axis=0) / self._steps
+        if order == 2:  # the variance of a change in speed grows with the time between the two steps
+            difference = np.diff(difference, axis=0) / np.sqrt((self._steps[:-1] + self._steps[1:]) / 2)
         sight = self._sight[order // 2 :][: len(difference)]
         matrix = np.pad(difference * (sight @ offsets.T), ((0, 0), (0, 1)))
         derivative = np.sum(sight * (difference @ (self._origins + offsets)), 1)

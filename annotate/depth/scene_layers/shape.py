@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import numpy as np
 from jaxtyping import Float32, Int32
 
-from ....shared.clip import Flow
+from ....shared.clip import AnnotatedClip, Flow
 from ....shared.geometry.nearest import box_of, nearest
 from ....shared.geometry.solver import cauchy_weight
 from ...flow import warping
@@ -28,19 +28,21 @@ def smooth_shapes(
     noise: float,
     drift: Float32[np.ndarray, "T I"],
     ids: Int32[np.ndarray, "T H W"],
-    flow: Flow,
+    clip: AnnotatedClip,
 ) -> tuple[list[Float32[np.ndarray, " _"]], Float32[np.ndarray, "T I"]]:
     """Kalman-smooths the shapes of moving objects (their log depth minus its median) along the optical flow.
 
     Args:
         measured: The depth network's shape maps, by frame number.
         noise: The standard deviation of these maps.
-        drift: The variance that a shape gains from one frame to the next, by frame and object ID.
+        drift: The variance that a shape gains in `1 / clip.fps` seconds, by frame and object ID.
 
     Returns:
         For each frame, the smoothed shape at the pixels `ids > 0`; and the offsets to add to the objects' distances,
         by frame and ID.
     """
+    assert clip.flow is not None
+    times = clip.frame_times.tolist()
     shifts = np.zeros_like(drift)
     observed = [np.zeros((np.count_nonzero(frame_ids), 2), np.float32) for frame_ids in ids]
     for t, shape in measured.items():
@@ -53,9 +55,9 @@ def smooth_shapes(
     for sign in (1, -1):
         filtered = observed[::sign][0]
         for t in range(len(ids))[::sign][1:]:
-            predicted = _warp_estimate(filtered, ids, flow, t, sign)
+            predicted = _warp_estimate(filtered, ids, clip.flow, t, sign)
             pixel_ids = ids[t][ids[t] > 0]
-            predicted[:, 1] /= 1 + predicted[:, 1] * drift[t][pixel_ids]
+            predicted[:, 1] /= 1 + predicted[:, 1] * drift[t][pixel_ids] * abs(times[t] - times[t - sign])
 
             # An object's median jumps with its pose and its mask, so shift each measured shape onto the predicted one.
             # The distance then refers to the same points in all frames.

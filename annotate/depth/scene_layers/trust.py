@@ -30,8 +30,7 @@ MIN_FLICKER = 1e-4
 BODY_OVER_SCENE = 5.0
 """The assumed ratio of a network's flicker on moving objects to that on the static scene, if it cannot be measured."""
 NUM_POINTS = 500
-_HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
-"""The fifth difference passes white noise at its own strength, and little even of a limb that swings in five frames."""
+_HIGH_PASS_FRAMES = 6
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -87,7 +86,7 @@ def measure_flicker(
     `log_z` is the objects' log depth in `frames`. Unless points can be tracked through six consecutive frames, noise
     cannot be told from motion, and the result is derived from the noise on the static scene, `scene_flicker`.
     """
-    windows = (slice(k, k + len(_HIGH_PASS)) for k in range(len(frames) - len(_HIGH_PASS) + 1))
+    windows = (slice(k, k + _HIGH_PASS_FRAMES) for k in range(len(frames) - _HIGH_PASS_FRAMES + 1))
     noises = [noise for window in windows for noise in _track_depth_noise(log_z[window], frames[window], ids, clip)]
     if not noises:
         assumed = min(BODY_OVER_SCENE * scene_flicker, MAX_FLICKER)
@@ -123,7 +122,10 @@ def _track_depth_noise(
         rays = camera.rays(np.stack(at, -1).astype(float) + camera.CENTER, clip.cameras.intrinsics[t])
         points.append(camera.transform(poses[t], rays * z[..., None]))
 
+    # The fifth divided difference passes white noise, and little even of a limb that swings in five frames.
+    times = clip.frame_times[list(frames)]
+    high_pass = 120 / (times[:, None] - times + np.eye(len(times))).prod(1)
     sight = points[0] - poses[frames[0], :3, 3]
-    noise = np.sum(np.tensordot(_HIGH_PASS, points, 1) * sight, -1) / np.sum(sight**2, -1)
+    noise = np.sum(np.tensordot(high_pass / np.linalg.norm(high_pass), points, 1) * sight, -1) / np.sum(sight**2, -1)
     for object_id in np.unique(point_ids[np.isfinite(noise)]):
         yield noise[np.isfinite(noise) & (point_ids == object_id)]

@@ -15,6 +15,7 @@ from ....annotate.joining.result import Placement
 from ....annotate.joining.seams import find_consistent
 from ....shared import camera
 from ....shared.clip import AnnotatedClip, Flow
+from ....shared.video import timing
 from .lens import sample_image
 
 MEASURING_PARTS = (
@@ -63,7 +64,7 @@ def measure_pixel_jumps(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow
     p_world = camera.transform(earlier.cameras.world_from_cam[-1], p_cam)
     is_usable_end = _is_inside_surface(first_z)
     if later.motion is not None and len(later.rgb) > 1:
-        p_world += sample_image(later.motion.scene_flow[0], end_uv, cv2.INTER_NEAREST)
+        p_world += sample_image(later.motion.scene_flow[0], end_uv, cv2.INTER_NEAREST) * _seam_steps(earlier, later)
         is_usable_end &= ~first_dynamic | later.motion.scene_flow_valid[0]
     predicted_z = camera.transform(camera.invert(later.cameras.world_from_cam[0]), p_world)[..., 2]
     jumps = _log(sample_image(first_z, end_uv, cv2.INTER_LINEAR)) - _log(predicted_z)
@@ -73,6 +74,16 @@ def measure_pixel_jumps(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow
     is_measured &= last_dynamic == sample_image(first_dynamic, end_uv, cv2.INTER_NEAREST)
     is_measured &= np.abs(jumps) < MAX_LOG_JUMP
     return jumps, is_measured
+
+
+def _seam_steps(earlier: AnnotatedClip, later: AnnotatedClip) -> float:
+    """Returns the time between two consecutive clips, as a multiple of the later one's first step."""
+    before, after = (clip.source_map and clip.source_map.seconds for clip in (earlier, later))
+    if not before or not after:
+        return 1.0
+    seconds = np.array([before[-1], *after[:2]])
+    is_even = timing.is_even(seconds, np.r_[earlier.frames[-1], later.frames[:2]])
+    return 1.0 if is_even else (after[0] - before[-1]) / (after[1] - after[0])
 
 
 def measure_correction(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow) -> SeamCorrection:

@@ -47,7 +47,8 @@ class NeighborMotion:
         `before` has their positions in the other adjacent frame, or NaN, and `owners` has their object IDs. Neighbors
         come from the same object. A point without any keeps its velocity.
         """
-        carried = p_world + np.nan_to_num(p_world - before)
+        last_step, next_step = np.pad(np.diff(self._surfaces.times), 1, mode="edge")[t : t + 2][:: later - t]
+        carried = p_world + np.nan_to_num(p_world - before) * float(next_step / last_step)
         sample = self._sample(t)
         usable = np.flatnonzero(np.isfinite(sample.in_frame[later][:, 0]))
         has_neighbors = np.isin(owners, sample.owners[usable])

@@ -92,6 +92,7 @@ class Surfaces:
         assert clip.motion is not None
 
         self.rgb = clip.rgb
+        self.times = clip.frame_times
         self.motion = clip.motion
         self._flow = clip.flow
         self.size = clip.shape[1:]

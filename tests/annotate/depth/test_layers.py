@@ -126,6 +126,10 @@ def test_an_object_gets_the_correction_of_the_scene_at_its_own_distance(half_wid
     assert np.exp(np.median(log_z[is_rod])) == pytest.approx(3, rel=0.03)
 
 
+def filmed_by(cameras: Cameras, fps: float) -> AnnotatedClip:
+    return make_moving_disc_clip(np.full(FRAMES, 4.0))[0].with_(cameras=cameras, fps=fps)
+
+
 def sighting(**overrides: object) -> distance.Sighting:
     unmeasured = dict.fromkeys(("network", "ground", "ground_slope", "behind"), np.nan)
     defaults = {"center": np.array((48.0, 36.0)), "size_px": 20.0, "is_whole": True}
@@ -136,13 +140,15 @@ def test_object_distance_follows_ground_contact_in_frames_without_network_depth(
     truth = np.log(np.linspace(4, 2.8, FRAMES))
     sightings = {t: sighting(ground=z, ground_slope=0.005) for t, z in enumerate(truth)}
     sightings[0] = replace(sightings[0], network=truth[0])
-    solved = distance.solve(sightings, STILL, 4.0, MAX_FLICKER)
+    solved = distance.solve(sightings, filmed_by(STILL, 4.0), MAX_FLICKER)
     assert 0.5 < (solved[16] - solved[0]) / (truth[16] - truth[0]) < 1.05
 
 
 def test_object_distance_is_constant_if_only_one_frame_measures_it() -> None:
     sightings = {t: sighting(network=1.0 if t == 8 else np.nan, is_whole=False, size_px=6.0) for t in range(5, 12)}
-    np.testing.assert_allclose(list(distance.solve(sightings, STILL, 30.0, MAX_FLICKER).values()), 1, atol=1e-6)
+    np.testing.assert_allclose(
+        list(distance.solve(sightings, filmed_by(STILL, 30.0), MAX_FLICKER).values()), 1, atol=1e-6
+    )
 
 
 def test_object_distance_compensates_for_camera_shake() -> None:
@@ -150,7 +156,7 @@ def test_object_distance_compensates_for_camera_shake() -> None:
     poses[:, 2, 3] = 0.2 * np.sin(2.0 * np.arange(FRAMES))
     truth = np.log(4 - poses[:, 2, 3])
     sightings = {t: sighting(network=z if t in (0, 16) else np.nan, is_whole=False) for t, z in enumerate(truth)}
-    solved = distance.solve(sightings, replace(STILL, world_from_cam=poses), 16.0, MAX_FLICKER)
+    solved = distance.solve(sightings, filmed_by(replace(STILL, world_from_cam=poses), 16.0), MAX_FLICKER)
     np.testing.assert_allclose(list(solved.values()), truth, atol=0.005)
 
 

@@ -29,7 +29,8 @@ def cameras(x=0.0, y=0.0, z=0.0, rx=0.0, ry=0.0, rz=0.0, focal=300.0) -> Cameras
 
 
 def words(depth: float = DEPTH, **motion) -> list[str]:
-    return camera_words(cameras(**motion), depth, FPS)
+    path = cameras(**motion)
+    return camera_words(path, depth, FPS, np.arange(len(path.intrinsics), dtype=float))
 
 
 @pytest.mark.parametrize(
