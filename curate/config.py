@@ -152,6 +152,9 @@ class CurateRecipe(Config):
     """Drop clips that have fewer frames than this."""
     fps: Annotated[float, Field(gt=0)] | None = None
     """Keep only clips whose frame rate is within 5% of this value. Null keeps every frame rate."""
+    split_at_jumps: bool = True
+    """Whether a clip in which time jumps, as after a burst of dropped frames, becomes partly usable. Training and
+    `--kept` then use only the frames on either side of the jump."""
     camera_motion: tuple[str, ...] | None = None
     """Keep only clips whose camera makes one of these movements, such as `[pan_left, pan_right]` or `[static]`. If the
     list has words for speed or steadiness, such as `slow` or `steady`, a clip must match those too. `[static, slow]`

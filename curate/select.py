@@ -23,6 +23,7 @@ from ..shared.errors import InputError
 from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
 from ..shared.shards import exclusion_columns, selection
 from ..shared.shards.index import INDEX, SCORE, VERSION, distinct_texts
+from ..shared.shards.kept import breaks_at
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
 from . import frame_ranges
 from .check import OUTCOMES
@@ -33,7 +34,17 @@ from .corpus.ranking import Corpus, rank_copies
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import EvaluationSets, ScoreSample, Summary
-from .verdicts import clip_lists, jitter, motion_filters, quality, removed_duplicates, reviews, rules, unjudged
+from .verdicts import (
+    clip_lists,
+    jitter,
+    motion_filters,
+    quality,
+    removed_duplicates,
+    reviews,
+    rules,
+    time_jumps,
+    unjudged,
+)
 from .verdicts.rules import FAIL, JUDGED, JudgedTable
 
 BATCH = 50_000
@@ -167,6 +178,7 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
         *rules.columns(recipe),
         *jitter.COLUMNS,
         *quality.COLUMNS,
+        *time_jumps.COLUMNS,
         *unjudged.COLUMNS,
         *scale.COLUMNS,
         *(SCORE + score for score in _COMPLEXITY),
@@ -175,7 +187,10 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
     lists = clip_lists.read(dataset_folder, recipe)
     removed_originals = removed_duplicates.read(dataset_folder)
     for index in _rebatch(shards.iter_index(dataset_folder, columns)):
-        yield rules.judge(index, recipe, marks, lists, removed_originals)
+        timed_index = time_jumps.prepare(dataset_folder, index, marks, split=recipe.split_at_jumps)
+        judged = rules.judge(timed_index, recipe, marks, lists, removed_originals)
+        time_jumps.reject(judged)
+        yield judged
 
 
 def _rebatch(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -213,6 +228,12 @@ def _build_preliminary_rows(
     table = judged.table.select([name for name in _COPIED if name in judged.table.column_names])
     num_frames = judged.table["num_frames"].fill_null(0).to_numpy()
     failed_ranges = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
+    jumps = table["jumps"].to_pylist()
+    jumping_row = np.array([row if frames else -1 for row, frames in enumerate(jumps)])
+
+    def encode_kept(num_frames: int, failed: int, row: int) -> dict[str, Any]:
+        lost = (*frame_ranges.lost_frames(failed, num_frames), *breaks_at(jumps[row] if row >= 0 else ()))
+        return {"kept_frames": other_frames(lost, num_frames)}
 
     def encode_regions(*is_excluded: bool) -> dict[str, Any]:
         return exclusion_columns.encode_regions(list(compress(judged.regions, is_excluded)))
@@ -223,7 +244,7 @@ def _build_preliminary_rows(
         level=judged.levels(),
         weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
-        **_map_distinct_rows(_kept_frames, [CURATED.field("kept_frames")], num_frames, failed_ranges),
+        **_map_distinct_rows(encode_kept, [CURATED.field("kept_frames")], num_frames, failed_ranges, jumping_row),
         **_map_distinct_rows(_encode_label_exclusions, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
         **_map_distinct_rows(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
         usable=judged.is_chosen,
@@ -262,10 +283,6 @@ def _scale_sources(table: pa.Table) -> pa.Array:
     examples, case_of_row = _distinct_rows(np.column_stack([*annotators, *signs]))
     sources = [None if row["metric"] is None else scale.source_of_row(row) for row in table.take(examples).to_pylist()]
     return pa.array(sources, pa.string()).take(case_of_row)
-
-
-def _kept_frames(num_frames: int, failed: int) -> dict[str, Any]:
-    return {"kept_frames": other_frames(frame_ranges.lost_frames(failed, num_frames), num_frames)}
 
 
 def _encode_label_exclusions(num_frames: int, *excluded: int) -> dict[str, Any]:

@@ -33,6 +33,7 @@ _COMPLAINTS = {
     "licences": "its licence is not allowed",
     "min_frames": "too short",
     "fps": "its frame rate is not the requested one",
+    "split_at_jumps": "time jumps where frames were dropped",
     "camera_motion": "it lacks the requested camera motion",
     "object_classes": "it has no moving object of a requested class",
     "mixture": "its dataset is not in the mixture",

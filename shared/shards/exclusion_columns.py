@@ -153,9 +153,9 @@ def further_fingerprints(batch: pa.RecordBatch, *, soft_weights: bool, partial_c
         depth = "doubted_depth" if row.get("doubted_depth") and not soft_weights else ""
         if row["keep"]:
             return f"{depth} {_fingerprint_labels(row) if unusable_labels(row) else ''}"
-        return f"{depth} {'' if partial_clips else row.get('kept_frames')}"
+        return f"{depth} {'' if partial_clips else row.get('kept_frames')}{row.get('jumps') or ''}"
 
-    return map_rows(batch, ("keep", "kept_frames", "doubted_depth", *OF_LABELS.names), fingerprint)
+    return map_rows(batch, ("keep", "kept_frames", "jumps", "doubted_depth", *OF_LABELS.names), fingerprint)
 
 
 def _fingerprint_labels(row: ColumnValues) -> str:

@@ -55,6 +55,13 @@ WORDS = pa.schema(
 )
 """Motion in words; see `shared.labels.motion_words`."""
 
+TIMES = pa.schema(
+    [
+        ("seconds", pa.list_(pa.float64())),  # the time of each frame since the first; null if they are evenly spaced
+        ("jumps", pa.list_(pa.int32())),  # the frames before which time jumps; null in indexes of earlier releases
+    ]
+)
+
 INDEX = pa.schema(
     [
         ("clip_id", pa.string()),
@@ -80,6 +87,7 @@ INDEX = pa.schema(
         ("instances", pa.list_(pa.struct(_INSTANCE))),  # the dynamic ones, the largest first; null if the clip has none
         ("things", pa.list_(pa.struct([(FORMER_FIELDS.get(name, name), kind) for name, kind in _INSTANCE]))),
         *zip(WORDS.names, WORDS.types),
+        *zip(TIMES.names, TIMES.types),
         ("embedding", pa.list_(pa.float32())),  # a unit vector; null unless the recipe asks for it
         ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
         ("sketch", pa.string()),  # see `shared.shards.sketch`; null in indexes of earlier releases

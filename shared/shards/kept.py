@@ -3,6 +3,7 @@
 A reader gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples
 windows from these frames. Other readers need one sequence of each clip, and take the longest frame range. The pixel
 filter applies to every reader. With `partial_clips`, the trainer takes all frames with the labels that its stage needs.
+No frame range spans a jump in time.
 """
 
 from collections.abc import Collection, Sequence
@@ -27,7 +28,7 @@ WEIGHTING = ("keep", "weight", "partial_weight", "num_frames", "kept_frames", ex
 """The columns that decide whether a clip is used, and how often it is sampled."""
 EXCLUSION_COLUMNS = tuple(name for name in exclusion_columns.NAMES if name not in WEIGHTING)
 """The further columns that hold a clip's exclusions."""
-RANGE_COLUMNS = ("keep", "num_frames", "kept_frames", *exclusion_columns.NAMES)
+RANGE_COLUMNS = ("keep", "num_frames", "kept_frames", "jumps", *exclusion_columns.NAMES)
 """The columns that `usable_ranges` reads."""
 NAMED_CLIPS = 3
 """The number of clips that a message about unusable clips names."""
@@ -80,12 +81,22 @@ def usable_ranges(row: SelectionRow, needs: Needs, min_frames: int, *, partial_c
     exclusions = exclusion_columns.decode(row)
     if not partial_clips and not row["keep"]:
         exclusions += [Exclusion("video", frames) for frames in other_frames(_kept_ranges(row), row["num_frames"])]
+    if not row["keep"]:
+        exclusions += [Exclusion("video", frames) for frames in breaks_at(row.get("jumps") or ())]
 
     for labels in needs:
         ranges = frames_with(exclusions, ("video", *labels), row["num_frames"])
         if long_enough := [frame_range for frame_range in ranges if frame_range.length >= min_frames]:
             return long_enough
     return []
+
+
+def breaks_at(jumps: Sequence[int]) -> list[Frames]:
+    """Returns the frames to leave out so that a clip is split before each of the frames `jumps`.
+
+    Every part must begin at a latent frame. If a jump ends at one, its range is empty, and still splits the clip.
+    """
+    return [Frames(jump, jump + -jump % KEY_STRIDE - 1) for jump in jumps]
 
 
 def windows(row: SelectionRow, needs: Needs, frames: int, *, partial_clips: bool) -> list[Frames]:

@@ -86,6 +86,7 @@ def _columns_from_metadata(metadata: Mapping[str, Any]) -> dict[str, Any]:
         "num_frames": num_frames,
         "height": height,
         "width": width,
+        "jumps": None if metadata.get("source_map", {}).get("seconds") else [],  # `curate` finds the unknown ones
         "annotators": {label: fields["source"] for label, fields in labels.items()},
         "annotator_licences": [UNKNOWN_LICENCE],
         "degenerate": labels.get("cameras", {}).get("degenerate"),

@@ -35,6 +35,8 @@ class _CommonColumns(TypedDict):
     caption: str
     camera_motion: list[str] | None
     object_motion: list[dict[str, Any]] | None
+    seconds: list[float] | None
+    jumps: list[int] | None
     work_key: str
     shard: str
     parts: list[MemberLocation]

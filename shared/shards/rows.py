@@ -6,6 +6,7 @@ from typing import Any
 from ..clip import AnnotatedClip
 from ..labels.instances import dynamic_instances
 from ..labels.motion_words import camera_motion, object_motion
+from ..video import timing
 from .index import SCORE
 
 
@@ -32,7 +33,6 @@ def index_row(
         "num_frames": num_frames,
         "height": height,
         "width": width,
-        "fps": float(clip.fps),
         "caption": clip.caption,
         "caption_source": clip.caption_source,
         "licence": clip.licence,
@@ -48,11 +48,22 @@ def index_row(
 
 
 def motion_columns(clip: AnnotatedClip) -> dict[str, Any]:
-    """Computes the index columns that describe how the camera and the dynamic objects of a clip move."""
+    """Computes the index columns that describe how the camera and the dynamic objects of a clip move, and when."""
     has_instances = clip.motion is not None and clip.motion.instances is not None
     instances = dynamic_instances(clip)
     return {
         "camera_motion": camera_motion(clip),
         "object_motion": list(object_motion(clip, instances)) if has_instances else None,
         "instances": [instance.row() for instance in instances] if has_instances else None,
+        **time_columns(clip),
+    }
+
+
+def time_columns(clip: AnnotatedClip) -> dict[str, Any]:
+    """Computes the index columns with a clip's frame rate and, unless its frames are evenly spaced, their times."""
+    seconds = clip.uneven_seconds
+    return {
+        "fps": float(clip.fps),
+        "seconds": None if seconds is None else seconds.tolist(),
+        "jumps": [] if seconds is None else timing.find_jumps(seconds, clip.frames),
     }

@@ -30,7 +30,7 @@ from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
 from . import absent, current, duplicate_search_cache, exclusion_columns, removals
-from .index import PARTS, VERSION, WORDS, distinct_texts, without_secrets
+from .index import PARTS, TIMES, VERSION, WORDS, distinct_texts, without_secrets
 from .row_types import SelectionRow
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ USABILITY = pa.schema(
 )
 """What can be used of each clip, and its quality."""
 
-CURATED = pa.schema([*SELECTION, *WORDS, *USABILITY, ("split_key", pa.uint64()), (VERSION, pa.string())])
+CURATED = pa.schema([*SELECTION, *WORDS, *TIMES, *USABILITY, ("split_key", pa.uint64()), (VERSION, pa.string())])
 """The columns that `curate` writes. `split_key` lets a video keep its split.
 
 Selections of audits, of synthetic rooms and of earlier releases have only the columns of `SELECTION`.

@@ -45,7 +45,7 @@ MIN_SHARED_ROWS = 5_000
 """A smaller selection is not worth sharing, so each process has its own copy."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """The columns that determine the training samples, and that are therefore hashed into `Clips.digest`."""
-SUMMARY = (*HASHED, "split", "fps", *EXCLUSION_COLUMNS)
+SUMMARY = (*HASHED, "split", "fps", "jumps", *EXCLUSION_COLUMNS)
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
 """The size of the cache of rows. Reading ahead asks for each row several times."""

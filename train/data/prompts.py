@@ -6,9 +6,13 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
+import numpy as np
+
+from ...shared.clip import KEY_STRIDE
 from ...shared.shards.exclusion_columns import unusable_labels
 from ...shared.shards.kept import sampling_weights
-from ...shared.shards.row_types import SelectionRow
+from ...shared.shards.row_types import SelectionRow, with_columns
+from ...shared.video import timing
 from ..config import TrainRecipe
 from .clips import Selection
 from .sample import prompt
@@ -22,6 +26,13 @@ _APPENDED = re.compile(rf"( Camera: [^.:]*\.)?( Objects: [^.:]*\.)?( {_FRAME_RAT
 
 Fits = Callable[[str], bool]
 """Whether the text encoder has room for all of a text."""
+
+
+def at_rate_of(row: SelectionRow, start: int, frames: int) -> SelectionRow:
+    """Returns a clip's row with the frame rate of a sample, which differs if the clip's frames are unevenly spaced."""
+    if seconds := row.get("seconds"):
+        return with_columns(row, {"fps": timing.mean_fps(np.array(seconds[start : start + frames]), row["fps"])})
+    return row
 
 
 def plain(row: SelectionRow) -> str:
@@ -61,15 +72,21 @@ def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
     """Yields the text prompts that training can build for the usable clips of all splits.
 
     A clip's prompts are its caption, the caption with a description of the motion, and their rewordings by
-    augmentations. A prompt that several clips share is yielded once for each of them.
+    augmentations, at each frame rate that its samples may have. A prompt that several clips share is yielded
+    once for each of them.
     """
-    columns = ("caption", "fps", "camera_motion", "object_motion")
+    columns = ("caption", "fps", "seconds", "camera_motion", "object_motion")
     augmentations = recipe.augmentations.active.values()
     for batch in selection.batches(columns):
         for row in batch.filter(sampling_weights(batch, recipe.partial_clips) > 0).to_pylist():
-            texts = [plain(row)]
-            if recipe.motion_words and (motion_prompt := with_motion(row)):
-                texts.append(motion_prompt)
+            rows = [row] + [
+                at_rate_of(row, start, size.frames)
+                for size in recipe.sizes
+                for start in range(0, len(row.get("seconds") or ()) - size.frames + 1, KEY_STRIDE)
+            ]
+            texts = list(map(plain, rows))
+            if recipe.motion_words:
+                texts += filter(None, map(with_motion, rows))
             for augmentation in augmentations:
                 accepted = list(filter(augmentation.applies_to, texts))
                 texts += [augmentation.reword(text, n) for text in accepted for n in range(augmentation.variants)]

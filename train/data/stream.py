@@ -241,6 +241,7 @@ class Stream:
         # Choose the frame range, the prompt and the augmentations.
         candidates = self._windows(row, self._sizes[size])
         window = candidates[int(torch.randint(len(candidates), (), generator=generator(self.seed, position, "window")))]
+        row = prompts.at_rate_of(row, window.first, window.length)
         chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
         motion_prompt = prompts.with_motion(row) if chance < self._motion_words else None
         due_variants = list(self._choose_variants(row["clip_id"], epoch))
@@ -310,7 +311,13 @@ class Stream:
         row = self.row(sampled)
         windows = self._windows(row, sampled.size)
         return [
-            replace(sampled, start=window.first, unusable_labels=self._excluded_labels(row, window))
+            replace(
+                sampled,
+                start=window.first,
+                unusable_labels=self._excluded_labels(row, window),
+                motion_prompt=sampled.motion_prompt
+                and prompts.with_motion(prompts.at_rate_of(row, window.first, window.length)),
+            )
             for window in windows
         ]
 

@@ -1,0 +1,114 @@
+"""No sample spans a jump in time, and each sample states its own frame rate."""
+
+from pathlib import Path
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+
+from tests.support.curation import ALL, curate_recipe, selected
+from tests.support.dropped_frames import walk, with_times
+from tests.support.training import ranks
+from worldreel.curate import select
+from worldreel.pipelines.api.clip_dataset import ClipDataset
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.train.config import Reading, Size
+from worldreel.train.data import prompts, reader
+from worldreel.train.data.clips import Selection
+from worldreel.train.data.stream import Stream
+
+pytestmark = pytest.mark.slow
+SIZES = [Size(frames=9, height=48, width=64)]
+BURST = [3] * 9 + [9] + [3] * 14
+SLOWING = [1] * 12 + [2] * 12
+
+
+def timed_clip(steps: list[int]) -> AnnotatedClip:
+    """Returns a clip of 25 frames with these steps, in thirtieths of a second. Its source has dropped frames."""
+    return with_times(walk(tuple(range(25))), np.cumsum([0, *steps]) / 30).with_(frames=np.arange(25) * min(steps))
+
+
+def write_curated(folder: Path, clip: AnnotatedClip, *options: str, **columns) -> str:
+    row = shards.index_row(clip, work_key="key") | columns
+    shards.write_shard(folder / "shards", "a-000000", [(clip.id, shards.encode(clip, shards.Store()), row)])
+    select.curate(str(folder), curate_recipe(ALL, ["splits.validation=0", "splits.test=0", *options]))
+    return str(folder)
+
+
+def sample_prompts(folder: str, **options) -> dict[int, str]:
+    """Returns the prompt that the trainer gets for each first frame of a sample."""
+    stream = Stream(folder, sizes=SIZES, **options)
+    positions = {stream[position].start: position for position in range(60)}
+    batch = reader.read(stream, folder, ["rgb"], Reading(), list(positions.values())).batch
+    return dict(zip(positions, batch.captions))
+
+
+@pytest.mark.parametrize("partial_clips", [False, True])
+@pytest.mark.parametrize("jump", [6, 9])
+def test_samples_lie_on_either_side_of_a_jump_and_have_their_own_rate(tmp_path, jump, partial_clips):
+    folder = write_curated(tmp_path, timed_clip([3] * 9 + [jump] + [3] * 14))
+
+    assert sample_prompts(folder, partial_clips=partial_clips) == dict.fromkeys(
+        (0, 12, 16), "A box. (10 frames a second)"
+    )
+
+
+def test_samples_avoid_a_jump_that_ends_at_a_latent_frame(tmp_path):
+    assert sample_prompts(write_curated(tmp_path, timed_clip([1] * 11 + [3] + [1] * 12))).keys() == {0, 12, 16}
+
+
+def test_curate_names_the_jump_and_the_rate_beside_it(tmp_path):
+    (row,) = selected(write_curated(tmp_path, timed_clip(BURST))).values()
+
+    assert row["reasons"] == ["split_at_jumps: time jumps before frame 10"]
+    assert row["fps"] == 10
+
+
+def test_curate_finds_the_jumps_of_an_index_that_does_not_list_them(tmp_path):
+    folder = write_curated(tmp_path, timed_clip(BURST), jumps=None, seconds=None)
+    assert sample_prompts(folder).keys() == {0, 12, 16}
+
+
+def test_the_model_gets_the_rate_of_its_samples(tmp_path):
+    assert Stream(write_curated(tmp_path, timed_clip(BURST)), sizes=SIZES).fps == 10
+
+
+def test_clip_dataset_gives_frames_without_the_jump_at_their_own_rate(tmp_path):
+    item = ClipDataset(write_curated(tmp_path, timed_clip(BURST)), labels=["rgb"])[0]
+    assert (len(item["rgb"]), item["fps"]) == (13, 10)
+
+
+def test_splitting_at_jumps_can_be_turned_off(tmp_path):
+    folder = write_curated(tmp_path, timed_clip(BURST), "split_at_jumps=false")
+    assert sample_prompts(folder).keys() == {0, 4, 8, 12, 16}
+
+
+@pytest.mark.parametrize("motion_words", [0, 1])
+def test_prompts_follow_a_change_of_rate_and_are_known_in_advance(tmp_path, motion_words):
+    folder = write_curated(tmp_path, timed_clip(SLOWING))
+
+    by_start = sample_prompts(folder, motion_words=motion_words)
+
+    rates = {start: int(prompt.rpartition("(")[2].split()[0]) for start, prompt in by_start.items()}
+    assert rates == {0: 30, 4: 30, 8: 20, 12: 15, 16: 15}
+    recipe = ranks.generator(1).changed(sizes=SIZES, motion_words=motion_words)
+    assert set(by_start.values()) <= set(prompts.of_selection(Selection(folder), recipe))
+
+
+def test_a_clip_that_was_converted_to_a_fixed_rate_keeps_its_samples_and_that_rate(tmp_path):
+    frames = np.rint(np.arange(25) * 25 / 24).astype(int)
+    clip = with_times(timed_clip(BURST), frames / 25).with_(frames=frames, fps=24.0)
+
+    assert sample_prompts(write_curated(tmp_path, clip)) == dict.fromkeys(
+        range(0, 17, 4), "A box. (24 frames a second)"
+    )
+
+
+def test_the_selection_of_an_earlier_release_keeps_its_samples_and_prompts(tmp_path):
+    folder = write_curated(tmp_path, timed_clip(BURST), "split_at_jumps=false")
+    table = pq.read_table(tmp_path / "selection.parquet")
+    earlier_columns = [name for name in table.column_names if name not in ("seconds", "jumps")]
+    pq.write_table(table.select(earlier_columns), tmp_path / "selection.parquet")
+
+    assert sample_prompts(folder) == dict.fromkeys(range(0, 17, 4), "A box. (9 frames a second)")
