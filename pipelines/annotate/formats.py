@@ -20,6 +20,8 @@ class FormatReport:
     """Whether only some of the dataset's shards were counted."""
     cut: Cut | None
     """The options with which the clips were cut, or None if they are not known."""
+    num_uneven: int = 0
+    """The number of clips whose frames are unevenly spaced in time."""
 
     def rows(self) -> list[tuple[str, str]]:
         """Returns the formats as rows for `messages.table`."""
@@ -48,16 +50,20 @@ class FormatReport:
                 num_faster += count
 
         remedy = f"repeat `annotate` with `--redo --set cut.max_fps={cut.fps:g}`"
+        if cut.bridges_drops:
+            remedy += ", which also ends clips at dropped frames"
         if num_faster:
             messages.note(
                 f"{self._share(num_faster)} got a higher frame rate than cut.fps={cut.fps:g}.",
                 f"To enforce that rate, {remedy}. A full clip then needs a shot of {cut.frames / cut.fps:.1f} s.",
             )
         if num_slower:
-            messages.note(
-                f"{self._share(num_slower)} got a lower frame rate than cut.fps={cut.fps:g}.",
-                f"To skip videos that are too slow for that rate, {remedy}.",
-            )
+            advice = []
+            if self.num_uneven:
+                advice.append("Dropped frames lower a clip's mean rate, but each training sample gets its own rate.")
+            if num_slower > self.num_uneven:
+                advice.append(f"To skip videos that are too slow for that rate, {remedy}.")
+            messages.note(f"{self._share(num_slower)} got a lower frame rate than cut.fps={cut.fps:g}.", *advice)
 
     def _note_shorter_clips(self, cut: Cut) -> None:
         num_shorter = sum(count for length, count in self.formats.lengths.items() if int(length) < cut.frames)

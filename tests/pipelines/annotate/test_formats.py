@@ -4,8 +4,10 @@ import json
 import re
 from pathlib import Path
 
+import numpy as np
 import pytest
 
+from tests.support import videos
 from tests.support.command import terminal_output
 from tests.support.workers import quick
 from worldreel.pipelines.annotate import run as annotation
@@ -72,6 +74,21 @@ def test_status_counts_the_clips_with_a_lower_rate(folder):
     annotate(folder, "cut.fps=15")
 
     assert "2 of 2 clips got a lower frame rate than cut.fps=15" in terminal_output("status", folder / "out")
+
+
+def test_a_video_with_dropped_frames_is_not_called_too_slow(tmp_path):
+    texture = np.random.default_rng(0).integers(0, 256, (6, 16, 3), dtype=np.uint8).repeat(8, 0).repeat(8, 1)
+    ticks = [*range(6), *range(13, 20)]
+    (tmp_path / "videos").mkdir()
+    frames = [texture[:, tick : tick + 64].copy() for tick in ticks]
+    videos.write(tmp_path / "videos" / "a.mkv", frames, fps=30, times_ms=[round(tick / 0.03) for tick in ticks])
+    annotate(tmp_path, "cut.fps=30", "cut.frames=13")
+
+    printed = " ".join(terminal_output("status", tmp_path / "out").split())
+
+    assert "1 of 1 clip got a lower frame rate" in printed
+    assert "Dropped frames lower" in printed
+    assert "too slow" not in printed
 
 
 def test_status_counts_clips_whose_resolution_differs_from_the_requested_one(folder):
