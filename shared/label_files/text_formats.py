@@ -16,7 +16,7 @@ from jaxtyping import Float64
 from .. import tables
 from ..errors import InputError
 from ..geometry import poses
-from . import clocks, image_geometry
+from . import bonn, clocks, image_geometry
 from .conventions import PoseConvention
 from .label_file import LabelFile, LabelFormat
 
@@ -100,7 +100,7 @@ def open_text(uri: str) -> LabelFile:
     if label_format == "tum":
         return _open_tum(uri, rows)
     if label_format == "kitti":
-        return LabelFile(uri=uri, format="kitti", world_from_cam=parse_kitti(uri, rows), numbers=np.arange(len(rows)))
+        return LabelFile(uri=uri, format="kitti", world_from_cam=_parse_kitti(uri, rows), numbers=np.arange(len(rows)))
 
     microseconds, intrinsics, world_from_cam = parse_realestate10k(uri, rows)
     check_fractions(uri, intrinsics)
@@ -121,7 +121,9 @@ def _open_tum(uri: str, rows: Float64[np.ndarray, "N 8"]) -> LabelFile:
     """Reads a TUM trajectory. Its header is believed if it puts the real part of the quaternions first."""
     _check_quaternions(uri, rows[:, 4:])
     poses.check_positions(uri, rows[:, 1:4])
-    timestamps, world_from_cam = parse_tum(rows)
+    timestamps, world_from_cam = _parse_tum(rows)
+    if bonn.is_ground_truth(uri, timestamps[0]):
+        world_from_cam = world_from_cam @ bonn.MARKERS_FROM_CAMERA
     ticks_per_second = clocks.find_ticks_per_second(timestamps)
     labels = LabelFile(
         uri=uri,
@@ -132,15 +134,15 @@ def _open_tum(uri: str, rows: Float64[np.ndarray, "N 8"]) -> LabelFile:
         seconds=timestamps / ticks_per_second,
         ticks_per_second=ticks_per_second,
     )
-    return labels.with_convention("wxyz") if has_real_part_first(uri) else labels
+    return labels.with_convention("wxyz") if _has_real_part_first(uri) else labels
 
 
-def has_real_part_first(uri: str) -> bool:
+def _has_real_part_first(uri: str) -> bool:
     """Tells whether the header of a trajectory names the parts of its quaternions in the order qw qx qy qz."""
     return any(map(_REAL_PART_FIRST.search, itertools.islice(tables.lines(uri), _SAMPLED_LINES)))
 
 
-def parse_kitti(uri: str, rows: Float64[np.ndarray, "N 12"]) -> Float64[np.ndarray, "N 4 4"]:
+def _parse_kitti(uri: str, rows: Float64[np.ndarray, "N 12"]) -> Float64[np.ndarray, "N 4 4"]:
     """Converts lines of a KITTI trajectory to camera-to-world matrices, which must be rigid."""
     return poses.validate(uri, rows.reshape(-1, 3, 4))
 
@@ -168,7 +170,7 @@ def check_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"]) -> None:
         raise InputError(f"{uri}: has intrinsics in pixels; divide fx and cx by the width, and fy and cy by the height")
 
 
-def parse_tum(rows: Float64[np.ndarray, "N 8"]) -> tuple[Float64[np.ndarray, " N"], Float64[np.ndarray, "N 4 4"]]:
+def _parse_tum(rows: Float64[np.ndarray, "N 8"]) -> tuple[Float64[np.ndarray, " N"], Float64[np.ndarray, "N 4 4"]]:
     """Converts lines of a TUM trajectory to their times and camera-to-world matrices. It normalizes the quaternions."""
     quaternions_wxyz = rows[:, [7, 4, 5, 6]]
     return rows[:, 0], poses.pose(poses.rotation(quaternions_wxyz), rows[:, 1:4])

@@ -154,6 +154,7 @@ bonn:
   title: Bonn, depth (lower is better)
   description: >-
     Frames 30 to 139, with one scale for each video. D4RT's protocol may differ, because it gives Pi3 an AbsRel of 0.033.
+    We pair images and depth maps by time, whereas the papers pair them by order, which changes the figures slightly.
   recognized_by: rgbd_bonn_NAME/rgb.txt
   nesting: 1
   protocol: pi3

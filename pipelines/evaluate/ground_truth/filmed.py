@@ -9,6 +9,7 @@ from ....shared import shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.shards.row_types import IndexRow
+from .frame_check import check_frames
 from .truth import GroundTruth, match_name
 
 
@@ -80,6 +81,8 @@ def read_clips(
                 raise InputError(
                     f"{clip.source}: clip {clip.id} lacks a label, expected cameras, depth and dynamic masks"
                 )
+            if truth is not None and truth.frames:
+                check_frames(clip, truth, len(clip.frames))
             if name in static:
                 truth = replace(truth or GroundTruth(frames=()), static=True)
             yield name, clip, truth and truth.for_source(clip.source)

@@ -15,6 +15,7 @@ from ....annotate.datasets.readers.sintel import Sintel
 from ....shared import tables
 from ....shared.errors import InputError
 from ....shared.geometry import poses
+from ....shared.label_files import bonn
 from ...sources import VIDEO_SUFFIXES
 from . import npz, trajectories
 from .filmed import RealSequence
@@ -202,14 +203,17 @@ def _read_tum(folder: Path) -> GroundTruth:
     if (depth_list := folder / "depth.txt").exists():
         depth_seconds, depths = _read_tum_list(depth_list)
         depth_files = {number: depths[index] for number, index in match_times(seconds, depth_seconds).items()}
+    camera = re.search(r"(?:freiburg|fr)([123])", folder.name)
+    intrinsics = TUM_INTRINSICS[camera[1]] if camera else None
     world_from_cam = {}
     if (trajectory := folder / "groundtruth.txt").exists():  # the validation sequences have none
         captured = trajectories.read(str(trajectory))
         nearest = match_times(seconds, tables.numbers(str(trajectory))[:, 0])
         world_from_cam = {number: captured[index] for number, index in nearest.items()}
+        if bonn.is_ground_truth(str(trajectory), seconds[0]):
+            intrinsics = bonn.INTRINSICS
 
     frames = range(len(images))
-    camera = re.search(r"(?:freiburg|fr)([123])", folder.name)
     return GroundTruth(
         frames=frames,
         seconds=seconds.tolist(),
@@ -217,7 +221,7 @@ def _read_tum(folder: Path) -> GroundTruth:
         missing_files=_list_missing(trajectory, depth_list, *images, *depth_files.values()),
         size=_read_size(images) if images[0].exists() else TUM_SIZE,
         world_from_cam=world_from_cam,
-        intrinsics=dict.fromkeys(frames, np.array(TUM_INTRINSICS[camera[1]])) if camera else {},
+        intrinsics=dict.fromkeys(frames, np.array(intrinsics)) if intrinsics else {},
         depth=LazyFrames(_read_tum_depth, {number: path for number, path in depth_files.items() if path.exists()}),
         static=camera is not None and not any(word in folder.name for word in TUM_DYNAMIC),
     )

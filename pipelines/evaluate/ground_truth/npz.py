@@ -69,6 +69,7 @@ def read_plain(folder: Path) -> GroundTruth:
         frames = range(probed.num_frames)
         return GroundTruth(
             frames=frames,
+            video=folder / "video.mp4",
             size=(probed.height, probed.width),
             world_from_cam=by_frame("world_from_cam", (4, 4)),
             intrinsics=dict.fromkeys(frames, intrinsics_of(stored["K"])) if "K" in stored else {},

@@ -16,13 +16,16 @@ from jaxtyping import Float32
 
 from ....annotate.datasets import reading
 from ....annotate.datasets.dataset import Dataset
-from ....shared import files, shards
+from ....shared import files, output, shards
 from ....shared.clip import Clip
 from ....shared.errors import InputError
+from ....shared.output import kinds
+from ....shared.shards import current
 from ....shared.shards.row_types import ClipRow, IndexRow
 from ... import sources
 from ...sources import datasets
 from . import layouts, npz, trajectories
+from .frame_check import check_frames
 from .truth import GroundTruth, LazyFrames, match_name, video_name
 
 _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
@@ -41,7 +44,10 @@ def find_ground_truth(uri: str) -> Readers:
     if sources.parse_dataset(uri):
         return find_benchmark(uri)
 
-    packed = (path for path in files.list_files(uri, (".npz",)) if _is_packed(path))
+    packed = [path for path in files.list_files(uri, (".npz",)) if _is_packed(path)]
+    if not is_npz_or_dataset_folder(uri) and not any(map(_has_packed_depth, packed)) and (found := find_benchmark(uri)):
+        return found  # whatever else lies below a benchmark, such as labels or an export, is not its ground truth
+
     readers = _group_by_video_name((path, partial(npz.read_packed, path)) for path in packed)
     if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
         readers = _group_by_video_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
@@ -71,11 +77,11 @@ def find_benchmark(uri: str, skip: Collection[str] = ()) -> Readers:
     return {name: [sequence.ground_truth] for name, sequence in sequences.items() if sequence.ground_truth}
 
 
-def find_published(uri: str, values_per_unit: float) -> Readers:
+def find_published(uri: str, values_per_unit: float, convention: str) -> Readers:
     """Finds labels in third-party formats, and returns functions that load them, by video name.
 
     `uri` is a dataset given as `KIND:FOLDER`, or a folder with one subfolder of label files for each video. Depth in
-    16-bit PNG files is divided by `values_per_unit`.
+    16-bit PNG files is divided by `values_per_unit`, and `convention` has words such as `wxyz` for the poses.
     """
     if sources.parse_dataset(uri):
         return find_benchmark(uri)
@@ -83,10 +89,10 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
         raise InputError(f"{uri}: holds neither annotated clips nor a folder of labels for each video")
-    return {name: [partial(_read_label_folder, files.join(uri, name), values_per_unit)] for name in folders}
+    return {name: [partial(_read_label_folder, files.join(uri, name), values_per_unit, convention)] for name in folders}
 
 
-def find_prepared(uri: str, values_per_unit: float, *, is_unit_given: bool) -> Readers:
+def find_prepared(uri: str, values_per_unit: float, convention: str, *, is_unit_given: bool) -> Readers:
     """Finds the folders of label files that an `rgb.txt` in or beside them would otherwise hide.
 
     Users often prepare them from TUM RGB-D or Bonn. A download needs no unit of depth, so a given unit decides the
@@ -96,7 +102,7 @@ def find_prepared(uri: str, values_per_unit: float, *, is_unit_given: bool) -> R
         return {}
 
     prepared = Readers()
-    for name, (read,) in find_published(uri, values_per_unit).items():
+    for name, (read,) in find_published(uri, values_per_unit, convention).items():
         folder = Path(uri, name)
         if (folder / "truth.npz").exists():
             continue
@@ -111,12 +117,21 @@ def find_prepared(uri: str, values_per_unit: float, *, is_unit_given: bool) -> R
 
 def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
     """Loads ground truth that is named like the clip's video and covers all its frames, or returns None."""
-    candidates = (read().for_source(clip.source) for read in readers.get(match_name(readers, clip.source), []))
-    return next((truth for truth in candidates if truth.covers(clip)), None)
+    for read in readers.get(match_name(readers, clip.source), []):
+        whole = read()
+        if (truth := whole.for_source(clip.source)).covers(clip):
+            check_frames(clip, whole, len(clip.frames))
+            return truth
+    return None
 
 
 def is_dataset_folder(uri: str) -> bool:
-    return sources.parse_dataset(uri) is None and any(files.list_files(uri, (".parquet",)))
+    """Returns whether `uri` itself holds clips. A dataset further below it does not count, nor does another table."""
+    if sources.parse_dataset(uri) is not None:
+        return False
+    if not files.is_folder(uri):
+        return any(files.list_files(uri, (".parquet",)))
+    return output.kind_of(uri) in kinds.WITH_CLIPS or bool(current.list_current(shards.folder_of(uri)))
 
 
 def is_npz_or_dataset_folder(uri: str) -> bool:
@@ -144,7 +159,11 @@ def _is_packed(uri: str) -> bool:
     A file beside `video.mp4` and `truth.npz` counts only if it has the array `depth_delta`.
     """
     is_in_sequence = all(Path(uri).with_name(name).exists() for name in ("video.mp4", "truth.npz"))
-    return not is_in_sequence or (zipfile.is_zipfile(uri) and zipfile.Path(uri, "depth_delta.npy").exists())
+    return not is_in_sequence or _has_packed_depth(uri)
+
+
+def _has_packed_depth(uri: str) -> bool:
+    return zipfile.is_zipfile(uri) and zipfile.Path(uri, "depth_delta.npy").exists()
 
 
 def _group_by_video_name(uris_and_readers: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
@@ -167,7 +186,7 @@ def _read_clip(dataset_folder: str, row: ClipRow) -> GroundTruth:
     return GroundTruth.from_clip(shards.read_clip(shards.folder_of(dataset_folder), row))
 
 
-def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
+def _read_label_folder(folder: str, values_per_unit: float, convention: str = "") -> GroundTruth:
     """Reads the depth maps, motion masks and camera trajectory that another tool wrote for one video.
 
     Depth in 16-bit PNG files is divided by `values_per_unit`. Raises InputError if the folder has no labels, several
@@ -189,7 +208,7 @@ def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
     if len(pose_files) > 1:
         names = ", ".join(uri.rpartition("/")[2] for uri in pose_files)
         raise InputError(f"{folder}: holds {names}, expected one trajectory; move the others away")
-    poses = dict(enumerate(trajectories.read(pose_files[0]))) if pose_files else {}
+    poses, pose_convention = trajectories.read_with_convention(pose_files[0], convention) if pose_files else ((), None)
 
     counts = {"poses": len(poses), "masks": len(masks), "depths": len(depth)}
     num_frames = next(filter(None, counts.values()), 0)
@@ -204,7 +223,14 @@ def _read_label_folder(folder: str, values_per_unit: float) -> GroundTruth:
 
     dynamic = LazyFrames(reading.read_mask, dict(enumerate(masks)))
     seconds = trajectories.read_times(pose_files[0]) if pose_files else ()
-    return GroundTruth(frames=range(num_frames), seconds=seconds, world_from_cam=poses, depth=depth, dynamic=dynamic)
+    return GroundTruth(
+        frames=range(num_frames),
+        seconds=seconds,
+        world_from_cam=dict(enumerate(poses)),
+        pose_convention=pose_convention,
+        depth=depth,
+        dynamic=dynamic,
+    )
 
 
 def _list_files(folder: str, pattern: str) -> list[str]:

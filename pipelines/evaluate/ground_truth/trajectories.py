@@ -9,6 +9,7 @@ from ....shared import tables
 from ....shared.errors import InputError
 from ....shared.geometry import poses
 from ....shared.label_files import text_formats
+from ....shared.label_files.conventions import PoseConvention
 
 _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s].*)")
 """Matches COLMAP's line IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME, but not the numbers after it."""
@@ -30,26 +31,28 @@ def read_times(uri: str) -> list[float]:
 
 
 def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
-    """Reads a camera trajectory from a TUM, KITTI or COLMAP text file, and returns each pose as world_from_cam.
+    """Reads a camera trajectory in the convention of its format, and returns each pose as world_from_cam."""
+    return read_with_convention(uri, "")[0]
+
+
+def read_with_convention(uri: str, words: str) -> tuple[Float64[np.ndarray, "T 4 4"], PoseConvention]:
+    """Reads a TUM, KITTI or COLMAP text file, and returns world_from_cam and the convention in which it was read.
 
     TUM has lines of time, position and quaternion with the real part last. KITTI has the first three rows of
     world_from_cam. COLMAP's `images.txt` has cam_from_world, which is sorted here by the last number in the image's
-    name. Raises InputError for other formats.
+    name. `words`, such as `wxyz`, state what differs from that. Raises InputError for other formats.
     """
     images = [match for line in tables.lines(uri) if (match := _COLMAP_IMAGE.match(line))]
     if images:
         images.sort(key=lambda match: frame_order(match[2]))
         rows = np.array([match[1].split() for match in images], np.float64)
-        return poses.inverse(poses.pose(poses.rotation(rows[:, :4]), rows[:, 4:]))
+        world_from_cam = poses.inverse(poses.pose(poses.rotation(rows[:, :4]), rows[:, 4:]))
+        usual = PoseConvention(direction="world-to-camera")
+        return usual.reread(world_from_cam, usual.with_words(words)), usual.with_words(words)
 
     rows = tables.numbers(uri)
-    if rows.shape[1] == text_formats.KITTI_COLUMNS:
-        return text_formats.parse_kitti(uri, rows)
-
-    if rows.shape[1] != text_formats.TUM_COLUMNS:
+    if rows.shape[1] not in (text_formats.TUM_COLUMNS, text_formats.KITTI_COLUMNS):
         expected = "8 (TUM: time, x y z, qx qy qz qw), 12 (KITTI) or the images.txt of COLMAP"
         raise InputError(f"{uri}: lines of {rows.shape[1]} numbers, expected {expected}")
-    if text_formats.has_real_part_first(uri):
-        rows[:, 4:] = np.roll(rows[:, 4:], -1, axis=1)
-    _, world_from_cam = text_formats.parse_tum(rows)
-    return world_from_cam
+    labels = text_formats.open_text(uri).with_convention(words)
+    return labels.world_from_cam, labels.convention

@@ -11,6 +11,7 @@ import numpy as np
 
 from ....shared.clip import AnnotatedClip, Cameras, Clip, Depth, Motion
 from ....shared.errors import InputError
+from ....shared.label_files.conventions import PoseConvention
 from ....shared.source_map import Size, SourceMap
 from ....shared.video import frame_folder
 
@@ -54,6 +55,8 @@ class GroundTruth:
     """The time of each of `frames`, if it is known."""
     images: Sequence[Path] = ()
     """The image file of each of `frames`, if the video is stored as images."""
+    video: Path | None = None
+    """The video file, if the ground truth comes with one."""
     missing_files: Sequence[Path] = ()
     """The frames and labels that a complete copy of the sequence would also have."""
     size: Size | None = None
@@ -61,6 +64,8 @@ class GroundTruth:
     shows_source: bool = True
     """Whether the labels cover the whole source frame. False for those of a clip, whose frames are already cropped."""
     world_from_cam: PerFrame = field(default_factory=dict)
+    pose_convention: PoseConvention | None = None
+    """How the poses were read, if they come from a text file that could have another convention."""
     published_poses: PerFrame = field(default_factory=dict)
     """The poses that papers compare with, if they belong to another sensor than the color camera."""
     intrinsics: PerFrame = field(default_factory=dict)
@@ -130,7 +135,7 @@ class GroundTruth:
             if isinstance(label, Mapping):
                 labeled = {new: old for new, old in old_by_new.items() if old in label}
                 labels[name] = {} if name in _OF_STEPS else LazyFrames(label.__getitem__, labeled)
-        return replace(self, frames=sorted(old_by_new), seconds=(), images=(), **labels)
+        return replace(self, frames=sorted(old_by_new), seconds=(), images=(), video=None, **labels)
 
     def for_source(self, source: str) -> "GroundTruth":
         """Numbers the frames as the clips of the video or folder of images `source` do."""

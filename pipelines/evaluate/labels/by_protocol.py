@@ -8,15 +8,18 @@ from typing import Any
 
 import numpy as np
 import torch
+from pydantic import field_validator
 
 from ....shared import shards
 from ....shared.config import Config, load
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
+from ....shared.label_files import conventions
 from .. import tables
 from ..ground_truth import sources
 from ..ground_truth.truth import GroundTruth, match_name, stack
 from . import imported, predictions, protocols
+from .convention_check import check_conventions
 from .predictions import Prediction
 from .protocols import DepthRule, Protocol
 
@@ -44,7 +47,7 @@ _NO_BENCHMARK = (
 
 
 class FileOptions(Config):
-    """Says how the values in predicted and ground-truth depth files are encoded. Set with `files.NAME=VALUE`."""
+    """Says how the values in predicted and ground-truth label files are encoded. Set with `files.NAME=VALUE`."""
 
     disparity: bool = False
     """Whether the prediction is disparity instead of depth."""
@@ -53,6 +56,16 @@ class FileOptions(Config):
     true_png: float | None = None
     """For ground-truth depth in 16-bit PNG files: the stored value of one unit (KITTI: 256; TUM and Bonn: 5000).
     With null, it is 1000. A downloaded benchmark has its own unit."""
+    poses_convention: str = ""
+    """How predicted trajectories differ from their format, in the importer's words, such as `opengl wxyz`."""
+    true_poses_convention: str = ""
+    """The same for ground-truth trajectories. A downloaded benchmark has its own convention."""
+
+    @field_validator("poses_convention", "true_poses_convention")
+    @classmethod
+    def _check_words(cls, words: str) -> str:
+        conventions.parse_words(words)
+        return words
 
 
 @dataclass
@@ -61,6 +74,8 @@ class _Scores:
 
     protocol: Protocol
     videos: dict[str, dict[str, dict[str, float]]] = field(default_factory=dict)
+    depth_only: set[str] = field(default_factory=set)
+    """The names of the videos that count for depth, but not for cameras and masks."""
     left_out: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
     """The names of the videos that are not scored, by reason."""
     partial: list[str] = field(default_factory=list)
@@ -82,6 +97,8 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
 
     options = load(FileOptions, FileOptions(), [o.removeprefix("files.") for o in overrides if o.startswith("files.")])
     rules = [override for override in overrides if not override.startswith("files.")]
+    if any(rule.startswith("sequences=") for rule in rules):
+        rules.insert(0, "depth_only=[]")
     names = protocols.PROTOCOLS if name == "all" else [name]
     scores = _score_videos(pred, true, options, names, rules)
     results = {key: _summarize(protocol_scores) for key, protocol_scores in scores.items()}
@@ -100,16 +117,17 @@ def _score_videos(
 
     if is_published := not sources.is_npz_or_dataset_folder(true):
         true_png = options.true_png or _MILLIMETERS
-        prepared = sources.find_prepared(true, true_png, is_unit_given=options.true_png is not None)
+        convention = options.true_poses_convention
+        prepared = sources.find_prepared(true, true_png, convention, is_unit_given=options.true_png is not None)
         benchmark = sources.find_benchmark(true, skip=prepared)
-        readers = (benchmark | prepared) if benchmark else sources.find_published(true, true_png)
+        readers = (benchmark | prepared) if benchmark else sources.find_published(true, true_png, convention)
     else:
         benchmark = {}
         readers = sources.find_ground_truth(true)
     if has_clips := sources.is_dataset_folder(pred):
         imported.check(pred, readers, refuse_truth=is_published)  # a dataset folder serves to test an import
 
-    videos = predictions.find(pred, options.predicted_png, parts)
+    videos = predictions.find(pred, options.predicted_png, options.poses_convention, parts)
     names = {match_name(readers, source) for source in videos}
     if names.isdisjoint(readers):
         raise InputError(
@@ -130,7 +148,10 @@ def _score_videos(
             if truth is None:
                 scores.left_out["no ground truth"].append(clip_name)
                 continue
-            video_scores, gaps = _score_video(name, prediction, truth, scores.protocol, options)
+            protocol = (
+                scores.protocol.changed(cameras=None, masks=None) if name in scores.depth_only else scores.protocol
+            )
+            video_scores, gaps = _score_video(name, prediction, truth, protocol, options)
             key = clip_name if name in scores.videos else name
             scores.videos[key] = video_scores
             scores.partial += [f"{key}: {gap}" for gap in gaps]
@@ -141,14 +162,17 @@ def _choose_videos(scores: _Scores, predicted: set[str], true: Collection[str]) 
     """Returns the names of the videos that a protocol scores, and records why the others are left out."""
     expected = scores.protocol.list_expected(true)
     chosen = predicted.intersection(expected, true)
-    for name in sorted((predicted | expected) - chosen):
+    if scores.protocol.depth is not None and expected == set(scores.protocol.sequences):
+        scores.depth_only = set(scores.protocol.depth_only) - expected
+    chosen_for_depth = predicted.intersection(scores.depth_only, true)
+    for name in sorted((predicted | expected) - chosen - chosen_for_depth):
         if name not in true:
             scores.left_out["no ground truth"].append(name)
         else:
             scores.left_out["no prediction" if name in expected else "not a sequence of the protocol"].append(name)
     if chosen != expected:
         scores.partial.append(f"{len(chosen)} of {len(expected)} sequences are scored")
-    return chosen
+    return chosen | chosen_for_depth
 
 
 def _pair_clips(dataset_folder: str, readers: sources.Readers) -> Iterator[tuple[str, Prediction, GroundTruth | None]]:
@@ -187,9 +211,16 @@ def _summarize(scores: _Scores) -> dict[str, Any]:
     total: dict[str, float] = {}
     for kind in ("depth", "cameras", "masks"):
         values = [video[kind] for video in videos.values() if kind in video]
-        if values and len(values) < len(videos):
-            scores.left_out[f"{kind} missing on one side"] = [name for name in videos if kind not in videos[name]]
-            scores.partial.append(f"the figures for {kind} cover {len(values)} of {len(videos)} videos")
+        names = [name for name in videos if name.partition("@")[0] not in scores.depth_only]
+        if kind == "depth":
+            names = [*videos, *sorted(scores.depth_only - videos.keys())]
+        elif values and len(names) < len(videos):
+            scores.left_out["a sequence of the protocol only for depth"] = sorted(videos.keys() - names)
+        if values and len(values) < len(names):
+            scores.left_out[f"{kind} missing on one side"] = [
+                name for name in names if kind not in videos.get(name, ())
+            ]
+            scores.partial.append(f"the figures for {kind} cover {len(values)} of {len(names)} videos")
         rule = scores.protocol.depth if kind == "depth" else None
         means = metrics.average(values, rule.weigh) if rule else metrics.average(values)
         total |= metrics.prefixed(f"{kind}.", means)
@@ -237,6 +268,7 @@ def _score_video(
     if protocol.cameras is not None and labels.world_from_cam and frames:
         posed = [frame for frame in frames if frame in labels.world_from_cam]
         if len(posed) > 1:
+            check_conventions(name, labels, truth, posed, (options.poses_convention, options.true_poses_convention))
             poses = (torch.from_numpy(stack(side, posed)).double() for side in (labels.world_from_cam, true_poses))
             scores["cameras"] = protocols.score_cameras(protocol.cameras, *poses)
             scores["cameras"]["coverage"] = len(posed) / len(frames)

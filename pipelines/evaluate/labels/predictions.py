@@ -4,7 +4,7 @@ import functools
 import io
 import json
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -13,6 +13,7 @@ import numpy as np
 
 from ....annotate.datasets import reading
 from ....shared import camera, files, shards
+from ....shared.clip import Clip
 from ....shared.errors import InputError
 from ....shared.process import messages
 from ....shared.shards.row_types import IndexRow
@@ -23,6 +24,7 @@ from ...export.descriptions import DESCRIPTIONS
 from ...export.shots.lens import Undistortion, sample_image
 from ...sources import parse_dataset
 from ..ground_truth import layouts, sources
+from ..ground_truth.frame_check import check_frames
 from ..ground_truth.truth import GroundTruth
 from . import imported
 
@@ -88,7 +90,7 @@ class _Segment(NamedTuple):
     view: View
 
 
-def find(uri: str, values_per_unit: float, parts: Collection[str]) -> Readers:
+def find(uri: str, values_per_unit: float, convention: str, parts: Collection[str]) -> Readers:
     """Finds the videos of a dataset folder, of an export, or of another method's output.
 
     `parts` names the labels to read from clips. Joining is slow and changes no mask, so masks alone are not joined.
@@ -105,7 +107,7 @@ def find(uri: str, values_per_unit: float, parts: Collection[str]) -> Readers:
                     by_source[sequence["source"]].append(sequence)
         read = functools.partial(_read_export, uri, _check_export(uri))
     else:
-        published = sources.find_published(uri, values_per_unit)
+        published = sources.find_published(uri, values_per_unit, convention)
         return {name: lambda _, load=load: Prediction(load()) for name, (load,) in published.items()}
     return {source: functools.partial(read, entries) for source, entries in by_source.items()}
 
@@ -168,7 +170,7 @@ def _read_clips(
             for clip in shot.clips(parts, undistort=False):
                 yield _Segment(shot.world.name, GroundTruth.from_clip(clip), View(clip.shape[1:], clip.source_map))
 
-    return _combine(rows[0]["source"], list(read_segments()), truth)
+    return _combine(rows[0]["source"], list(read_segments()), truth, (read(row, ("rgb",)) for row in rows))
 
 
 def _check_export(folder: str) -> bool:
@@ -193,7 +195,8 @@ def _read_export(folder: str, is_stored_size: bool, sequences: Sequence[Any], tr
         raise InputError(f"{folder}: the labels of {source} are imported measurements. {imported.REMEDY}")
 
     source_size = truth.find_size() if is_stored_size else None
-    prediction = _combine(source, [_read_npz(folder, sequence, source_size) for sequence in sequences], truth)
+    segments = [_read_npz(folder, sequence, source_size) for sequence in sequences]
+    prediction = _combine(source, segments, truth, (_read_exported_frames(folder, sequence) for sequence in sequences))
     if is_stored_size:
         return prediction
     return replace(prediction, notes=[*prediction.notes, "depth and masks need an export with `--size stored`"])
@@ -216,6 +219,13 @@ def _read_npz(folder: str, sequence: Mapping[str, Any], source_size: Size | None
     return _Segment(world["name"], GroundTruth(frames=frames, **labels), View(size, source_map))
 
 
+def _read_exported_frames(folder: str, sequence: Mapping[str, Any]) -> Clip:
+    path = files.join(folder, f"{sequence['name']}.npz")
+    with reading.expect(path, "the arrays of an export"), np.load(io.BytesIO(files.read_bytes(path))) as arrays:
+        rgb, frames = arrays["video"], arrays["source_frames"].astype(np.int64)
+    return Clip(id=sequence["name"], rgb=rgb, fps=sequence["fps"], source=sequence["source"], frames=frames)
+
+
 def _recover_lens(exported_intrinsics: np.ndarray, k1: float, size: Size) -> Undistortion:
     """Finds the undistortion that gave these intrinsics. Its zoom hardly depends on them, so a few steps suffice."""
     intrinsics = exported_intrinsics
@@ -224,14 +234,17 @@ def _recover_lens(exported_intrinsics: np.ndarray, k1: float, size: Size) -> Und
     return Undistortion(intrinsics, k1, size)
 
 
-def _combine(source: str, segments: Sequence[_Segment], truth: GroundTruth) -> Prediction:
+def _combine(source: str, segments: Sequence[_Segment], truth: GroundTruth, footage: Iterable[Clip]) -> Prediction:
     """Collects the segments of a video under the frame numbers of its ground truth.
 
     If they lie in several worlds, only the longest camera path is kept. Aligning each separately would hide errors.
+    The `footage` of the segments shows whether they have the frames of the ground truth.
     """
-    true_numbers = _match_frames(
-        source, sorted({frame for segment in segments for frame in segment.labels.frames}), truth
-    )
+    labeled = sorted({frame for segment in segments for frame in segment.labels.frames})
+    true_numbers = _match_frames(source, labeled, truth)
+    for clip in footage:
+        check_frames(clip, truth, len(labeled))
+
     depth = {}
     masks = {}
     views = {}

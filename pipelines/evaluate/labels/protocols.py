@@ -100,6 +100,8 @@ class Protocol(Config):
     """How motion masks are scored. null skips masks."""
     sequences: tuple[str, ...] = ()
     """Only these sequences are scored, if the ground truth has any of them. If empty, all are scored."""
+    depth_only: tuple[str, ...] = ()
+    """Further sequences, of which only the depth is scored. Setting `sequences` empties this list."""
     frames: Mapping[str, tuple[int, ...]] = {}
     """Indices of the frames that count, by sequence; of other sequences all frames count."""
     posed_step: Annotated[int, Field(ge=1)] | None = None
@@ -133,10 +135,10 @@ _SINTEL_14 = (
     *("alley_2", "ambush_4", "ambush_5", "ambush_6", "cave_2", "cave_4", "market_2"),
     *("market_5", "market_6", "shaman_3", "sleeping_1", "sleeping_2", "temple_2", "temple_3"),
 )
-_SINTEL_23 = (
-    *_SINTEL_14,
+_SINTEL_9 = (
     *("alley_1", "ambush_2", "ambush_7", "bamboo_1", "bamboo_2", "bandage_1", "bandage_2", "mountain_1", "shaman_2"),
 )
+_SINTEL_23 = (*_SINTEL_14, *_SINTEL_9)
 _OMEGA_FRAMES = {
     "alley_1": (46, 43, 9, 16, 48, 40, 6, 20, 36, 10),
     "alley_2": (46, 48, 36, 0, 15, 42, 1, 28, 9, 41),
@@ -168,9 +170,9 @@ _DEPTHCRAFTER = DepthRule(
 )
 
 PROTOCOLS: dict[str, Protocol] = {
-    "monst3r": Protocol(depth=_MONST3R, sequences=_SINTEL_14),
+    "monst3r": Protocol(depth=_MONST3R, sequences=_SINTEL_14, depth_only=_SINTEL_9),
     # these two are taken from third-party copies of the evaluation code, which agree with each other
-    "cut3r": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
+    "cut3r": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14, depth_only=_SINTEL_9),
     "pi3": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
     "vggt": Protocol(depth=None, masks=None),  # its authors published a protocol for cameras only
     "vggt-omega": Protocol(
@@ -223,7 +225,7 @@ def for_benchmark(name: str, sequences: set[str]) -> Protocol:
     """Returns the protocol `name` with its paper's rules for the benchmark to which these sequences belong."""
     for changes in _OTHER_BENCHMARKS.get(name, ()):
         if sequences.intersection(changes["sequences"]):
-            return PROTOCOLS[name].changed(**changes)
+            return PROTOCOLS[name].changed(**changes, depth_only=())
     return PROTOCOLS[name]
 
 

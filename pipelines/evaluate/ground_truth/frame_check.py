@@ -1,0 +1,103 @@
+"""Checks that a labeled copy of a sequence shows the frames with whose ground truth it is about to be compared.
+
+Names prove nothing, because a renumbered excerpt may have the names of the sequence's first frames.
+"""
+
+import functools
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from ....annotate.datasets import reading
+from ....shared import camera, video
+from ....shared.clip import Clip
+from ....shared.errors import InputError
+from ....shared.source_map import SourceMap
+from .truth import GroundTruth
+
+_SIDE = 32
+"""The height and width of the thumbnails that are compared. They are so small that compression hardly changes them."""
+_ERROR_RATIO, _NOISE = 2.0, 1.0
+"""A frame is misnumbered if its error exceeds that to another true frame by this factor, plus these gray levels."""
+_REMEDY = "Label the sequence's own frames, or an excerpt of them under their original names."
+
+
+def check_frames(clip: Clip, truth: GroundTruth, num_labeled: int) -> None:
+    """Raises InputError if a clip shows other frames than the ground truth has under its frame numbers, or may do so.
+
+    `num_labeled` counts the labeled frames of the clip's video, because ground truth may cover exactly those.
+    """
+    original = truth.images[0].parent if truth.images else truth.video
+    if not truth.shows_source or (original and original.resolve() == Path(clip.source).resolve()):
+        return
+
+    by_name = truth.match_images(clip.source)
+    expected = np.array([by_name.get(frame, frame) for frame in clip.frames.tolist()])
+    if original and expected.max() < len(truth.frames):
+        errors = _compare_frames(clip, truth)
+        nearest = errors.argmin(axis=1)
+        expected_errors = errors[np.arange(len(expected)), expected]
+        is_other = np.isfinite(expected_errors) & (expected_errors > _ERROR_RATIO * errors.min(axis=1) + _NOISE)
+        if is_other.any():
+            t = is_other.argmax()
+            raise InputError(
+                f"{clip.source}: frame {clip.frames[t]} shows frame {nearest[t]} of {original}, "
+                f"expected frame {expected[t]}. {_REMEDY}"
+            )
+        if np.mean(nearest == expected) > 0.5:
+            return
+
+    # The images cannot tell, so the names or the lengths must agree.
+    if by_name or num_labeled == len(truth.frames):
+        return
+    if (count := _count_frames(clip.source)) not in (None, len(truth.frames)):
+        raise InputError(
+            f"{clip.source}: has {count} frames, but its ground truth has {len(truth.frames)}, "
+            f"so it is unclear which frames were labeled. {_REMEDY}"
+        )
+
+
+def _compare_frames(clip: Clip, truth: GroundTruth) -> np.ndarray:
+    """Returns the RMS error between each frame of a clip and each true frame. It is infinite for a missing image."""
+    size = clip.shape[1:]
+    source_map = clip.source_map or SourceMap.centered(truth.size or size, size)
+    source_uv = camera.pixel_centers(8 * _SIDE, 8 * _SIDE).numpy() / (8 * _SIDE) * source_map.source_size[::-1]
+    uv = np.nan_to_num(source_map.from_source(source_uv, size), nan=-1)
+    is_shown = ((uv >= 0) & (uv < size[::-1])).reshape(_SIDE, 8, _SIDE, 8, 2).all(axis=(1, 3, 4))
+
+    true = _read_thumbnails(tuple(truth.images), truth.video)[:, is_shown]
+    positions = (uv - camera.CENTER).astype(np.float32)
+    uncropped = (cv2.remap(rgb, positions, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) for rgb in clip.rgb)
+    errors = [(true - _shrink(rgb)[is_shown]).std(axis=1) for rgb in uncropped]  # a change of brightness is no error
+    return np.nan_to_num(errors, nan=np.inf, posinf=np.inf)
+
+
+@functools.lru_cache(maxsize=1)
+def _read_thumbnails(images: tuple[Path, ...], video_path: Path | None) -> np.ndarray:
+    if video_path is not None:
+        probed = video.probe(str(video_path))
+        count, frames = probed.num_frames, video.frames(probed)
+    else:
+        count, frames = (
+            len(images),
+            ((n, reading.read_rgb(str(path))) for n, path in enumerate(images) if path.exists()),
+        )
+
+    thumbnails = np.full((count, _SIDE, _SIDE), np.nan, np.float32)
+    for number, rgb in frames:
+        thumbnails[number] = _shrink(rgb)
+    return thumbnails
+
+
+def _shrink(rgb: np.ndarray) -> np.ndarray:
+    gray = cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY).astype(np.float32)
+    return cv2.resize(gray, (_SIDE, _SIDE), interpolation=cv2.INTER_AREA)
+
+
+def _count_frames(source: str) -> int | None:
+    """Returns the length of a video or a folder of images, or None unless it is on this machine."""
+    try:
+        return video.probe(source).num_frames if Path(source).exists() else None
+    except InputError:  # a scene of a dataset
+        return None

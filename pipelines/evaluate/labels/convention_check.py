@@ -1,0 +1,58 @@
+"""Notices a trajectory file that is read in the wrong convention. Its ATE can still be 0, which looks plausible."""
+
+from collections.abc import Sequence
+
+import numpy as np
+import torch
+
+from ....shared.errors import InputError
+from ....shared.geometry import metrics
+from ....shared.process import messages
+from ..ground_truth.truth import GroundTruth, stack
+
+_NUM_STEPS = 12
+"""A path is divided into about this many steps, so that the motion in each exceeds the noise of the poses."""
+_NOISE, _MAX_ERROR = 0.02, 0.5
+"""As shares of the true motion: the error that means nothing, and the largest one with which a convention fits."""
+_MIN_GAIN = 2.0
+"""A convention is better if it divides the product of the errors in rotation and translation by this factor."""
+
+
+def check_conventions(
+    name: str, predicted: GroundTruth, truth: GroundTruth, frames: Sequence[int], stated: Sequence[str]
+) -> None:
+    """Raises InputError if the poses of a text file on either side fit the other side far better in another convention.
+
+    `stated` holds the user's words for the predicted and the true file. A stated convention only gets a warning.
+    """
+    frames = sorted(frames)[:: max(len(frames) // _NUM_STEPS, 1)]
+    paths = [stack(side.world_from_cam, frames) for side in (predicted, truth)]
+    errors = _measure(*paths)
+
+    better = {}
+    for side, assumed in enumerate((predicted.pose_convention, truth.pose_convention)):
+        if assumed is None:
+            continue
+        for other in assumed.list_others():
+            reread = paths.copy()
+            reread[side] = assumed.reread(paths[side], other)
+            new_errors = _measure(*reread)
+            if new_errors.min() < _MAX_ERROR and _MIN_GAIN * new_errors.prod() < errors.prod():
+                better[side, assumed, other] = np.log(new_errors).sum().round(1)  # of equals, the first is named
+    if not better:
+        return
+
+    side, assumed, other = min(better, key=better.__getitem__)
+    kind, option = (("predicted", "poses_convention"), ("true", "true_poses_convention"))[side]
+    changes = " and ".join(assumed.describe_changes(other))
+    problem = f"{name}: the {kind} poses seem to {changes}, which fits far better. Pass --set 'files.{option}={other}'"
+    if not stated[side]:
+        raise InputError(f"{problem}, or confirm the present reading with 'files.{option}={assumed}'.")
+    messages.warning(f"{problem} if they do.")
+
+
+def _measure(predicted: np.ndarray, true: np.ndarray) -> np.ndarray:
+    """Returns the relative pose errors in rotation and in translation, as shares of the true motion in a step."""
+    errors = metrics.cameras(torch.from_numpy(predicted).double(), torch.from_numpy(true).double(), scene_depth=0.0)
+    motion = np.array([errors["rotation_deg"], errors["path"]]) / (len(true) - 1)
+    return np.array([errors["rpe_rotation_deg"], errors["rpe_translation"]]) / np.maximum(motion, 1e-3) + _NOISE
