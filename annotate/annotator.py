@@ -15,6 +15,7 @@ from jaxtyping import Float32, Int64, UInt8
 from ..shared.clip import RawDepth as RawDepth  # plug-ins import it from here
 from ..shared.config import FREE, RECORDED, Config, without_secrets
 from ..shared.errors import InputError
+from ..shared.plugins import is_built_in
 from . import upgrade
 from .labels import Inputs, Labels
 from .networks.weights import HasNetworks
@@ -63,7 +64,7 @@ class Annotator(Config):
     """
 
     licence: ClassVar[str] = "Apache-2.0"
-    """The licence of the annotator's code and published weights."""
+    """The licence of the annotator's code and published weights. A plug-in that states none gets "unknown"."""
 
     provides: ClassVar[tuple[str, ...]] = ()
     """The labels that the annotator gives.
@@ -110,6 +111,11 @@ class Annotator(Config):
         for old, new in ("tries_small", "supports_smoke_test"), ("sure", "skip_smoke_test"):
             if old in vars(cls):
                 setattr(cls, new, vars(cls)[old])
+
+        # Our licences say nothing about the network that a plug-in loads.
+        licensed_class = next(base for base in cls.__mro__ if "licence" in vars(base))
+        if is_built_in(licensed_class) and not is_built_in(cls):
+            cls.licence = "unknown"
 
     def terms(self) -> str:
         """Returns the licence of the weights in use, which is stored in the index row of every clip."""

@@ -69,7 +69,7 @@ class Kinds:
     def _is_shadowed(self, model: type[Config]) -> bool:
         """Whether this is a built-in class whose `kind` a plug-in also has."""
         plugins = load_installed(self.group).values()
-        return model not in plugins and _is_built_in(model) and _kind_of(model) in map(_kind_of, plugins)
+        return model not in plugins and is_built_in(model) and _kind_of(model) in map(_kind_of, plugins)
 
     def _rename_if_shadowed(self, value: Any) -> Any:
         """Keeps an instance of a built-in class valid when a plug-in has taken its `kind`."""
@@ -78,7 +78,8 @@ class Kinds:
         return value
 
 
-def _is_built_in(model: type) -> bool:
+def is_built_in(model: type) -> bool:
+    """Tells a class of worldreel from that of a plug-in."""
     return model.__module__.startswith("worldreel.")
 
 
@@ -138,4 +139,4 @@ def _drop_replaced(plugin: type[Config], value: Any) -> Any:
 
     Thus a recipe that enables the built-in class does not switch on the plug-in of the same name.
     """
-    return None if _is_built_in(type(value)) and not isinstance(value, plugin) else value
+    return None if is_built_in(type(value)) and not isinstance(value, plugin) else value

@@ -229,6 +229,9 @@ class Footage(Listed, Protocol):
 class Choice(Config):
     """The base class of dataset readers, with the options that include or exclude scenes."""
 
+    licence: ClassVar[str] = ""
+    """The licence of the dataset; empty if it is not known."""
+
     only: tuple[str, ...] = ()
     """Use only these folders or scenes, given relative to the dataset's root, such as `train` or `train/a*`. If the
     list is empty, all scenes are used."""
