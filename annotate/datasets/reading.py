@@ -4,6 +4,7 @@ import contextlib
 import gzip
 import io
 import json
+import os
 import re
 import sys
 import zipfile
@@ -244,17 +245,24 @@ def folders_in(uri: str) -> list[str]:
     return [name[:-1] for name in folder(uri) if name.endswith("/") and name != _UNPACKED_BY_MAC]
 
 
-def scenes_below(root: str, is_scene: Callable[[list[str]], bool], depth: int = 4) -> Iterator[str]:
-    """Searches `depth` levels below `root` for scene folders, and yields their URIs in order.
+def find_folders(root: str, is_wanted: Callable[[str], bool], ancestors: tuple[str, ...] = ()) -> Iterator[str]:
+    """Yields the URIs of the wanted folders at any depth below `root` in order, or `root` itself if it is wanted.
 
-    `is_scene` recognizes a scene folder by the names of its entries. The search does not descend into a scene.
+    The search neither descends into a wanted folder, nor follows a link back to one of the `ancestors`.
     """
-    names = files.list_folder(root)
-    if is_scene(names):
+    real_path = root if files.is_remote(root) else os.path.realpath(root)
+    if real_path in ancestors:
+        return
+    if is_wanted(root):
         yield root.rstrip("/")
-    elif depth:
-        for name in folders_in(root):
-            yield from scenes_below(files.join(root, name), is_scene, depth - 1)
+        return
+    for name in folders_in(root):
+        yield from find_folders(files.join(root, name), is_wanted, (*ancestors, real_path))
+
+
+def scenes_below(root: str, is_scene: Callable[[list[str]], bool]) -> Iterator[str]:
+    """Yields the scene folders below `root` in order. `is_scene` recognizes one by the names of its entries."""
+    return find_folders(root, lambda uri: is_scene(files.list_folder(uri)))
 
 
 def frame_files(uri: str, pattern: str = r".*?(\d+)\.\w+") -> dict[int, str]:

@@ -22,7 +22,7 @@ from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
 from ..dataset.batch import video_key
-from ..sources import Entry, Listing, origins
+from ..sources import Entry, Listing, captures, origins
 from ..sources.lists import with_stamps
 from . import incomplete, label_changes, moves
 from .edit import DatasetEdit
@@ -552,7 +552,9 @@ class _SourceComparison:
         is_void = old_entry.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.batch))
 
         # The user's video list may still name the missing file, and then still supplies its metadata.
-        if listed is not None:
+        if listed is not None and old_entry.dataset == "capture":  # the list takes a missing folder for a video
+            self._update_metadata(video, captures.add_listed_values(old_entry, listed))
+        elif listed is not None:
             self._update_metadata(
                 video, label_changes.with_labels_of(replace(listed, stamp=old_entry.stamp), old_entry)
             )

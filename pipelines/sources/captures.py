@@ -1,5 +1,7 @@
 """Decides whether a folder of numbered images is footage, labels such as depth or masks, or a part of a capture."""
 
+from dataclasses import replace
+
 import numpy as np
 
 from ...annotate.datasets import reading
@@ -7,7 +9,8 @@ from ...annotate.datasets.dataset import place_below
 from ...annotate.datasets.readers.capture import is_capture
 from ...shared import files
 from ...shared.errors import InputError
-from ...shared.video import bit_depth, frame_folder
+from ...shared.video import bit_depth, frame_folder, is_frame_folder
+from . import rows
 from .entry import Entry
 
 CAMERA_FILES = (
@@ -42,6 +45,24 @@ def find_capture(folder: str, root: str) -> Entry | None:
             break
         folder = folder.rpartition("/")[0]
     return None
+
+
+def read_as_capture(listed: Entry, root: str) -> Entry:
+    """Converts a list's entry if it names a capture. A folder that has images of its own remains a video."""
+    if files.is_web(listed.uri) or not is_frame_folder(listed.uri):
+        return listed
+    has_images = any(name.lower().endswith(frame_folder.SUFFIXES) for name in files.list_folder(listed.uri))
+    if has_images or not is_capture(listed.uri):
+        return listed
+    return add_listed_values(Entry(uri=listed.uri, dataset="capture", place=place_below(root, listed.uri)), listed)
+
+
+def add_listed_values(capture: Entry, listed: Entry) -> Entry:
+    """Gives a capture the licence and the split from its row in a list, and warns if the row has other values."""
+    if listed != Entry(uri=listed.uri, licence=listed.licence, split=listed.split):
+        rows.warn_once("captures", f"{listed.uri}: is a capture, so only the licence and the split of its row are used")
+    origins = {name: origin for name, origin in listed.origins.items() if name in ("licence", "split")}
+    return replace(capture, licence=listed.licence, split=listed.split, origins=origins)
 
 
 def is_footage(folder: str, names: list[str]) -> bool:

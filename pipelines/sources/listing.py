@@ -14,6 +14,7 @@ import re
 import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import numpy as np
@@ -25,7 +26,7 @@ from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
 from ...shared.video import frame_folder, is_frame_folder
-from . import datasets, folders, label_videos, lists, origins, own_output, sidecars, splits, tars
+from . import captures, datasets, folders, label_videos, lists, origins, own_output, sidecars, splits, tars
 from .columns import meaning_of
 from .entry import Entry, IsRecorded
 from .imports import entries as imported_entries
@@ -48,6 +49,8 @@ _NOT_LISTED = "not named in videos.txt; to use it, add it there, and add its cap
 _IF_STILLS = "if they are unrelated photos, move their folder out of the source, or name only the videos in a list"
 _RANGE_WORDS = frozenset(("start", "end", "begin", "stop", "from", "to", "in", "out", "offset", "trim", "cut", "range"))
 """An unread column with one of these words in its name may select a part of a video."""
+_EXAMINED_AT_ONCE = 64
+"""The number of a list's entries that are examined in parallel. In a bucket, each folder takes several round trips."""
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -92,7 +95,10 @@ def entries(
         )
         expected_content = f"{dataset.about.title}, expected {dataset.about.layout}"
     elif kind_and_root and dataset and not isinstance(dataset, ImportOptions):
-        listing = _assign_folder_splits(_list_scenes(dataset, _absolute_root(*kind_and_root), left_out), source)
+        scenes = _list_scenes(dataset, _absolute_root(*kind_and_root), left_out)
+        if dataset.kind == "capture":
+            scenes = _apply_metadata_table(scenes, place(source), left_out, is_recorded)
+        listing = _assign_folder_splits(scenes, source)
         only = getattr(dataset, "only", ())
         restriction = f" that `only` names ({', '.join(only)})" if only else ""
         expected_content = f"scene of {dataset.about.title}{restriction}, expected {dataset.about.layout}"
@@ -156,7 +162,7 @@ def _list_footage(
     still_folders: set[str] = set()
     unread_tables = {uri.rpartition("/")[2]: uri for uri in left_out.better_reasons}
     if video_list:
-        for entry in _read_list(video_list, source, left_out, import_labels):
+        for entry in _recognize_captures(_read_list(video_list, source, left_out, import_labels), source):
             if entry.uri.lower().endswith(frame_folder.SUFFIXES):
                 left_out.add(entry.uri, _STILL)
                 still_folders.add(entry.uri.rpartition("/")[0])
@@ -218,6 +224,34 @@ def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut, impo
     sidecar_index = sidecars.index(uri for uri, _ in files.list_stamped(source, sidecars.SUFFIXES, choose))
     videos = ((with_origins(entry), sidecars.find(entry.uri, sidecar_index)) for entry in listed)
     return sidecars.apply(videos, source, left_out, prefers_text_files=video_list.uri.endswith(".json"))
+
+
+def _recognize_captures(listed: Iterator[Entry], source: str) -> Iterator[Entry]:
+    """Yields the entries of a list, of which those that name a capture are converted."""
+    with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
+        while group := list(itertools.islice(listed, _EXAMINED_AT_ONCE)):
+            if all(entry.uri.lower().endswith(VIDEO_SUFFIXES) for entry in group):
+                yield from group
+            else:
+                yield from readers.map(captures.read_as_capture, group, itertools.repeat(source))
+
+
+def _apply_metadata_table(
+    scenes: Iterator[Entry], root: str, left_out: LeftOut, is_recorded: IsRecorded
+) -> Iterator[Entry]:
+    """Gives the captures below `root` the values of their rows in a table such as `metadata.csv`, if there is one."""
+    table = lists.find_video_list(root, None, is_recorded, left_out)
+    listed = {entry.uri: entry for entry in _read_list(table, root, left_out, import_labels=False)} if table else {}
+    unread_tables = {uri.rpartition("/")[2]: uri for uri in left_out.better_reasons}
+    if table and left_out.num_bad_rows:
+        unread_tables[table.uri.rpartition("/")[2]] = table.uri
+
+    for scene in scenes:
+        if scene.uri in listed:
+            yield captures.add_listed_values(scene, listed[scene.uri])
+        elif scene.uri not in left_out.videos_of_bad_rows:
+            left_out.add_unread_metadata(scene.uri, unread_tables)
+            yield scene
 
 
 def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:

@@ -27,7 +27,6 @@ from .capture_views import Camera, View
 
 _MILLIMETER = 0.001
 _SAME_ASPECT = 0.02
-_DEEPEST = 4
 _ORIENTATION_SAMPLES = 5
 
 
@@ -35,7 +34,6 @@ class Capture(Choice):
     """Reads captures; each folder with `transforms.json` or a COLMAP model is a scene."""
 
     kind: Literal["capture"] = "capture"
-    licence: ClassVar[str] = ""
     about: ClassVar[About] = About(
         title="captures of nerfstudio, Instant-NGP or COLMAP",
         where="your own, or those of `worldreel export --format nerfstudio` and `--format colmap`",
@@ -66,7 +64,7 @@ class Capture(Choice):
         return frozenset({"cameras"})
 
     def scenes(self, root: str) -> Iterator[str]:
-        return _captures_below(root.rstrip("/"), _DEEPEST)
+        return reading.find_folders(root.rstrip("/"), is_capture)
 
     def open(self, uri: str) -> Scene:
         return _CaptureScene(uri, self, _read_views(uri), upright=True)
@@ -102,14 +100,6 @@ def hash_content(uri: str) -> str:
 def _read_views(uri: str) -> list[View]:
     has_transforms = files.exists(files.join(uri, capture_transforms.NAME))
     return capture_transforms.read(uri) if has_transforms else capture_colmap.read(uri)
-
-
-def _captures_below(folder: str, depth: int) -> Iterator[str]:
-    if is_capture(folder):
-        yield folder
-    elif depth:
-        for name in reading.folders_in(folder):
-            yield from _captures_below(files.join(folder, name), depth - 1)
 
 
 class _CaptureScene(Scene):

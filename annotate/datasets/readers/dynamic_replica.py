@@ -47,7 +47,7 @@ class DynamicReplica(Choice):
     """Which cameras of the stereo pair to use; each is a separate scene."""
 
     def scenes(self, root: str) -> Iterator[str]:
-        for split in reading.scenes_below(root, lambda names: any(map(_is_index, names)), depth=2):
+        for split in reading.scenes_below(root, lambda names: any(map(_is_index, names))):
             for name in _frames_by_scene(_find_index(split)):
                 if name.rpartition("_")[2] in self.cameras:
                     yield files.join(split, name)

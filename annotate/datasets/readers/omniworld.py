@@ -57,7 +57,7 @@ class OmniWorld(Choice):
             yield root.rstrip("/")
             return
         uids: set[str] = set()
-        for uri in _find_recordings(root):
+        for uri in reading.find_folders(root, lambda uri: uri != root and bool(_UID.match(uri.rpartition("/")[2]))):
             uid = uri.rpartition("/")[2]
             if uid not in uids:  # each recording appears twice: below annotations and below videos
                 uids.add(uid)
@@ -65,15 +65,6 @@ class OmniWorld(Choice):
 
     def open(self, uri: str) -> Scene:
         return _OmniWorldScene(uri, self)
-
-
-def _find_recordings(root: str, depth: int = 3) -> Iterator[str]:
-    """Yields the folders that are named by a UID."""
-    for name in reading.folders_in(root):
-        if _UID.match(name):
-            yield files.join(root, name)
-        elif depth:
-            yield from _find_recordings(files.join(root, name), depth - 1)
 
 
 def _locate_scene_files(uri: str, depth: int = 3) -> dict[str, str]:

@@ -114,3 +114,87 @@ def test_nerfstudio_capture_is_relabeled_only_if_its_images_or_cameras_change(
     shutil.rmtree(tmp_path / "in")
     is_changed, moved = annotate("moved")
     assert (is_changed, moved.id, moved.source) == (False, second.id, f"{tmp_path}/moved/room")
+
+
+@pytest.mark.parametrize("prefix", ["", "capture:"])
+def test_captures_are_found_at_any_depth(tmp_path: Path, prefix: str, capsys: pytest.CaptureFixture[str]) -> None:
+    rooms = [tmp_path / "2026/site/day/rig/left/room", tmp_path / "room"]
+    for room in rooms:
+        capture.write(room)
+
+    assert [entry.uri for entry in sources.entries(f"{prefix}{tmp_path}")] == list(map(str, rooms))
+    assert "incomplete" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("kind", "scene", "file"),
+    [("point_odyssey", "dance", "rgbs/0.jpg"), ("omniworld", "0365cd4c75bc", "fps.txt")],
+)
+def test_scenes_of_datasets_are_found_at_any_depth(tmp_path: Path, kind: str, scene: str, file: str) -> None:
+    folder = tmp_path / "a/b/c/d/e/f" / scene
+    drawing.text(folder / file, "")
+    assert [entry.uri for entry in sources.entries(f"{kind}:{tmp_path}")] == [str(folder)]
+
+
+def test_link_back_to_a_folder_above_gives_no_capture_twice(tmp_path: Path) -> None:
+    capture.write(tmp_path / "site/room")
+    (tmp_path / "site/all").symlink_to(tmp_path)
+    assert [entry.uri for entry in sources.entries(f"capture:{tmp_path}")] == [f"{tmp_path}/site/room"]
+
+
+@pytest.mark.parametrize("source", ["{}", "capture:{}", "{}/metadata.csv"])
+def test_table_gives_a_capture_its_licence_and_split(tmp_path: Path, source: str) -> None:
+    capture.write(tmp_path / "site/room")
+    drawing.text(tmp_path / "metadata.csv", "file_name,licence,split\nsite/room/,own,test\n")
+
+    (entry,) = sources.entries(source.format(tmp_path))
+
+    assert (entry.uri, entry.dataset) == (f"{tmp_path}/site/room", "capture")
+    assert entry.user_metadata == {"licence": "own", "split": "test"}
+
+
+def test_values_that_a_capture_cannot_take_from_a_table_are_reported(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    capture.write(tmp_path / "room")
+    drawing.text(tmp_path / "metadata.csv", "file_name,caption\nroom,A kitchen.\n")
+    list(sources.entries(str(tmp_path)))
+    assert "only the licence and the split" in " ".join(capsys.readouterr().err.split())
+
+
+def test_listed_folder_of_frames_stays_a_video_beside_a_camera_file(tmp_path: Path) -> None:
+    write(tmp_path, "walk/{}.png", RGB)
+    drawing.text(tmp_path / "walk/transforms.json", "{}")
+    drawing.text(tmp_path / "list.csv", "video\nwalk\n")
+    assert [entry.dataset for entry in sources.entries(f"{tmp_path}/list.csv")] == ["video"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("prefix", ["", "capture:"])
+def test_licence_of_a_labeled_capture_follows_its_table_without_relabeling(
+    tmp_path: Path, prefix: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def annotate() -> str:
+        run_annotate(f"{prefix}{tmp_path}/in", tmp_path / "out", quick.recipe())
+        (clip,) = shards.read_clips(tmp_path / "out")
+        return clip.licence
+
+    capture.write(tmp_path / "in/room")
+    assert annotate() == ""
+    drawing.text(tmp_path / "in/metadata.csv", "file_name,licence\nroom,own\n")
+    assert annotate() == "own"
+    assert "changed since labeling" not in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_row_of_a_deleted_capture_changes_only_its_licence(tmp_path: Path) -> None:
+    capture.write(tmp_path / "in/room")
+    drawing.text(tmp_path / "in/room.txt", "A kitchen.")
+    run_annotate(str(tmp_path / "in"), tmp_path / "out", quick.recipe())
+    shutil.rmtree(tmp_path / "in/room")
+    drawing.text(tmp_path / "list.csv", "video,licence\nin/room,own\n")
+
+    run_annotate(str(tmp_path / "list.csv"), tmp_path / "out", quick.recipe())
+
+    (row,) = shards.read_index(str(tmp_path / "out")).to_pylist()
+    assert (row["licence"], row["caption"], row["dataset"]) == ("own", "A kitchen.", "capture")
