@@ -2,11 +2,19 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
+import numpy as np
+from jaxtyping import Bool
+
+from ...shared import scale
+from ...shared.clip import IMPORTED
 from ...shared.labels.exclusions import LOW_CONFIDENCE
 from ..check import DEPTH, Check, RegionThresholds, Thresholds
 
 if TYPE_CHECKING:
     from ..label_grid import View
+
+_MAX_GAP = 1 / 8
+"""The widest gap between measured points that counts as covered, as a share of the image's longer side."""
 
 
 class Coverage(Check):
@@ -21,13 +29,15 @@ class Coverage(Check):
     advice: ClassVar = dict.fromkeys(
         ("is_without_parallax", "static_cover"),
         "Some clips lack depth, because triangulation needs a moving camera and a textured scene. "
-        "To use a depth network instead, annotate with `--recipe light`.",
+        "To use a depth network instead, annotate with `--recipe light`. "
+        "If you imported the sparse depth of a sensor, annotate with `--redo --set source.metric=true`.",
     )
     depth_cover: Thresholds | None = Thresholds(fail_below=0.2, flag_below=0.5)
-    """The fraction of pixels that have valid depth. Pixels under logos or subtitles are not counted."""
+    """The fraction of pixels that have valid depth. Pixels under logos or subtitles are not counted. If the depth
+    was measured, as by LiDAR, the gaps between its points count as covered."""
     static_cover: Thresholds | None = Thresholds(fail_below=0.6)
-    """The fraction of the static scene, without the sky, that has valid depth. It is not measured for ground-truth
-    depth, which may be sparse."""
+    """The fraction of the static scene, without the sky, that has valid depth. Ground truth and measured depth
+    may be sparse, and do not get this score."""
     doubted_cover: RegionThresholds | None = RegionThresholds(exclude_above=0.05)
     """The fraction of the image that is static and has a depth confidence below 0.25. Typical causes are windows,
     and regions that might be sky."""
@@ -45,12 +55,15 @@ class Coverage(Check):
         scores = {}
         if view.depth is not None:
             _, valid = view.depth
+            is_measured = _is_depth_measured(view)
+            if is_measured:
+                valid = _close_gaps(valid)
             cover = float((valid if view.clip.overlay is None else valid[~view.clip.overlay]).mean())
             if not cover and {"static_camera", "rotation_only"}.intersection(view.camera_flags):
                 scores["is_without_parallax"] = 1.0
             else:
                 scores["depth_cover"] = cover
-                if view.is_depth_estimated and view.static.any():
+                if view.is_depth_estimated and not is_measured and view.static.any():
                     scores["static_cover"] = float(view.grid(valid)[view.static].double().mean())
 
         depth = view.clip.depth
@@ -64,3 +77,23 @@ class Coverage(Check):
             scores["uncertainty"] = float(uncertainty.mean())
             scores["uncertain"] = float((uncertainty > 1).double().mean())
         return scores
+
+
+def _is_depth_measured(view: "View") -> bool:
+    """Whether a sensor or a renderer gave the depth. Estimated depth that only has a measured scale does not count."""
+    depth = view.clip.depth
+    cameras = view.clip.cameras
+    if depth is None or not depth.metric or depth.from_network:
+        return False
+    is_imported = IMPORTED in view.clip.scores and cameras is not None and depth.source == cameras.source
+    is_given = is_imported or not view.is_depth_estimated
+    return is_given and scale.source_of_meters({"depth": depth.source}, view.clip.scores) == "measured"
+
+
+def _close_gaps(valid: Bool[np.ndarray, "T H W"]) -> Bool[np.ndarray, "T H W"]:
+    """Marks the regions that sparse points span, by morphological closing. Larger holes, such as the sky, remain."""
+    import cv2
+
+    side = int(max(valid.shape[1:]) * _MAX_GAP) | 1
+    kernel = np.ones((side, side), np.uint8)
+    return np.stack([cv2.morphologyEx(frame.astype(np.uint8), cv2.MORPH_CLOSE, kernel) > 0 for frame in valid])

@@ -140,6 +140,14 @@ class LabelImporter:
         if exported := self._exports.find(entry.label_file):
             scale_source = labels.scale_source or exported.scale_source
             licences = exported.label_licences
+        if self._options.metric:
+            scale_source = "measured"
+        elif labels.metric and scale_source == "arbitrary":
+            self._warn(
+                f"{labels.uri}: `metric` does not say whether the meters were measured, so the unit counts as "
+                'arbitrary. If they were, save scale_source="measured", or add `--redo --set source.metric=true`.',
+                summary="More label files have the array `metric`, but no `scale_source`.",
+            )
         return MatchedLabels(
             frames=match.frames.tolist(),
             positions=match.positions.tolist(),

@@ -18,6 +18,8 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     options = options | {name: section.label_options() for name, section in recipe if isinstance(section, Annotator)}
     if isinstance(recipe.source, ImportOptions | SpatialVID) and not recipe.source.refine_cameras:
         del options["source"]["refine_cameras"]  # the cache keys of earlier releases lack it
+    if isinstance(recipe.source, ImportOptions) and not recipe.source.metric:
+        del options["source"]["metric"]  # likewise
     if isinstance(recipe.source, VipeFolder):
         del options["source"]["videos"]  # videos may be moved
     elif recipe.source == VideosWithPoses():

@@ -18,6 +18,9 @@ class ImportOptions(Config):
     """Whether to correct imported depth by triangulation, like that of worldreel's own depth networks."""
     refine_cameras: bool = False
     """Whether bundle adjustment on the optical flow removes the jitter from imported cameras. They keep their unit."""
+    metric: bool = False
+    """Whether the imported poses and depth were measured in meters, for example by motion capture or LiDAR. If false,
+    their unit is arbitrary, unless the label file states its `scale_source`."""
     licence: str | None = None
     """The licence of the imported labels, which is stored in `annotator_licences`. With null, ViPE's labels get the
     licence of ViPE's networks, an export of worldreel keeps its licences, and other labels get `unknown`."""

@@ -127,9 +127,9 @@ def as_estimated(clip: AnnotatedClip) -> AnnotatedClip:
     return clip.with_(depth=replace(clip.depth, confidence=clip.depth.valid * np.float32(0.5)))
 
 
-def holes(clip: AnnotatedClip) -> AnnotatedClip:
+def keep_depth_in_rows(clip: AnnotatedClip, rows: slice) -> AnnotatedClip:
     valid = np.zeros_like(clip.depth.valid)
-    valid[:, ::10] = True
+    valid[:, rows] = True
     return clip.with_(depth=replace(clip.depth, valid=valid, z=np.where(valid, clip.depth.z, 0)))
 
 
@@ -149,7 +149,8 @@ def holes(clip: AnnotatedClip) -> AnnotatedClip:
         ("rigid_flow", one_rotated_camera),
         ("camera_path", lambda clip: one_rotated_camera(clip, 0.5)),
         ("rigid_flow", zooming),
-        ("coverage", holes),
+        ("coverage", lambda clip: keep_depth_in_rows(clip, slice(10))),
+        ("coverage", lambda clip: as_estimated(keep_depth_in_rows(clip, slice(None, None, 10)))),
         ("scene_flow", wrong_scene_flow),
         ("scene_flow", leaking_scene_flow),
         ("degenerate", lambda clip: with_cameras(clip, degenerate="focal_weak,poor_fit")),
