@@ -49,7 +49,9 @@ class TransformersCaptioner(Captioner):
         folder = get_pretrained(name, self.revision)
         try:
             processor = _load_processor(folder)
-            net = load_pretrained(AutoModelForImageTextToText, folder, dtype=dtype).to(device)
+            # For a model that it loads onto a GPU, transformers would download and run kernels from the Hub.
+            options = {"dtype": dtype, "device_map": device, "use_kernels": False}
+            net = load_pretrained(AutoModelForImageTextToText, folder, **options)
         except Exception as error:  # the hub's client, safetensors and torch each raise their own
             raise cannot_load("caption.model", name, error) from None
 

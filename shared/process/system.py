@@ -79,7 +79,13 @@ def total_memory_bytes() -> int:
 
 
 def resident_bytes(pid: int) -> int:
-    """Returns the resident memory of a process, or 0 if it has ended."""
+    """Returns the resident memory of a process, or 0 if it has ended.
+
+    On Linux, mapped files on a disk do not count, such as a network's weights, because their pages can be dropped.
+    """
+    sizes_kib = re.findall(r"(?m)^Rss(?:Anon|Shmem):\s+(\d+)", read_kernel_file(PROC / str(pid) / "status"))
+    if sizes_kib:
+        return 1024 * sum(map(int, sizes_kib))
     try:
         return psutil.Process(pid).memory_info().rss
     except psutil.Error:

@@ -300,7 +300,9 @@ class Guard:
         self._held_mib = self._used_mib()
         if self._held_mib > self._max_mib:
             self._kill()
-            reason = f"{attempt.name} took more than {self._max_mib} MiB of memory (see fleet.worker_gib)"
+            is_option = self._max_mib == int(self._worker.limits.worker_gib * 1024)
+            limit = "see fleet.worker_gib" if is_option else "80 % of this machine's memory; use a larger machine"
+            reason = f"{attempt.name} took more than {self._max_mib} MiB of memory ({limit})"
             return Failure(kind="out of memory", message=reason, log=self._read_log())
         if attempt.worked_s > attempt.timeout_s:
             self._kill_with_stack()

@@ -12,7 +12,7 @@ from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, refusal, worldreel
 from tests.support.gpu import card
 from tests.support.gpu.card import needs_gpu
-from tests.support.networks import tiny_networks, tiny_workers
+from tests.support.networks import text_models, tiny_networks, tiny_workers
 from worldreel.annotate.depth.geometry_crafter import GeometryCrafter
 from worldreel.annotate.depth.moge2 import MoGe2
 from worldreel.annotate.flow.retrying import RetryingFlow
@@ -21,6 +21,7 @@ from worldreel.annotate.instances import detector, segmenter
 from worldreel.annotate.networks import sharing
 from worldreel.annotate.networks.sam2 import Sam2
 from worldreel.annotate.networks.sharing import NoFlow
+from worldreel.annotate.text import transformers as captioning
 from worldreel.pipelines.recipes import ANNOTATE
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
@@ -183,3 +184,21 @@ def test_annotate_rejects_networks_too_large_for_the_gpu_before_loading_them(ann
         assert memory.peak <= memory.now + 2**20
     assert "for the weights of depth" in message
     assert "set depth.low_memory=true" in message
+
+
+@needs_gpu
+def test_captioner_is_loaded_straight_onto_the_gpu(tmp_path, monkeypatch):
+    text_models.save_captioner(tmp_path, "smolvlm")
+    load_pretrained = captioning.load_pretrained
+    devices = set()
+
+    def load_and_note_devices(*arguments, **options):
+        net = load_pretrained(*arguments, **options)
+        devices.update(parameter.device.type for parameter in net.parameters())
+        return net
+
+    monkeypatch.setattr(captioning, "load_pretrained", load_and_note_devices)
+    answer = captioning.TransformersCaptioner(model=str(tmp_path), gpus=1, max_tokens=2).load_answer()
+
+    assert devices == {"cuda"}
+    assert answer(np.zeros((1, 32, 48, 3), np.uint8))[0]

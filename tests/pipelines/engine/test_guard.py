@@ -261,3 +261,13 @@ def test_worker_and_its_model_server_load_a_skipped_labeling_stage_when_a_task_n
         outcomes = [guard.run(_task("a", needs="depth")), networks.run(_task("b"))]
 
     assert [outcome.value["skipped"] for outcome in outcomes] == [("cameras",), ("cameras",)]
+
+
+def test_memory_message_names_the_machine_if_its_size_is_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guards, "memory_gib", lambda: 0.5)
+    with closing(Guard(_worker())) as guard:
+        failure = guard.run(_task("memory_a"))
+
+    assert isinstance(failure, Failure)
+    assert "80 % of this machine's memory" in failure.message
+    assert "worker_gib" not in failure.message
