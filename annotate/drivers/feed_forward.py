@@ -33,9 +33,11 @@ def choose_device() -> str:
             f"a GPU is reserved for the model, but the torch of {sys.executable} finds no GPU. "
             "Install torch with CUDA in that environment, or set the model's option gpus=0."
         )
-    if device == "cpu":
-        # Some models ask this even on a CPU, where older versions of torch raise an error.
-        torch.cuda.is_bf16_supported = lambda *args, **kwargs: False
+
+    # Models choose their precision by this call. On a CPU, older versions of torch raise an error. On older GPUs, torch
+    # answers yes, although attention in bfloat16 stores its whole matrix there.
+    has_bfloat16 = device == "cuda" and torch.cuda.get_device_capability()[0] >= 8
+    torch.cuda.is_bf16_supported = lambda *args, **kwargs: has_bfloat16
     return device
 
 

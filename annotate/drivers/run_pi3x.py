@@ -2,6 +2,7 @@
 
 # pyright: reportMissingImports=false
 import contextlib
+import functools
 import sys
 
 import feed_forward
@@ -20,7 +21,22 @@ def load():
     if device == "cpu":
         # Pi3X would choose the kernel that stores the whole attention matrix, which takes 250 GB for 49 frames.
         torch.nn.attention.sdpa_kernel = _allow_all_kernels
-    return Pi3X.from_pretrained(feed_forward.choose_weights("yyfz233/Pi3X")).eval().to(device), device
+    model = Pi3X.from_pretrained(feed_forward.choose_weights("yyfz233/Pi3X")).eval().to(device)
+    model.decode = functools.partial(_decode_without_poses, model, model.decode)
+    return model, device
+
+
+def _decode_without_poses(model, decode, *args, **kwargs):
+    """Runs Pi3X's decoder without its branch for given poses, whose mask takes 27 GB for 121 frames even if unused.
+
+    The encoder needs the same switch to be on, because it would otherwise ignore a calibration.
+    """
+    was_multimodal = model.use_multimodal
+    model.use_multimodal = False
+    try:
+        return decode(*args, **kwargs)
+    finally:
+        model.use_multimodal = was_multimodal
 
 
 @contextlib.contextmanager
@@ -40,7 +56,7 @@ def annotate(loaded, request):
 
     precision = contextlib.nullcontext()
     if device == "cuda":  # with bfloat16, Pi3X insists on flash attention, which older GPUs lack
-        precision = torch.autocast("cuda", torch.bfloat16 if torch.cuda.get_device_capability()[0] >= 8 else torch.half)
+        precision = torch.autocast("cuda", torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.half)
     with torch.no_grad(), precision:
         prediction = model(feed_forward.to_tensor(frames, device)[None], intrinsics=condition)
 

@@ -130,10 +130,17 @@ class MapAnything(_HubModel):
 
 
 class Pi3X(_HubModel):
+    use_multimodal = True
+
+    def decode(self, images):
+        assert not self.use_multimodal, "Pi3X would build a mask over all pairs of tokens, which only poses need"
+        return self.model(images)
+
     def forward(self, imgs, intrinsics=None):
+        assert self.use_multimodal, "Pi3X would ignore a calibration"
         assert hasattr(torch.nn.attention.sdpa_kernel, "__wrapped__"), "Pi3X loads torch._dynamo, which reads this"
         with torch.nn.attention.sdpa_kernel([torch.nn.attention.SDPBackend.MATH]):
-            z, logits, _ = self.model(imgs[0])
+            z, logits, _ = self.decode(imgs[0])
         matrices = _make_matrices(*z.shape) if intrinsics is None else intrinsics[0]
         rows, columns = torch.meshgrid(torch.arange(z.shape[1]), torch.arange(z.shape[2]), indexing="ij")
         pixels = torch.stack((columns + 0.5, rows + 0.5, torch.ones_like(z[0])), -1)

@@ -32,8 +32,9 @@ def run_on_gpu(clip_request, tmp_path, monkeypatch):
     for path in external_packages.MODULES:
         monkeypatch.setitem(sys.modules, ".".join(Path(path).with_suffix("").parts), external_packages)
     monkeypatch.setenv("WORLDREEL_DEVICE", "cuda")
+    monkeypatch.setattr(torch.cuda, "is_bf16_supported", lambda: True)  # as on any GPU, because torch counts emulation
 
-    def run(name, capability=8):
+    def run(name, capability=8, num_clips=1):
         calls = mock.MagicMock()
         calls.move.side_effect = lambda moved, device: moved
         script = runpy.run_path(SCRIPTS[name])
@@ -44,7 +45,10 @@ def run_on_gpu(clip_request, tmp_path, monkeypatch):
             mock.patch("torch.nn.Module.to", lambda *args: calls.move(*args)),
             mock.patch("torch.Tensor.to", lambda *args: calls.move(*args)),
         ):
-            script["annotate"](script["load"](), clip_request)
+            loaded = script["load"]()
+            for _ in range(num_clips):
+                script["annotate"](loaded, clip_request)
+            calls.is_bf16_supported = torch.cuda.is_bf16_supported()
         return calls
 
     return run
@@ -63,6 +67,17 @@ def test_model_runs_on_its_reserved_gpu_in_mixed_precision(run_on_gpu, script, n
 @pytest.mark.parametrize(("capability", "dtype"), [(7, torch.float16), (8, torch.bfloat16)])
 def test_pi3x_uses_bfloat16_only_on_gpus_with_flash_attention(run_on_gpu, capability, dtype):
     run_on_gpu("pi3x.py", capability).autocast.assert_called_once_with("cuda", dtype)
+
+
+@pytest.mark.parametrize("script", ["depth_anything_3.py", "map_anything.py", "vggt_omega.py"])
+@pytest.mark.parametrize(("capability", "is_supported"), [(7, False), (8, True)])
+def test_models_are_offered_bfloat16_only_on_gpus_with_flash_attention(run_on_gpu, script, capability, is_supported):
+    assert run_on_gpu(script, capability).is_bf16_supported == is_supported
+
+
+def test_pi3x_reads_the_calibration_of_every_clip_but_builds_no_mask_for_poses(run_on_gpu, tmp_path):
+    run_on_gpu("pi3x.py", num_clips=2)  # the imitated model asserts both
+    assert (tmp_path / "labels.npz").exists()
 
 
 def test_models_doubt_alone_never_makes_curate_exclude_depth():
