@@ -148,8 +148,9 @@ class Parallel(Config):
     """Keep weights, gradients and optimizer state in host memory, and run the optimizer there. A GPU holds only the
     blocks that it is computing, and with `mode=hybrid` also its share of the gradients."""
     precision: Literal["auto", "bfloat16", "float32", "float8"] = "auto"
-    """The precision of the computation; the trained weights are always float32. auto is bfloat16 on GPUs. float8 is
-    bfloat16 with 8-bit matrix products in the transformer, and needs torchao and an H100 or newer GPU."""
+    """The precision of the computation; the trained weights are always float32. auto is bfloat16 on GPUs of compute
+    capability 8 or higher, and otherwise float32. float8 is bfloat16 with 8-bit matrix products in the transformer, and
+    needs torchao and an H100 or newer GPU."""
     activation_checkpointing: Literal["none", "full", "selective"] = "selective"
     """How much the backward pass recomputes to save memory. `none` is fastest. `full` recomputes whole blocks, and
     needs the least memory. `selective` recomputes everything but attention and the last matrix product of each MLP."""

@@ -66,6 +66,9 @@ def check_kernels(recipe: TrainRecipe, rank_device: torch.device) -> None:
 
     Every rank calls it. A dry run does not, because it may run on a login node.
     """
+    if recipe.parallel.precision == "bfloat16" and parallel.is_old_gpu(rank_device):
+        log.warning("In bfloat16, this GPU needs far more memory than estimated. Set parallel.precision=auto.")
+
     on_gpu = rank_device.type == "cuda"
     if recipe.adam.bits == 8:  # torchao compiles the optimizer's step
         compiler.check("adam.bits=8", "adam.bits=32", on_gpu=on_gpu)

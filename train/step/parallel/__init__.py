@@ -1,6 +1,16 @@
 """Runs a model on one or many ranks."""
 
-from .dtypes import FLOAT32_PARTS, attention, computes_in, freeze, inference, precision, reduces_in
+from .dtypes import (
+    FLOAT32_PARTS,
+    attention,
+    computes_in,
+    for_inference,
+    freeze,
+    inference,
+    is_old_gpu,
+    precision,
+    reduces_in,
+)
 from .preparation import ATTENTION, check_float8, checkpoint_activations, prepare_for_training
 from .sharding import (
     blocks,
@@ -30,9 +40,11 @@ __all__ = [
     "clip",
     "computes_in",
     "copy_unsharded",
+    "for_inference",
     "freeze",
     "gather_full_tensor",
     "inference",
+    "is_old_gpu",
     "join",
     "local",
     "num_shards",

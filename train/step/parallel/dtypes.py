@@ -1,4 +1,4 @@
-"""Sets the precision in which networks compute. On GPUs, it is bfloat16 by default."""
+"""Sets the precision in which networks compute. By default, it is bfloat16 on GPUs that support it."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -17,11 +17,21 @@ FLOAT32_PARTS = (
 """Submodules that always compute in float32: parts of the decoder, and the last layers of the geometry head."""
 
 
+def is_old_gpu(device: torch.device) -> bool:
+    """Whether the device is a GPU such as the T4 or V100, on which attention in bfloat16 stores its whole matrix."""
+    return device.type == "cuda" and torch.cuda.is_available() and torch.cuda.get_device_capability(device) < (8, 0)
+
+
+def for_inference(config: Parallel, device: torch.device) -> Parallel:
+    """Returns the options for running a trained model: those of its training, but float32 on a CPU or an old GPU."""
+    return config.changed(precision="float32") if device.type == "cpu" or is_old_gpu(device) else config
+
+
 def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
     """Returns the dtype of the arithmetic. The optimizer always gets weights and gradients in float32."""
-    if config.precision == "float32" or (config.precision == "auto" and device.type != "cuda"):
-        return torch.float32
-    return torch.bfloat16
+    if config.precision == "auto":
+        return torch.bfloat16 if device.type == "cuda" and not is_old_gpu(device) else torch.float32
+    return torch.float32 if config.precision == "float32" else torch.bfloat16
 
 
 def reduces_in(config: Parallel, num_ranks: int) -> torch.dtype:
@@ -72,13 +82,9 @@ def freeze(module: nn.Module, config: Parallel, device: torch.device) -> None:
 
 @contextmanager
 def inference(modules: Iterable[nn.Module], config: Parallel) -> Iterator[None]:
-    """Freezes the modules, moves them to the default device, and enters autocast without gradients.
-
-    A GPU computes in the precision of training, and a CPU in float32.
-    """
+    """Freezes the modules, moves them to the default device, and enters autocast without gradients."""
     device = default_device()
-    if device.type == "cpu":
-        config = config.model_copy(update={"precision": "float32"})
+    config = for_inference(config, device)
     for module in modules:
         freeze(module, config, device)
         module.to(device)
