@@ -17,7 +17,7 @@ from ...shared.config import digest, load
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.geometry.resize import covering_size
-from ...shared.process import device
+from ...shared.process import device, messages
 from ...train.bases import snapshot
 from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.config.model import SHIPPED
@@ -83,14 +83,15 @@ class ClipGenerator:
         self._device = device.announce(is_large=sum(path.stat().st_size for path in model_files) > LARGE_MODEL_BYTES)
 
         models = world_model.load(folder)
+        if run is not None and messages.is_first_rank():
+            export.announce_step(root, folder, step)
         training_metadata = snapshot.read_json(folder, record.TRAINING)
         self._recipe = _with_used_sizes(read_recipe(root), training_metadata)
         self.is_shipped = folder.resolve().is_relative_to(SHIPPED.resolve())
         self.camera_range = camera_range.read(folder)
         self.camera_scale = float(camera_scale)
 
-        overrides = {"precision": "float32"} if self._device.type == "cpu" else {}
-        self._parallel = self._recipe.parallel.changed(**overrides)
+        self._parallel = parallel.for_inference(self._recipe.parallel, self._device)
         self._models = placement.place(models, self._parallel, self._recipe.sizes, self._device)
         self._sampler = sampler.resolve(models)
 

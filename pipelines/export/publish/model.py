@@ -61,6 +61,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
 
     folder = export.folder(paths.of(run), step)
     integrity.check(folder, _CHECKED)
+    export.announce_step(paths.of(run), folder, step)
     history = record.read_model(folder)
     run_folder = lineage.find_run(run) if kinds.holds_model(run) else paths.of(run)
     if repository and not dry_run:

@@ -58,6 +58,26 @@ def folder(run_folder: AnyPath, step: int | None = None) -> Path:
         return _export_checkpoint(run_folder, step)
 
 
+def announce_step(run_folder: AnyPath, model: Path, chosen_step: int | None) -> None:
+    """Logs the step of a model that `folder` returned, and warns if the run has a newer checkpoint.
+
+    There is no warning if the user has chosen the step.
+    """
+    step = _read_metadata(model).get("step")
+    if step is None:
+        return
+    log.info(f"Model: step {step} of {run_folder}.")
+
+    if run_folder.name == "model":
+        run_folder = run_folder.parent
+    newest_step = max((int(path.name) for path in checkpoints.list_committed(run_folder / "checkpoints")), default=0)
+    if chosen_step is None and newest_step > step:
+        log.warning(
+            f"The model is that of step {step}, but the run has a newer checkpoint. "
+            f"To use it, pass {run_folder} with --step {newest_step}."
+        )
+
+
 def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     """Exports the checkpoint of `step`, by default the newest, as the model folder `model-STEP`, and returns it.
 
