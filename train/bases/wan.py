@@ -77,8 +77,15 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
 class UMT5(text_encoders.T5):
     """Wan's text encoder. Unlike the T5 of CogVideoX, it masks the padding, and returns zeros for it."""
 
+    @staticmethod
+    def repair(text: str) -> str:
+        """Replaces curly quotes, full-width punctuation and wrongly decoded characters, as Wan's authors do."""
+        import ftfy
+
+        return ftfy.fix_text(text)
+
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
-        cleaned = [" ".join(html.unescape(html.unescape(caption)).split()) for caption in captions]
+        cleaned = [" ".join(html.unescape(html.unescape(self.repair(caption))).split()) for caption in captions]
         tokens = self.tokenize(cleaned)
         ids, mask = (copy_to_device(tokens[name], self.encoder.device) for name in ("input_ids", "attention_mask"))
         with torch.no_grad():
@@ -90,6 +97,7 @@ class Wan(Base):
 
     transformer = WanTransformer3DModel
     vae = AutoencoderKLWan
+    text_encoder = UMT5
     pipeline = "WanImageToVideoPipeline"
     wide_pipeline = "WorldReelWanPipeline"
     video_pipeline = "WorldReelWanVideoPipeline"

@@ -2,9 +2,10 @@
 
 import bisect
 import hashlib
+import logging
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
@@ -18,6 +19,8 @@ from ...shared import files
 from ...shared.errors import InputError
 from ..data import prompts
 from ..data.sample import copy_to_device
+
+log = logging.getLogger(__name__)
 
 
 @runtime_checkable
@@ -38,16 +41,23 @@ class T5:
         self.length = length
         self.width = int(encoder.config.d_model)
 
+    @staticmethod
+    def repair(text: str) -> str:
+        """Returns a prompt with the characters that the base model was trained on. Only some models replace any."""
+        return text
+
     @torch.no_grad()
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
         return self.encoder(copy_to_device(self.tokenize(captions).input_ids, self.encoder.device))[0]
 
     def fits(self, text: str) -> bool:
         """Whether the encoder has room for all tokens of a text."""
-        return len(self.tokenizer(text, max_length=self.length + 1, truncation=True).input_ids) <= self.length
+        tokens = self.tokenizer(self.repair(text), max_length=self.length + 1, truncation=True)
+        return len(tokens.input_ids) <= self.length
 
     def unknown_words(self, text: str) -> list[str]:
         """Returns the distinct words and symbols of a text for which the tokenizer gives the unknown token."""
+        text = self.repair(text)
         if self.tokenizer.unk_token_id not in self.tokenizer(text, verbose=False).input_ids:
             return []
         words = dict.fromkeys(re.findall(r"\w+|[^\w\s]", text))
@@ -76,8 +86,11 @@ class T5:
 class CachedText:
     """A text encoder that looks up precomputed embeddings in a folder. Raises InputError for an unknown caption."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, repair: Callable[[str], str] = T5.repair) -> None:
+        """`repair` is that of the model's text encoder. It reveals embeddings that were computed without it."""
         self.folder = folder
+        self._repair = repair
+        self._has_warned = False
         self.width = self._read("").shape[-1]
 
     @staticmethod
@@ -96,17 +109,25 @@ class CachedText:
                 f"{self.folder} holds no embedding of {caption!r}: "
                 "run `worldreel tools cache-text` with this run's options"
             )
+
+        text = _embedded_text(path) or caption
+        if not self._has_warned and self._repair(text) != text:
+            self._has_warned = True
+            log.warning(
+                f"{self.folder}: has outdated embeddings of prompts with characters such as curly quotes. "
+                "To update them, run `worldreel tools cache-text` with this run's options."
+            )
         return load_file(path)["embedding"]
 
 
 def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
     """Precomputes the text embeddings of the captions and of the empty prompt, and saves them in `folder`.
 
-    An existing file is kept, unless its prompt is too long and was truncated differently before.
+    An existing file is kept, unless its prompt was repaired or truncated differently before.
     """
     for caption in ("", *captions):
         path = _text_path(folder, caption)
-        text = prompts.shorten(caption, encoder.fits)
+        text = prompts.shorten(encoder.repair(caption), encoder.fits)
         if not path.exists() or (text != caption and _embedded_text(path) != text):
             files.write_whole(path, save({"embedding": encoder([text])[0].contiguous().cpu()}, {"text": text}))
 
