@@ -18,6 +18,7 @@ from jaxtyping import Bool, UInt64
 
 from ...shared import shards
 from ...shared.errors import InputError
+from ...shared.output import kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number, plain
 from ...shared.shards import current
@@ -44,7 +45,7 @@ class Splitter:
     """Assigns videos to the train, validation and test splits, keeping duplicates and grouped videos together.
 
     Pass every batch of clips to `add`, then call `decide` once, and read the splits with `assign`. Videos are
-    identified by a hash of their path, which `hash_sources` computes.
+    identified by the hashes that `hash_sources` computes.
     """
 
     def __init__(self, dataset_folder: str, config: Splits) -> None:
@@ -55,7 +56,8 @@ class Splitter:
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
         """An odd factor, derived from the seed. Multiplying by it permutes the keys."""
         previous = read_split_keys(dataset_folder)
-        source = self.hash_sources(previous)
+        self._shared_paths = self._find_shared_paths()
+        source = self._hash_paths(previous)
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
         """The modular inverse of `_factor`. It turns a source's hash into a key with earlier releases' split."""
         keys = previous["split_key"].to_numpy() if "split_key" in previous.column_names else source * self._inverse
@@ -71,7 +73,24 @@ class Splitter:
         self._lone_tars = [f"{name}.tar" for name, shard in present.items() if not shard.has_index]
 
     def hash_sources(self, table: pa.Table) -> Hashes:
+        """Identifies each clip's video by its path, and also by its content if several videos have that path."""
+        path = self._hash_paths(table)
+        if not (is_shared := np.isin(path, self._shared_paths)).any():
+            return path
+        return np.where(is_shared, path ^ hash_texts(table["source_sha256"]), path)
+
+    def _hash_paths(self, table: pa.Table) -> Hashes:
         return hash_texts(table["source"], salt=f"{self._config.seed}:")
+
+    def _find_shared_paths(self) -> Hashes:
+        """Returns the hashes of the paths that several videos have. Only merging datasets can cause that."""
+        videos = [np.empty((0, 2), np.uint64)]
+        if kinds.recorded_kind(self._dataset_folder) is not kinds.ANNOTATION:
+            for table in shards.iter_index(self._dataset_folder, ["source", "source_sha256"]):
+                known = table.drop_null()
+                videos.append(np.c_[self._hash_paths(known), hash_texts(known["source_sha256"])])
+        paths, counts = np.unique(np.unique(np.concatenate(videos), axis=0)[:, 0], return_counts=True)
+        return paths[counts > 1]
 
     def read_given_splits(self, table: pa.Table, clip: Hashes) -> Hashes:
         """Reads each clip's predefined split, such as validation for a video in a folder named `val`.
@@ -106,8 +125,9 @@ class Splitter:
             names = pa.array([match and repr(match.groups() or match[0]) for match in matches], pa.string()).take(index)
             group = np.where(names.is_valid(), hash_texts(names), source)
 
-        previous = np.minimum(self._held_out(clip), self._held_out(source))
-        columns = source, group, content, self._by_clip(clip), self._by_source(source), given_splits, previous
+        path = self._hash_paths(table)  # the previous selection has no hashes of the content
+        previous = np.minimum(self._held_out(clip), self._held_out(path))
+        columns = source, group, content, self._by_clip(clip), self._by_source(path), given_splits, previous
         self._parts.append(np.unique(np.stack(columns, 1), axis=0))
 
     def decide(self, duplicates: UInt64[np.ndarray, "M 2"]) -> None:
@@ -235,7 +255,7 @@ class Splitter:
     def _find_names(self, wanted: Hashes) -> dict[int, str]:
         """Looks up the paths of the videos with these hashes in the dataset's index, and returns them by hash."""
         names = {}
-        for table in shards.iter_index(self._dataset_folder, ["source"]):
+        for table in shards.iter_index(self._dataset_folder, ["source", "source_sha256"]):
             source = self.hash_sources(table)
             rows = np.flatnonzero(np.isin(source, wanted))
             names.update(zip(source[rows].tolist(), table["source"].take(rows).to_pylist()))

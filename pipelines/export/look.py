@@ -150,7 +150,7 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
     Where two clips cannot be aligned, it warns and begins a new shot. `with_other_shots` adds the video's other shots,
     up to `MAX_SHOTS`. Returns an empty list if the clip in `row` is not in a shard yet.
     """
-    groups = group_video(dataset_folder, row["source"])
+    groups = group_video(dataset_folder, row)
     position = next((index for index, group in enumerate(groups) if shots.has_clip(group.rows, row["clip_id"])), None)
     if position is None:
         return []

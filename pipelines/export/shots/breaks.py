@@ -15,7 +15,7 @@ from ....shared.shards.index import SCORE
 from ....shared.shards.row_types import IndexRow
 
 _ENDINGS = {NEXT_CUT: "there is a cut before frame {}", NEXT_PAUSE: "the recording pauses before frame {}"}
-_COLUMNS = ("source", "status", "reason", "first_frame", "last_frame", "licence", "annotator_licences")
+_COLUMNS = ("source", "source_sha256", "status", "reason", "first_frame", "last_frame", "licence", "annotator_licences")
 _MAX_CAUSES = 4
 """The number of causes that one message names."""
 
@@ -54,7 +54,7 @@ class BreakExplainer:
         if first > later["first_frame"]:
             return f"{start}the clips {earlier['clip_id']} and {later['clip_id']} overlap"
 
-        causes = list(self._unused_footage.get(later["source"], ()))
+        causes = list(self._unused_footage.get(_video_of(later), ()))
         for row in unfiltered_rows:
             causes += _list_endings(row)
             dropped = max(row["first_frame"], first), min(row["last_frame"], last)
@@ -67,13 +67,13 @@ class BreakExplainer:
         return start + ("; ".join(texts) or f"frames {first} to {last} are in no clip{_find_hint(earlier, later)}")
 
     @functools.cached_property
-    def _unused_footage(self) -> dict[str, list[_Cause]]:
+    def _unused_footage(self) -> dict[tuple[str, str | None], list[_Cause]]:
         """The footage that was skipped, has failed or lacks a suitable licence, by its video."""
-        causes = defaultdict[str, list[_Cause]](list)
+        causes = defaultdict[tuple[str, str | None], list[_Cause]](list)
         for table in shards.iter_index(self._dataset_folder, [*_COLUMNS, *(SCORE + name for name in _ENDINGS)]):
             for row in table.to_pylist():
                 if row["first_frame"] is not None and (fate := self._describe_fate(row)):
-                    causes[row["source"]] += [_Cause(row["first_frame"], row["last_frame"], fate), *_list_endings(row)]
+                    causes[_video_of(row)] += [_Cause(row["first_frame"], row["last_frame"], fate), *_list_endings(row)]
         return causes
 
     def _describe_fate(self, row: IndexRow) -> str:
@@ -82,6 +82,10 @@ class BreakExplainer:
             return f"{'were skipped' if row['status'] == 'screened' else 'failed to be labeled'} ({row['reason']})"
         refusal = licences.refusal(self._licences, row["licence"], row["annotator_licences"] or ())
         return f"are left out by --commercial ({refusal})" if refusal else ""
+
+
+def _video_of(row: IndexRow) -> tuple[str, str | None]:
+    return row["source"], row.get("source_sha256")
 
 
 def _list_endings(row: IndexRow) -> list[_Cause]:

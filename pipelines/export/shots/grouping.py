@@ -51,9 +51,11 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
         yield from _group_chosen_clips(video_rows, chosen_by_id, explainer)
 
 
-def group_video(dataset_folder: str, source: str) -> list[ClipGroup]:
-    """Returns all clips of one video, in groups of consecutive ones."""
-    rows = {row["clip_id"]: row for row in ClipFilter().rows(dataset_folder, Counter()) if row["source"] == source}
+def group_video(dataset_folder: str, clip_row: IndexRow) -> list[ClipGroup]:
+    """Returns all clips of a clip's video, in groups of consecutive ones."""
+    path_rows = (row for row in ClipFilter().rows(dataset_folder, Counter()) if row["source"] == clip_row["source"])
+    video_rows = next((rows for rows in _group_by_video(path_rows) if has_clip(rows, clip_row["clip_id"])), [])
+    rows = {row["clip_id"]: row for row in video_rows}
     return list(_group_chosen_clips(rows.values(), rows, BreakExplainer(dataset_folder, commercial=False)))
 
 
@@ -101,6 +103,14 @@ def has_clip(rows: Iterable[IndexRow], clip_id: str) -> bool:
 
 
 def _group_by_video(rows: Iterable[IndexRow]) -> Iterator[list[IndexRow]]:
-    """Yields the rows of each video, which are neighbors in the index."""
-    for _, video_rows in itertools.groupby(rows, lambda row: row["source"]):
-        yield list(video_rows)
+    """Yields the rows of each video, which are neighbors in the index.
+
+    In a merged dataset, several videos may have one path. Their hashes tell them apart, but not every row has one.
+    """
+    for _, group in itertools.groupby(rows, lambda row: row["source"]):
+        path_rows = list(group)
+        if len({row.get("source_sha256") for row in path_rows} - {None}) <= 1:
+            yield path_rows
+            continue
+        for _, video_rows in itertools.groupby(path_rows, lambda row: row["source_sha256"]):
+            yield list(video_rows)
