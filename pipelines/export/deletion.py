@@ -3,6 +3,7 @@
 The copy may be the last one. So a clip goes only if the user has removed it, if the dataset has it and a filter rejects
 it, or if the dataset has sound clips of the same video in its place. That the dataset merely lacks the clip proves
 nothing. A shard may be lost, labeling may have failed, or another dataset may now lie at the same path.
+A dataset that is itself a copy records which clips it has dropped by this rule, and its own copies follow it.
 """
 
 import functools
@@ -125,6 +126,8 @@ class DeletionRule:
         if clip_id in self.origin.clip_ids:
             return ABSENT_SHARD if self.origin.is_partial else NO_REPLACEMENT
 
+        was_dropped = clip_id in self.origin.dropped_ids
+        has_same_history = has_same_history or was_dropped
         tag = tag_of(clip_id)
         if self._has_content(video, tag):
             return self._check_replacement((video.content, tag), has_same_history)
@@ -133,11 +136,14 @@ class DeletionRule:
         if self.origin.is_partial and (has_same_history or not self.origin.first_event):
             return ABSENT_SHARD
         if not has_same_history:
-            knows_path = video.path in inventory.videos or video.path in self._removed_paths
-            return UNKNOWN_VIDEO if knows_path and not video.content else OTHER_VIDEO
+            return UNKNOWN_VIDEO if self.knows_path(video) and not video.content else OTHER_VIDEO
         if video.path in inventory.videos:
             return self._check_replacement((video.path, tag), has_same_history)
-        return None if video.path in self._removed_paths else UNKNOWN_VIDEO
+        return None if was_dropped or video.path in self._removed_paths else UNKNOWN_VIDEO
+
+    def knows_path(self, video: VideoHashes) -> bool:
+        """Tells whether the dataset has or had some video at this video's path."""
+        return video.path in _read_inventory(self.origin).videos or video.path in self._removed_paths
 
     def _has_content(self, video: VideoHashes, tag: str) -> bool:
         """Tells whether the dataset has a video with this content, even if the user has removed each of its clips."""

@@ -1,6 +1,7 @@
 """Reads the splits, licences and hashes of the dataset that an export or a publication is made from."""
 
 import functools
+import os
 import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
@@ -14,9 +15,12 @@ from ...shared.shards.members import unseal
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
 from ..dataset import journal
 from ..dataset.progress import Progress
+from . import lineage
 
 _LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")
 """The entries of a clip's JSON member that determine its frames and labels."""
+_MERGED = "merged-"
+"""The beginning of a merged dataset's `history`."""
 
 
 def has_index(row: ColumnValues) -> bool:
@@ -34,8 +38,13 @@ class SourceDataset:
         self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
 
     def with_split(self, row: IndexRow) -> IndexRow:
-        """Returns the index row with the split that `curate` gave the clip or its video, or else its stored split."""
+        """Returns the index row with the split that `curate` gave the clip or its video, or else its stored split.
+
+        A stored split that holds the clip out overrules an outdated selection, because it may be the newer decision.
+        """
         split = self._splits.get(row["clip_id"]) or self._splits.get(row["source"]) or row.get("split")
+        if self._is_selection_outdated and row.get("split") in ("validation", "test"):
+            split = row["split"]
         if split not in ("train", "validation", "test"):  # the split becomes a part of file names
             split = None
         return with_columns(row, {"split": split})
@@ -60,7 +69,20 @@ class SourceDataset:
 
     def has_history(self, recorded_identity: Collection[str]) -> bool:
         """Returns whether this is the very dataset whose `identity` a command has recorded, or a copy of its folder."""
-        return self.identity[1] in recorded_identity
+        return self.history in recorded_identity
+
+    def may_have_changed_since(self, recorded_identity: Collection[str]) -> bool:
+        """Returns whether this may be a later state of the recorded dataset, although `has_history` is False.
+
+        That is so if the dataset was identified by its shards, which every update changes.
+        """
+        was_merged = any(mark.startswith(_MERGED) for mark in recorded_identity)
+        return not (self.first_event or self._lineage.history or was_merged)
+
+    def pass_on(self, derived_folder: str, dropped_ids: Collection[str]) -> None:
+        """Gives a published or repaired dataset this one's history and removals, for the copies that are made of it."""
+        lineage.record(derived_folder, self.history, dropped_ids)
+        lineage.inherit_removals(derived_folder, self.folder)
 
     def lacks_shard_of(self, clip_ids: Iterable[str]) -> bool:
         """Returns whether one of these clips may be in a shard that is missing from the folder."""
@@ -73,13 +95,41 @@ class SourceDataset:
         """Two fingerprints of this dataset, saved with exported files to tell later whether they came from it.
 
         The first hashes the folder's path, so it survives rebuilding the dataset in place, but it also matches an
-        unrelated dataset there. The second hashes the first line of its log, or else its shards, so it survives a move.
-        Nothing is written to the dataset, which may be read-only.
+        unrelated dataset there. The second is its `history`. Nothing is written to the dataset, which may be read-only.
         """
-        content_mark = self.first_event
-        if not content_mark:
-            content_mark = [self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)]
-        return [config.digest(self.folder, 8), config.digest(content_mark, 8)]
+        return [config.digest(self.folder, 8), self.history]
+
+    @functools.cached_property
+    def history(self) -> str:
+        """A fingerprint that survives moves and updates of this dataset, but differs for an unrelated one at its path.
+
+        It comes from the first line of the journal, or from the datasets that this one was made from. Without either,
+        it is a hash of the shards, which survives only a move.
+        """
+        if self.first_event:
+            return config.digest(self.first_event, 8)
+        if self._lineage.history:
+            return self._lineage.history
+
+        tars = [f"{name}.tar" for name in current.list_current(self.shards)]
+        if len(parents := self._find_linked_datasets(tars)) > 1:
+            return _MERGED + config.digest(sorted(SourceDataset(parent).history for parent in parents), 8)
+        return config.digest(list(map(self._tar_sha256, tars)), 8)
+
+    def _find_linked_datasets(self, tars: Iterable[str]) -> set[str]:
+        """Returns the datasets that these tars are symbolic links into, as those of a merged dataset are."""
+        links = filter(os.path.islink, (files.join(self.shards, tar) for tar in tars))
+        folders = {os.path.dirname(os.path.realpath(link)) for link in links} - {os.path.realpath(self.shards)}
+        return {folder for folder in folders if kinds.kind_of(current.locate(folder)[0])}
+
+    @functools.cached_property
+    def _lineage(self) -> lineage.Lineage:
+        return lineage.read(self.folder)
+
+    @functools.cached_property
+    def dropped_ids(self) -> set[str]:
+        """The IDs of the clips that the updates of a published or repaired dataset have rightly deleted."""
+        return set(self._lineage.dropped_ids)
 
     @functools.cached_property
     def first_event(self) -> str:
@@ -128,6 +178,10 @@ class SourceDataset:
         return files.exists(files.join(self.folder, "progress.json")) and not Progress.read(self.folder).complete
 
     @functools.cached_property
+    def _is_selection_outdated(self) -> bool:
+        return selection.has_selection(self.folder) and not selection.is_current(self.folder, warn=True)
+
+    @functools.cached_property
     def _splits(self) -> dict[str, str]:
         """Maps each clip ID and each source video to the train, validation or test split that `curate` assigned.
 
@@ -135,6 +189,5 @@ class SourceDataset:
         """
         if not selection.has_selection(self.folder):
             return {}
-        selection.is_current(self.folder, warn=True)
         rows = (row for rows in selection.iter_selection(self.folder, ["clip_id", "source", "split"]) for row in rows)
         return {row[column]: sys.intern(row["split"] or "") for row in rows for column in ("clip_id", "source")}

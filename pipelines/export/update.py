@@ -20,7 +20,7 @@ from ...shared.shards.row_types import IndexRow
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 from . import commit_queue, descriptions, shots, upgrade
-from .deletion import OTHER_VIDEO, DeletionRule, VideoHashes
+from .deletion import OTHER_VIDEO, UNKNOWN_VIDEO, DeletionRule, VideoHashes
 from .descriptions import Description, key_of
 from .folder import ExportFolder
 from .framing import Cropping
@@ -411,7 +411,9 @@ class ExportUpdate:
         for clip_id in sorted(unrequested_ids):
             obstacle = rule.find_obstacle(clip_id, video, has_same_history=has_same_history)
             if obstacle == OTHER_VIDEO:
-                continue
+                if not (rule.knows_path(video) and self._origin.may_have_changed_since(existing.dataset)):
+                    continue
+                obstacle = UNKNOWN_VIDEO
             if obstacle is None or request.redo:
                 obsolete_ids.add(clip_id)
             else:

@@ -14,7 +14,7 @@ from ...shared.shards.members import PUBLISHED_NAMES
 from ...shared.shards.row_types import IndexRow
 from ..common.hub import CARD, PREVIEWS
 from ..maintain.publications import discard_unfinished
-from . import deletion
+from . import deletion, lineage
 from .deletion import DeletionRule, VideoHashes, show_deleted
 from .origin import SourceDataset
 from .request import NoClipPasses
@@ -117,6 +117,7 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
     if unwanted_ids and unwanted_ids == holdings.clip_ids and not holdings.unreadable_shards:
         with output.write(copy_folder, kind, inputs=[origin.folder]) as target:
             target.keep_only(())
+            lineage.inherit_removals(target.folder, origin.folder)
         show_deleted(unwanted_ids, copy_folder)
         messages.result("No clip is left there, because all were removed or their licences have changed.")
         return
@@ -124,6 +125,7 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
     if holdings.removed_ids and not holdings.is_foreign:
         with contextlib.suppress(InputError), output.write(copy_folder, kind, inputs=[origin.folder]) as target:
             _delete_removed_clips(target, kind, holdings)
+            lineage.inherit_removals(target.folder, origin.folder)
         holdings = _Holdings(origin, copy_folder)
 
     outdated_shards = holdings.find_shards(holdings.removed_ids | holdings.suspect_ids | holdings.relicensed_ids)

@@ -87,9 +87,12 @@ class Blocklist:
 
 def add(dataset_folder: str, removals: Iterable[Removal]) -> None:
     """Adds videos or clips to the dataset's blocklist, `removed.jsonl`, without duplicating any entry."""
-    all_removals = dict.fromkeys([*Blocklist(dataset_folder).all, *removals])
+    write(removed_uri(dataset_folder), [*Blocklist(dataset_folder).all, *removals])
+
+
+def write(uri: str, removals: Iterable[Removal]) -> None:
     lines = (
         json.dumps({name: value for name, value in vars(removal).items() if value not in (None, ())})
-        for removal in all_removals
+        for removal in dict.fromkeys(removals)
     )
-    files.write_whole(removed_uri(dataset_folder), "".join(f"{line}\n" for line in lines).encode())
+    files.write_whole(uri, "".join(f"{line}\n" for line in lines).encode())

@@ -17,6 +17,7 @@ from jaxtyping import Bool
 from .. import files
 from ..errors import InputError
 from ..files import url_secrets
+from ..output import kinds
 
 T = TypeVar("T")
 COLUMNS = ("clip_id", "num_frames")
@@ -27,13 +28,21 @@ def removed_uri(dataset_folder: str) -> str:
     return files.join(dataset_folder, "removed.jsonl")
 
 
+def inherited_uri(dataset_folder: str) -> str:
+    """Returns where a published or repaired dataset keeps the log of the dataset that it was made from."""
+    return removed_uri(files.join(dataset_folder, kinds.FOLDER))
+
+
+def _find_logs(dataset_folder: str) -> list[str]:
+    return list(filter(files.exists, (removed_uri(dataset_folder), inherited_uri(dataset_folder))))
+
+
 def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
     """Reads removed.jsonl, a dataset's log of deleted videos and clips, and applies `parse` to each entry.
 
     Raises InputError for a line that cannot be parsed.
     """
-    uri = removed_uri(dataset_folder)
-    return _parse_lines(uri, files.read_bytes(uri), parse) if files.exists(uri) else []
+    return [entry for uri in _find_logs(dataset_folder) for entry in _parse_lines(uri, files.read_bytes(uri), parse)]
 
 
 def _parse_lines(uri: str, content: bytes, parse: Callable[[dict[str, Any]], T]) -> list[T]:
@@ -52,8 +61,7 @@ def _parse_lines(uri: str, content: bytes, parse: Callable[[dict[str, Any]], T])
 
 def clip_ids(dataset_folder: str) -> set[str]:
     """Returns the IDs of all removed clips, including the clips of removed videos."""
-    uri = removed_uri(dataset_folder)
-    return set(_parse_clip_ids(uri, files.read_bytes(uri))) if files.exists(uri) else set()
+    return set().union(*(_parse_clip_ids(uri, files.read_bytes(uri)) for uri in _find_logs(dataset_folder)))
 
 
 @functools.lru_cache(maxsize=1)  # a command reads the index and the selection several times

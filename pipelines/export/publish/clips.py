@@ -104,6 +104,8 @@ def publish(
                 raise_if_incomplete(published)
             deleted_ids = _check_failed_clips(target, previous, published)
 
+            if not repository:
+                origin.pass_on(target.folder, previous.find_dropped(published))
             _commit(target, origin, shard_keys, published, is_for_hub=bool(repository))
             if repository:
                 hub.upload(folder, repository, "dataset")

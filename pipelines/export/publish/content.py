@@ -14,6 +14,7 @@ from ....shared.shards.index import INDEX, SCORE
 from ....shared.shards.kept import apply_kept, kept_exclusions, longest_kept_range
 from ....shared.shards.members import PUBLISHED_FACTS, find_unchanged, seal, unseal, verify_members
 from ....shared.shards.row_types import ColumnValues, IndexRow
+from ....shared.shards.scores import with_index_scores
 from ..local_paths import without_paths
 
 CORRECTABLE = ("source", "caption", "caption_source", "licence")
@@ -49,7 +50,7 @@ def convert(folder: str, row: IndexRow, codec: Codec) -> Conversion:
     clip = stored
     columns = {}
     if _has_exclusions(row):
-        clip = _score_again(apply_kept(stored, row), stored)
+        clip = _score_again(apply_kept(stored, row), with_index_scores(stored, row))
         columns = shards.motion_columns(clip) | {SCORE + name: float(score) for name, score in clip.scores.items()}
 
     unchanged = {} if _has_other_codec(row, codec) else find_unchanged(clip, stored, stored_members)

@@ -57,14 +57,23 @@ class PublishedClips:
                 f"lacks. Restore it, {REDO_ADVICE}."
             )
 
-        rule = DeletionRule(self._origin, failed_ids=update.failures)
-        for clip_id in sorted(deleted_ids):
-            if obstacle := rule.find_obstacle(clip_id, self._videos[clip_id], has_same_history=self._has_same_history):
+        for clip_id, obstacle in self._judge_absent_clips(update):
+            if obstacle:
                 raise InputError(
                     f"{update.dest}: was not updated, because {obstacle}, {REDO_ADVICE}. "
                     f"The update lacks {number(len(deleted_ids), 'published clip')}, such as {clip_id}."
                 )
         return deleted_ids
+
+    def find_dropped(self, update: PublicationSummary) -> set[str]:
+        """Returns the IDs of the deleted clips, except for those that only `redo` has given up."""
+        return {clip_id for clip_id, obstacle in self._judge_absent_clips(update) if obstacle is None}
+
+    def _judge_absent_clips(self, update: PublicationSummary) -> Iterator[tuple[str, str | None]]:
+        """Yields the ID of each published clip that the update lacks, with the reason why it must stay, if any."""
+        rule = DeletionRule(self._origin, failed_ids=update.failures)
+        for clip_id in sorted(self._videos.keys() - update.clip_ids):
+            yield clip_id, rule.find_obstacle(clip_id, self._videos[clip_id], has_same_history=self._has_same_history)
 
     def _read_hub_index(self, uri: str) -> list[IndexRow]:
         with suppress(InputError) if self._redo else nullcontext():
