@@ -2,8 +2,8 @@
 
 import hashlib
 import itertools
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NoReturn
 
@@ -19,17 +19,30 @@ from ....shared.clip import AnnotatedClip
 from ....shared.config import digest
 from ....shared.errors import InputError
 from ....shared.shards import current
+from ....shared.shards.row_types import IndexRow
+from ....shared.shards.scores import with_index_scores
 from ... import sources
+from ...export.origin import SourceDataset
 from ...sources import datasets, lists
-from ..ground_truth.sources import annotated_rows
 
-VERSION = 9
-"""The version of the audit. Raise it when verdicts change, so that finished parts are audited again."""
+VERSION = 10
+"""The version of the audit. Raise it when verdicts or repairs change, so that finished parts are audited again."""
 CLIPS_PER_PART = 32
 SCENE_CLIP_FRAMES = 33
 """A scene is audited in clips of up to this many frames. They overlap, so that no pair of neighbors is missed."""
 _GAP = 1.5
 """A step between frame numbers is a gap if it is this many times as long as the median step."""
+_INDEX_ONLY = (
+    "dataset",
+    "annotator_licences",
+    "source_sha256",
+    "unused",
+    "phash",
+    "sketch",
+    "source_pixels",
+    "work_key",
+)
+"""The index columns that cannot be computed from a stored clip, apart from its split."""
 
 Reader = tuple[str, dict[str, Any], Callable[[], AnnotatedClip]]
 """The name of a clip, columns of its index row that the clip itself does not hold, and the function that reads it."""
@@ -46,13 +59,17 @@ class AuditPart:
     place: str
     """The URI of a dataset's scene, or the name of a tar of a dataset folder."""
     clip_ids: Sequence[str] = ()
+    splits: Mapping[str, str | None] = field(default_factory=dict)
+    """The split of each of these clips, by its ID."""
+    position: str = ""
+    """The part's place in a dataset folder. It keeps the results in order, so that a video's clips stay neighbors."""
     unreadable: Sequence[str] = ()
     """The names of the clips of a dataset folder that are known to be damaged."""
     fingerprint: str
 
     @property
     def name(self) -> str:
-        return f"audit-{self.fingerprint[:16]}"
+        return f"audit-{self.position}{self.fingerprint[:16]}"
 
     @property
     def key(self) -> str:
@@ -76,8 +93,12 @@ class AuditPart:
         folder = shards.folder_of(self.source)
         for row in shards.read_stored_index(files.join(folder, self.place)).to_pylist():
             if row["clip_id"] in self.clip_ids:
-                columns = {name: row[name] for name in ("dataset", "annotator_licences", "source_sha256")}
-                yield f"{row['shard']}/{row['clip_id']}", columns, partial(shards.read_clip, folder, row)
+                columns = {name: row[name] for name in _INDEX_ONLY} | {"split": self.splits[row["clip_id"]]}
+                yield f"{row['shard']}/{row['clip_id']}", columns, partial(_read_clip, folder, row)
+
+
+def _read_clip(folder: str, row: IndexRow) -> AnnotatedClip:
+    return with_index_scores(shards.read_clip(folder, row), row)
 
 
 def divide_into_parts(source: str, sample: int | None) -> tuple[list[AuditPart], str]:
@@ -101,8 +122,8 @@ def divide_into_parts(source: str, sample: int | None) -> tuple[list[AuditPart],
             for uri in uris
         ]
     else:
-        rows = [(row["shard"], row["clip_id"]) for row in annotated_rows(source)]
-        names = [clip for _, clip in rows]
+        rows = list(_list_clips(SourceDataset(source)))
+        names = [clip for _, clip, _ in rows]
         noun = "clips"
         parts = list(_group_clips_by_shard(source, [rows[index] for index in _sample_indices(names, sample)]))
     if not parts:
@@ -118,16 +139,31 @@ def _sample_indices(names: Sequence[str], sample: int | None) -> list[int]:
     return sorted(np.argsort(hash_texts(pa.array(names, pa.string())))[:sample].tolist()) if names else []
 
 
-def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[AuditPart]:
-    """Groups clips, given as (tar name, clip ID), into work units of at most `CLIPS_PER_PART` clips from one tar."""
+def _list_clips(dataset: SourceDataset) -> Iterator[tuple[str, str, str | None]]:
+    """Yields the tar name, the ID and the split of each labeled clip."""
+    for table in shards.iter_index(dataset.out, ["shard", "clip_id", "source", "status", "split"]):
+        for row in table.to_pylist():
+            if row["status"] == "annotated":
+                yield row["shard"], row["clip_id"], dataset.with_split(row)["split"]
+
+
+def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str, str | None]]) -> Iterator[AuditPart]:
+    """Groups the clips of `_list_clips` into work units of at most `CLIPS_PER_PART` clips from one tar."""
     indexes = current.list_current(shards.folder_of(source))
     for tar, group in itertools.groupby(rows, key=lambda row: row[0]):
-        ids_in_tar = [clip for _, clip in group]
+        clips_in_tar = [(clip, split) for _, clip, split in group]
         # An index holds its tar's checksum and all corrections, so its hash changes whenever the labels do.
         index_hash = hashlib.sha256(files.read_bytes(indexes[tar.removesuffix(".tar")].index)).hexdigest()
-        for first in range(0, len(ids_in_tar), CLIPS_PER_PART):
-            ids = ids_in_tar[first : first + CLIPS_PER_PART]
-            yield AuditPart(source=source, place=tar, clip_ids=ids, fingerprint=digest([VERSION, index_hash, ids]))
+        for first in range(0, len(clips_in_tar), CLIPS_PER_PART):
+            splits = dict(clips_in_tar[first : first + CLIPS_PER_PART])
+            yield AuditPart(
+                source=source,
+                place=tar,
+                clip_ids=list(splits),
+                splits=splits,
+                position=f"{tar.partition('.')[0]}-{first:05d}-",
+                fingerprint=digest([VERSION, index_hash, splits]),
+            )
 
 
 def _make_scene_readers(kind: str, uri: str) -> list[Reader]:

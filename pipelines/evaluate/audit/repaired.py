@@ -1,6 +1,6 @@
 """Keeps `audit --repair` from deleting the clips that an earlier audit has written to the same folder."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ....shared import files, shards
@@ -12,6 +12,7 @@ from ....shared.shards.row_types import IndexRow, with_columns
 from ...export import deletion
 from ...export.deletion import DeletionRule, VideoHashes
 from ...export.origin import SourceDataset
+from ...export.provenance import ABSENT_SELECTION
 from ...export.withdrawal import copy_clips
 from .parts import AuditPart
 
@@ -32,7 +33,7 @@ def check_plan(
     """Raises InputError rather than overwrite a dataset of repaired clips with a less complete one.
 
     That could happen when `audit --repair` runs again into the same folder, but on only a sample of the clips, or after
-    a shard or index file of either dataset has gone missing.
+    a shard, an index or the selection with the splits has gone missing.
     """
     _check_indexes(repair_output)
 
@@ -49,6 +50,9 @@ def check_plan(
             f"{repair_output.folder}: was not updated, because a shard or its index is missing from {origin.out}. "
             "Restore it, or choose another folder for --repair."
         )
+
+    if replaced_tars and origin is not None and origin.lacks_selection:
+        raise InputError(f"{repair_output.folder}: was not updated, because {ABSENT_SELECTION}.")
 
     if is_sample:
         sampled = {name for part in planned_parts for name in (part.place, *part.clip_ids)}
@@ -96,7 +100,8 @@ def sort_out(
     judged_ids = {row["clip_id"] for row in _read_rows(report_output, new_keys) if row["status"] == "annotated"}
     repaired_ids = {row["clip_id"] for row in _read_rows(repair_output, new_keys)}
     judged_ids |= repaired_ids  # the report of an earlier release may still call a restored clip unreadable
-    unreadable_ids = {clip_id for part in planned_parts for clip_id in part.clip_ids} - judged_ids
+    splits = {clip_id: split for part in planned_parts for clip_id, split in part.splits.items()}
+    unreadable_ids = splits.keys() - judged_ids
     rule = DeletionRule(origin, unreadable_ids) if origin else None
 
     # Earlier releases did not record the dataset. It is taken for the same if it still has one of the repaired clips.
@@ -121,7 +126,7 @@ def sort_out(
             leftovers.deleted_ids |= rows.keys() - repaired_ids - unreadable_ids
             if origin and (kept_ids := unreadable_ids.intersection(rows)):
                 leftovers.kept_ids |= kept_ids
-                leftovers.kept_shards |= _keep_clips(repair_output, key, kept_ids, origin)
+                leftovers.kept_shards |= _keep_clips(repair_output, key, kept_ids, origin, splits)
     except InputError:
         repair_output.discard_hidden()
         report_output.discard_hidden()
@@ -129,11 +134,15 @@ def sort_out(
     return leftovers
 
 
-def _keep_clips(repair_output: Output, key: str, clip_ids: set[str], origin: SourceDataset) -> dict[str, RecordEntry]:
-    """Returns a shard that has only these clips of the shard `key`, with their current licences."""
+def _keep_clips(
+    repair_output: Output, key: str, clip_ids: set[str], origin: SourceDataset, splits: Mapping[str, str | None]
+) -> dict[str, RecordEntry]:
+    """Returns a shard that has only these clips of the shard `key`, with their current licences and splits."""
     rows = shards.read_stored_index(repair_output.uri(f"{key}.tar")).to_pylist()
     kept_rows = [
-        with_columns(row, {"licence": origin.licences.get(row["clip_id"], row["licence"])})
+        with_columns(
+            row, {"licence": origin.licences.get(row["clip_id"], row["licence"]), "split": splits[row["clip_id"]]}
+        )
         for row in rows
         if row["clip_id"] in clip_ids
     ]

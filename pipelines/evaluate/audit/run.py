@@ -74,6 +74,8 @@ def audit(
         leftovers = repaired.Leftovers()
         if repair_output is not None:
             leftovers = repaired.sort_out(repair_output, report_output, planned_parts, origin)
+            if origin is not None:
+                origin.pass_on(repair_output.folder, leftovers.deleted_ids)
             _commit_parts(repair_output, planned_parts, origin, leftovers.kept_shards)
             show_deleted(leftovers.deleted_ids, repair_output.folder)
         _commit_parts(report_output, planned_parts, origin, {})

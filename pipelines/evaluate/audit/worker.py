@@ -14,7 +14,7 @@ from ....shared.clip import AnnotatedClip
 from ....shared.config import digest
 from ....shared.process import heartbeat
 from ...engine import tasks as engine_tasks
-from . import diagnose, evidence, parts
+from . import dependents, diagnose, evidence, parts
 from .diagnose import AuditResult
 from .parts import AuditPart
 from .report import StoredVerdict
@@ -139,13 +139,22 @@ def _repair_clips(examined: Iterable[_AuditedClip]) -> Iterator[_Item]:
     A repaired clip is included only if a second audit finds it sound. Doubtful clips and those with an error that
     cannot be repaired are left out. All other clips keep their labels.
     """
-    for clip, columns, result in examined:
+    for original, columns, result in examined:
+        clip = original
         is_kept = StoredVerdict.from_audit(result).is_kept
         if result.findings and all(finding.repair for finding in result.findings):
             clip = diagnose.apply_repairs(clip, result.findings)
             is_kept = examine(clip).verdict == "sound"
-        if is_kept:
-            yield clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip) | columns
+        if not is_kept:
+            continue
+
+        if result.findings:
+            clip = dependents.update(clip, original, result.findings)
+
+        # Even a sound clip is compressed again, so no cache may take it for the original.
+        work_key = digest([columns.get("work_key"), parts.VERSION, [finding.cause for finding in result.findings]])
+        row = shards.index_row(clip) | columns | {"work_key": work_key}
+        yield clip.id, shards.encode(clip, shards.Store(), truth=row["dataset"]), row
 
 
 def _downsample_clip(clip: AnnotatedClip) -> AnnotatedClip:
