@@ -1,4 +1,4 @@
-"""Three laws of every command that writes.
+"""Four laws of every command that writes.
 
 **After exit code 0, the results are current.** The command runs, its inputs change, and it runs again, also with an
 input moved away. If it succeeds, its results must equal those of a first run on the changed inputs, with all of them at
@@ -12,6 +12,9 @@ a new command or text option fails a test here until it has an example.
 **An accident deletes nothing, and cancels no removal.** The command runs, something goes wrong with its input or its
 output, and it runs again. A clip may disappear only if the user has removed it, and the command must then say so.
 
+**A user's decisions pass through derived datasets.** Two datasets are derived in a chain, by publishing, repairing or
+merging. After random changes and an update, a removed clip is nowhere, and a held-out one never reaches training.
+
 The results are read with `tarfile` and `pyarrow`, and not through the records that worldreel keeps.
 """
 
@@ -19,7 +22,9 @@ import contextlib
 import hashlib
 import inspect
 import io
+import itertools
 import json
+import random
 import shlex
 import shutil
 import sys
@@ -38,10 +43,11 @@ import pytest
 import typer
 from pyarrow import parquet
 
-from tests.support import living, scene, shot
+from tests.support import derived, living, scene, shot
 from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH
 from tests.support.networks.text_models import chat_server, save_embedder
 from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 from worldreel.curate import measure
 from worldreel.pipelines import cli
 from worldreel.pipelines.annotate import pools
@@ -733,3 +739,86 @@ def test_an_accident_deletes_no_result_and_cancels_no_removal(case: Case, accide
                 continue
             assert (folder, name) not in after, story
             assert name in printed.partition("Deleted")[2].split(), story
+
+
+@dataclass
+class Decisions:
+    """What the user has decided about the videos in `videos`, whose dataset is `out`."""
+
+    videos: list[str]
+    """The names of the videos that nothing was decided about yet, in random order."""
+    unwanted_ids: set[str] = field(default_factory=set)
+    held_out_ids: set[str] = field(default_factory=set)
+
+    def take_video(self) -> tuple[str, list[str]]:
+        """Returns the name of the next video, and the IDs of its clips."""
+        name = self.videos.pop()
+        return name, [row["clip_id"] for row in read_rows("out/shards/*.parquet") if Path(row["source"]).stem == name]
+
+
+def read_rows(pattern: str) -> list[dict[str, Any]]:
+    return [row for path in Path().glob(pattern) for row in parquet.ParquetFile(path).read().to_pylist()]
+
+
+def take_down_video(decisions: Decisions) -> None:
+    name, clip_ids = decisions.take_video()
+    succeed(f"remove out videos/{name}.mp4")
+    decisions.unwanted_ids.update(clip_ids)
+
+
+def take_down_clip(decisions: Decisions) -> None:
+    _, clip_ids = decisions.take_video()
+    succeed(f"remove out {clip_ids[0]}")
+    decisions.unwanted_ids.add(clip_ids[0])
+
+
+def blur_video(decisions: Decisions) -> None:
+    name, clip_ids = decisions.take_video()
+    living.put("videos", **{name: 9})
+    run_annotate("videos", "out")
+    decisions.unwanted_ids.update(clip_ids)
+
+
+def hold_out_video(decisions: Decisions) -> None:
+    name, clip_ids = decisions.take_video()
+    Path("videos/metadata.csv").write_text(f"video,split\n{name}.mp4,test\n")
+    run_annotate("videos", "out")
+    decisions.held_out_ids.update(clip_ids)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("first", "second"), list(itertools.product(derived.WAYS, repeat=2)))
+def test_removals_and_splits_pass_through_a_chain_of_two_derived_datasets(
+    first: Callable[[str, str], None], second: Callable[[str, str], None], tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    rng = random.Random(f"{first.__name__} {second.__name__}")
+    living.put("videos", a=0, b=1, c=2, d=3)
+    living.put("more", e=4)
+    for videos, dataset in (("videos", "out"), ("more", "second")):
+        run_annotate(videos, dataset)
+        living.curate(dataset)
+    decisions = Decisions(rng.sample("abcd", 4))
+    changes = rng.sample([take_down_video, take_down_clip, blur_video, hold_out_video], 4)
+
+    for batch in ([], changes):
+        for change in batch:
+            change(decisions)
+        first("out", "middle")
+        second("middle", "last")
+        succeed("export last --to=to --format=realestate10k --size=stored --workers=1")
+        living.curate("last")
+
+        story = f"after {[change.__name__ for change in batch]}"
+        wanted_ids = {row["clip_id"] for row in read_rows("out/shards/*.parquet")}
+        copies = [living.ids_in_tars(Path("middle")), living.ids_in_tars(Path("last"))]
+        copies.append({path.stem for path in Path("to").rglob("*")})
+        for clip_ids in copies:
+            assert clip_ids.isdisjoint(decisions.unwanted_ids), story
+            assert clip_ids >= wanted_ids, story
+
+        trained_ids = {row["clip_id"] for row in read_rows("last/selection.parquet") if row["split"] == "train"}
+        exported_splits = json.loads(Path("to/splits.json").read_text()) if decisions.held_out_ids else {}
+        assert trained_ids, story
+        assert trained_ids.isdisjoint(decisions.held_out_ids), story
+        assert all(exported_splits[clip_id] == "test" for clip_id in decisions.held_out_ids), story

@@ -1,0 +1,94 @@
+"""What was computed from a wrong label is computed again when the audit repairs that label."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.support import living, scene
+from tests.support.command import worldreel
+from tests.support.wrong_labels import ERRORS, true_clip, write_run
+from worldreel.curate import measure
+from worldreel.pipelines.evaluate.audit import worker
+from worldreel.pipelines.evaluate.audit.parts import divide_into_parts
+from worldreel.pipelines.evaluate.thresholds import edits
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip, Tracks
+
+pytestmark = pytest.mark.slow
+
+
+def with_jump(clip: AnnotatedClip) -> AnnotatedClip:
+    """Scales the depth from frame 5 on, and adds the scene flow, tracks and scores that follow from it."""
+    wrong = edits.scale_depth(clip, np.where(np.arange(clip.shape[0]) >= 5, 1.3, 1.0))
+    scene_flow = clip.motion.scene_flow.copy()
+    scene_flow[4, ..., 2] += 0.3 * clip.depth.z[4] * clip.motion.dynamic[4]
+    is_known = np.ones((clip.shape[0], 1), bool)
+    tracks = Tracks(p_world=wrong.pointmap()[:, 0, :1], visible=is_known, valid=is_known, source="depth")
+    wrong = wrong.with_(motion=replace(clip.motion, scene_flow=scene_flow), tracks=tracks)
+    return wrong.with_(scores=measure.scores(wrong))
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with the dataset `out`, whose clips have wrong labels, and its repaired version `repaired`."""
+    folder = tmp_path_factory.mktemp("repair")
+    jump = with_jump(true_clip())
+    shifted = ERRORS["shifted frames"](true_clip())
+    write_run(folder / "out", jump.with_(id="jump"), jump.with_(id="bare", key_flow=None), shifted.with_(id="shifted"))
+    living.correct_index(folder / "out", "x-000000", {"jump": {"score.nsfw": 0.5}})
+
+    (part,), _ = divide_into_parts(str(folder / "out"), None)
+    worker.audit_part(worker.Task(part, None, str(folder / "repaired")))
+    return folder
+
+
+def read_repaired(folder: Path, clip_id: str) -> AnnotatedClip:
+    return next(clip for clip in shards.read_clips(folder / "repaired") if clip.id == clip_id)
+
+
+def test_scene_flow_is_computed_from_the_repaired_depth(folder: Path) -> None:
+    true = true_clip().motion
+    repaired = read_repaired(folder, "jump").motion
+    is_compared = true.dynamic[4] & repaired.scene_flow_valid[4]
+
+    error = np.linalg.norm(repaired.scene_flow[4] - true.scene_flow[4], axis=-1)[is_compared]
+
+    assert is_compared.sum() > 0.5 * true.dynamic[4].sum()
+    assert np.median(error) < 0.2 * np.median(np.linalg.norm(true.scene_flow[4][is_compared], axis=-1))
+
+
+def test_scene_flow_of_moving_objects_is_invalid_if_it_cannot_be_computed_again(folder: Path) -> None:
+    motion = read_repaired(folder, "bare").motion
+    assert not (motion.scene_flow_valid & motion.dynamic[:-1]).any()
+    assert not (motion.key_scene_flow_valid & motion.dynamic[:-4:4]).any()
+    assert motion.scene_flow_valid.any()
+
+
+def test_repair_of_a_shift_keeps_the_exact_scene_flow(folder: Path) -> None:
+    assert read_repaired(folder, "shifted").motion.scene_flow_valid.all()
+
+
+def test_tracks_are_dropped_with_the_wrong_depth(folder: Path) -> None:
+    assert read_repaired(folder, "jump").tracks is None
+
+
+def test_scores_are_measured_again_and_the_users_own_stay(folder: Path) -> None:
+    wrong, repaired = (shards.read_index(folder / name).to_pylist()[0] for name in ("out", "repaired"))
+    assert repaired["score.depth_ratio_worst"] < 0.1 * wrong["score.depth_ratio_worst"]
+    assert repaired["score.nsfw"] == 0.5
+    assert repaired["work_key"] != wrong["work_key"]
+
+
+def test_publishing_a_part_of_a_clip_keeps_its_corrected_scores(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit")
+    out = write_run(tmp_path / "out", clip.with_(scores={**measure.scores(clip), "nsfw": 0.25}))
+    living.correct_index(tmp_path / "out", "x-000000", {clip.id: {"score.nsfw": 0.5, "score.behind_scene_share": 1.0}})
+    living.curate(out, min_frames=5)
+
+    worldreel("publish", out, tmp_path / "set", "--kept", "--workers=1")
+
+    (row,) = shards.read_index(tmp_path / "set").to_pylist()
+    assert ":" in row["work_key"], "a part of the clip must have been excluded"
+    assert row["score.nsfw"] == 0.5

@@ -1,0 +1,36 @@
+"""Derives one dataset from another in the working directory, in each of the ways that the manual describes."""
+
+import re
+import shutil
+from unittest.mock import patch
+
+from tests.support import living, manual
+from tests.support.command import terminal_output
+from worldreel.curate.report import gallery
+from worldreel.pipelines.evaluate.audit import worker
+from worldreel.pipelines.evaluate.audit.diagnose import AuditResult
+
+
+def publish(dataset: str, to: str) -> None:
+    terminal_output("publish", dataset, to, "--workers=1")
+
+
+def repair(dataset: str, to: str) -> None:
+    """The audit is made to accept every clip, so that the labels may be placeholders."""
+    with (
+        patch.object(worker, "examine", lambda _: AuditResult(verdict="sound")),
+        patch.object(gallery, "build_cards", lambda *_: []),
+    ):
+        terminal_output("evaluate", "audit", dataset, f"{to}-audit", f"--repair={to}", "--workers=1")
+
+
+def merge(dataset: str, to: str) -> None:
+    """Merges a dataset with the curated dataset `second`, by the manual's script."""
+    shutil.rmtree(to, ignore_errors=True)
+    living.curate(dataset)
+    (script,) = re.findall(r"```python\n(.*?)```", (manual.ROOT / "docs/maintain.md").read_text(), re.DOTALL)
+    exec(script.replace('"first"', f'"{dataset}"').replace('"merged/', f'"{to}/'), {})
+    living.curate(to)
+
+
+WAYS = (publish, repair, merge)
