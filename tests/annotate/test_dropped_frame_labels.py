@@ -38,7 +38,9 @@ def scene_flow_errors(truth: AnnotatedClip) -> np.ndarray:
 
 @pytest.mark.parametrize("ticks", [BURST, ONE_DROPPED], ids=["burst", "one"])
 def test_scene_flow_from_exact_depth_is_accurate_at_every_step(ticks):
-    assert scene_flow_errors(walk(ticks, 96, 144)).max() < 0.15
+    errors = scene_flow_errors(walk(ticks, 96, 144))
+    assert errors.max() < 0.15
+    assert errors[np.diff(ticks).argmax()] < 0.06
 
 
 @pytest.mark.parametrize("steps", [(3, 2), (1, 1, 1, 2), (1,)], ids=["3:2", "30 to 24 fps", "jitter"])

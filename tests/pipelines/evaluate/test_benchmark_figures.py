@@ -93,6 +93,15 @@ def test_a_deleted_copy_with_other_frames_is_refused_without_a_protocol_too(tmp_
     assert "original names" in refusal("evaluate", "labels", run, tmp_path / "truth")
 
 
+def test_a_renumbered_excerpt_of_frames_that_hardly_differ_is_refused(tmp_path: Path) -> None:
+    faint = PAN // 128 + 100
+    for image, frame in zip(sorted(write_tum(tmp_path / "truth/desk", POSES).iterdir()), faint):
+        files.image(image, frame)
+    clip = blank_clip(write_source(tmp_path / "desk", faint[::3]), range(4)).with_(rgb=faint[::3])
+    run = write_run(tmp_path / "run", with_cameras(clip, POSES[::3]))
+    assert "has 4 frames" in refusal("evaluate", "labels", run, tmp_path / "truth", "--protocol=vggt")
+
+
 @pytest.fixture
 def reversed_run(tmp_path: Path) -> Path:
     """A dataset with all labels of a video that plays the sequence in `truth` backwards."""

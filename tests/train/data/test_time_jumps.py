@@ -1,5 +1,6 @@
 """No sample spans a jump in time, and each sample states its own frame rate."""
 
+import json
 from pathlib import Path
 
 import numpy as np
@@ -81,6 +82,13 @@ def test_clip_dataset_gives_frames_without_the_jump_at_their_own_rate(tmp_path):
 
 def test_splitting_at_jumps_can_be_turned_off(tmp_path):
     folder = write_curated(tmp_path, timed_clip(BURST), "split_at_jumps=false")
+    assert sample_prompts(folder).keys() == {0, 4, 8, 12, 16}
+
+
+def test_a_clip_that_a_review_keeps_is_not_split(tmp_path):
+    clip = timed_clip(BURST)
+    (tmp_path / "reviews.json").write_text(json.dumps({clip.id: "keep"}))
+    folder = write_curated(tmp_path / "out", clip, f"reviews={tmp_path}/reviews.json")
     assert sample_prompts(folder).keys() == {0, 4, 8, 12, 16}
 
 

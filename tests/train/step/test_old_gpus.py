@@ -14,7 +14,7 @@ GPU = torch.device("cuda", 0)
 @pytest.fixture
 def set_capability(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
-    return lambda major: monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (major, 5))
+    return lambda major: monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (major, 0))
 
 
 @pytest.mark.parametrize(
