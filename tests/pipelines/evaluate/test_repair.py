@@ -36,7 +36,10 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("repair")
     jump = with_jump(true_clip())
     shifted = ERRORS["shifted frames"](true_clip())
-    write_run(folder / "out", jump.with_(id="jump"), jump.with_(id="bare", key_flow=None), shifted.with_(id="shifted"))
+    short = ERRORS["flow length"](true_clip())
+    short = short.with_(id="short", motion=replace(short.motion, scene_flow=short.motion.scene_flow / 2))
+    clips = jump.with_(id="jump"), jump.with_(id="bare", key_flow=None), shifted.with_(id="shifted"), short
+    write_run(folder / "out", *clips)
     living.correct_index(folder / "out", "x-000000", {"jump": {"score.nsfw": 0.5}})
 
     (part,), _ = divide_into_parts(str(folder / "out"), None)
@@ -48,9 +51,10 @@ def read_repaired(folder: Path, clip_id: str) -> AnnotatedClip:
     return next(clip for clip in shards.read_clips(folder / "repaired") if clip.id == clip_id)
 
 
-def test_scene_flow_is_computed_from_the_repaired_depth(folder: Path) -> None:
+@pytest.mark.parametrize("clip_id", ["jump", "short"])
+def test_scene_flow_is_computed_from_the_repaired_depth_or_flow(folder: Path, clip_id: str) -> None:
     true = true_clip().motion
-    repaired = read_repaired(folder, "jump").motion
+    repaired = read_repaired(folder, clip_id).motion
     is_compared = true.dynamic[4] & repaired.scene_flow_valid[4]
 
     error = np.linalg.norm(repaired.scene_flow[4] - true.scene_flow[4], axis=-1)[is_compared]

@@ -150,6 +150,53 @@ def test_removal_passes_through_a_publication_whose_update_is_refused() -> None:
     assert exported_ids() == ids_of("out")
 
 
+def test_removal_of_every_video_passes_through_a_publication() -> None:
+    run("publish out derived")
+    run(EXPORT)
+    run("remove out in/a.mp4 in/b.mp4")
+    run("publish out derived", code=1)
+
+    run(EXPORT, code=1)
+
+    assert not exported_ids()
+
+
+def test_revoked_removal_no_longer_hides_clips_in_a_publication() -> None:
+    clip_ids = ids_of("out")
+    run("remove out in/a.mp4")
+    run("publish out derived")
+    Path("out/removed.jsonl").unlink()
+    run_annotate("in", "out")
+
+    run("publish out derived")
+
+    assert ids_of("derived") == clip_ids
+
+
+def test_dropped_clips_leave_an_export_that_has_missed_an_update() -> None:
+    correct("", licence="CC0-1.0")
+    run("publish out derived --commercial")
+    run(EXPORT)
+    correct("a", licence="CC-BY-NC-4.0")
+    for _ in range(2):
+        run("publish out derived --commercial")
+
+    run(EXPORT)
+
+    assert exported_ids() == ids_of("out", "b")
+
+
+def test_repaired_dataset_keeps_its_splits_if_the_selection_is_lost() -> None:
+    living.curate("out", splits={"test": 0.98})
+    derived.repair("out", "derived")
+    Path("out/selection.parquet").unlink()
+
+    printed = run("evaluate audit out derived-audit --repair=derived --workers=1", code=1)
+
+    assert "selection" in printed
+    assert set(shards.read_index("derived")["split"].to_pylist()) == {"test"}
+
+
 def test_publication_does_not_name_a_removed_video() -> None:
     run("remove out in/a.mp4")
     run("publish out derived")
