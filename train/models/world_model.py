@@ -1,6 +1,7 @@
 """Builds, saves and loads the networks of a WorldReel model. On disk they have the folder layout of diffusers."""
 
 import copy
+import functools
 import json
 import logging
 import shutil
@@ -413,7 +414,7 @@ def _build_text_encoder(config: ModelConfig, base: Base, folder: Path) -> text_e
     if text.kind == "cached":
         return text_encoders.CachedText(Path(text.folder), base.text_encoder.repair)
 
-    from transformers import ByT5Tokenizer, T5Config, T5EncoderModel
+    from transformers import T5Config, T5EncoderModel
     from transformers.utils.logging import disable_progress_bar
 
     disable_progress_bar()  # it would break the trainer's own
@@ -422,12 +423,20 @@ def _build_text_encoder(config: ModelConfig, base: Base, folder: Path) -> text_e
         return base.text(folder, text)
     if (folder / "text_encoder").is_dir():
         encoder = pretrained(T5EncoderModel, folder, "text_encoder", getattr(torch, text.dtype))
-        return text_encoders.T5(ByT5Tokenizer(), encoder, text.length)
+        return text_encoders.T5(_byte_tokenizer(), encoder, text.length)
 
     t5 = T5Config(
         vocab_size=384, d_model=text.width, d_kv=text.width // 2, d_ff=2 * text.width, num_layers=1, num_heads=2
     )
-    return text_encoders.T5(ByT5Tokenizer(), T5EncoderModel(t5).to(getattr(torch, text.dtype)), text.length)
+    return text_encoders.T5(_byte_tokenizer(), T5EncoderModel(t5).to(getattr(torch, text.dtype)), text.length)
+
+
+@functools.cache
+def _byte_tokenizer() -> Any:
+    """Returns the tokenizer of the byte-level T5. Creating it takes a third of the time of building a tiny model."""
+    from transformers import ByT5Tokenizer
+
+    return ByT5Tokenizer()
 
 
 def _in_dtype(module: Any, dtype: torch.dtype) -> Any:
