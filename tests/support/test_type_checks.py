@@ -39,3 +39,20 @@ def test_a_named_axis_has_one_size_in_all_arguments_and_the_result(more: np.ndar
     assert checked(np.zeros(5), more=np.zeros(5), size=5).shape == (5,)
     with pytest.raises((TypeError, BeartypeCallHintViolation)):
         checked(np.zeros(2), more=more, size=size)
+
+
+def describe(count: int | None, names: list[str] | None = None, *, scale: float = 1.0) -> str | None:
+    return names[0] if names else count
+
+
+@pytest.mark.parametrize(
+    ("arguments", "options"),
+    [(("3",), {}), ((None, [3]), {}), ((None,), {"names": "a"}), ((None,), {"scale": "1"}), ((3,), {})],
+    ids=["union", "item", "keyword", "keyword only", "result"],
+)
+def test_unions_and_containers_reject_other_types(arguments: tuple, options: dict) -> None:
+    checked = type_checks.jaxtyped(describe, typechecker=beartype)
+
+    assert checked(3, ["a"], scale=2) == "a"
+    with pytest.raises((TypeError, BeartypeCallHintViolation)):
+        checked(*arguments, **options)

@@ -5,12 +5,14 @@ pytest's option `--jaxtyping-packages` decorates every function with `jaxtyping.
 
 import dataclasses
 import inspect
+import operator
 import re
-from collections import Counter
+from abc import ABCMeta
+from collections.abc import Callable
 from functools import partial, wraps
 from importlib.machinery import SourceFileLoader
-from types import CodeType
-from typing import Any, ForwardRef, Literal, Never, NoReturn, Self, TypeGuard, TypeVar, get_args, get_origin
+from types import CodeType, NoneType, UnionType
+from typing import Any, ForwardRef, Literal, Never, NoReturn, Self, TypeGuard, TypeVar, Union, get_args, get_origin
 from unittest.mock import patch
 
 import jaxtyping
@@ -20,10 +22,12 @@ from jaxtyping import _import_hook
 
 ALWAYS = 2
 """So many first calls of a function in a test are checked, then those whose number is a power of two."""
-calls: Counter[str] = Counter()
+calls: dict[str, int] = {}
 """Each function's number of calls. It is cleared before each test and fixture, so that test order does not matter."""
 
 _check = jaxtyping.jaxtyped
+_AXES = _check("context")
+"""Within this context, each name of an axis has one size."""
 _CONF = BeartypeConf(is_pep484_tower=True, is_random=False)
 """Accepts an int as a float, as pyright does. It checks a list's first item, as a random one would make tests flaky."""
 _beartype = beartype(conf=_CONF)
@@ -50,7 +54,7 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
     @wraps(decorated)
     def call(*args: Any, **kwargs: Any) -> Any:
         nonlocal checked
-        calls[key] = count = calls[key] + 1
+        calls[key] = count = calls.get(key, 0) + 1
         if count > ALWAYS and count & (count - 1):
             return decorated(*args, **kwargs)
         checked = checked or _with_checks(decorated)
@@ -70,14 +74,17 @@ def _with_checks(function: Any) -> Any:
     if is_variadic or any(map(_needs_function, hints.values())):
         return _decorate(function)
     names = function.__code__.co_varnames[: function.__code__.co_argcount]
+    tests = {name: _make_test(hint) for name, hint in hints.items()}
+    tests_by_position = [tests.get(name, _accept) for name in names]
+    test_result = tests.pop("return", _accept)
 
     def checked(*args: Any, **kwargs: Any) -> Any:
-        with _check("context"):  # in which each name of an axis has one size
-            arguments = dict(zip(names, args)) | kwargs
-            if not all(_matches(arguments[name], hint) for name, hint in hints.items() if name in arguments):
+        with _AXES:
+            is_valid = all(map(operator.call, tests_by_position, args))
+            if not is_valid or not all(tests.get(name, _accept)(value) for name, value in kwargs.items()):
                 return _decorate(function)(*args, **kwargs)  # its error names the argument
             result = function(*args, **kwargs)
-            if "return" in hints and result is not NotImplemented and not _matches(result, hints["return"]):
+            if result is not NotImplemented and not test_result(result):
                 die_if_unbearable(result, hints["return"], conf=_CONF, exception_prefix=f"{function.__qualname__}: ")
             return result
 
@@ -97,10 +104,25 @@ def _needs_function(hint: Any) -> bool:
     return uses_argument or get_origin(hint) is TypeGuard or any(map(_needs_function, parts))
 
 
-def _matches(value: Any, hint: Any) -> bool:
+def _make_test(hint: Any) -> Callable[[Any], bool]:
+    """Returns a function that tells whether a value fits an annotation. Most values pass without asking beartype."""
+    if hint is Any:
+        return _accept
     if type(hint) is _ARRAY_HINT:
-        return isinstance(value, hint)
-    return type(value) is hint or is_bearable(value, hint, conf=_CONF)
+        return lambda value: isinstance(value, hint)
+
+    options = get_args(hint) if get_origin(hint) in (Union, UnionType) else (NoneType if hint is None else hint,)
+    classes = tuple(option for option in options if _is_plain_class(option))
+    return lambda value: isinstance(value, classes) or is_bearable(value, hint, conf=_CONF)
+
+
+def _is_plain_class(hint: Any) -> bool:
+    """Returns whether all instances of a class fit it as an annotation, which a generic class does not promise."""
+    return type(hint) in (type, ABCMeta) and not hasattr(hint, "__orig_bases__")
+
+
+def _accept(value: Any) -> bool:
+    return True
 
 
 def _decorate(function: Any) -> Any:
