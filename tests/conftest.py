@@ -17,7 +17,7 @@ import pytest
 import torch
 import typer
 
-from tests.support import ray_home, type_checks
+from tests.support import call_stack, ray_home, type_checks
 from tests.support.servers import bucket_server, minio
 from tests.support.time_budget import TimeBudget
 
@@ -55,6 +55,12 @@ LONGEST = (
     "training_loops",
     "parallel",
     "simulated_gpu",
+    "results_survive",
+    "released",
+    "hybrid",
+    "bucket_run",
+    "published_sizes",
+    "beside_a_project",
     "ranks",
     "run",
     "cli",
@@ -117,6 +123,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> None:
+    pyfuncitem.obj = call_stack.with_room(pyfuncitem.obj)
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_fixture_setup() -> None:
     type_checks.calls.clear()
 
@@ -132,6 +143,17 @@ def shown_messages() -> None:
     from worldreel.shared.process import messages
 
     messages.show()
+
+
+@pytest.fixture(autouse=True)
+def fork_workers(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Forks the workers of slow tests, unless they have the mark `fresh_workers`."""
+    with pytest.MonkeyPatch.context() as patch:  # its own, because tests may undo their `monkeypatch`
+        if request.node.get_closest_marker("slow") and not request.node.get_closest_marker("fresh_workers"):
+            from tests.support.processes import forked_workers
+
+            forked_workers.install(patch)
+        yield
 
 
 @pytest.fixture(scope="module", autouse=True)

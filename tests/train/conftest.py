@@ -3,15 +3,13 @@
 from pathlib import Path
 
 import pytest
-from torch.utils.data import DataLoader
 
-from tests.support.processes import forked
-from tests.support.training import corpus, shortcuts
+from tests.support.training import built_once, corpus, shortcuts
 from worldreel.train import loop
-from worldreel.train.data import reader
 from worldreel.train.run.callbacks.images import TargetsImage
 
 shortcuts.install()
+built_once.install()
 
 
 @pytest.fixture(scope="session")
@@ -69,14 +67,3 @@ def no_count_of_decoder_flops(request, monkeypatch):
     """Skips a count that takes a second for each size, except in the tests of base models, costs and reports."""
     if request.path.parent.name not in ("bases", "costs", "preflight", "monitoring"):
         monkeypatch.setattr("worldreel.train.step.costs.flops.decoder_forward", lambda *_: 1.0)
-
-
-@pytest.fixture
-def forked_workers(monkeypatch):
-    """Decoding workers that need not import torch, for tests that are not about their start."""
-
-    def loader(samples, **options):
-        context = forked.CONTEXT if options.get("num_workers") else None
-        return DataLoader(samples, **options | {"multiprocessing_context": context})
-
-    monkeypatch.setattr(reader, "DataLoader", loader)

@@ -228,24 +228,10 @@ class Guard:
         }
 
         inherited_fds = (self._shared_file.fileno(), worker_end.fileno())
-        command = [
-            sys.executable,
-            "-P",
-            "-m",
-            "worldreel.pipelines.engine.workers.worker_process",
-            str(os.getpid()),
-            *map(str, inherited_fds),
-            _users_python_path(),
-            str(self._mailboxes[0]) if self._networks else "",
-        ]
-        self._process = subprocess.Popen(
-            command,
-            pass_fds=(*inherited_fds, *self._mailboxes),
-            stdin=subprocess.DEVNULL,
-            stdout=self._log,
-            stderr=self._log,
-            env=os.environ | environment | self._environment,
-            process_group=0,  # so that what the worker starts dies with it; a new session would hide it from Ray
+        mailbox = str(self._mailboxes[0]) if self._networks else ""
+        arguments = [str(os.getpid()), *map(str, inherited_fds), _users_python_path(), mailbox]
+        self._process = launch_worker(
+            arguments, (*inherited_fds, *self._mailboxes), self._log, os.environ | environment | self._environment
         )
         worker_end.close()
         self._num_tasks = self._held_mib = 0
@@ -374,6 +360,21 @@ class Guard:
     def _used_mib(self) -> int:
         assert self._process is not None
         return system.resident_bytes(self._process.pid) >> 20
+
+
+def launch_worker(
+    arguments: list[str], descriptors: tuple[int, ...], log: Any, environment: dict[str, str]
+) -> "subprocess.Popen[bytes]":
+    """Runs `worker_process.start` in a new Python, which inherits the `descriptors` and writes to the file `log`."""
+    return subprocess.Popen(
+        [sys.executable, "-P", "-m", "worldreel.pipelines.engine.workers.worker_process", *arguments],
+        pass_fds=descriptors,
+        stdin=subprocess.DEVNULL,
+        stdout=log,
+        stderr=log,
+        env=environment,
+        process_group=0,  # so that what the worker starts dies with it; a new session would hide it from Ray
+    )
 
 
 def _users_python_path() -> str:

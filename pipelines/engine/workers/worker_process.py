@@ -73,15 +73,21 @@ def attempt(worker: Callable[[Task], dict[str, Any]], task: Task) -> Outcome:
         return failures.explain(error)
 
 
-if __name__ == "__main__":
-    system.die_with(int(sys.argv[1]))
+def start(arguments: list[str]) -> None:
+    """Connects this process to its guard, as the guard's command line says, and runs the worker's loop."""
+    parent, heartbeat_file, pipe, users_python_path, mailbox = arguments
+    system.die_with(int(parent))
     heap.keep()
     # this process has read its own path; an external model that inherited it would import worldreel's torch
-    os.environ["PYTHONPATH"] = sys.argv[4]
+    os.environ["PYTHONPATH"] = users_python_path
     buckets.patience_seconds = buckets.BRIEF_SECONDS  # the scheduler waits, and gives others their turn
-    heartbeat.signs = mmap.mmap(int(sys.argv[2]), 2)
-    to_guard = connection.Connection(int(sys.argv[3]))
-    if sys.argv[5]:
-        calls.caller = calls.Caller(to_guard, mailbox=int(sys.argv[5]))
+    heartbeat.signs = mmap.mmap(int(heartbeat_file), 2)
+    to_guard = connection.Connection(int(pipe))
+    if mailbox:
+        calls.caller = calls.Caller(to_guard, mailbox=int(mailbox))
         os.nice(5)  # a group has more workers than cores, and the GPU idles while its network process waits for one
     main(to_guard)
+
+
+if __name__ == "__main__":
+    start(sys.argv[1:])

@@ -18,7 +18,7 @@ from worldreel.pipelines.engine.tasks import Done, Failure, Outcome, Task, Worke
 from worldreel.pipelines.engine.workers import guard as guards
 from worldreel.pipelines.engine.workers.guard import Guard
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.fresh_workers]
 
 ROOT = str(Path(__file__).resolve().parents[3])
 

@@ -196,6 +196,7 @@ def test_export_resumes_a_folder_of_an_earlier_release_and_keeps_the_users_files
 
 
 @pytest.mark.slow
+@pytest.mark.fresh_workers
 def test_parallel_export_to_a_bucket_gives_the_same_files_as_a_local_export(
     run: Path, tmp_path: Path, bucket: str
 ) -> None:

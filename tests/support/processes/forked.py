@@ -17,18 +17,25 @@ from pathlib import Path
 
 import torch
 
+from tests.support import call_stack
+
 ROOT = Path(__file__).parents[3]
 
 CONTEXT = multiprocessing.get_context("forkserver")
 CONTEXT.set_forkserver_preload(["tests.support.processes.preloaded"])
 
 
+def start_server() -> None:
+    """Starts the fork server in the background, unless it is running."""
+    with contextlib.chdir(ROOT):  # the server looks for `tests` in its working folder
+        forkserver.ensure_running()
+
+
 @contextlib.contextmanager
 def started(function: Callable[..., object], *arguments: object) -> Iterator[BaseProcess]:
     """Starts `function` in a forked process and yields the process, which is killed at the end of the block."""
-    with contextlib.chdir(ROOT):  # the server looks for `tests` in its working folder
-        forkserver.ensure_running()
-    process = CONTEXT.Process(target=_main, args=(dict(os.environ), function, arguments))
+    start_server()
+    process = CONTEXT.Process(target=run_here, args=(dict(os.environ), function, arguments))
     process.start()
     try:
         yield process
@@ -87,9 +94,10 @@ def schedule_as_batch_job() -> None:
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 
-def _main(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:
+def run_here(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:
+    """Prepares a process that has just been forked, and calls `function` in it."""
     os.environ.clear()  # the server has the environment of the test that first needed it
     os.environ.update(environment)
     # This renews torch's thread pool after the fork. Two threads that did so at once would abort the process.
     torch.set_num_threads(1)
-    function(*arguments)
+    call_stack.run_with_room(function, *arguments)

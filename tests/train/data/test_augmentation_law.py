@@ -96,7 +96,6 @@ WAYS = {
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("forked_workers")
 @pytest.mark.parametrize("way", WAYS)
 def test_augmented_samples_do_not_depend_on_caching_workers_ranks_or_resuming(root, stream, by_hand, way):
     config, loader_options = WAYS[way]

@@ -152,7 +152,7 @@ def test_global_batch_does_not_depend_on_world_size_or_micro_batch_size(root, wo
 
 
 @pytest.mark.slow
-def test_worker_processes_yield_the_same_samples_as_in_process_loading(root, forked_workers):
+def test_worker_processes_yield_the_same_samples_as_in_process_loading(root):
     """Loading starts within the first of three epochs, and no sample may be lost at an epoch's end."""
     stream = Stream(root, seed=5, batch=2, sizes=[SHORT], splits=ALL)
     in_process = collect_samples(reader.batches(samples(root, stream, first=1, last=9)))
@@ -353,7 +353,7 @@ class Unsendable(reader.Samples):
 
 
 @pytest.mark.slow
-def test_loader_raises_instead_of_hanging_if_a_worker_cannot_send_its_batch(root, forked_workers):
+def test_loader_raises_instead_of_hanging_if_a_worker_cannot_send_its_batch(root):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     dataset = Unsendable(
         stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=3, micro_batch=1
@@ -389,7 +389,7 @@ class Faulty(reader.Samples):
 
 
 @pytest.mark.slow
-def test_no_loader_worker_outlives_an_error_whose_traceback_is_still_held(root, forked_workers):
+def test_no_loader_worker_outlives_an_error_whose_traceback_is_still_held(root):
     others = set(multiprocessing.active_children())
 
     with pytest.raises(KeyError) as held:
@@ -400,11 +400,12 @@ def test_no_loader_worker_outlives_an_error_whose_traceback_is_still_held(root, 
 
 
 @pytest.mark.slow
-def test_loader_worker_survives_sighup(root, forked_workers):
+def test_loader_worker_survives_sighup(root):
     assert [loaded.failures for loaded in reader.batches(one_batch(HungUp, root))] == [()]
 
 
 @pytest.mark.slow
+@pytest.mark.fresh_workers
 def test_loader_workers_send_batches_even_if_tmpdir_is_too_long_for_a_socket(root, tmp_path, monkeypatch):
     folder = tmp_path / ("long" * 30)
     folder.mkdir()
@@ -426,7 +427,7 @@ def test_loader_suggests_a_main_guard_if_a_worker_dies_at_startup(root, tmp_path
 
 
 @pytest.mark.slow
-def test_loader_raises_a_clear_error_if_a_worker_dies(root, forked_workers):
+def test_loader_raises_a_clear_error_if_a_worker_dies(root):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     config = Reading(workers=1, threads=1)
     dying = Dying(stream, str(root), [Joint()], config, first_step=0, last_step=3, micro_batch=1)

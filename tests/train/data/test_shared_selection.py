@@ -68,7 +68,7 @@ def test_an_unusable_temporary_folder_only_warns(dataset, tmp_path, monkeypatch,
 
 
 @pytest.mark.slow
-def test_loader_worker_uses_the_shared_clip_table_after_the_parquet_file_is_deleted(dataset, forked_workers):
+def test_loader_worker_uses_the_shared_clip_table_after_the_parquet_file_is_deleted(dataset):
     stream = checks.open_stream(ranks.BASE, checks.open_selection(ranks.BASE, [str(dataset)]))
     (dataset / "selection.parquet").unlink()
     reading = ranks.BASE.reading.changed(workers=1)
