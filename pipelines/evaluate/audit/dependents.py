@@ -1,7 +1,8 @@
 """Brings the labels and scores that were computed from a wrong label up to date, after that label was repaired."""
 
-from collections.abc import Iterable
 from dataclasses import replace
+
+import numpy as np
 
 from ....annotate.labels import Inputs
 from ....annotate.motion.options import Motion
@@ -9,18 +10,18 @@ from ....annotate.motion.scene_flow import find_scene_flow
 from ....curate import measure
 from ....curate.frame_ranges import SEPARATOR
 from ....shared.clip import KEY_STRIDE, AnnotatedClip
-from .diagnose import Finding
+from ....shared.labels.weights import FULL_CONFIDENCE, find_uncertain_sky
 
 
-def update(repaired: AnnotatedClip, original: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:
+def update(repaired: AnnotatedClip, original: AnnotatedClip) -> AnnotatedClip:
     """Returns the repaired clip with new scene flow and scores, and without the labels that cannot be computed again.
 
     Scores that no check measures, such as the user's own, are kept.
     """
-    changed_labels = {finding.changes for finding in findings}
-    if "geometry" in changed_labels:
-        repaired = repaired.with_(points=None, tracks=None)
-    if changed_labels & {"geometry", "flow"}:
+    is_shifted = repaired.shape != original.shape  # all labels have moved together, so they still agree
+    if not is_shifted and repaired.cameras is not original.cameras:  # a repair of depth replaces the cameras too
+        repaired = _recompute_scene_flow(_reset_confidence(repaired).with_(points=None, tracks=None))
+    elif not is_shifted and repaired.flow is not original.flow:
         repaired = _recompute_scene_flow(repaired)
 
     # A check may no longer give a score that it gave before, such as that of a faulty frame range.
@@ -28,6 +29,18 @@ def update(repaired: AnnotatedClip, original: AnnotatedClip, findings: Iterable[
     other_scores = {name: score for name, score in repaired.scores.items() if name not in outdated}
     repaired = replace(repaired, scores={name: score for name, score in other_scores.items() if SEPARATOR not in name})
     return repaired.with_(scores=measure.scores(repaired))
+
+
+def _reset_confidence(clip: AnnotatedClip) -> AnnotatedClip:
+    """Gives the depth its full weight again, except where it may be sky or an object that moves."""
+    depth = clip.depth
+    if depth is None or depth.confidence is None:
+        return clip
+
+    is_reset = depth.valid & ~find_uncertain_sky(depth)
+    if clip.motion is not None and clip.motion.unknown is not None:
+        is_reset &= ~clip.motion.unknown
+    return clip.with_(depth=replace(depth, confidence=np.where(is_reset, FULL_CONFIDENCE, depth.confidence)))
 
 
 def _recompute_scene_flow(clip: AnnotatedClip) -> AnnotatedClip:

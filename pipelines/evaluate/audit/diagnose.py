@@ -80,8 +80,6 @@ class Finding:
     evidence: str
     repair: Repair | None = field(default=None, compare=False)
     """Corrects the labels at any resolution. It is None if the right labels cannot be derived from the wrong ones."""
-    changes: Literal["geometry", "flow"] | None = None
-    """The labels whose values the repair changes, so that those computed from them are out of date."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -280,8 +278,7 @@ def _find_correction(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding
         evidence = _describe_gain(before, after) if before.mean() >= MIN_DISAGREEMENT else None
     if evidence is None:
         return None
-    repair = partial(edits.apply_correction, correct=correct)
-    return Finding(cause=cause, evidence=evidence, repair=repair, changes="geometry")
+    return Finding(cause=cause, evidence=evidence, repair=partial(edits.apply_correction, correct=correct))
 
 
 def _describe_gain(before: Float64[np.ndarray, " N"], after: Float64[np.ndarray, " N"]) -> str | None:
@@ -373,7 +370,6 @@ def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Findin
         evidence=f"the depth of followed pixels jumps in {num_jumps} of {len(jumps) - 1} steps, "
         f"and else changes by {median_change:.1%}",
         repair=partial(edits.scale_depth, factor=np.exp(-np.cumsum(jumps))),
-        changes="geometry",
     )
 
 
@@ -465,8 +461,7 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[FramePair]) -> Finding
 
     repair = partial(edits.scale_flow, factor=1 / factor, start=start) if is_repairable else None
     cause = f"flow length: {factor:.2f} times that in the frames{_describe_start(start)}"
-    evidence = f"half of the pixels lie within {spread:.2f} of that"
-    return Finding(cause=cause, evidence=evidence, repair=repair, changes="flow")
+    return Finding(cause=cause, evidence=f"half of the pixels lie within {spread:.2f} of that", repair=repair)
 
 
 def _find_moving_pixels(pair: FramePair, labeled: Flow) -> Bool[np.ndarray, "H W"]:

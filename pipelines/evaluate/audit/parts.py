@@ -58,9 +58,8 @@ class AuditPart:
     source: str
     place: str
     """The URI of a dataset's scene, or the name of a tar of a dataset folder."""
-    clip_ids: Sequence[str] = ()
     splits: Mapping[str, str | None] = field(default_factory=dict)
-    """The split of each of these clips, by its ID."""
+    """The IDs of the tar's clips that belong to the part, each with its split."""
     position: str = ""
     """The part's place in a dataset folder. It keeps the results in order, so that a video's clips stay neighbors."""
     unreadable: Sequence[str] = ()
@@ -78,7 +77,7 @@ class AuditPart:
     @property
     def size(self) -> int:
         """The number of clips, or 1 for a scene."""
-        return len(self.clip_ids) or 1
+        return len(self.splits) or 1
 
     def with_unreadable(self, names: Sequence[str]) -> "AuditPart":
         """Notes damaged clips in the fingerprint, so that they are audited again once their tar is restored."""
@@ -92,7 +91,7 @@ class AuditPart:
 
         folder = shards.folder_of(self.source)
         for row in shards.read_stored_index(files.join(folder, self.place)).to_pylist():
-            if row["clip_id"] in self.clip_ids:
+            if row["clip_id"] in self.splits:
                 columns = {name: row[name] for name in _INDEX_ONLY} | {"split": self.splits[row["clip_id"]]}
                 yield f"{row['shard']}/{row['clip_id']}", columns, partial(_read_clip, folder, row)
 
@@ -101,7 +100,7 @@ def _read_clip(folder: str, row: IndexRow) -> AnnotatedClip:
     return with_index_scores(shards.read_clip(folder, row), row)
 
 
-def divide_into_parts(source: str, sample: int | None) -> tuple[list[AuditPart], str]:
+def divide_into_parts(source: str, sample: int | None, *, for_repair: bool = False) -> tuple[list[AuditPart], str]:
     """Divides a dataset into groups of clips, so that workers can check their labels for errors in parallel.
 
     With `sample`, only that many clips or scenes are included. Returns the groups, and a phrase for the report such as
@@ -122,7 +121,7 @@ def divide_into_parts(source: str, sample: int | None) -> tuple[list[AuditPart],
             for uri in uris
         ]
     else:
-        rows = list(_list_clips(SourceDataset(source)))
+        rows = list(_list_clips(SourceDataset(source), for_repair))
         names = [clip for _, clip, _ in rows]
         noun = "clips"
         parts = list(_group_clips_by_shard(source, [rows[index] for index in _sample_indices(names, sample)]))
@@ -139,12 +138,12 @@ def _sample_indices(names: Sequence[str], sample: int | None) -> list[int]:
     return sorted(np.argsort(hash_texts(pa.array(names, pa.string())))[:sample].tolist()) if names else []
 
 
-def _list_clips(dataset: SourceDataset) -> Iterator[tuple[str, str, str | None]]:
-    """Yields the tar name, the ID and the split of each labeled clip."""
+def _list_clips(dataset: SourceDataset, for_repair: bool) -> Iterator[tuple[str, str, str | None]]:
+    """Yields the tar name, the ID and the split of each labeled clip. Only a repair needs the splits of `curate`."""
     for table in shards.iter_index(dataset.out, ["shard", "clip_id", "source", "status", "split"]):
         for row in table.to_pylist():
             if row["status"] == "annotated":
-                yield row["shard"], row["clip_id"], dataset.with_split(row)["split"]
+                yield row["shard"], row["clip_id"], (dataset.with_split(row) if for_repair else row)["split"]
 
 
 def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str, str | None]]) -> Iterator[AuditPart]:
@@ -159,7 +158,6 @@ def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str, str | None
             yield AuditPart(
                 source=source,
                 place=tar,
-                clip_ids=list(splits),
                 splits=splits,
                 position=f"{tar.partition('.')[0]}-{first:05d}-",
                 fingerprint=digest([VERSION, index_hash, splits]),

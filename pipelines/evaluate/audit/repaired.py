@@ -55,7 +55,7 @@ def check_plan(
         raise InputError(f"{repair_output.folder}: was not updated, because {ABSENT_SELECTION}.")
 
     if is_sample:
-        sampled = {name for part in planned_parts for name in (part.place, *part.clip_ids)}
+        sampled = {name for part in planned_parts for name in (part.place, *part.splits)}
         if origin is not None:
             sampled |= origin.removed_ids  # these clips are meant to go
         rows = (row for tar in replaced_tars for row in shards.read_stored_index(tar).to_pylist())

@@ -61,7 +61,7 @@ def audit(
     with contextlib.ExitStack() as stack:
         if origin is not None and repair is not None:
             stack.enter_context(withdraw_on_refusal(origin, repair, kinds.REPAIR))
-        planned_parts, extent = parts.divide_into_parts(source, sample)
+        planned_parts, extent = parts.divide_into_parts(source, sample, for_repair=repair is not None)
         report_output = stack.enter_context(output.write(to, kinds.AUDIT))
         report_output.check_names((selection.FILE_NAME, report.PAGE))
         repair_output = None if repair is None else stack.enter_context(output.write(repair, kinds.REPAIR))

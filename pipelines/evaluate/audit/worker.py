@@ -113,7 +113,7 @@ def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_Audite
         try:
             clip = read()
         except ValueError as error:
-            if part.clip_ids and name not in part.unreadable:
+            if part.splits and name not in part.unreadable:
                 raise _NewDamage(name) from error
             row = {"clip_id": digest(name), "status": "failed", "reason": str(error), "source": name}
             report_items.append((row["clip_id"], {}, row))
@@ -149,7 +149,7 @@ def _repair_clips(examined: Iterable[_AuditedClip]) -> Iterator[_Item]:
             continue
 
         if result.findings:
-            clip = dependents.update(clip, original, result.findings)
+            clip = dependents.update(clip, original)
 
         # Even a sound clip is compressed again, so no cache may take it for the original.
         work_key = digest([columns.get("work_key"), parts.VERSION, [finding.cause for finding in result.findings]])

@@ -15,6 +15,7 @@ from worldreel.pipelines.evaluate.audit.parts import divide_into_parts
 from worldreel.pipelines.evaluate.thresholds import edits
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, Tracks
+from worldreel.shared.labels.weights import FULL_CONFIDENCE, UNCERTAIN_SKY_CONFIDENCE
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +31,13 @@ def with_jump(clip: AnnotatedClip) -> AnnotatedClip:
     return wrong.with_(scores=measure.scores(wrong))
 
 
+def with_low_confidence(clip: AnnotatedClip) -> AnnotatedClip:
+    """Doubts all depth, and marks the first row of pixels as a region that may be sky."""
+    confidence = np.full(clip.shape, 1 / 16, np.float32)
+    confidence[:, 0] = UNCERTAIN_SKY_CONFIDENCE
+    return clip.with_(depth=replace(clip.depth, confidence=confidence * clip.depth.valid))
+
+
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with the dataset `out`, whose clips have wrong labels, and its repaired version `repaired`."""
@@ -38,8 +46,8 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     shifted = ERRORS["shifted frames"](true_clip())
     short = ERRORS["flow length"](true_clip())
     short = short.with_(id="short", motion=replace(short.motion, scene_flow=short.motion.scene_flow / 2))
-    clips = jump.with_(id="jump"), jump.with_(id="bare", key_flow=None), shifted.with_(id="shifted"), short
-    write_run(folder / "out", *clips)
+    bare = with_low_confidence(jump.with_(id="bare", key_flow=None))
+    write_run(folder / "out", jump.with_(id="jump"), bare, shifted.with_(id="shifted"), with_low_confidence(short))
     living.correct_index(folder / "out", "x-000000", {"jump": {"score.nsfw": 0.5}})
 
     (part,), _ = divide_into_parts(str(folder / "out"), None)
@@ -72,6 +80,15 @@ def test_scene_flow_of_moving_objects_is_invalid_if_it_cannot_be_computed_again(
 
 def test_repair_of_a_shift_keeps_the_exact_scene_flow(folder: Path) -> None:
     assert read_repaired(folder, "shifted").motion.scene_flow_valid.all()
+
+
+@pytest.mark.parametrize(("clip_id", "expected"), [("bare", FULL_CONFIDENCE), ("short", 1 / 16)])
+def test_confidence_is_reset_only_with_the_geometry_and_not_in_the_sky(
+    folder: Path, clip_id: str, expected: float
+) -> None:
+    depth = read_repaired(folder, clip_id).depth
+    assert np.unique(depth.confidence[:, 1:][depth.valid[:, 1:]]) == pytest.approx([expected], abs=0.01)
+    assert set(depth.confidence[:, 0][depth.valid[:, 0]]) == {UNCERTAIN_SKY_CONFIDENCE}
 
 
 def test_tracks_are_dropped_with_the_wrong_depth(folder: Path) -> None:
