@@ -19,9 +19,9 @@ class Lineage:
     """What a derived dataset remembers across its updates. It is empty for any other dataset."""
 
     parent: str = ""
-    """The `SourceDataset.history` of the dataset that this one was made from."""
+    """The `SourceDataset.lasting_history` of the dataset that this one was made from."""
     history: str = ""
-    """The derived dataset's own `SourceDataset.history`. It changes only if the parent does."""
+    """The derived dataset's own `lasting_history`. It changes only with the parent's, and is empty if that is."""
     dropped_ids: list[str] = field(default_factory=list)
     """The clips that an update has deleted for a reason that holds for further copies too, such as a new licence."""
 
@@ -41,7 +41,8 @@ def record(derived_folder: str, parent_history: str, dropped_ids: Collection[str
     earlier = read(derived_folder)
     lineage = replace(earlier, dropped_ids=sorted({*earlier.dropped_ids, *dropped_ids}))
     if earlier.parent != parent_history:
-        lineage = replace(lineage, parent=parent_history, history=config.digest([parent_history, derived_folder], 8))
+        history = parent_history and config.digest([parent_history, derived_folder], 8)
+        lineage = replace(lineage, parent=parent_history, history=history)
     if lineage != earlier:
         files.write_whole(_lineage_uri(derived_folder), json.dumps(vars(lineage)).encode())
 

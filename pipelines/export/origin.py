@@ -1,7 +1,6 @@
 """Reads the splits, licences and hashes of the dataset that an export or a publication is made from."""
 
 import functools
-import os
 import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
@@ -19,8 +18,6 @@ from . import lineage
 
 _LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")
 """The entries of a clip's JSON member that determine its frames and labels."""
-_MERGED = "merged-"
-"""The beginning of a merged dataset's `history`."""
 
 
 def has_index(row: ColumnValues) -> bool:
@@ -71,17 +68,9 @@ class SourceDataset:
         """Returns whether this is the very dataset whose `identity` a command has recorded, or a copy of its folder."""
         return self.history in recorded_identity
 
-    def may_have_changed_since(self, recorded_identity: Collection[str]) -> bool:
-        """Returns whether this may be a later state of the recorded dataset, although `has_history` is False.
-
-        That is so if the dataset was identified by its shards, which every update changes.
-        """
-        was_merged = any(mark.startswith(_MERGED) for mark in recorded_identity)
-        return not (self.first_event or self._lineage.history or was_merged)
-
     def pass_on(self, derived_folder: str, dropped_ids: Collection[str]) -> None:
         """Gives a published or repaired dataset this one's history and removals, for the copies that are made of it."""
-        lineage.record(derived_folder, self.history, dropped_ids)
+        lineage.record(derived_folder, self.lasting_history, dropped_ids)
         lineage.inherit_removals(derived_folder, self.folder)
 
     def lacks_shard_of(self, clip_ids: Iterable[str]) -> bool:
@@ -101,26 +90,18 @@ class SourceDataset:
 
     @functools.cached_property
     def history(self) -> str:
+        """The `lasting_history`, or else a hash of the shards, which survives a move but no update."""
+        if self.lasting_history:
+            return self.lasting_history
+        return config.digest([self._tar_sha256(f"{name}.tar") for name in current.list_current(self.shards)], 8)
+
+    @functools.cached_property
+    def lasting_history(self) -> str:
         """A fingerprint that survives moves and updates of this dataset, but differs for an unrelated one at its path.
 
-        It comes from the first line of the journal, or from the datasets that this one was made from. Without either,
-        it is a hash of the shards, which survives only a move.
+        It comes from the journal of this dataset or of its original. A merged or downloaded dataset has none.
         """
-        if self.first_event:
-            return config.digest(self.first_event, 8)
-        if self._lineage.history:
-            return self._lineage.history
-
-        tars = [f"{name}.tar" for name in current.list_current(self.shards)]
-        if len(parents := self._find_linked_datasets(tars)) > 1:
-            return _MERGED + config.digest(sorted(SourceDataset(parent).history for parent in parents), 8)
-        return config.digest(list(map(self._tar_sha256, tars)), 8)
-
-    def _find_linked_datasets(self, tars: Iterable[str]) -> set[str]:
-        """Returns the datasets that these tars are symbolic links into, as those of a merged dataset are."""
-        links = filter(os.path.islink, (files.join(self.shards, tar) for tar in tars))
-        folders = {os.path.dirname(os.path.realpath(link)) for link in links} - {os.path.realpath(self.shards)}
-        return {folder for folder in folders if kinds.kind_of(current.locate(folder)[0])}
+        return config.digest(self.first_event, 8) if self.first_event else self._lineage.history
 
     @functools.cached_property
     def _lineage(self) -> lineage.Lineage:

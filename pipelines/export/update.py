@@ -411,9 +411,9 @@ class ExportUpdate:
         for clip_id in sorted(unrequested_ids):
             obstacle = rule.find_obstacle(clip_id, video, has_same_history=has_same_history)
             if obstacle == OTHER_VIDEO:
-                if not (rule.knows_path(video) and self._origin.may_have_changed_since(existing.dataset)):
+                if self._origin.lasting_history or not rule.knows_path(video):
                     continue
-                obstacle = UNKNOWN_VIDEO
+                obstacle = UNKNOWN_VIDEO  # it may be a later state of the same dataset
             if obstacle is None or request.redo:
                 obsolete_ids.add(clip_id)
             else:

@@ -780,26 +780,38 @@ def blur_video(decisions: Decisions) -> None:
 
 
 def hold_out_video(decisions: Decisions) -> None:
+    """The video's row also changes its licence and a score."""
     name, clip_ids = decisions.take_video()
-    Path("videos/metadata.csv").write_text(f"video,split\n{name}.mp4,test\n")
+    Path("videos/metadata.csv").write_text(f"video,split,licence,aesthetic\n{name}.mp4,test,CC-BY-NC-4.0,0.5\n")
     run_annotate("videos", "out")
     decisions.held_out_ids.update(clip_ids)
+
+
+@pytest.fixture(scope="module")
+def originals(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder in which `saved` has the datasets `out` and `second` with their videos, for a copy at `work`."""
+    root = tmp_path_factory.mktemp("chains")
+    living.put(root / "work/videos", a=0, b=1, c=2, d=3)
+    living.put(root / "work/more", e=4)
+    for videos, dataset in (("videos", "out"), ("more", "second")):
+        run_annotate(root / "work" / videos, root / "work" / dataset)
+        living.curate(root / "work" / dataset)
+    shutil.copytree(root / "work", root / "saved")
+    return root
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), list(itertools.product(derived.WAYS, repeat=2)))
 def test_removals_and_splits_pass_through_a_chain_of_two_derived_datasets(
-    first: Callable[[str, str], None], second: Callable[[str, str], None], tmp_path: Path, monkeypatch
+    first: Callable[[str, str], None], second: Callable[[str, str], None], originals: Path, monkeypatch
 ) -> None:
-    monkeypatch.chdir(tmp_path)
+    shutil.rmtree(originals / "work")
+    monkeypatch.chdir(shutil.copytree(originals / "saved", originals / "work"))
     rng = random.Random(f"{first.__name__} {second.__name__}")
-    living.put("videos", a=0, b=1, c=2, d=3)
-    living.put("more", e=4)
-    for videos, dataset in (("videos", "out"), ("more", "second")):
-        run_annotate(videos, dataset)
-        living.curate(dataset)
     decisions = Decisions(rng.sample("abcd", 4))
     changes = rng.sample([take_down_video, take_down_clip, blur_video, hold_out_video], 4)
+    if derived.merge in (first, second):  # a replaced video then needs --redo, which test_derived.py checks
+        changes.remove(blur_video)
 
     for batch in ([], changes):
         for change in batch:
@@ -822,3 +834,6 @@ def test_removals_and_splits_pass_through_a_chain_of_two_derived_datasets(
         assert trained_ids, story
         assert trained_ids.isdisjoint(decisions.held_out_ids), story
         assert all(exported_splits[clip_id] == "test" for clip_id in decisions.held_out_ids), story
+
+        rows = [row for row in read_rows("last/shards/*.parquet") if row["clip_id"] in decisions.held_out_ids]
+        assert all((row["licence"], row["score.aesthetic"]) == ("CC-BY-NC-4.0", 0.5) for row in rows), story

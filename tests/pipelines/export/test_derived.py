@@ -19,7 +19,6 @@ from worldreel.shared import shards
 EXPORT = "export derived --to=to --format=realestate10k --size=stored --workers=1"
 
 pytestmark = pytest.mark.slow
-all_ways = pytest.mark.parametrize("derive", derived.WAYS)
 both_commands = pytest.mark.parametrize("derive", [derived.publish, derived.repair])
 
 
@@ -97,7 +96,7 @@ def test_replaced_clips_leave_the_export_although_the_derived_dataset_was_made_a
     assert exported_ids() == ids_of("derived")
 
 
-@all_ways
+@both_commands
 def test_batches_that_pass_through_one_derived_folder_all_stay_in_the_export(derive) -> None:
     """The second batch has the paths of the first, and one of its videos."""
     derive("out", "derived")
@@ -111,6 +110,69 @@ def test_batches_that_pass_through_one_derived_folder_all_stay_in_the_export(der
     run(f"{EXPORT} --redo")
 
     assert exported_ids() == first_batch | ids_of("out")
+
+
+def test_export_of_a_merge_keeps_a_lost_video_whose_path_another_one_has() -> None:
+    Path("second").rename("other")
+    living.put("in", a=2)
+    run_annotate("in/a.mp4", "second")
+    living.curate("second")
+    derived.merge("out", "derived")
+    run(EXPORT)
+    all_ids = exported_ids()
+    for path in Path("out/shards").iterdir():
+        path.unlink()
+    shutil.copytree("other/shards", "out/shards", dirs_exist_ok=True)
+    derived.merge("out", "derived")
+
+    run(EXPORT, code=1)
+
+    assert exported_ids() >= all_ids
+
+
+def merge_and_publish(dataset: str, to: str) -> None:
+    derived.merge(dataset, "merged")
+    run(f"publish merged {to} --workers=1 --redo")
+
+
+def merge_and_repair(dataset: str, to: str) -> None:
+    derived.merge(dataset, "merged")
+    shutil.rmtree(to, ignore_errors=True)
+    derived.repair("merged", to)
+
+
+@pytest.mark.parametrize("derive", [derived.merge, merge_and_publish, merge_and_repair])
+def test_export_asks_for_redo_if_a_video_was_replaced_before_a_merge(derive) -> None:
+    derive("out", "derived")
+    run(EXPORT)
+    old_ids = ids_of("out", "a")
+    replace_video()
+    derive("out", "derived")
+
+    assert min(old_ids) in run(EXPORT, code=1)
+    assert exported_ids() >= old_ids
+    run(f"{EXPORT} --redo")
+    assert exported_ids() == ids_of("derived")
+
+
+def test_publication_of_a_merge_asks_for_redo_if_a_licence_has_dropped_a_clip() -> None:
+    def update() -> None:
+        run("publish out commercial --commercial --workers=1")
+        derived.merge("commercial", "derived")
+
+    correct("", licence="CC0-1.0")
+    update()
+    run("publish derived to --workers=1")
+    correct("a", licence="CC-BY-NC-4.0")
+    update()
+
+    assert "--redo" in run("publish derived to --workers=1", code=1)
+
+
+def test_audit_without_a_repair_does_not_read_the_selection() -> None:
+    before = parts.divide_into_parts("out", None)
+    living.curate("out", splits={"test": 0.98})
+    assert parts.divide_into_parts("out", None) == before
 
 
 def test_batch_that_replaces_a_publication_does_not_cost_the_export_its_earlier_clips() -> None:
