@@ -48,11 +48,11 @@ def find_capture(folder: str, root: str) -> Entry | None:
 
 
 def read_as_capture(listed: Entry, root: str) -> Entry:
-    """Converts a list's entry if it names a capture. A folder that has images of its own remains a video."""
+    """Converts a list's entry if it names a capture. A folder with frames of its own remains a video."""
     if files.is_web(listed.uri) or not is_frame_folder(listed.uri):
         return listed
-    has_images = any(name.lower().endswith(frame_folder.SUFFIXES) for name in files.list_folder(listed.uri))
-    if has_images or not is_capture(listed.uri):
+    sequences = frame_folder.find_sequences(files.list_folder(listed.uri))
+    if any(len(frames) > 1 for frames in sequences.values()) or not is_capture(listed.uri):
         return listed
     return add_listed_values(Entry(uri=listed.uri, dataset="capture", place=place_below(root, listed.uri)), listed)
 

@@ -105,11 +105,11 @@ def find_footage(listing: Iterable[tuple[str, str]], root: str, left_out: LeftOu
     yield from by_uri.values()
 
 
-def report_incomplete_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None:
+def report_incomplete_scenes(root: str, scenes: Iterable[str], left_out: LeftOut, tables: Iterable[str]) -> None:
     """Reports signs of an incomplete dataset download to `left_out`.
 
     These are folders that lie beside the recognized `scenes` but hold no scene, and broken links in the folders between
-    `root` and the scenes.
+    `root` and the scenes. It also reports the files there that are named in `tables`, unless they prove to be used.
     """
     scene_uris = {uri for uri in scenes if uri.startswith(f"{root}/")}
     parents = {uri.rpartition("/")[0] for uri in scene_uris}
@@ -126,6 +126,8 @@ def report_incomplete_scenes(root: str, scenes: Iterable[str], left_out: LeftOut
                 continue
             if stamp == files.NO_TARGET:
                 left_out.add(uri, _NO_TARGET)
+            elif name in tables:
+                left_out.add(uri, _TABLE)
             elif has_scene_folders and name.endswith("/"):
                 left_out.add(uri, _NO_SCENE)
 

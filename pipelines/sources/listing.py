@@ -97,7 +97,7 @@ def entries(
     elif kind_and_root and dataset and not isinstance(dataset, ImportOptions):
         scenes = _list_scenes(dataset, _absolute_root(*kind_and_root), left_out)
         if dataset.kind == "capture":
-            scenes = _apply_metadata_table(scenes, place(source), left_out, is_recorded)
+            scenes = _apply_metadata_table(scenes, dataset, place(source), left_out, is_recorded)
         listing = _assign_folder_splits(scenes, source)
         only = getattr(dataset, "only", ())
         restriction = f" that `only` names ({', '.join(only)})" if only else ""
@@ -237,21 +237,28 @@ def _recognize_captures(listed: Iterator[Entry], source: str) -> Iterator[Entry]
 
 
 def _apply_metadata_table(
-    scenes: Iterator[Entry], root: str, left_out: LeftOut, is_recorded: IsRecorded
+    scenes: Iterator[Entry], dataset: Dataset | Footage, root: str, left_out: LeftOut, is_recorded: IsRecorded
 ) -> Iterator[Entry]:
     """Gives the captures below `root` the values of their rows in a table such as `metadata.csv`, if there is one."""
     table = lists.find_video_list(root, None, is_recorded, left_out)
-    listed = {entry.uri: entry for entry in _read_list(table, root, left_out, import_labels=False)} if table else {}
     unread_tables = {uri.rpartition("/")[2]: uri for uri in left_out.better_reasons}
-    if table and left_out.num_bad_rows:
-        unread_tables[table.uri.rpartition("/")[2]] = table.uri
+    listed: dict[str, Entry] = {}
+    if table:
+        left_out.used.add(table.uri)
+        for entry in _read_list(table, root, left_out, import_labels=False):
+            if listed.setdefault(entry.uri, entry) is not entry:
+                left_out.add(entry.uri, "a row of the table is not used, because an earlier row has the same path")
+        if left_out.num_bad_rows:
+            unread_tables[table.uri.rpartition("/")[2]] = table.uri
 
     for scene in scenes:
         if scene.uri in listed:
-            yield captures.add_listed_values(scene, listed[scene.uri])
+            yield captures.add_listed_values(scene, listed.pop(scene.uri))
         elif scene.uri not in left_out.videos_of_bad_rows:
             left_out.add_unread_metadata(scene.uri, unread_tables)
             yield scene
+    for uri in filter(functools.partial(dataset.takes, root), listed):
+        left_out.add(uri, "its row of the table is not used, because it is not the folder of a capture")
 
 
 def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
@@ -528,4 +535,5 @@ def _list_scenes(dataset: Dataset | Footage, root: str, left_out: LeftOut) -> It
             yield Entry(uri=uri, licence=dataset.licence, dataset=dataset.kind, place=place_below(root, uri))
 
     if scene_by_folder:
-        folders.report_incomplete_scenes(root, scene_by_folder.values(), left_out)
+        tables = origins.METADATA_TABLES if dataset.kind == "capture" else ()
+        folders.report_incomplete_scenes(root, scene_by_folder.values(), left_out, tables)

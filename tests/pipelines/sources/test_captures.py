@@ -10,8 +10,10 @@ import pytest
 from tests.support.miniatures import capture, drawing
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
+from worldreel.annotate.datasets.readers.capture import Capture
 from worldreel.pipelines import sources
 from worldreel.pipelines.sources import captures
+from worldreel.pipelines.sources.left_out import LeftOut
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.video import frame_folder
@@ -160,6 +162,56 @@ def test_values_that_a_capture_cannot_take_from_a_table_are_reported(
     drawing.text(tmp_path / "metadata.csv", "file_name,caption\nroom,A kitchen.\n")
     list(sources.entries(str(tmp_path)))
     assert "only the licence and the split" in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.parametrize(
+    ("table", "text", "named"),
+    [
+        ("metadata.csv", "scene,split\nsite/room,test\n", "metadata.csv"),
+        ("metadata.csv", "file_name,split\nsite/rom,test\n", "metadata.csv"),
+        ("metadata.csv", "file_name,split\nsite/room/rgb,test\n", "site/room/rgb"),
+        ("site/metadata.csv", "file_name,split\nroom,test\n", "site/metadata.csv"),
+    ],
+)
+def test_table_that_reaches_no_capture_is_reported(tmp_path: Path, table: str, text: str, named: str) -> None:
+    capture.write(tmp_path / "site/room")
+    drawing.text(tmp_path / table, text)
+    left_out = LeftOut()
+
+    list(sources.entries(f"capture:{tmp_path}", left_out=left_out))
+
+    assert [path for path, _ in left_out] == [f"{tmp_path}/{named}"]
+
+
+def test_first_of_two_rows_for_a_capture_counts_and_the_other_is_reported(tmp_path: Path) -> None:
+    capture.write(tmp_path / "room")
+    drawing.text(tmp_path / "metadata.csv", "file_name,split\nroom,test\nroom,train\n")
+    left_out = LeftOut()
+
+    (entry,) = sources.entries(f"capture:{tmp_path}", left_out=left_out)
+
+    ((_, reason),) = left_out
+    assert entry.split == "test"
+    assert "earlier row" in reason
+
+
+def test_row_of_a_capture_that_the_user_has_not_selected_is_not_reported(tmp_path: Path) -> None:
+    for name in ("hall", "room"):
+        capture.write(tmp_path / name)
+    drawing.text(tmp_path / "metadata.csv", "file_name,split\nhall,test\nroom,train\n")
+    left_out = LeftOut()
+
+    (_,) = sources.entries(f"capture:{tmp_path}", Capture(only=("room",)), left_out)
+
+    assert not list(left_out)
+
+
+@pytest.mark.parametrize("name", ["preview.png", "preview1.png"])
+def test_listed_capture_stays_one_beside_a_stray_image(tmp_path: Path, name: str) -> None:
+    capture.write(tmp_path / "room")
+    drawing.image(tmp_path / "room" / name, RGB[0])
+    drawing.text(tmp_path / "metadata.csv", "file_name,licence\nroom,own\n")
+    assert [(entry.dataset, entry.licence) for entry in sources.entries(str(tmp_path))] == [("capture", "own")]
 
 
 def test_listed_folder_of_frames_stays_a_video_beside_a_camera_file(tmp_path: Path) -> None:
