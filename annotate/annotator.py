@@ -113,9 +113,9 @@ class Annotator(Config):
                 setattr(cls, new, vars(cls)[old])
 
         # Our licences say nothing about the network that a plug-in loads.
-        licensed_class = next(base for base in cls.__mro__ if "licence" in vars(base))
-        if is_built_in(licensed_class) and not is_built_in(cls):
-            cls.licence = "unknown"
+        if not is_built_in(cls):
+            own_classes = (vars(base) for base in cls.__mro__ if not is_built_in(base))
+            cls.licence = next((names["licence"] for names in own_classes if "licence" in names), "unknown")
 
     def terms(self) -> str:
         """Returns the licence of the weights in use, which is stored in the index row of every clip."""

@@ -35,6 +35,16 @@ def test_annotator_inherits_a_licence_that_its_own_package_states():
     assert licences(Stated()) == licences(Variant()) == {"MIT"}
 
 
+def test_annotator_inherits_the_licence_of_a_later_base_class():
+    class Licensed:
+        licence: ClassVar = "MIT"
+
+    class Mixed(Annotator, Licensed):
+        pass
+
+    assert licences(Mixed()) == {"MIT"}
+
+
 def test_dataset_reader_that_states_no_licence_has_none():
     class Scans(Choice):
         pass
