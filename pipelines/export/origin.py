@@ -1,6 +1,7 @@
 """Reads the splits, licences and hashes of the dataset that an export or a publication is made from."""
 
 import functools
+import os
 import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
@@ -109,8 +110,14 @@ class SourceDataset:
 
     @functools.cached_property
     def dropped_ids(self) -> set[str]:
-        """The IDs of the clips that the updates of a published or repaired dataset have rightly deleted."""
-        return set(self._lineage.dropped_ids)
+        """The IDs of the clips that the updates of a published or repaired dataset have rightly deleted.
+
+        A merged dataset has those of the datasets that its tars link to.
+        """
+        tars = (current.uris_of(self.shards, name)[0] for name in current.list_current(self.shards))
+        links = filter(os.path.islink, tars)
+        parents = {current.locate(os.path.dirname(os.path.realpath(link)))[0] for link in links}
+        return {clip_id for folder in (self.folder, *parents) for clip_id in lineage.read(folder).dropped_ids}
 
     @functools.cached_property
     def first_event(self) -> str:

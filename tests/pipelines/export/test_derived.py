@@ -155,18 +155,23 @@ def test_export_asks_for_redo_if_a_video_was_replaced_before_a_merge(derive) -> 
     assert exported_ids() == ids_of("derived")
 
 
-def test_publication_of_a_merge_asks_for_redo_if_a_licence_has_dropped_a_clip() -> None:
+def test_clip_that_a_licence_has_dropped_leaves_the_copies_of_a_merge() -> None:
     def update() -> None:
         run("publish out commercial --commercial --workers=1")
         derived.merge("commercial", "derived")
 
     correct("", licence="CC0-1.0")
     update()
-    run("publish derived to --workers=1")
+    run("publish derived published --workers=1")
+    run(EXPORT)
+    earlier_ids = exported_ids()
     correct("a", licence="CC-BY-NC-4.0")
     update()
 
-    assert "--redo" in run("publish derived to --workers=1", code=1)
+    run(EXPORT)
+    assert exported_ids() == ids_of("derived") < earlier_ids
+    run("publish derived published --workers=1")
+    assert ids_of("published") == ids_of("derived")
 
 
 def test_audit_without_a_repair_does_not_read_the_selection() -> None:
