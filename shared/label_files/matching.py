@@ -13,6 +13,8 @@ MAX_INTERPOLATED_SECONDS = 0.25
 """The longest step between two poses within which frames get an interpolated pose."""
 MAX_SOLVED_SECONDS = 5.0
 """The longest step between two keyframes within which frames are solved. A longer one may hide a loss of tracking."""
+_FEW_FRAMES = 16
+"""No tool is run on fewer frames than this, if they also last less than a second."""
 _TIME_TOLERANCE = 0.1
 """Times that differ by less than this share of a step are the same, because files round their times."""
 _ADVICE = (
@@ -173,7 +175,7 @@ def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | Non
     numbers = seconds if start is None else seconds - seconds[0]
     if np.ptp(numbers) <= video_seconds[-1] + 1:
         return labels
-    if start is not None and _is_slow_log(labels.uri, numbers, len(video_seconds) - start):
+    if start is not None and _is_slow_log(labels.uri, numbers, video_seconds, start):
         return labels
 
     # With about one pose for each frame, a counter only serves to show which pose is missing.
@@ -193,24 +195,22 @@ def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | Non
     return replace(labels, numbers=numbers.astype(np.int64), seconds=None)
 
 
-def _is_slow_log(uri: str, times: np.ndarray, num_frames: int) -> bool:
-    """Tells whether whole numbers from 0 on are the seconds of a log that outlasts a video of `num_frames` frames.
-
-    A log has regular steps, whereas frame numbers cover most of the video. Raises InputError if both are as likely.
-    """
-    steps = np.diff(times)
+def _is_slow_log(uri: str, times: np.ndarray, video_seconds: np.ndarray, start: int) -> bool:
+    """Tells whether whole numbers from 0 on are the seconds of a regular log. Raises InputError if that is unclear."""
     step = usual_step(times)
-    frames_after_last_pose = num_frames - 1 - times[-1]
-    if step > MAX_SOLVED_SECONDS or (steps == step).mean() < 0.75 or -1 <= frames_after_last_pose <= step:
+    is_regular = np.diff(times) == step
+    frames_after_last_pose = len(video_seconds) - 1 - start - times[-1]
+    if step > MAX_SOLVED_SECONDS or is_regular.mean() < 0.75 or -1 <= frames_after_last_pose <= step:
         return False
-    if not 0 < frames_after_last_pose < num_frames / 2:
+    if times[-1] + 1 < _FEW_FRAMES and times[-1] * usual_step(video_seconds) < 1:
         return True
-    if (steps == step).all():
-        raise InputError(
-            f"{uri}: its times may be seconds or frame numbers. If they are seconds, give the time of the video's "
-            f"first frame in `poses_time` instead of `poses_start`. Otherwise, set `poses_step` to {step:g}."
-        )
-    return False
+    if not is_regular.all() and 0 < frames_after_last_pose < times[-1]:  # a tracker has lost some frames
+        return False
+    remedy = f"set `poses_step` to {step:g}" if is_regular.all() else "divide them by the frame rate"
+    raise InputError(
+        f"{uri}: its times may be seconds or frame numbers. If they are seconds, give the time of the video's "
+        f"first frame in `poses_time` instead of `poses_start`. Otherwise, {remedy}."
+    )
 
 
 def _describe_missing_maps(labels: LabelFile, is_complete: np.ndarray) -> str:

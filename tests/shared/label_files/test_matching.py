@@ -218,15 +218,34 @@ def test_microseconds_of_keyframes_are_not_taken_for_nanoseconds(tmp_path):
     assert_covers(file_with_times(tmp_path, [0, 30], [0, 1e6]), range(31))
 
 
-@pytest.mark.parametrize("seconds", [range(10), range(100, 110), range(40, 130), [0, 1, 2, 3, 5, 6, 7, 8, 9]], ids=str)
+@pytest.mark.parametrize("seconds", [range(10), range(100, 110), [0, 1, 2, 3, 5, 6, 7, 8, 9]], ids=str)
 def test_a_log_with_one_pose_a_second_is_read_in_seconds_although_it_outlasts_the_video(tmp_path, seconds):
     labels = file_with_times(tmp_path, (np.array(seconds) - seconds[0]) * FPS, seconds)
     assert_covers(labels, range(31), start=0)
 
 
-def test_whole_numbers_that_could_be_seconds_or_frames_are_refused_with_both_remedies(tmp_path):
-    with pytest.raises(InputError, match=r"`poses_time`.*`poses_step` to 1"):
-        match_frames(file_with_times(tmp_path, range(30), range(30)), VIDEO_SECONDS, start=0)
+@pytest.mark.parametrize("times", [range(18), range(30), range(0, 20, 2), range(40, 130)], ids=str)
+def test_whole_numbers_that_could_be_seconds_or_frames_are_refused_with_two_working_remedies(tmp_path, times):
+    steps = np.array(times) - times[0]
+    counter = file_with_times(tmp_path, steps, times)
+    with pytest.raises(InputError, match=rf"`poses_time`.*`poses_step` to {times.step}"):
+        match_frames(counter, VIDEO_SECONDS, start=0)
+
+    assert_covers(counter, range(min(steps[-1] + 1, 40)), start=0, step=times.step)
+    if times.step == 1:
+        assert_covers(file_with_times(tmp_path, steps * FPS, times), range(31), first_timestamp=times[0])
+
+
+def test_the_remedy_for_a_counter_with_a_gap_keeps_the_gap(tmp_path):
+    frames = np.delete(np.arange(18), 5)
+    with pytest.raises(InputError, match=r"`poses_time`.*divide them by the frame rate"):
+        match_frames(file_with_times(tmp_path, frames, frames), VIDEO_SECONDS, start=0)
+    assert_covers(file_with_times(tmp_path, frames, frames / FPS), range(18), start=0)
+
+
+def test_nine_poses_are_seconds_of_a_video_at_12_fps(tmp_path):
+    match = match_frames(file_with_times(tmp_path, range(9), range(9)), np.arange(37) / 12, start=0)
+    assert match.keyframes.tolist() == [0, 12, 24, 36]
 
 
 def test_reading_whole_seconds_as_a_counter_is_noted_and_can_be_overridden(tmp_path):
