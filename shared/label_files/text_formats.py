@@ -85,7 +85,11 @@ def is_realestate10k_text(text: str) -> bool:
 
 def open_text(uri: str) -> LabelFile:
     """Reads a pose file of RealEstate10K, TUM or KITTI. Raises InputError for any other text."""
-    rows = tables.numbers(uri, is_header=_is_title)
+    return open_rows(uri, tables.numbers(uri, is_header=_is_title))
+
+
+def open_rows(uri: str, rows: Float64[np.ndarray, "N C"]) -> LabelFile:
+    """Does the same as `open_text` with numbers that were already read from the file."""
     label_format = _FORMAT_BY_COLUMNS.get(rows.shape[1])
     if label_format is None:
         raise InputError(

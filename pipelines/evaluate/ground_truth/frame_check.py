@@ -4,6 +4,7 @@ Names prove nothing, because a renumbered excerpt may have the names of the sequ
 """
 
 import functools
+from collections.abc import Sequence
 from pathlib import Path
 
 import cv2
@@ -11,8 +12,9 @@ import numpy as np
 
 from ....annotate.datasets import reading
 from ....shared import camera, video
-from ....shared.clip import Clip
+from ....shared.clip import KEY_STRIDE, Clip
 from ....shared.errors import InputError
+from ....shared.label_files.clocks import usual_step
 from ....shared.source_map import SourceMap
 from .truth import GroundTruth
 
@@ -23,21 +25,21 @@ _ERROR_RATIO, _NOISE = 2.0, 1.0
 _REMEDY = "Label the sequence's own frames, or an excerpt of them under their original names."
 
 
-def check_frames(clip: Clip, truth: GroundTruth, num_labeled: int) -> None:
+def check_frames(clip: Clip, truth: GroundTruth, labeled: Sequence[int]) -> None:
     """Raises InputError if a clip shows other frames than the ground truth has under its frame numbers, or may do so.
 
-    `num_labeled` counts the labeled frames of the clip's video, because ground truth may cover exactly those.
+    `labeled` lists the labeled frames of the clip's video, because ground truth may cover exactly those.
     """
-    original = truth.images[0].parent if truth.images else truth.video
-    if not truth.shows_source or (original and original.resolve() == Path(clip.source).resolve()):
+    original = truth.images[0].parent if truth.images else truth.video or (truth.footage and Path(truth.footage.source))
+    if original and original.resolve() == Path(clip.source).resolve():
         return
 
     by_name = truth.match_images(clip.source)
     expected = np.array([by_name.get(frame, frame) for frame in clip.frames.tolist()])
-    if original and expected.max() < len(truth.frames):
+    if original:
         errors = _compare_frames(clip, truth)
-        nearest = errors.argmin(axis=1)
-        expected_errors = errors[np.arange(len(expected)), expected]
+        nearest = np.array(truth.frames)[errors.argmin(axis=1)]
+        expected_errors = np.where(expected[:, None] == truth.frames, errors, np.inf).min(axis=1)
         is_other = np.isfinite(expected_errors) & (expected_errors > _ERROR_RATIO * errors.min(axis=1) + _NOISE)
         if is_other.any():
             t = is_other.argmax()
@@ -49,24 +51,35 @@ def check_frames(clip: Clip, truth: GroundTruth, num_labeled: int) -> None:
             return
 
     # The images cannot tell, so the names or the lengths must agree.
-    if by_name or num_labeled == len(truth.frames):
+    true_count = _count_frames(truth.footage.source) if truth.footage else len(truth.frames)
+    if by_name or true_count in (None, len(labeled)):
         return
-    if (count := _count_frames(clip.source)) not in (None, len(truth.frames)):
+    count = _count_frames(clip.source)
+    if count not in (None, true_count):
         raise InputError(
-            f"{clip.source}: has {count} frames, but its ground truth has {len(truth.frames)}, "
+            f"{clip.source}: has {count} frames, but its ground truth has {true_count}, "
             f"so it is unclear which frames were labeled. {_REMEDY}"
+        )
+    is_label_files = truth.size is None
+    if count is None and is_label_files and labeled[-1] + KEY_STRIDE * usual_step(np.array(labeled)) < true_count:
+        raise InputError(
+            f"{clip.source}: is labeled only up to frame {labeled[-1]} of {true_count}, and is not on this machine "
+            f"to show that it is no excerpt. Restore it. {_REMEDY}"
         )
 
 
 def _compare_frames(clip: Clip, truth: GroundTruth) -> np.ndarray:
     """Returns the RMS error between each frame of a clip and each true frame. It is infinite for a missing image."""
     size = clip.shape[1:]
-    source_map = clip.source_map or SourceMap.centered(truth.size or size, size)
+    source_map = (truth.shows_source and clip.source_map) or SourceMap.centered(truth.size or size, size)
     source_uv = camera.pixel_centers(8 * _SIDE, 8 * _SIDE).numpy() / (8 * _SIDE) * source_map.source_size[::-1]
     uv = np.nan_to_num(source_map.from_source(source_uv, size), nan=-1)
     is_shown = ((uv >= 0) & (uv < size[::-1])).reshape(_SIDE, 8, _SIDE, 8, 2).all(axis=(1, 3, 4))
 
-    true = _read_thumbnails(tuple(truth.images), truth.video)[:, is_shown]
+    if truth.footage:
+        true = np.stack([_shrink(rgb)[is_shown] for rgb in truth.footage.rgb])
+    else:
+        true = _read_thumbnails(tuple(truth.images), truth.video)[:, is_shown]
     positions = (uv - camera.CENTER).astype(np.float32)
     uncropped = (cv2.remap(rgb, positions, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) for rgb in clip.rgb)
     errors = [(true - _shrink(rgb)[is_shown]).std(axis=1) for rgb in uncropped]  # a change of brightness is no error

@@ -8,6 +8,7 @@ also as 16-bit `*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `mask
 import re
 import zipfile
 from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -120,7 +121,7 @@ def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
     for read in readers.get(match_name(readers, clip.source), []):
         whole = read()
         if (truth := whole.for_source(clip.source)).covers(clip):
-            check_frames(clip, whole, len(clip.frames))
+            check_frames(clip, whole, clip.frames.tolist())
             return truth
     return None
 
@@ -183,7 +184,8 @@ def _group_by_video_name(uris_and_readers: Iterable[tuple[str, Callable[[], Grou
 
 
 def _read_clip(dataset_folder: str, row: ClipRow) -> GroundTruth:
-    return GroundTruth.from_clip(shards.read_clip(shards.folder_of(dataset_folder), row))
+    clip = shards.read_clip(shards.folder_of(dataset_folder), row)
+    return replace(GroundTruth.from_clip(clip), footage=clip)
 
 
 def _read_label_folder(folder: str, values_per_unit: float, convention: str = "") -> GroundTruth:

@@ -54,5 +54,8 @@ def read_with_convention(uri: str, words: str) -> tuple[Float64[np.ndarray, "T 4
     if rows.shape[1] not in (text_formats.TUM_COLUMNS, text_formats.KITTI_COLUMNS):
         expected = "8 (TUM: time, x y z, qx qy qz qw), 12 (KITTI) or the images.txt of COLMAP"
         raise InputError(f"{uri}: lines of {rows.shape[1]} numbers, expected {expected}")
-    labels = text_formats.open_text(uri).with_convention(words)
+    has_swapped_columns = np.allclose(np.linalg.norm(rows[:, 1:5], axis=1), 1, atol=0.01)  # these are refused below
+    if rows.shape[1] == text_formats.TUM_COLUMNS and not has_swapped_columns:
+        rows[:, 4:] /= np.linalg.norm(rows[:, 4:], axis=1, keepdims=True).clip(1e-9)
+    labels = text_formats.open_rows(uri, rows).with_convention(words)
     return labels.world_from_cam, labels.convention

@@ -57,6 +57,8 @@ class GroundTruth:
     """The image file of each of `frames`, if the video is stored as images."""
     video: Path | None = None
     """The video file, if the ground truth comes with one."""
+    footage: Clip | None = None
+    """The clip, if the ground truth comes from a dataset folder."""
     missing_files: Sequence[Path] = ()
     """The frames and labels that a complete copy of the sequence would also have."""
     size: Size | None = None

@@ -7,6 +7,7 @@ import torch
 
 from ....shared.errors import InputError
 from ....shared.geometry import metrics
+from ....shared.label_files import bonn
 from ....shared.process import messages
 from ..ground_truth.truth import GroundTruth, stack
 
@@ -16,6 +17,8 @@ _NOISE, _MAX_ERROR = 0.02, 0.5
 """As shares of the true motion: the error that means nothing, and the largest one with which a convention fits."""
 _MIN_GAIN = 2.0
 """A convention is better if it divides the product of the errors in rotation and translation by this factor."""
+_SIDES = (("predicted", "files.poses_convention"), ("true", "files.true_poses_convention"))
+_BONN = "follow Bonn's markers, which fits far better. Name the file groundtruth.txt, in a folder rgbd_bonn_*"
 
 
 def check_conventions(
@@ -29,25 +32,31 @@ def check_conventions(
     paths = [stack(side.world_from_cam, frames) for side in (predicted, truth)]
     errors = _measure(*paths)
 
-    better = {}
-    for side, assumed in enumerate((predicted.pose_convention, truth.pose_convention)):
+    conventions = (predicted.pose_convention, truth.pose_convention)
+    readings = {}
+    for side, assumed in enumerate(conventions):
         if assumed is None:
             continue
         for other in assumed.list_others():
-            reread = paths.copy()
-            reread[side] = assumed.reread(paths[side], other)
-            new_errors = _measure(*reread)
-            if new_errors.min() < _MAX_ERROR and _MIN_GAIN * new_errors.prod() < errors.prod():
-                better[side, assumed, other] = np.log(new_errors).sum().round(1)  # of equals, the first is named
+            changes = " and ".join(assumed.describe_changes(other))
+            advice = f"{changes}, which fits far better. Pass --set '{_SIDES[side][1]}={other}'"
+            readings[side, advice] = assumed.reread(paths[side], other)
+    if truth.pose_convention:
+        readings[1, _BONN] = paths[1] @ bonn.MARKERS_FROM_CAMERA
+
+    better = {}
+    for (side, advice), reread in readings.items():
+        new_errors = _measure(paths[0], reread) if side else _measure(reread, paths[1])
+        if new_errors.min() < _MAX_ERROR and _MIN_GAIN * new_errors.prod() < errors.prod():
+            better[side, advice] = np.log(new_errors).sum().round(1)  # of equals, the first is named
     if not better:
         return
 
-    side, assumed, other = min(better, key=better.__getitem__)
-    kind, option = (("predicted", "poses_convention"), ("true", "true_poses_convention"))[side]
-    changes = " and ".join(assumed.describe_changes(other))
-    problem = f"{name}: the {kind} poses seem to {changes}, which fits far better. Pass --set 'files.{option}={other}'"
+    side, advice = min(better, key=better.__getitem__)
+    kind, option = _SIDES[side]
+    problem = f"{name}: the {kind} poses seem to {advice}"
     if not stated[side]:
-        raise InputError(f"{problem}, or confirm the present reading with 'files.{option}={assumed}'.")
+        raise InputError(f"{problem}, or confirm the present reading with '{option}={conventions[side]}'.")
     messages.warning(f"{problem} if they do.")
 
 

@@ -64,6 +64,8 @@ def write_truth(root: Path, layout: str) -> str:
     elif layout == "npz":
         write_source(root / "desk/video.mp4", PAN)
         np.savez(root / "desk/truth.npz", frames=range(12), world_from_cam=POSES)
+    elif layout == "dataset":
+        write_run(root, with_cameras(blank_clip(root / "desk.mp4", range(12)).with_(rgb=PAN), POSES))
     else:
         write_trajectory(root / "desk/traj.txt", range(12), POSES)
     return "desk"
@@ -78,7 +80,7 @@ def label_copy(source: Path, shown: Sequence[int]) -> str:
 
 
 @pytest.mark.parametrize("suffix", ["", ".mp4"])
-@pytest.mark.parametrize("layout", ["tum", "kitti", "npz", "label files"])
+@pytest.mark.parametrize("layout", ["tum", "kitti", "npz", "label files", "dataset"])
 def test_a_renumbered_excerpt_is_refused(tmp_path: Path, layout: str, suffix: str) -> None:
     name = write_truth(tmp_path / "truth", layout)
     run = label_copy(tmp_path / f"{name}{suffix}", range(0, 12, 3))
@@ -126,11 +128,37 @@ def test_the_export_of_a_copy_with_other_frames_is_refused(tmp_path: Path, rever
 
 
 @pytest.mark.parametrize("suffix", ["", ".mp4"])
-@pytest.mark.parametrize(("layout", "count"), [("tum", 12), ("tum", 4), ("kitti", 4), ("npz", 4), ("label files", 12)])
+@pytest.mark.parametrize(
+    ("layout", "count"), [("tum", 12), ("tum", 4), ("kitti", 4), ("npz", 4), ("label files", 12), ("dataset", 4)]
+)
 def test_a_renumbered_copy_of_the_first_frames_is_scored(tmp_path: Path, layout: str, count: int, suffix: str) -> None:
     name = write_truth(tmp_path / "truth", layout)
     run = label_copy(tmp_path / f"{name}{suffix}", range(count))
     assert score(run, tmp_path / "truth", "vggt")["total"]["cameras.ate"] < 1e-6
+
+
+def test_a_deleted_excerpt_is_refused_if_the_truth_is_label_files(tmp_path: Path) -> None:
+    write_truth(tmp_path / "truth", "label files")
+    run = label_copy(tmp_path / "desk.mp4", range(0, 12, 3))
+    (tmp_path / "desk.mp4").unlink()
+    assert "original names" in refusal("evaluate", "labels", run, tmp_path / "truth", "--protocol=vggt")
+
+
+@pytest.mark.parametrize("frames", [range(12), range(9), range(0, 12, 3)], ids=str)
+def test_labels_that_span_a_deleted_video_are_scored(tmp_path: Path, frames: range) -> None:
+    write_truth(tmp_path / "truth", "label files")
+    run = write_run(tmp_path / "run", with_cameras(blank_clip(tmp_path / "desk.mp4", frames), POSES[frames]))
+    assert score(run, tmp_path / "truth", "vggt")["total"]["cameras.ate"] < 1e-6
+
+
+@pytest.mark.parametrize("lengths", [1.3, np.linspace(0.5, 2, 12)[:, None]], ids=["equal", "varying"])
+def test_quaternions_of_any_length_are_normalized(tmp_path: Path, lengths: float | np.ndarray) -> None:
+    write_tum(tmp_path / "truth/desk", POSES)
+    write_trajectory(path := tmp_path / "pred/desk/traj.txt", range(12), POSES)
+    rows = np.loadtxt(path)
+    rows[:, 4:] *= lengths
+    np.savetxt(path, rows)
+    assert score(tmp_path / "pred", tmp_path / "truth", "vggt")["total"]["cameras.rpe_rotation_deg"] < 0.01
 
 
 def write_in_convention(path: Path, poses: np.ndarray, words: str) -> None:
@@ -211,6 +239,16 @@ def test_bonns_marker_orientations_are_turned_into_the_cameras(tmp_path: Path, i
     if not is_download:
         (folder / "rgb.txt").unlink()
     write_trajectory(tmp_path / "pred" / folder.name / "traj.txt", START_S + np.arange(12) / 30, POSES)
+    assert score(tmp_path / "pred", tmp_path / "truth", "vggt")["total"]["cameras.rpe_rotation_deg"] < 0.01
+
+
+def test_bonns_ground_truth_under_another_name_is_refused_with_the_name_that_reads_it(tmp_path: Path) -> None:
+    write_trajectory(path := tmp_path / "truth/rgbd_bonn_crowd/traj.txt", range(12), to_bonns_markers(POSES))
+    write_trajectory(tmp_path / "pred/rgbd_bonn_crowd/traj.txt", range(12), POSES)
+    with pytest.raises(InputError, match=r"Bonn's markers.*groundtruth\.txt"):
+        score(tmp_path / "pred", tmp_path / "truth", "vggt")
+
+    path.rename(path.with_name("groundtruth.txt"))
     assert score(tmp_path / "pred", tmp_path / "truth", "vggt")["total"]["cameras.rpe_rotation_deg"] < 0.01
 
 
