@@ -20,8 +20,6 @@ class FormatReport:
     """Whether only some of the dataset's shards were counted."""
     cut: Cut | None
     """The options with which the clips were cut, or None if they are not known."""
-    num_uneven: int = 0
-    """The number of clips whose frames are unevenly spaced in time."""
 
     def rows(self) -> list[tuple[str, str]]:
         """Returns the formats as rows for `messages.table`."""
@@ -58,12 +56,10 @@ class FormatReport:
                 f"To enforce that rate, {remedy}. A full clip then needs a shot of {cut.frames / cut.fps:.1f} s.",
             )
         if num_slower:
-            advice = []
-            if self.num_uneven:
-                advice.append("Dropped frames lower a clip's mean rate, but each training sample gets its own rate.")
-            if num_slower > self.num_uneven:
-                advice.append(f"To skip videos that are too slow for that rate, {remedy}.")
-            messages.note(f"{self._share(num_slower)} got a lower frame rate than cut.fps={cut.fps:g}.", *advice)
+            messages.note(
+                f"{self._share(num_slower)} got a lower frame rate than cut.fps={cut.fps:g}.",
+                "Their videos have a lower rate, or have dropped frames.",
+            )
 
     def _note_shorter_clips(self, cut: Cut) -> None:
         num_shorter = sum(count for length, count in self.formats.lengths.items() if int(length) < cut.frames)

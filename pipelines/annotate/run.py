@@ -236,7 +236,7 @@ def _summarize(
         out=folder_as_given,
         bad_rows=listing.left_out.num_bad_rows,
         leftover_note=describe_leftover(source_time, recipe.cut),
-        formats=FormatReport(formats=formats, is_sample=is_sample, cut=recipe.cut, num_uneven=source_time.uneven_clips),
+        formats=FormatReport(formats=formats, is_sample=is_sample, cut=recipe.cut),
     )
 
 

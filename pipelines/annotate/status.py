@@ -90,8 +90,7 @@ def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, FormatRepo
     else:
         time, formats = upgrade.sum_indexes(dataset_folder)
         is_sample = False
-    cut = _read_cut_options(dataset_folder)
-    return time, FormatReport(formats=formats, is_sample=is_sample, cut=cut, num_uneven=time.uneven_clips)
+    return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(dataset_folder))
 
 
 def _read_cut_options(dataset_folder: str) -> Cut | None:

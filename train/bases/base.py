@@ -41,8 +41,6 @@ class Base(ABC):
     """The transformer's class in diffusers."""
     vae: ClassVar[Any]
     """The video VAE's class in diffusers."""
-    text_encoder: ClassVar[type[text_encoders.T5]] = text_encoders.T5
-    """The class that `text` returns."""
     pipeline: ClassVar[str]
     """The name of the model's pipeline in diffusers; empty if there is none."""
     wide_pipeline: ClassVar[str]

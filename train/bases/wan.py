@@ -97,7 +97,6 @@ class Wan(Base):
 
     transformer = WanTransformer3DModel
     vae = AutoencoderKLWan
-    text_encoder = UMT5
     pipeline = "WanImageToVideoPipeline"
     wide_pipeline = "WorldReelWanPipeline"
     video_pipeline = "WorldReelWanVideoPipeline"

@@ -2,10 +2,9 @@
 
 import bisect
 import hashlib
-import logging
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
@@ -19,8 +18,6 @@ from ...shared import files
 from ...shared.errors import InputError
 from ..data import prompts
 from ..data.sample import copy_to_device
-
-log = logging.getLogger(__name__)
 
 
 @runtime_checkable
@@ -86,11 +83,8 @@ class T5:
 class CachedText:
     """A text encoder that looks up precomputed embeddings in a folder. Raises InputError for an unknown caption."""
 
-    def __init__(self, folder: Path, repair: Callable[[str], str] = T5.repair) -> None:
-        """`repair` is that of the model's text encoder. It reveals embeddings that were computed without it."""
+    def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self._repair = repair
-        self._has_warned = False
         self.width = self._read("").shape[-1]
 
     @staticmethod
@@ -108,14 +102,6 @@ class CachedText:
             raise InputError(
                 f"{self.folder} holds no embedding of {caption!r}: "
                 "run `worldreel tools cache-text` with this run's options"
-            )
-
-        text = _embedded_text(path) or caption
-        if not self._has_warned and self._repair(text) != text:
-            self._has_warned = True
-            log.warning(
-                f"{self.folder}: has outdated embeddings of prompts with characters such as curly quotes. "
-                "To update them, run `worldreel tools cache-text` with this run's options."
             )
         return load_file(path)["embedding"]
 

@@ -412,7 +412,7 @@ def _build_text_encoder(config: ModelConfig, base: Base, folder: Path) -> text_e
     """
     text = config.text
     if text.kind == "cached":
-        return text_encoders.CachedText(Path(text.folder), base.text_encoder.repair)
+        return text_encoders.CachedText(Path(text.folder))
 
     from transformers import T5Config, T5EncoderModel
     from transformers.utils.logging import disable_progress_bar

@@ -87,7 +87,7 @@ def test_a_video_with_dropped_frames_is_not_called_too_slow(tmp_path):
     printed = " ".join(terminal_output("status", tmp_path / "out").split())
 
     assert "1 of 1 clip got a lower frame rate" in printed
-    assert "Dropped frames lower" in printed
+    assert "dropped frames" in printed
     assert "too slow" not in printed
 
 

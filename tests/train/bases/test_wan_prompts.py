@@ -7,9 +7,7 @@ from diffusers.pipelines.wan.pipeline_wan_i2v import prompt_clean
 
 from tests.support.training import tiny_bases
 from worldreel.train.bases import wan
-from worldreel.train.config import ModelConfig, TextConfig
 from worldreel.train.encoding import text_encoders
-from worldreel.train.models import world_model
 
 PROMPT = "The dog’s “ball”，  狗！"
 
@@ -23,13 +21,8 @@ def parts():
 @pytest.fixture
 def old_cache(parts, tmp_path):
     """A cache from before prompts were repaired."""
-    text_encoders.cache_text(text_encoders.T5(*parts), [PROMPT, "A plain\ndog."], tmp_path)
+    text_encoders.cache_text(text_encoders.T5(*parts), [PROMPT], tmp_path)
     return tmp_path
-
-
-def open_cache(folder):
-    config = ModelConfig(text=TextConfig(kind="cached", folder=str(folder)))
-    return world_model._build_text_encoder(config, wan.Wan(), folder)
 
 
 def test_prompt_is_cleaned_as_in_the_pipeline_of_diffusers(parts):
@@ -37,16 +30,9 @@ def test_prompt_is_cleaned_as_in_the_pipeline_of_diffusers(parts):
     assert torch.equal(encoder([PROMPT]), encoder([prompt_clean(PROMPT)]))
 
 
-def test_cache_text_replaces_embeddings_of_unrepaired_prompts(parts, old_cache, capsys):
+def test_cache_text_replaces_embeddings_of_unrepaired_prompts(parts, old_cache):
     encoder = wan.UMT5(*parts)
 
     text_encoders.cache_text(encoder, [PROMPT], old_cache)
 
-    assert torch.equal(open_cache(old_cache)([PROMPT]), encoder([prompt_clean(PROMPT)]))
-    assert not capsys.readouterr().err
-
-
-@pytest.mark.parametrize(("prompt", "num_warnings"), [(PROMPT, 1), ("A plain\ndog.", 0)])
-def test_reading_an_outdated_embedding_warns_once(old_cache, capsys, prompt, num_warnings):
-    open_cache(old_cache)([prompt, prompt])
-    assert capsys.readouterr().err.count("cache-text") == num_warnings
+    assert torch.equal(text_encoders.CachedText(old_cache)([PROMPT]), encoder([prompt_clean(PROMPT)]))
