@@ -18,6 +18,7 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, UInt64
 
 from ..shared import files, scale, shards
+from ..shared.clip import KEY_STRIDE
 from ..shared.config import save
 from ..shared.errors import InputError
 from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
@@ -233,7 +234,8 @@ def _build_preliminary_rows(
 
     def encode_kept(num_frames: int, failed: int, row: int) -> dict[str, Any]:
         lost = (*frame_ranges.lost_frames(failed, num_frames), *breaks_at(jumps[row] if row >= 0 else ()))
-        return {"kept_frames": other_frames(lost, num_frames)}
+        min_length = min(KEY_STRIDE + 1, num_frames)
+        return {"kept_frames": [frames for frames in other_frames(lost, num_frames) if frames.length >= min_length]}
 
     def encode_regions(*is_excluded: bool) -> dict[str, Any]:
         return exclusion_columns.encode_regions(list(compress(judged.regions, is_excluded)))

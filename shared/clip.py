@@ -331,10 +331,17 @@ class Clip(ShortRepr):
 
     @property
     def uneven_seconds(self) -> Float64[np.ndarray, " T"] | None:
-        """The time of each frame since the first, if the video dropped frames or changed its rate; otherwise None."""
+        """The time of each frame since the first, or None if the frames are evenly spaced."""
         seconds = np.array((self.source_map and self.source_map.seconds) or ())
         is_uneven = len(seconds) == len(self.frames) and not timing.is_even(seconds, self.frames)
         return seconds - seconds[0] if is_uneven else None
+
+    @property
+    def has_one_rate(self) -> bool:
+        """Whether `fps` holds in all parts of the clip, up to one frame of the source, as after a rate conversion."""
+        if (seconds := self.uneven_seconds) is None:
+            return True
+        return timing.is_even(seconds, self.frames, slack_frames=1) and not timing.find_jumps(seconds, self.frames)
 
     @property
     def frame_times(self) -> Float64[np.ndarray, " T"]:
@@ -477,12 +484,11 @@ class AnnotatedClip(Clip):
         motion_slices: dict[str, slice | None] = dict.fromkeys(("scene_flow", "scene_flow_valid"), steps)
         motion_slices |= dict.fromkeys(("key_scene_flow", "key_scene_flow_valid"), key_steps)
         per_frame_labels = ("depth", "points", "cameras", "tracks", "instances")
-        seconds = self.uneven_seconds
 
         return replace(
             self,
             rgb=self.rgb[frames],
-            fps=self.fps if seconds is None else timing.mean_fps(seconds[frames], self.fps),
+            fps=self.fps if self.has_one_rate else timing.mean_fps(self.frame_times[frames] / self.fps, self.fps),
             frames=self.frames[frames],
             overlay=None if self.overlay is None else self.overlay[frames],
             source_map=self.source_map and self.source_map.cut(frames, int(self.frames[0])),

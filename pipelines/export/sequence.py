@@ -128,7 +128,7 @@ class ExportSequence:
             if longest_kept_range(row):
                 frames = f"frames {row['first_frame']} to {row['last_frame']} of the source"
                 self.notes.append(f"clip {row['clip_id']} was cut to {frames}, because `curate` excluded the rest")
-        if (len(shot.rows) > 1 or first_clip.uneven_seconds is not None) and not shot.is_evenly_timed:
+        if (len(shot.rows) > 1 or not first_clip.has_one_rate) and not shot.is_evenly_timed:
             self.notes.append(
                 f"the frames of this shot are unevenly spaced in time, at a mean of {self.fps:g} fps; "
                 f"with `--format`, its file in {DESCRIPTIONS}/ lists their times as `seconds`"

@@ -57,7 +57,7 @@ WORDS = pa.schema(
 
 TIMES = pa.schema(
     [
-        ("seconds", pa.list_(pa.float64())),  # the time of each frame since the first; null if they are evenly spaced
+        ("seconds", pa.list_(pa.float64())),  # the time of each frame since the first; null if the clip has one rate
         ("jumps", pa.list_(pa.int32())),  # the frames before which time jumps; null in indexes of earlier releases
     ]
 )

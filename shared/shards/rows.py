@@ -60,8 +60,8 @@ def motion_columns(clip: AnnotatedClip) -> dict[str, Any]:
 
 
 def time_columns(clip: AnnotatedClip) -> dict[str, Any]:
-    """Computes the index columns with a clip's frame rate and, unless its frames are evenly spaced, their times."""
-    seconds = clip.uneven_seconds
+    """Computes the index columns with a clip's frame rate and, if that rate varies, the times of its frames."""
+    seconds = None if clip.has_one_rate else clip.uneven_seconds
     return {
         "fps": float(clip.fps),
         "seconds": None if seconds is None else seconds.tolist(),

@@ -9,11 +9,11 @@ from jaxtyping import Float64, Int64
 Seconds = Float64[np.ndarray, " T"]
 
 _JUMP_RATIO = 1.75
-"""A jump lasts more than this many median steps of its clip."""
-_SAME_STEPS = 0.2
-"""Steps that differ by less than this share of their mean count as equal."""
-_MAX_JITTER = 0.4
-"""How far a timestamp may be off, in frame intervals. A dropped frame puts its neighbors off by about 0.5 or more."""
+"""A jump lasts more than this many median steps of its neighborhood."""
+_NEIGHBORS = 4
+"""The number of steps on either side with which a step is compared."""
+_MAX_JITTER = 0.3
+"""The range within which a clock errs, in frames of the source."""
 
 
 def find_jumps(seconds: Seconds, frames: Int64[np.ndarray, " T"]) -> list[int]:
@@ -22,19 +22,22 @@ def find_jumps(seconds: Seconds, frames: Int64[np.ndarray, " T"]) -> list[int]:
     A step that is longer by only one frame of the source is no jump, because conversions of the rate have such steps.
     """
     steps = np.diff(seconds)
-    usual_step, source_step = (np.quantile(values, 0.5, method="lower") for values in (steps, steps / np.diff(frames)))
-    return (np.flatnonzero(steps > max(_JUMP_RATIO * usual_step, usual_step + 1.5 * source_step)) + 1).tolist()
+    usual_step, source_step = _median_of_neighbors(steps), _median_of_neighbors(steps / np.diff(frames))
+    return (np.flatnonzero(steps > np.maximum(_JUMP_RATIO * usual_step, usual_step + 1.5 * source_step)) + 1).tolist()
 
 
-def is_even(seconds: Seconds, frames: Int64[np.ndarray, " T"]) -> bool:
-    """Tells whether frames are evenly spaced, apart from the clock's jitter and the rounding of a rate conversion."""
-    steps = np.diff(seconds)
-    if len(steps) < 2 or steps.min() <= 0:  # a damaged file may repeat times, which then say nothing
+def _median_of_neighbors(values: np.ndarray) -> np.ndarray:
+    windows = np.lib.stride_tricks.sliding_window_view(np.pad(values, _NEIGHBORS, "reflect"), 2 * _NEIGHBORS + 1)
+    return np.quantile(np.delete(windows, _NEIGHBORS, axis=1), 0.5, axis=1, method="lower")
+
+
+def is_even(seconds: Seconds, frames: Int64[np.ndarray, " T"], slack_frames: int = 0) -> bool:
+    """Tells whether frames are evenly spaced, apart from the clock's jitter and `slack_frames` frames of the source."""
+    if len(seconds) < 3 or np.diff(seconds).min() <= 0:  # a damaged file may repeat times, which then say nothing
         return True
-    if np.ptp(steps) <= _SAME_STEPS * steps.mean():
-        return True
-    expected_frames = np.interp(seconds, seconds[[0, -1]], frames[[0, -1]])
-    return bool(np.abs(frames - expected_frames).max() <= _MAX_JITTER) and not find_jumps(seconds, frames)
+    indices = np.arange(len(seconds))
+    offsets = seconds - np.polyfit(indices, seconds, 1)[0] * indices
+    return bool(np.ptp(offsets) <= (_MAX_JITTER + slack_frames) * np.ptp(seconds) / np.ptp(frames))
 
 
 def mean_fps(seconds: Float64[np.ndarray, " N"], default: float) -> float:

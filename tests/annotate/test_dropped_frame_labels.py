@@ -43,9 +43,25 @@ def test_scene_flow_from_exact_depth_is_accurate_at_every_step(ticks):
     assert errors[np.diff(ticks).argmax()] < 0.06
 
 
-@pytest.mark.parametrize("steps", [(3, 2), (1, 1, 1, 2), (1,)], ids=["3:2", "30 to 24 fps", "jitter"])
-def test_jitter_and_rate_conversion_do_not_change_the_labels(steps):
-    frames = np.cumsum([0, *np.resize(steps, 12)])
+def test_scene_flow_is_accurate_at_the_long_steps_of_a_rate_conversion():
+    frames = np.cumsum([0, *[1, 1, 1, 2] * 3])
+    assert scene_flow_errors(walk(tuple(frames.tolist()), 96, 144).with_(frames=frames)).max() < 0.15
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_converted"), [((1, 2), False), ((1, 2, 1), False), ((3, 2), True), ((5, 6), True)], ids=str
+)
+def test_regular_patterns_of_steps_keep_their_times_and_their_rate(steps, is_converted):
+    ticks = np.cumsum([0, *np.resize(steps, 12)])
+    clip = with_times(walk(BURST), ticks / 30).with_(frames=ticks if is_converted else np.arange(13))
+
+    np.testing.assert_allclose(clip.frame_times / clip.fps, ticks / 30)
+    assert clip.cut(0, 7).fps == clip.fps
+
+
+@pytest.mark.parametrize("stride", [1, 3])
+def test_the_jitter_of_a_clock_does_not_change_the_labels(stride):
+    frames = np.arange(13) * stride
     jitter = np.random.default_rng(0).uniform(-0.004, 0.004, 13)
     timed = with_times(walk(BURST), frames / 30 + jitter).with_(frames=frames)
 

@@ -39,6 +39,7 @@ from .mapped_table import MappedTable
 
 log = logging.getLogger(__name__)
 
+TOO_SHORT_REMEDY = "Add a shorter size to `sizes` or, if time jumps in the clips, curate with `split_at_jumps=false`."
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays in its Parquet file, unless it is shared."""
 MIN_SHARED_ROWS = 5_000
@@ -288,7 +289,7 @@ def load_clips(
     columns: list[tuple[np.ndarray, ...]] = []
     partial_ids: list[str] = []
     num_rows = num_kept = num_partial = 0
-    lacks_labels = False
+    lacks_labels = has_long_partial = False
 
     for batch in selection.batches():
         weight = sampling_weights(batch, partial_clips, min_frames)
@@ -299,6 +300,7 @@ def load_clips(
 
         partial_rows = np.flatnonzero((sampling_weights(batch, True) > 0) & (weight_without_partial == 0) & in_splits)
         num_partial += len(partial_rows)
+        has_long_partial |= _usable_lengths(batch.take(partial_rows), needs, min_frames, True).any()
         partial_ids += batch["clip_id"].take(partial_rows[: NAMED_CLIPS - len(partial_ids)]).to_pylist()
 
         chosen_rows = np.flatnonzero((weight > 0) & in_splits)
@@ -327,8 +329,10 @@ def load_clips(
         if not num_kept:
             problem = f"`curate` kept 0 of {num_rows} clips."
             remedy = "Run `worldreel clips` on the dataset folder to see why."
-        if num_partial:
+        if has_long_partial:
             remedy = f"You can set partial_clips=true to use {terminal.number(num_partial, 'partly usable clip')}."
+        elif num_partial:
+            remedy = f"No partly usable clip has {min_frames} usable frames in a row. {TOO_SHORT_REMEDY}"
         raise InputError(f"{selection.uri or 'the selection'}: has no clip to train on. {problem} {remedy}")
 
     row, dataset, shape, weights, fps = (np.concatenate(column) for column in zip(*columns))

@@ -33,7 +33,7 @@ from ...shared.shards.selection import Frames
 from ..config import Augmentations, Conditions, Size
 from ..inputs.augmentation import Augmentation, Variant, reword
 from . import prompts
-from .clips import Clips, Selection, load_clips
+from .clips import TOO_SHORT_REMEDY, Clips, Selection, load_clips
 from .mixture import Schedule, derive_seed, permute, permute_all
 from .noise import generator
 from .sample import FPS
@@ -389,8 +389,8 @@ class Stream:
         if self._partial_clips:
             return f"Training also uses {clips}. The losses ignore the labels that `curate` excluded."
         return (
-            f"Training skips {clips} (for example {', '.join(self._partial_ids)}), because some labels failed a check. "
-            "To train on the remaining labels, add `--set partial_clips=true`."
+            f"Training skips {clips} (for example {', '.join(self._partial_ids)}), because some labels failed a check "
+            "or time jumps. To train on the remaining labels, add `--set partial_clips=true`."
         )
 
     def row(self, sampled: SampledWindow) -> SelectionRow:
@@ -451,10 +451,7 @@ def _bucket_clips(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], 
                 sources[dataset, str(size)] = indices
     if not sources:
         fewest = min(size.frames for size in sizes)
-        raise InputError(
-            f"no clip has {fewest} frames, which the shortest entry of `sizes` needs: "
-            "annotate longer clips, or add a shorter size to that option"
-        )
+        raise InputError(f"no clip has {fewest} frames in a row, which the shortest size needs. {TOO_SHORT_REMEDY}")
     return sources
 
 

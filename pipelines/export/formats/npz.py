@@ -38,6 +38,8 @@ def write(sequence: ExportSequence, root: Path, *, with_motion: bool) -> None:
             "metric": sequence.shot.metric,
             "scale_source": sequence.shot.scale_source,
         }
+        if not sequence.shot.is_evenly_timed:
+            sequence_values["seconds"] = sequence.shot.seconds
         if with_motion:
             _, tracks = track_sequence(sequence)
             sequence_values |= {

@@ -7,6 +7,7 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
+from tests.support.command import terminal_output
 from tests.support.curation import ALL, curate_recipe, selected
 from tests.support.dropped_frames import walk, with_times
 from tests.support.training import ranks
@@ -14,6 +15,7 @@ from worldreel.curate import select
 from worldreel.pipelines.api.clip_dataset import ClipDataset
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.errors import InputError
 from worldreel.train.config import Reading, Size
 from worldreel.train.data import prompts, reader
 from worldreel.train.data.clips import Selection
@@ -120,3 +122,33 @@ def test_the_selection_of_an_earlier_release_keeps_its_samples_and_prompts(tmp_p
     pq.write_table(table.select(earlier_columns), tmp_path / "selection.parquet")
 
     assert sample_prompts(folder) == dict.fromkeys(range(0, 17, 4), "A box. (9 frames a second)")
+
+
+def test_no_kept_range_is_shorter_than_five_frames(tmp_path):
+    write_curated(tmp_path, timed_clip([3, 1, 1, 1] * 4 + [1] * 8))
+    assert pq.read_table(tmp_path / "selection.parquet")["kept_frames"].to_pylist() == [[{"first": 16, "last": 24}]]
+
+
+def test_a_video_that_slows_down_is_split_once_and_keeps_its_slow_part(tmp_path):
+    assert sample_prompts(write_curated(tmp_path, timed_clip([1] * 15 + [3] * 9))) == {
+        **dict.fromkeys((0, 4), "A box. (30 frames a second)"),
+        16: "A box. (10 frames a second)",
+    }
+
+
+@pytest.mark.parametrize("partial_clips", [False, True])
+def test_if_a_jump_leaves_too_few_frames_the_error_names_the_remedy_that_works(tmp_path, partial_clips):
+    sizes = [Size(frames=25, height=48, width=64)]
+    with pytest.raises(InputError, match="split_at_jumps=false") as error:
+        Stream(write_curated(tmp_path / "split", timed_clip(BURST)), sizes=sizes, partial_clips=partial_clips)
+
+    assert "partial_clips" not in str(error.value).replace(str(tmp_path), "")
+    assert Stream(write_curated(tmp_path / "whole", timed_clip(BURST), "split_at_jumps=false"), sizes=sizes).num_clips
+
+
+def test_an_exported_npz_file_has_the_times_of_uneven_frames(tmp_path):
+    folder = write_curated(tmp_path / "out", timed_clip(BURST))
+    terminal_output("export", folder, "--format=npz", "--no-motion", "--workers=1", "--to", tmp_path / "npz")
+
+    (path,) = (tmp_path / "npz").glob("*.npz")
+    np.testing.assert_allclose(np.diff(np.load(path)["seconds"]) * 30, BURST, atol=1e-3)
