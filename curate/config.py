@@ -145,16 +145,16 @@ class CurateRecipe(Config):
     """How often training samples a flagged clip, relative to a clip that passed every check. A clip is flagged if a
     score crosses a `flag_above` or `flag_below` threshold."""
     partial_weight: Annotated[float, Field(ge=0, le=1)] = 0.5
-    """How often training samples a partly usable clip, in which only some labels or frames passed the checks. 1
-    means as often as a clip that passed them all, and 0 drops such clips."""
+    """How often training samples a partly usable clip, in which only some labels or frames passed the checks, or in
+    which time jumps. 1 means as often as a clip that passed them all, and 0 drops such clips."""
     best: Best = Best()
     min_frames: Annotated[int, Field(ge=1)] = 1
     """Drop clips that have fewer frames than this."""
     fps: Annotated[float, Field(gt=0)] | None = None
     """Keep only clips whose frame rate is within 5% of this value. Null keeps every frame rate."""
     split_at_jumps: bool = True
-    """Whether a clip in which time jumps, as after a burst of dropped frames, becomes partly usable. Training and
-    `--kept` then use only the frames on either side of the jump."""
+    """Whether a clip in which time jumps, as after a burst of dropped frames, becomes partly usable. No training
+    sample, and no clip that is exported with `--kept`, then spans the jump."""
     camera_motion: tuple[str, ...] | None = None
     """Keep only clips whose camera makes one of these movements, such as `[pan_left, pan_right]` or `[static]`. If the
     list has words for speed or steadiness, such as `slow` or `steady`, a clip must match those too. `[static, slow]`

@@ -1,2 +1,8 @@
 # How the present code differs from the last release on purpose. Empty this file at a release.
 # Each reason lists its differences exactly as test_last_release.py prints them. There are no wildcards.
+
+Clips are split at jumps in time by default, also in an existing folder, because training across a jump is wrong.:
+  folders:
+  - curate.recipe.split_at_jumps was "absent", is true
+  curate:
+  - recipe.split_at_jumps was "absent", is true
