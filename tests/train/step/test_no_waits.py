@@ -71,16 +71,22 @@ class HostNoise(Noise):
             return super().uniform(purpose, torch.empty(0))
 
 
-def move_to_fake_device(mode, module):
-    """Replaces a module's parameters and buffers by fake tensors on the simulated device."""
+def move_to_fake_device(module):
+    """Replaces a module's parameters and buffers by fake tensors on the simulated device.
+
+    It creates new ones, because converting the real ones would take several times as long.
+    """
+
+    def fake_like(tensor):
+        return torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device=DEVICE)
+
     for part in module.modules():
         for name, value in part._parameters.items():
             if value is not None:
-                fake = mode.from_tensor(value.detach()).to(DEVICE, non_blocking=True)
-                part._parameters[name] = nn.Parameter(fake, requires_grad=value.requires_grad)
+                part._parameters[name] = nn.Parameter(fake_like(value), requires_grad=value.requires_grad)
         for name, value in part._buffers.items():
             if value is not None:
-                part._buffers[name] = mode.from_tensor(value).to(DEVICE, non_blocking=True)
+                part._buffers[name] = fake_like(value)
 
 
 @pytest.mark.slow
@@ -94,7 +100,7 @@ def test_forward_and_backward_pass_need_no_host_device_synchronization(stage, mo
     for module in stages.trainable(stage, built).values():
         module.requires_grad_(True)
     for module in (built.vae, built.dit, built.dpt):
-        move_to_fake_device(mode, module)
+        move_to_fake_device(module)
     built = replace(built, text=Text(mode.from_tensor(text)))
     batch = batch.map_tensors(mode.from_tensor).to(DEVICE)
 
