@@ -61,3 +61,10 @@ def damage(root: Path, number: int) -> str:
         file.seek(-4, 1)
         file.write(bytes(byte ^ 255 for byte in original_bytes))
     return row["clip_id"]
+
+
+def selection_of_shape(root, frames, height, width):
+    """Returns a dataset's selection as it would be if all its clips had this shape."""
+    table = pq.read_table(root / "selection.parquet")
+    shape = {"num_frames": frames, "height": height, "width": width}
+    return pa.Table.from_pylist([row | shape for row in table.to_pylist()], schema=table.schema)

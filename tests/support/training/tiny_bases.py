@@ -136,6 +136,8 @@ def write(name: str, folder: Path) -> Path:
     return folder
 
 
+WAN_SIZES = {"wan-2.1": (81, 480, 832), "wan-2.2": (121, 704, 1280)}
+"""The frames, height and width of the videos that the published models generate."""
 _WAN_SHAPE = {"attention_head_dim": 128, "text_dim": 4096, "freq_dim": 256, "rope_max_seq_len": 1024}
 _UMT5_XXL = {"vocab_size": 256384, "d_model": 4096, "d_kv": 64, "d_ff": 10240, "num_layers": 24, "num_heads": 64}
 _T5_XXL = _UMT5_XXL | {"vocab_size": 32128, "feed_forward_proj": "gated-gelu", "is_gated_act": True}

@@ -1,31 +1,20 @@
-"""Tests the recipes `wan-2.1` and `wan-2.2`, by training tiny networks and estimating the memory of full-size ones."""
+"""Tests the recipes `wan-2.1` and `wan-2.2` with tiny networks. `test_published_sizes.py` has the full-size ones."""
 
-import re
 import threading
 
-import pyarrow as pa
-import pyarrow.parquet as pq
 import pytest
 
 from tests.support.command import worldreel
-from tests.support.training import corpus, runs, shortcuts, tiny_bases
+from tests.support.training import corpus, runs, tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.shared import shards
 from worldreel.train import bases, loop
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.data.stream import Stream
-from worldreel.train.run.preflight import dry_run
 
-PUBLISHED = {"wan-2.1": (81, 480, 832), "wan-2.2": (121, 704, 1280)}
 OPEN = recipes.ANNOTATE["open"].cut
 
-pytestmark = pytest.mark.parametrize("name", PUBLISHED)
-
-
-def selection_of_shape(root, frames, height, width):
-    table = pq.read_table(root / "selection.parquet")
-    shape = {"num_frames": frames, "height": height, "width": width}
-    return pa.Table.from_pylist([row | shape for row in table.to_pylist()], schema=table.schema)
+pytestmark = pytest.mark.parametrize("name", tiny_bases.WAN_SIZES)
 
 
 def test_wan_recipe_resolutions_are_multiples_of_the_patch_size(name):
@@ -35,9 +24,10 @@ def test_wan_recipe_resolutions_are_multiples_of_the_patch_size(name):
 
 def test_wan_recipe_trains_common_clip_sizes_with_all_frames_and_nearly_full_resolution(small, name):
     default = [(frames, OPEN.height, OPEN.width) for frames in (OPEN.frames, OPEN.min_frames)]
-    for frames, *sides in PUBLISHED[name], (49, 480, 832), *default:
+    for frames, *sides in tiny_bases.WAN_SIZES[name], (49, 480, 832), *default:
         for height, width in sides, sides[::-1]:
-            size = Stream(selection_of_shape(small, frames, height, width), sizes=recipes.TRAIN[name].sizes).size(0)
+            selection = corpus.selection_of_shape(small, frames, height, width)
+            size = Stream(selection, sizes=recipes.TRAIN[name].sizes).size(0)
             assert size.frames == frames
             assert height - size.height in (0, 16)
             assert width - size.width in (0, 16)
@@ -74,22 +64,6 @@ def test_wan_recipe_trains_every_phase_resumes_and_generates(tmp_path, name, at_
     worldreel("generate", run_folder, tmp_path / "new", "--image", SHIPPED / "room.png", "--prompt", "a red ball")
     (clip,) = shards.read_clips(tmp_path / "new")
     assert clip.depth.z.shape[:2] == (49, 480 if at_full_size else 32)
-
-
-@pytest.mark.slow
-def test_dry_run_forecasts_plausible_gpu_memory_for_full_size_wan(small, tmp_path, name):
-    """Weights, gradients and AdamW take 16 bytes per parameter, over 8 GPUs. The text encoder takes 10.6 GiB."""
-    base = tiny_bases.write_published_configs(name, tmp_path / "base")
-    recipe = recipes.train_recipe(name, [f"model.base={base}", "reading.workers=0"])
-
-    with shortcuts.CachedShapes():
-        report = dry_run.report(
-            recipe, str(small), str(tmp_path / "run"), 8, selection_of_shape(small, *PUBLISHED[name])
-        )
-
-    num_parameters = {"wan-2.1": 16.4e9, "wan-2.2": 5.0e9}[name]
-    gib = int(re.findall(r"(?i)memory\D+(\d+) GiB", str(report))[0])
-    assert 16 * num_parameters / 8 / 2**30 + 10.6 < gib < 80
 
 
 def test_the_learning_rates_are_those_of_the_manual(name):

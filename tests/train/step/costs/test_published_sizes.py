@@ -1,18 +1,23 @@
 """Propagates shapes through the networks of the recipes for published models, at each recipe's largest size."""
 
+import re
+from functools import cache
+
 import pytest
 import torch
 from torch.utils._pytree import tree_leaves
 
-from tests.support.training import shortcuts, tiny_bases
+from tests.support.training import corpus, shortcuts, tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.train.generate import placement
 from worldreel.train.models import dpt, world_model
+from worldreel.train.run.preflight import dry_run
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import memory
+from worldreel.train.step.costs import activations, memory
 
 pytestmark = pytest.mark.slow
 
+RECIPES = ("paper", "wan-2.1", "wan-2.2")
 GPU = torch.device("cuda")
 USABLE_BYTES = 70 * 2**30
 """An 80 GB card has 79 GiB. The rest is left for CUDA itself, the workspaces of kernels and fragmentation."""
@@ -37,28 +42,84 @@ class CudaLimits(shortcuts.CachedShapes):
         return result
 
 
-@pytest.fixture(params=["paper", "wan-2.1", "wan-2.2"])
-def recipe(request, tmp_path):
-    architecture = "cogvideox" if request.param == "paper" else request.param
-    base = tiny_bases.write_published_configs(architecture, tmp_path / "base")
-    return recipes.train_recipe(request.param, [f"model.base={base}"])
+@pytest.fixture(scope="module")
+def published(tmp_path_factory):
+    """Provides `published(name)`, which returns that recipe with a base model of the published shapes."""
+
+    @cache
+    def write(name):
+        architecture = "cogvideox" if name == "paper" else name
+        base = tiny_bases.write_published_configs(architecture, tmp_path_factory.mktemp("base"))
+        return recipes.train_recipe(name, [f"model.base={base}", "reading.workers=0"])
+
+    return write
 
 
-@pytest.fixture
-def models(recipe):
+def build_empty(recipe):
     with torch.device("meta"):
         return world_model.build(recipe.model)
 
 
-def test_training_fits_eight_80_gb_gpus_and_cuda_kernel_limits(recipe, models):
-    with CudaLimits() as limits:
-        peak = memory.of_step(recipe, models, parallel.World(rank=0, size=8, device=GPU, group=None))
+def remember(measure):
+    """Caches a measurement of `activations` by the model's options and the other arguments."""
+    results = {}
 
-    assert not limits.refused
+    def measure_once(models, *arguments):
+        key = repr((models.config, arguments))
+        if key not in results:
+            results[key] = measure(models, *arguments)
+        return results[key]
+
+    return measure_once
+
+
+@pytest.fixture(scope="module")
+def forecast_step(published):
+    """Provides `forecast_step(name)`, which returns a recipe's peak bytes on eight GPUs and its refused operators.
+
+    A dry run that follows it reuses its measurements, which take seconds.
+    """
+
+    @cache
+    def forecast(name):
+        recipe = published(name)
+        models = build_empty(recipe)
+        with CudaLimits() as limits:
+            peak = memory.of_step(recipe, models, parallel.World(rank=0, size=8, device=GPU, group=None))
+        return peak, limits.refused
+
+    with pytest.MonkeyPatch.context() as patch:
+        for function in ("of_encoding", "of_transformer", "of_decoder"):
+            patch.setattr(activations, function, remember(getattr(activations, function)))
+        yield forecast
+
+
+@pytest.mark.parametrize("name", RECIPES)
+def test_training_fits_eight_80_gb_gpus_and_cuda_kernel_limits(name, forecast_step):
+    peak, refused = forecast_step(name)
+
+    assert not refused
     assert peak < USABLE_BYTES
 
 
-def test_generation_fits_one_80_gb_gpu_and_cuda_kernel_limits_without_vae_tiling(recipe, models):
+@pytest.mark.parametrize("name", tiny_bases.WAN_SIZES)
+def test_dry_run_forecasts_plausible_gpu_memory_for_full_size_wan(name, published, forecast_step, small, tmp_path):
+    """Weights, gradients and AdamW take 16 bytes per parameter, over 8 GPUs. The text encoder takes 10.6 GiB."""
+    forecast_step(name)  # first, so that `CudaLimits` sees the operators in any order of the tests
+    selection = corpus.selection_of_shape(small, *tiny_bases.WAN_SIZES[name])
+
+    with shortcuts.CachedShapes():
+        report = dry_run.report(published(name), str(small), str(tmp_path / "run"), 8, selection)
+
+    num_parameters = {"wan-2.1": 16.4e9, "wan-2.2": 5.0e9}[name]
+    gib = int(re.findall(r"(?i)memory\D+(\d+) GiB", str(report))[0])
+    assert 16 * num_parameters / 8 / 2**30 + 10.6 < gib < 80
+
+
+@pytest.mark.parametrize("name", RECIPES)
+def test_generation_fits_one_80_gb_gpu_and_cuda_kernel_limits_without_vae_tiling(name, published):
+    recipe = published(name)
+    models = build_empty(recipe)
     for network in models.modules:
         parallel.freeze(network, recipe.parallel, GPU)
 
