@@ -6,7 +6,7 @@ It runs in a process of its own, because worldreel looks for plug-ins when it is
 from functools import cache, partialmethod
 from pathlib import Path
 
-from tests.support.training import corpus, tiny_bases
+from tests.support.training import corpus, runs, tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.shared import config
 from worldreel.train import loop
@@ -97,5 +97,6 @@ def main(folder: Path, cases: list[str]) -> None:
         name, *conditions = case.split("+")
         recipe = inherit_conditions(shrink(name, folder / case), conditions, folder / case / "base")
         dataset = str(datasets[recipe.sizes[0].frames])
-        loop.train(recipe.changed(latent_cache=""), dataset, str(folder / case / "plain"))
+        with runs.only_steps():
+            loop.train(recipe.changed(latent_cache=""), dataset, str(folder / case / "plain"))
         loop.train(recipe.changed(latent_cache="latents"), dataset, str(folder / case / "cached"))

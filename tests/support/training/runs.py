@@ -2,6 +2,7 @@
 
 import json
 import signal
+from contextlib import contextmanager
 from unittest.mock import patch
 
 import torch
@@ -9,12 +10,37 @@ from safetensors.torch import load_file
 
 from worldreel.train import loop
 from worldreel.train.run.callbacks.checkpointing import Checkpointing
+from worldreel.train.run.callbacks.images import PredictionsImage, TargetsImage
+from worldreel.train.run.callbacks.validation import Validation
 from worldreel.train.run.checkpoint import checkpoints, export
 from worldreel.train.run.monitoring.log import read
+from worldreel.train.run.trainer import Trainer
 
 
 def train(recipe, root, run):
     return loop.train(recipe, str(root), str(run))
+
+
+def without_export():
+    """Returns a patch for runs whose model nobody reads. To export it, a run builds all networks a second time."""
+    return patch.object(export, "save", lambda trained, ema, run, *_: run / "model")
+
+
+@contextmanager
+def only_steps():
+    """Limits short runs to their steps, logs and checkpoints, which saves a third of their time.
+
+    It leaves out the pictures, the check of each phase's last weights, the decoder's final errors and the export.
+    Use it for a reference run, so that the run under test still does all that.
+    """
+    with (
+        patch.object(TargetsImage, "on_run_start", lambda _: None),
+        patch.object(PredictionsImage, "on_run_end", lambda _: None),
+        patch.object(Trainer, "measure_losses", lambda *_: iter(())),
+        patch.object(Validation, "on_run_end", lambda _: None),
+        without_export(),
+    ):
+        yield
 
 
 def after_backward(spy):

@@ -8,6 +8,7 @@ Runs that must fail leave what each rank reported in FOLDER/NAME-RANK.txt.
 import shutil
 import sys
 import threading
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 from unittest.mock import patch
 
@@ -21,7 +22,7 @@ from worldreel.train.config import ModelConfig, Size
 from worldreel.train.config.recipes import PAPER
 from worldreel.train.data import reader
 from worldreel.train.encoding import latents
-from worldreel.train.run.callbacks import previews
+from worldreel.train.run.callbacks import images, previews
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import flops
 
@@ -56,6 +57,8 @@ OWN_VAE = ranks.quick(("autoencoder", 1), ("decoder", 7), batch=2, reading=ranks
 
 The decoder needs more steps than there are clips (six), or else a rank keeps nothing in memory.
 """
+END_LIKE_STAGES = ("muon", "two", "validated")
+"""These recipes have the layout and precision of `stages`, so that run covers what follows their last step."""
 
 
 def launch(root: Path, damaged: Path, folder: Path) -> None:
@@ -110,15 +113,23 @@ def main(root: str, damaged: str, folder: str) -> None:
     forked.schedule_as_batch_job()
     previews.NUM_STEPS = 1
     flops.decoder_forward = lambda *_: 1.0  # only the logged speed needs it, and counting takes a second
-    with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port
-        for name in [name for name in ranks.RECIPES if name != "odd"]:
-            assert loop.train(ranks.RECIPES[name], root, f"{folder}/{name}").finished
+    with parallel.join() as world, ExitStack() as patches:  # once: ranks cannot leave and meet again at the same port
+        assert loop.train(ranks.RECIPES["stages"], root, f"{folder}/stages").finished
+
+        # The other runs share their process groups, because each of gloo's groups has a thread that keeps polling.
+        patches.enter_context(patch.object(parallel, "join", lambda: nullcontext(world)))
+        # The first run has drawn the targets.
+        patches.enter_context(patch.object(images.TargetsImage, "on_run_start", lambda _: None))
+        for name in [name for name in ranks.RECIPES if name not in ("stages", "odd")]:
+            with runs.only_steps() if name in END_LIKE_STAGES else nullcontext():
+                assert loop.train(ranks.RECIPES[name], root, f"{folder}/{name}").finished
 
         stop = threading.Event()
         # the first preview asks for the stop, so the first step of the second stage is the last before the interruption
         assert loop.train(FULL, root, f"{folder}/full", stop, show=lambda *_: stop.set()).step == STEPS + 1
         assert loop.train(FULL, root, f"{folder}/full").finished
-        assert loop.train(PLAIN, root, f"{folder}/plain").finished
+        with runs.only_steps():
+            assert loop.train(PLAIN, root, f"{folder}/plain").finished
 
         fail(ranks.DIVERGING, "diverged")
         go_back(Path(folder, "back"))

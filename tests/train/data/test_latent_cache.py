@@ -9,7 +9,7 @@ import torch
 import webdataset
 
 from tests.support import scene
-from tests.support.training import examples, ranks
+from tests.support.training import examples, ranks, runs
 from worldreel.shared import files
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.shards import codecs, members
@@ -62,7 +62,8 @@ def read_losses_and_gradient_norms(run):
 
 def train(root, run, cache="", **changes):
     recipe = ranks.recipe(latent_cache=str(cache), **changes)
-    assert loop.train(recipe, str(root), str(run)).finished
+    with runs.without_export():
+        assert loop.train(recipe, str(root), str(run)).finished
     return read_losses_and_gradient_norms(run)
 
 

@@ -3,6 +3,7 @@
 import os
 import shutil
 import threading
+from contextlib import nullcontext
 from pathlib import Path
 
 import pyarrow as pa
@@ -12,7 +13,7 @@ import torch
 
 from tests.support.command import refusal, worldreel
 from tests.support.training import corpus, ranks
-from tests.support.training.runs import events, losses, train
+from tests.support.training.runs import events, losses, train, without_export
 from worldreel.shared import files
 from worldreel.shared.files import local_copy, paths
 from worldreel.train import loop
@@ -56,6 +57,13 @@ def encodings(monkeypatch):
 
     monkeypatch.setattr(latents, "encode_batch", encode_and_note)
     return clip_ids
+
+
+@pytest.fixture(autouse=True)
+def no_local_export(request):
+    """No test here reads a model. Runs in a bucket still export theirs, because the upload could harm their cache."""
+    with nullcontext() if "bucket" in request.fixturenames else without_export():
+        yield
 
 
 @pytest.fixture

@@ -47,8 +47,9 @@ def two_ranks(root, small, tmp_path_factory):
 def one_rank(root, tmp_path_factory):
     """Folders of the same recipes trained here, alone."""
     folder = tmp_path_factory.mktemp("one")
-    for name in ("stages", "validated", "odd"):
-        loop.train(ranks.RECIPES[name], str(root), str(folder / name))
+    with runs.only_steps():
+        for name in ("stages", "validated", "odd"):
+            loop.train(ranks.RECIPES[name], str(root), str(folder / name))
     return folder
 
 
@@ -86,7 +87,8 @@ def test_replicas_and_shards_have_the_gradient_norm_of_one_rank(two_ranks, one_r
 
 @pytest.mark.slow
 def test_muon_orthogonalizes_whole_matrices_on_two_ranks(root, two_ranks, tmp_path):
-    loop.train(ranks.RECIPES["muon"], str(root), str(tmp_path))
+    with runs.only_steps():
+        loop.train(ranks.RECIPES["muon"], str(root), str(tmp_path))
     one, two = ([step["loss.total"] for step in read(run / "metrics.jsonl")] for run in (tmp_path, two_ranks / "muon"))
     assert two == pytest.approx(one, rel=1e-4)
 
@@ -164,7 +166,8 @@ def test_two_rank_run_with_a_corrupt_clip_resumes_after_a_storage_error_with_unc
 
 @pytest.mark.slow
 def test_two_ranks_that_keep_latents_of_a_trained_vae_have_the_losses_of_one_rank(two_ranks, tmp_path):
-    runs.train(launched.OWN_VAE, two_ranks / "out", tmp_path)
+    with runs.only_steps():
+        runs.train(launched.OWN_VAE, two_ranks / "out", tmp_path)
     assert losses(two_ranks / "own_vae") == pytest.approx(losses(tmp_path), rel=1e-3)
 
 
@@ -232,6 +235,12 @@ def test_out_of_memory_in_a_preview_video_does_not_change_the_trained_weights(ro
     assert_close(tmp_path / "failing", tmp_path / "plain", 0)
 
 
+def train_for_norms(recipe, root, run) -> list[float]:
+    """Trains a run, and returns the gradient norm of each step."""
+    runs.train(recipe, root, run)
+    return [record["grad_norm"] for record in read(run / "metrics.jsonl")]
+
+
 @pytest.mark.slow
 def test_fsdp_keeps_the_gradient_norms_of_vae_lora_and_renderer_training(root, tmp_path):
     """These stages are special cases for FSDP.
@@ -247,12 +256,11 @@ def test_fsdp_keeps_the_gradient_norms_of_vae_lora_and_renderer_training(root, t
         phases=[Phase(stage=stage, steps=1) for stage in special_stages],
     )
 
-    norms = {}
-    for name, config in (("whole", recipe.parallel), ("sharded", SHARDED)):
-        loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
-        norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
+    with runs.only_steps():
+        whole = train_for_norms(recipe, root, tmp_path / "whole")
+    sharded = train_for_norms(recipe.changed(parallel=SHARDED), root, tmp_path / "sharded")
 
-    assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-3)
+    assert sharded == pytest.approx(whole, rel=1e-3)
 
 
 @pytest.mark.slow
@@ -264,17 +272,13 @@ def test_a_decoder_with_a_motion_branch_has_the_same_gradients_when_sharded(root
     ]
     recipe = ranks.recipe(batch=1, model=model, phases=phases)
 
-    norms = {}
-    for name, config in (
-        ("whole", recipe.parallel),
-        ("sharded", SHARDED),
-        ("half", SHARDED.changed(precision="bfloat16")),
-    ):
-        loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
-        norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
+    with runs.only_steps():  # the run in bfloat16 is sharded too, and does the rest
+        whole = train_for_norms(recipe, root, tmp_path / "whole")
+        sharded = train_for_norms(recipe.changed(parallel=SHARDED), root, tmp_path / "sharded")
+    half = train_for_norms(recipe.changed(parallel=SHARDED.changed(precision="bfloat16")), root, tmp_path / "half")
 
-    assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-4)
-    assert norms["half"] == pytest.approx(norms["whole"], rel=0.2)
+    assert sharded == pytest.approx(whole, rel=1e-4)
+    assert half == pytest.approx(whole, rel=0.2)
 
 
 @pytest.mark.slow
