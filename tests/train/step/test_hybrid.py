@@ -14,7 +14,6 @@ from tests.support.training import corpus, examples, ranks, runs, two_machines
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Phase
 from worldreel.train.models import world_model
 from worldreel.train.run import request
-from worldreel.train.run.checkpoint import export
 from worldreel.train.run.checkpoint.record import TrainingHistory
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import checks
@@ -72,10 +71,13 @@ def train_all(folder):
     train("to_hybrid", with_parallel(BASE, mode="hybrid"), resumes="flat")
     train("to_flat", with_parallel(BASE, mode="fsdp"), resumes="hybrid")
 
-    with patch.object(export, "save", return_value="nowhere"):  # no test reads the models of these runs
-        train("flat_resumed", BASE, resumes="flat")
-        for name in ("bfloat16", "offload_and_sequence", "other_stages"):
+    with runs.without_export():
+        for name in ("offload_and_sequence", "other_stages"):
             train(name, RECIPES[name])
+
+    with runs.only_steps():  # what follows the steps is the same as in `flat` and `hybrid`
+        train("flat_resumed", BASE, resumes="flat")
+        train("bfloat16", RECIPES["bfloat16"])
         with (
             parallel.join() as world,
             patch.object(parallel, "join", lambda: nullcontext(replace(world, ranks_per_machine=1))),
@@ -131,7 +133,8 @@ def test_variants_of_the_hybrid_layout_have_the_gradient_of_the_flat_one(folder,
 
 @pytest.mark.slow
 def test_lora_muon_the_decoder_and_the_vae_train_as_on_one_rank(folder, tmp_path):
-    runs.train(OTHER_STAGES, folder / "out", tmp_path)
+    with runs.only_steps():
+        runs.train(OTHER_STAGES, folder / "out", tmp_path)
 
     assert losses_and_norms(folder / "other_stages") == pytest.approx(losses_and_norms(tmp_path), rel=1e-3)
 
