@@ -11,12 +11,14 @@ import json
 import os
 import re
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import typer
-from observe import hash_labels, prepare, read, read_verdicts, run
+from observe import hash_labels, prepare, read, read_verdicts, run, skip_unobserved_work
 
 from worldreel.pipelines import cli
 from worldreel.shared import shards
@@ -110,8 +112,10 @@ def observe_publish(role: str) -> dict[str, Any]:
 
 
 def observe_cuts(role: str) -> dict[str, Any]:
-    """The clips that are cut from videos with edits."""
-    run("annotate", "edited", f"{role}/cut", "--recipe=annotate.yaml", "--inline", "--set=cut.max_clips_per_shot=1")
+    """The clips that are cut from videos with edits. Only IDs are compared, so the release need not label them."""
+    without_labels = patch("worldreel.pipelines.annotate.labeler.Labeler.__call__", lambda _, clip, *__, **___: clip)
+    with without_labels if role == "begin" else nullcontext():
+        run("annotate", "edited", f"{role}/cut", "--recipe=annotate.yaml", "--inline", "--set=cut.max_clips_per_shot=1")
     clips = {path.stem: [] for path in Path("edited").iterdir()}
     for row in shards.read_index(f"{role}/cut/shards").to_pylist():
         if row["status"] == "annotated":
@@ -161,6 +165,7 @@ def observe_command_line(command: Any) -> dict[str, Any]:
 
 
 def main(role: str, result: str) -> None:
+    skip_unobserved_work(role)
     seen = {"options": {"worldreel": observe_command_line(typer.main.get_command(cli.app))}}
     for observe in (observe_export, observe_generate, observe_remove, observe_publish, observe_cuts, observe_plugins):
         seen |= observe(role)
