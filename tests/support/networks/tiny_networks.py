@@ -1,10 +1,12 @@
-"""The published architectures at a tiny size with random weights, so that a recipe runs without downloads."""
+"""The published architectures at a tiny size with random weights, so that a recipe runs without downloads.
+
+diffusers and transformers are imported late, because they take seconds, and worker processes may need neither.
+"""
 
 from functools import partial
 from importlib import import_module
 
 import torch
-import transformers
 from safetensors.torch import save_file
 
 from tests.support.networks import fake_vipe
@@ -12,8 +14,6 @@ from worldreel.annotate.depth import geometry_crafter
 from worldreel.annotate.instances import detector, segmenter
 from worldreel.annotate.networks import moge, moge2, sam2, sea_raft, weights
 from worldreel.annotate.networks.clip_vision import ClipVision
-from worldreel.annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
-from worldreel.annotate.networks.svd_unet import SVDUNet
 
 TINY_UNET = {"widths": (32, 64, 64, 64), "heads": (2, 4, 4, 4), "layers": 1, "image_width": 32, "time_id_width": 32}
 TINY_VAE = {"encoder_widths": (32, 32, 64, 64), "encoder_layers": 1, "decoder_widths": (64,) * 4, "decoder_layers": 1}
@@ -30,15 +30,22 @@ TINY_MOGE = {
     "upsampling": (32,) * 3,
 }
 
-GEOMETRY_CRAFTER = {
-    "determ": partial(SVDUNet, 8, **TINY_UNET),
-    "pointmap_vae": partial(PointmapVAE, **TINY_VAE),
-    "svd_encoder": partial(SVDEncoder, widths=(32, 32, 64, 64), layers=1),
-    "clip": partial(ClipVision, **TINY_CLIP),
-    "moge": partial(moge.MoGe, **TINY_MOGE),
-}
 _VALID = ("mask_head.output_blocks.4.bias", "head.output_block.1.2.bias", "decoder.time_conv_outs.2.bias")
 """The last biases of the masks of MoGe and GeometryCrafter. Raised, they call every pixel valid."""
+
+
+def _build_geometry_crafter(name):
+    from worldreel.annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
+    from worldreel.annotate.networks.svd_unet import SVDUNet
+
+    builders = {
+        "determ": partial(SVDUNet, 8, **TINY_UNET),
+        "pointmap_vae": partial(PointmapVAE, **TINY_VAE),
+        "svd_encoder": partial(SVDEncoder, widths=(32, 32, 64, 64), layers=1),
+        "clip": partial(ClipVision, **TINY_CLIP),
+        "moge": partial(moge.MoGe, **TINY_MOGE),
+    }
+    return builders[name]()
 
 
 def shrink(monkeypatch):
@@ -47,13 +54,13 @@ def shrink(monkeypatch):
     # this import replaces the module `transformers`, and so drops earlier patches
     import_module("transformers.processing_utils")
     current = import_module("transformers")
-    monkeypatch.setattr(current, "ResNetConfig", partial(transformers.ResNetConfig, **TINY_RESNET))
-    monkeypatch.setattr(current, "DetrConfig", partial(transformers.DetrConfig, **TINY_DETR))
+    monkeypatch.setattr(current, "ResNetConfig", partial(current.ResNetConfig, **TINY_RESNET))
+    monkeypatch.setattr(current, "DetrConfig", partial(current.DetrConfig, **TINY_DETR))
 
 
 def shrink_ours(monkeypatch):
     """Patches the labeling networks to tiny sizes, except those from transformers, which take seconds to import."""
-    monkeypatch.setattr(geometry_crafter, "_build_network", lambda name: GEOMETRY_CRAFTER[name]())
+    monkeypatch.setattr(geometry_crafter, "_build_network", _build_geometry_crafter)
     monkeypatch.setattr(moge, "TRAINED_AREAS", (5000, 10_000))
     monkeypatch.setattr(moge2, "LEVELS", (32,) * 4)
     for variant, backbone in moge2.BACKBONES.items():
@@ -87,6 +94,7 @@ def install(recipe, folder, monkeypatch):
 
 def captioner(folder):
     """Saves a tiny captioning model with SmolVLM's architecture and a one-word vocabulary, and returns its folder."""
+    import transformers
     from tokenizers import Tokenizer, models
 
     tokens = ["word", "<unk>", "<image>", "<fake_token_around_image>", "<end_of_utterance>", "<global-img>"]
