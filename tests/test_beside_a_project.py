@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -77,12 +78,14 @@ def python(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         with zipfile.ZipFile(wheel) as archive:
             archive.extractall(site)
     (site / "zz_dependencies.pth").write_text(sysconfig.get_path("purelib"))
+    shutil.copy(ROOT / "tests/support/processes/startup/sitecustomize.py", site)  # for faster starts without PYTHONPATH
     return folder / "bin" / "python"
 
 
 def install_from_git(site: Path, repository: Path) -> None:
     """Commits the source as it is now to a new repository, and lets pip install it from that address."""
     run(repository, "git", "init", "--bare")
+    run(repository, "git", "config", "core.compression", "0")  # compressing the bundled weights takes seconds
     git = (
         "git",
         f"--git-dir={repository}",

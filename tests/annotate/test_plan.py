@@ -116,7 +116,7 @@ def test_loading_a_recipe_fails_if_a_stage_requires_a_label_that_none_provides(m
 
 @pytest.mark.slow
 def test_annotate_runs_installed_plugin_stages_in_dependency_order(folder: Path) -> None:
-    path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2])))
+    path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2], os.environ["PYTHONPATH"])))
     options = ["--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, *(f"--set={name}={{}}" for name in STAGES)]
     command = [sys.executable, "-m", "worldreel.pipelines.cli", "annotate", "video.mp4", "valid", *options]
 

@@ -1,5 +1,6 @@
 """Tests the scripts that come with worldreel, in their own processes, against stand-ins for the models' packages."""
 
+import os
 import sys
 from fractions import Fraction
 from functools import cache
@@ -26,7 +27,7 @@ def packages(tmp_path_factory):
     external_packages.install(folder)
     torch.save({"gain": torch.ones(())}, folder / "weights.pt")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPATH", str(folder))
+        patch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)  # the suite's own entry makes starts faster
         patch.setenv("CUDA_VISIBLE_DEVICES", "0")
         yield folder
 

@@ -9,6 +9,7 @@ import signal
 import sys
 from typing import Any
 
+import faster_start  # noqa: F401  (the suite's own `sitecustomize`, which this one hides)
 import psutil  # noqa: F401  (it chooses its implementation before anything is hidden)
 
 LINUX_FUNCTIONS = ("prctl", "memfd_create", "malloc_trim", "mallopt")

@@ -18,6 +18,7 @@ PRELUDE = f"import os, sys, time, worldreel, {system.__name__} as system\n"
 def run_on(name: str, folder: Path, code: str, *arguments: str | Path) -> str:
     """Runs Python code in a subprocess that imitates `macos` or `windows`, as do its children. Returns its stdout."""
     shutil.copy(Path(__file__).with_name("other_system.py"), folder / "sitecustomize.py")
+    shutil.copy(Path(__file__).parents[2] / "support/processes/startup/sitecustomize.py", folder / "faster_start.py")
     path = os.pathsep.join([str(folder), *sys.path])
     environment = os.environ | {"PRETENDED_SYSTEM": name, "PYTHONPATH": path}
     command = [sys.executable, "-c", PRELUDE + code, *arguments]
