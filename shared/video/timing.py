@@ -21,9 +21,13 @@ def find_jumps(seconds: Seconds, frames: Int64[np.ndarray, " T"]) -> list[int]:
 
     A step that is longer by only one frame of the source is no jump, because conversions of the rate have such steps.
     """
-    steps = np.diff(seconds)
-    usual_step, source_step = _median_of_neighbors(steps), _median_of_neighbors(steps / np.diff(frames))
-    return (np.flatnonzero(steps > np.maximum(_JUMP_RATIO * usual_step, usual_step + 1.5 * source_step)) + 1).tolist()
+    steps, strides = np.diff(seconds), np.diff(frames)
+    usual_step, source_step = _median_of_neighbors(steps), _median_of_neighbors(steps / strides)
+    is_long = steps > np.maximum(_JUMP_RATIO * usual_step, usual_step + 1.5 * source_step)
+
+    # A clock's jitter may stretch a conversion's long step, but not by a whole frame.
+    regular_strides = np.minimum(strides, _median_of_neighbors(strides) + 1)
+    return (np.flatnonzero(is_long & (steps > (regular_strides + 1) * source_step)) + 1).tolist()
 
 
 def _median_of_neighbors(values: np.ndarray) -> np.ndarray:

@@ -115,6 +115,21 @@ def test_a_clip_that_was_converted_to_a_fixed_rate_keeps_its_samples_and_that_ra
     )
 
 
+def test_the_jitter_of_a_clock_makes_no_jump_of_the_long_step_of_a_rate_conversion(tmp_path):
+    frames = np.rint(np.arange(25) * 25 / 24).astype(int)
+    seconds = np.floor(frames / 25 * 64 + 0.2) / 64  # the clock of Windows ticks 64 times a second
+    clip = with_times(timed_clip(BURST), seconds).with_(frames=frames, fps=24.0)
+
+    (row,) = selected(write_curated(tmp_path, clip)).values()
+
+    assert row["keep"]
+
+
+def test_a_jump_is_found_where_repeated_frames_were_left_out(tmp_path):
+    clip = timed_clip(BURST).with_(frames=np.cumsum([0, *BURST]))
+    assert sample_prompts(write_curated(tmp_path, clip)).keys() == {0, 12, 16}
+
+
 def test_the_selection_of_an_earlier_release_keeps_its_samples_and_prompts(tmp_path):
     folder = write_curated(tmp_path, timed_clip(BURST), "split_at_jumps=false")
     table = pq.read_table(tmp_path / "selection.parquet")
