@@ -29,6 +29,7 @@ from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
 from worldreel.pipelines.evaluate.labels.protocols import PROTOCOLS
 from worldreel.pipelines.evaluate.labels.run import evaluate_labels
 from worldreel.shared import label_files
+from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs
 
@@ -135,6 +136,15 @@ def test_a_renumbered_copy_of_the_first_frames_is_scored(tmp_path: Path, layout:
     name = write_truth(tmp_path / "truth", layout)
     run = label_copy(tmp_path / f"{name}{suffix}", range(count))
     assert score(run, tmp_path / "truth", "vggt")["total"]["cameras.ate"] < 1e-6
+
+
+def test_a_shorter_copy_is_scored_against_a_clip_that_begins_later_than_its_video(tmp_path: Path) -> None:
+    def label(source: Path) -> AnnotatedClip:
+        return with_cameras(blank_clip(source, range(4, 9)).with_(rgb=PAN[4:9]), POSES[4:9])
+
+    truth = write_run(tmp_path / "truth", label(write_source(tmp_path / "whole/desk.mp4", PAN)))
+    run = write_run(tmp_path / "run", label(write_source(tmp_path / "desk.mp4", PAN[:9])))
+    assert score(run, truth, "vggt")["total"]["cameras.ate"] < 1e-6
 
 
 def test_a_deleted_excerpt_is_refused_if_the_truth_is_label_files(tmp_path: Path) -> None:

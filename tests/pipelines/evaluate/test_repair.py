@@ -10,7 +10,7 @@ from tests.support import living, scene
 from tests.support.command import worldreel
 from tests.support.wrong_labels import ERRORS, true_clip, write_run
 from worldreel.curate import measure
-from worldreel.pipelines.evaluate.audit import worker
+from worldreel.pipelines.evaluate.audit import dependents, worker
 from worldreel.pipelines.evaluate.audit.parts import divide_into_parts
 from worldreel.pipelines.evaluate.thresholds import edits
 from worldreel.shared import shards
@@ -89,6 +89,17 @@ def test_confidence_is_reset_only_with_the_geometry_and_not_in_the_sky(
     depth = read_repaired(folder, clip_id).depth
     assert np.unique(depth.confidence[:, 1:][depth.valid[:, 1:]]) == pytest.approx([expected], abs=0.01)
     assert set(depth.confidence[:, 0][depth.valid[:, 0]]) == {UNCERTAIN_SKY_CONFIDENCE}
+
+
+def test_confidence_stays_low_where_the_motion_is_unknown() -> None:
+    clip = with_low_confidence(true_clip()).with_(key_flow=None)
+    unknown = np.zeros(clip.shape, bool)
+    unknown[:, -1] = ~clip.motion.dynamic[:, -1]
+    clip = clip.with_(motion=replace(clip.motion, unknown=unknown))
+
+    depth = dependents.update(edits.scale_depth(clip, 2.0), clip).depth
+
+    assert set(depth.confidence[unknown & depth.valid]) == {1 / 16}
 
 
 def test_tracks_are_dropped_with_the_wrong_depth(folder: Path) -> None:

@@ -243,6 +243,11 @@ def test_the_remedy_for_a_counter_with_a_gap_keeps_the_gap(tmp_path):
     assert_covers(file_with_times(tmp_path, frames, frames / FPS), range(18), start=0)
 
 
+def test_few_poses_are_not_taken_for_seconds_if_they_last_a_second_as_frames(tmp_path):
+    with pytest.raises(InputError, match="seconds or frame numbers"):
+        match_frames(file_with_times(tmp_path, range(13), range(13)), np.arange(40) / 8, start=0)
+
+
 def test_nine_poses_are_seconds_of_a_video_at_12_fps(tmp_path):
     match = match_frames(file_with_times(tmp_path, range(9), range(9)), np.arange(37) / 12, start=0)
     assert match.keyframes.tolist() == [0, 12, 24, 36]

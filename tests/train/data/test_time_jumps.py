@@ -144,6 +144,11 @@ def test_no_kept_range_is_shorter_than_five_frames(tmp_path):
     assert pq.read_table(tmp_path / "selection.parquet")["kept_frames"].to_pylist() == [[{"first": 16, "last": 24}]]
 
 
+def test_a_range_of_exactly_five_frames_is_kept(tmp_path):
+    write_curated(tmp_path, timed_clip([1] * 4 + [3] + [1] * 19))
+    assert pq.read_table(tmp_path / "selection.parquet")["kept_frames"][0][0].as_py() == {"first": 0, "last": 4}
+
+
 def test_a_video_that_slows_down_is_split_once_and_keeps_its_slow_part(tmp_path):
     assert sample_prompts(write_curated(tmp_path, timed_clip([1] * 15 + [3] * 9))) == {
         **dict.fromkeys((0, 4), "A box. (30 frames a second)"),
