@@ -175,7 +175,8 @@ def _read_counter(labels: LabelFile, video_seconds: np.ndarray, start: int | Non
     numbers = seconds if start is None else seconds - seconds[0]
     if np.ptp(numbers) <= video_seconds[-1] + 1:
         return labels
-    if start is not None and _is_slow_log(labels.uri, numbers, video_seconds, start):
+    is_numbered_from_start = bool(start) and seconds[0] == start
+    if start is not None and not is_numbered_from_start and _is_slow_log(labels.uri, numbers, video_seconds, start):
         return labels
 
     # With about one pose for each frame, a counter only serves to show which pose is missing.
@@ -200,7 +201,8 @@ def _is_slow_log(uri: str, times: np.ndarray, video_seconds: np.ndarray, start: 
     step = usual_step(times)
     is_regular = np.diff(times) == step
     frames_after_last_pose = len(video_seconds) - 1 - start - times[-1]
-    if step > MAX_SOLVED_SECONDS or is_regular.mean() < 0.75 or -1 <= frames_after_last_pose <= step:
+    ends_with_video = -1 <= frames_after_last_pose <= max(step, times[-1] / 10)
+    if step > MAX_SOLVED_SECONDS or is_regular.mean() < 0.75 or ends_with_video:
         return False
     if times[-1] + 1 < _FEW_FRAMES and times[-1] * usual_step(video_seconds) < 1:
         return True

@@ -32,7 +32,7 @@ def update(repaired: AnnotatedClip, original: AnnotatedClip) -> AnnotatedClip:
 
 
 def _reset_confidence(clip: AnnotatedClip) -> AnnotatedClip:
-    """Gives the depth its full weight again, except where it may be sky or an object that moves."""
+    """Gives the depth its full weight again, except where it may be sky, or its motion is unknown."""
     depth = clip.depth
     if depth is None or depth.confidence is None:
         return clip

@@ -54,16 +54,17 @@ def check_frames(clip: Clip, truth: GroundTruth, labeled: Sequence[int]) -> None
     true_count = _count_frames(truth.footage.source) if truth.footage else len(truth.frames)
     if by_name or true_count in (None, len(labeled)):
         return
-    count = _count_frames(clip.source)
+    is_label_files = truth.size is None
+    needs_count = is_label_files and labeled[-1] + KEY_STRIDE * usual_step(np.array(labeled)) < true_count
+    count = _count_frames(clip.source, may_download=needs_count)
     if count not in (None, true_count):
         raise InputError(
             f"{clip.source}: has {count} frames, but its ground truth has {true_count}, "
             f"so it is unclear which frames were labeled. {_REMEDY}"
         )
-    is_label_files = truth.size is None
-    if count is None and is_label_files and labeled[-1] + KEY_STRIDE * usual_step(np.array(labeled)) < true_count:
+    if count is None and needs_count:
         raise InputError(
-            f"{clip.source}: is labeled only up to frame {labeled[-1]} of {true_count}, and is not on this machine "
+            f"{clip.source}: is labeled only up to frame {labeled[-1]} of {true_count}, and cannot be read "
             f"to show that it is no excerpt. Restore it. {_REMEDY}"
         )
 
@@ -108,9 +109,9 @@ def _shrink(rgb: np.ndarray) -> np.ndarray:
     return cv2.resize(gray, (_SIDE, _SIDE), interpolation=cv2.INTER_AREA)
 
 
-def _count_frames(source: str) -> int | None:
-    """Returns the length of a video or a folder of images, or None unless it is on this machine."""
+def _count_frames(source: str, *, may_download: bool = False) -> int | None:
+    """Returns the length of a video or a folder of images, or None if it is not at hand."""
     try:
-        return video.probe(source).num_frames if Path(source).exists() else None
-    except InputError:  # a scene of a dataset
+        return video.probe(source).num_frames if may_download or Path(source).exists() else None
+    except InputError:  # a deleted video, or a scene of a dataset
         return None

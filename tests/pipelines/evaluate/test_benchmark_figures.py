@@ -31,6 +31,7 @@ from worldreel.pipelines.evaluate.labels.run import evaluate_labels
 from worldreel.shared import label_files
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
+from worldreel.shared.files import write_whole
 from worldreel.shared.shards import codecs
 
 POSES = random_path(12)
@@ -152,6 +153,17 @@ def test_a_deleted_excerpt_is_refused_if_the_truth_is_label_files(tmp_path: Path
     run = label_copy(tmp_path / "desk.mp4", range(0, 12, 3))
     (tmp_path / "desk.mp4").unlink()
     assert "original names" in refusal("evaluate", "labels", run, tmp_path / "truth", "--protocol=vggt")
+
+
+def test_the_length_of_a_video_in_a_bucket_shows_whether_it_is_an_excerpt(tmp_path: Path, bucket: str) -> None:
+    write_truth(tmp_path / "truth", "label files")
+    source = f"{bucket}/desk.mp4"
+    run = write_run(tmp_path / "run", with_cameras(blank_clip(tmp_path, range(4)).with_(source=source), POSES[:4]))
+
+    write_whole(source, codecs.encode_rgb(PAN, 30))
+    assert score(run, tmp_path / "truth", "vggt")["total"]["cameras.ate"] < 1e-6
+    write_whole(source, codecs.encode_rgb(PAN[::3], 30))
+    assert "has 4 frames" in refusal("evaluate", "labels", run, tmp_path / "truth", "--protocol=vggt")
 
 
 @pytest.mark.parametrize("frames", [range(12), range(9), range(0, 12, 3)], ids=str)

@@ -260,9 +260,14 @@ def test_reading_whole_seconds_as_a_counter_is_noted_and_can_be_overridden(tmp_p
     assert_covers(labels, range(31), first_timestamp=0.0)
 
 
-@pytest.mark.parametrize("frames", [range(8, 40), range(8, 39, 3), [8, 11, 17, 19]], ids=str)
-def test_a_counter_that_ends_with_the_video_or_lists_keyframes_is_not_read_in_seconds(tmp_path, frames):
+@pytest.mark.parametrize("frames", [range(8, 40), range(8, 39, 3), [8, 11, 17, 19], range(8, 26)], ids=str)
+def test_a_counter_that_begins_at_its_first_frame_is_not_read_in_seconds(tmp_path, frames):
     assert_covers(file_with_times(tmp_path, frames, frames), range(8, frames[-1] + 1), start=8)
+
+
+@pytest.mark.parametrize("frames", [range(40), range(37), range(0, 39, 3), [0, 3, 9, 11]], ids=str)
+def test_a_counter_that_ends_near_the_videos_end_or_lists_keyframes_is_not_read_in_seconds(tmp_path, frames):
+    assert_covers(file_with_times(tmp_path, frames, frames), range(frames[-1] + 1), start=0)
 
 
 def test_ticks_of_a_slow_video_in_the_names_are_not_taken_for_microseconds(tmp_path):
