@@ -65,6 +65,7 @@ class View:
         self.uv: Float64[Tensor, "N 2"] = grid.reshape(-1, 2)
         self.durations: Float64[Tensor, "P 1"] = torch.from_numpy(np.diff(clip.frame_times)[:, None])
         """How long each step to the next frame lasts, in units of `1 / fps`."""
+        self._landings: dict[tuple[int, int, bool], Landing | None] = {}
 
     def grid(self, images: np.ndarray) -> Tensor:
         """Samples T images at the N grid points, and returns a tensor of shape (T, N, ...)."""
@@ -151,13 +152,19 @@ class View:
     def landing(self, stride: int, every: int = 1, *, translates: bool = True) -> Landing | None:
         """Reprojects the grid points into the frame `stride` frames later, as if the scene were static.
 
-        Returns None if the clip lacks depth or cameras.
+        Returns None if the clip lacks depth or cameras. All checks share the result, so do not change its tensors.
 
         Args:
             stride: The number of frames between a source frame and its target frame.
             every: The spacing of the source frames, which begin at frame 0.
             translates: If False, only the rotation between the cameras is applied.
         """
+        key = (stride, every, translates)
+        if key not in self._landings:
+            self._landings[key] = self._reproject(stride, every, translates=translates)
+        return self._landings[key]
+
+    def _reproject(self, stride: int, every: int, *, translates: bool) -> Landing | None:
         if self.z is None or self.world_from_cam is None or self.intrinsics is None:
             return None
 
