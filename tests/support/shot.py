@@ -24,16 +24,21 @@ UNITS = (2.0, 0.25, 2.0)
 
 def ground_truth() -> AnnotatedClip:
     """Renders the whole shot at the size of its video."""
-    return scene.clip("orbit", frames=FRAMES, height=SIZE[0], width=SIZE[1], focal=180.0)
+    return _render(SIZE)
 
 
-def clips(path: Path) -> list[AnnotatedClip]:
-    """Writes the video, and returns its clips."""
-    path.write_bytes(codecs.encode_rgb(ground_truth().rgb, 8.0))
-    small = scene.clip("orbit", frames=FRAMES, height=STORED[0], width=STORED[1], focal=120.0)
-    rgb = np.stack([cv2.resize(frame, STORED[::-1], interpolation=cv2.INTER_AREA) for frame in ground_truth().rgb])
-    whole = replace(small, rgb=rgb, source=str(path))
+def clips(path: Path, *, is_small: bool = False) -> list[AnnotatedClip]:
+    """Writes the video, and returns its clips. Small ones have 40 % of the pixels, for tests of records."""
+    size, stored = ((90, 120), (60, 80)) if is_small else (SIZE, STORED)
+    full = _render(size)
+    path.write_bytes(codecs.encode_rgb(full.rgb, 8.0))
+    rgb = np.stack([cv2.resize(frame, stored[::-1], interpolation=cv2.INTER_AREA) for frame in full.rgb])
+    whole = replace(_render(stored), rgb=rgb, source=str(path), source_map=SourceMap.centered(size, stored))
     return [_part(whole, number, unit) for number, unit in enumerate(UNITS)]
+
+
+def _render(size: tuple[int, int]) -> AnnotatedClip:
+    return scene.clip("orbit", frames=FRAMES, height=size[0], width=size[1], focal=1.25 * size[0])
 
 
 def _part(whole: AnnotatedClip, number: int, unit: float) -> AnnotatedClip:
@@ -54,7 +59,7 @@ def _part(whole: AnnotatedClip, number: int, unit: float) -> AnnotatedClip:
         source=whole.source,
         frames=np.arange(FRAMES)[frames],
         caption=f"a room, part {number}",
-        source_map=replace(SourceMap.centered(SIZE, STORED), first_pts=int(video.probe(whole.source).pts[first])),
+        source_map=replace(whole.source_map, first_pts=int(video.probe(whole.source).pts[first])),
         cameras=replace(whole.cameras, world_from_cam=poses, intrinsics=whole.cameras.intrinsics[frames], metric=False),
         depth=replace(whole.depth, z=whole.depth.z[frames] * unit, valid=whole.depth.valid[frames], metric=False),
         flow=Flow(forward=whole.flow.forward[steps], backward=whole.flow.backward[steps], source="exact"),
