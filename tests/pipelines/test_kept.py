@@ -27,7 +27,7 @@ from worldreel.train.config import Reading, Size
 from worldreel.train.data import reader
 from worldreel.train.data.stream import Stream
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 QUICK = ("duplicates=null", "report.previews=0")
 FRAMES = 33

@@ -19,6 +19,8 @@ from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 PLAIN = "--set=store.codec=plain"
 CHANGE = "--set=motion.max_speed_ratio=3"
 

@@ -25,7 +25,7 @@ from worldreel.shared import shards
 from worldreel.shared.output import checksums
 from worldreel.shared.shards import codecs
 
-pytestmark = pytest.mark.usefixtures("without_plots")
+pytestmark = pytest.mark.usefixtures("without_plots", "with_cached_work")
 
 CUT = f"{KNOWN_FOCAL} --set=cut.frames=5 --set=cut.min_frames=5 --set=cut.fps=24 --set=cut.height=48 --set=cut.width=64"
 ANNOTATE = f"annotate list.csv TO --inline --recipe embedded {CUT}"

@@ -26,7 +26,7 @@ from worldreel.pipelines import cli
 from worldreel.shared import output, shards
 from worldreel.shared.output import kinds
 
-pytestmark = pytest.mark.usefixtures("without_plots")
+pytestmark = pytest.mark.usefixtures("without_plots", "with_cached_work")
 
 ROOT = Path(__file__).parents[3]
 TRAIN = shlex.join(ONE_STEP_EACH)

@@ -21,6 +21,8 @@ from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 
 def test_downsampling_and_label_shifts_keep_overlay_and_confidence_maps_aligned() -> None:
     true = scene.tiny("orbit", frames=5)

@@ -28,7 +28,7 @@ PUBLISH = "publish out to"
 AUDIT = "evaluate audit out report --repair=to --workers=1"
 RECUT = quick.recipe().changed(cut=quick.recipe().cut.changed(height=32))
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 both_commands = pytest.mark.parametrize("command", [EXPORT, PUBLISH], ids=["export", "publish"])
 
 

@@ -19,6 +19,8 @@ from worldreel.pipelines.export.formats import control
 from worldreel.shared import video
 from worldreel.shared.shards import codecs
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 NAME = "clip0-3"
 LATER = 12
 Export = Callable[..., Path]

@@ -14,6 +14,8 @@ from tests.support.command import terminal_output, worldreel
 from worldreel.pipelines.export.shots.overview import join_tracks
 from worldreel.shared.clip import Tracks
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 MOTION = {"flow", "scene_flow", "scene_flow_valid", "tracks", "tracks_visible", "tracks_valid"}
 JOINS = [4, 9]
 

@@ -27,6 +27,8 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.shards import codecs, members, selection
 from worldreel.train.config.model import SHIPPED
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 
 @pytest.fixture(scope="module")
 def out(tmp_path_factory: pytest.TempPathFactory) -> str:

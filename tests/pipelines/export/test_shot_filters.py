@@ -28,7 +28,7 @@ from worldreel.pipelines.export import shots
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 SHOTS = "--format=realestate10k --shot --size=stored"
 KEPT = f"{SHOTS} --kept"

@@ -19,7 +19,7 @@ from worldreel.annotate.joining import solve
 from worldreel.pipelines.export import look
 from worldreel.shared import source_map
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 NAME = "clip0-2"
 LENS = np.array([126.0, 126.0, 64.0, 48.0])

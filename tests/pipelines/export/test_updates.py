@@ -15,7 +15,7 @@ from worldreel.shared import config, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.labels.pixel_filter import PixelFilter
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 Clips = list[AnnotatedClip]
 POSES = "--format=realestate10k"
@@ -27,7 +27,7 @@ NON_COMMERCIAL = "CC-BY-NC-4.0"
 def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Clips:
     """Three consecutive clips of `video.mp4`, which are stored as the dataset `out` in the working directory."""
     monkeypatch.chdir(tmp_path)
-    clips = [clip.with_(licence="CC0-1.0") for clip in shot.clips(tmp_path / "video.mp4")]
+    clips = [clip.with_(licence="CC0-1.0") for clip in shot.clips(tmp_path / "video.mp4", is_small=True)]
     store(clips)
     return clips
 

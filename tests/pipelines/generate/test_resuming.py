@@ -16,7 +16,7 @@ from worldreel.shared.errors import InputError
 from worldreel.train.config import Conditions, Size
 from worldreel.train.experiments.recipes import TINY
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 
 @pytest.fixture(scope="module")

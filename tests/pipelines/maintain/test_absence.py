@@ -14,6 +14,8 @@ from tests.support.workers.threads import failing, run_annotate
 from worldreel.pipelines.maintain.remove import remove
 from worldreel.shared.errors import InputError
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 AWAY = {
     "the index": ["shards/*.parquet"],
     "the tar": ["shards/*.tar"],

@@ -22,7 +22,7 @@ from worldreel.shared.files import buckets, stamps
 from worldreel.shared.shards import selection
 from worldreel.shared.source_map import load_frames
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 Capture = pytest.CaptureFixture[str]
 

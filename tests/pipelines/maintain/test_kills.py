@@ -25,6 +25,8 @@ from worldreel.shared import shards
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 RECIPE = load(AnnotateRecipe, quick.recipe(clips_per_shard=3), ["cut.layout.crop=false"])
 RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))
 Clips = list[tuple[str, int, int, str]]

@@ -15,7 +15,7 @@ from tests.support.labeled_videos import (
     write_vipe,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 
 @pytest.fixture

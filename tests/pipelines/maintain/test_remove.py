@@ -15,6 +15,8 @@ from worldreel.pipelines.export.run import export_all
 from worldreel.pipelines.maintain.remove import remove
 from worldreel.shared import shards
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 
 @pytest.fixture
 def source(tmp_path: Path) -> Path:

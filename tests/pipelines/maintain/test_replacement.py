@@ -15,7 +15,7 @@ from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 RECIPE = quick.recipe(clips_per_shard=2)
 RELABELED = RECIPE.changed(motion={"max_speed_ratio": 3.0})

@@ -17,7 +17,7 @@ from tests.support.labeled_videos import (
 )
 from worldreel.shared import files, shards
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 
 def assert_same_cameras(clip, expected) -> None:
