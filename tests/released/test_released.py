@@ -2,6 +2,7 @@
 
 import shutil
 import tarfile
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ import pytest
 import yaml
 
 from tests.support.command import KNOWN_FOCAL, worldreel
+from tests.support.workers import cached_work
 from worldreel.pipelines import recipes
 from worldreel.shared import shards
 
@@ -32,6 +34,14 @@ OLDER = (
 )
 """The releases whose tests are all left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def with_cached_work() -> Iterator[None]:
+    """All releases stored the same video, so labeling it again repeats most of the work."""
+    with pytest.MonkeyPatch.context() as patch:
+        cached_work.install(patch)
+        yield
 
 
 @pytest.fixture(scope="module", params=[*NEWEST, *(pytest.param(name, marks=pytest.mark.slow) for name in OLDER)])

@@ -53,6 +53,8 @@ from worldreel.pipelines import cli
 from worldreel.pipelines.annotate import pools
 from worldreel.shared import shards
 
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
 
 @dataclass(frozen=True)
 class Case:
@@ -313,7 +315,7 @@ def succeed(line: str) -> None:
 def write_inputs() -> None:
     """Writes the test inputs: videos, images, camera paths, and a curated dataset with a shot that spans two shards."""
     living.put(Path("videos").absolute(), a=0, b=1)
-    first, second, third = shot.clips(Path("shot.mp4").absolute())
+    first, second, third = shot.clips(Path("shot.mp4").absolute(), is_small=True)
     others = {
         split: scene.tiny(kind).with_(id=split, source=f"{split}.mp4", caption="a room")
         for split, kind in (("train", "orbit"), ("test", "lateral"))
