@@ -51,6 +51,7 @@ def read_column(out: Path, name: str) -> dict:
 
 
 @pytest.mark.slow
+@pytest.mark.fresh_workers  # a forked worker would hide a missing import
 def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
     out: Path, server: ChatServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
