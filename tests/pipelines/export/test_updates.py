@@ -244,6 +244,22 @@ def test_reexport_accepts_a_dataset_that_was_deleted_and_relabeled_at_the_same_p
     assert exported_files() == fresh_files()
 
 
+def test_reexport_of_a_shot_notices_new_labels_in_only_its_last_shard(clips: Clips) -> None:
+    def store_with_last(clip: AnnotatedClip) -> None:
+        store(clips[:-1])
+        item = clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip, work_key="out")
+        shards.write_shard("out/shards", "b-00", [item])
+
+    store_with_last(clips[-1])
+    export(SHOTS)
+    before = exported_files()
+    store_with_last(with_other_cameras(clips)[-1])
+
+    export(SHOTS)
+
+    assert before != exported_files() == fresh_files(SHOTS)
+
+
 def test_reexport_switches_to_the_original_frames_once_the_source_video_is_back() -> None:
     Path("video.mp4").rename("away")
     export()
