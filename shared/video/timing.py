@@ -25,9 +25,10 @@ def find_jumps(seconds: Seconds, frames: Int64[np.ndarray, " T"]) -> list[int]:
     usual_step, source_step = _median_of_neighbors(steps), _median_of_neighbors(steps / strides)
     is_long = steps > np.maximum(_JUMP_RATIO * usual_step, usual_step + 1.5 * source_step)
 
-    # A clock's jitter may stretch a conversion's long step, but not by a whole frame.
-    regular_strides = np.minimum(strides, _median_of_neighbors(strides) + 1)
-    return (np.flatnonzero(is_long & (steps > (regular_strides + 1) * source_step)) + 1).tolist()
+    # A clock's jitter may stretch a conversion's long step, but not by more than a frame.
+    skips_frames = strides > _median_of_neighbors(strides) + 1
+    has_lost_frames = steps > (strides + 1.25) * source_step
+    return (np.flatnonzero(is_long & (skips_frames | has_lost_frames)) + 1).tolist()
 
 
 def _median_of_neighbors(values: np.ndarray) -> np.ndarray:

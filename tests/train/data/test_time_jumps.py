@@ -16,6 +16,7 @@ from worldreel.pipelines.api.clip_dataset import ClipDataset
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
+from worldreel.shared.video import timing
 from worldreel.train.config import Reading, Size
 from worldreel.train.data import prompts, reader
 from worldreel.train.data.clips import Selection
@@ -123,6 +124,16 @@ def test_the_jitter_of_a_clock_makes_no_jump_of_the_long_step_of_a_rate_conversi
     (row,) = selected(write_curated(tmp_path, clip)).values()
 
     assert row["keep"]
+
+
+def test_rounding_of_the_times_neither_hides_a_jump_nor_makes_one():
+    with_gap = np.cumsum([0, *[1] * 12, 3, *[1] * 11])
+    converted = np.rint(np.arange(49) * 25 / 24).astype(int)
+
+    for start in range(100):
+        assert timing.find_jumps((start + with_gap) / 30, with_gap) == [13]
+        ticks = np.floor((converted / 25 + start / 9.98) * 64)
+        assert timing.find_jumps(np.round(ticks / 64, 3), converted) == []
 
 
 def test_a_jump_is_found_where_repeated_frames_were_left_out(tmp_path):
