@@ -82,7 +82,7 @@ def read_clips(
                     f"{clip.source}: clip {clip.id} lacks a label, expected cameras, depth and dynamic masks"
                 )
             if truth is not None and truth.frames:
-                check_frames(clip, truth, clip.frames.tolist())
+                check_frames(clip.source, [clip], truth, clip.frames.tolist())
             if name in static:
                 truth = replace(truth or GroundTruth(frames=()), static=True)
             yield name, clip, truth and truth.for_source(clip.source)

@@ -4,7 +4,7 @@ Names prove nothing, because a renumbered excerpt may have the names of the sequ
 """
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import cv2
@@ -25,46 +25,53 @@ _ERROR_RATIO, _NOISE = 2.0, 1.0
 _REMEDY = "Label the sequence's own frames, or an excerpt of them under their original names."
 
 
-def check_frames(clip: Clip, truth: GroundTruth, labeled: Sequence[int]) -> None:
-    """Raises InputError if a clip shows other frames than the ground truth has under its frame numbers, or may do so.
+def check_frames(source: str, clips: Iterable[Clip], truth: GroundTruth, labeled: Sequence[int]) -> None:
+    """Raises InputError if a video's clips show other frames than the ground truth has under their numbers, or may.
 
-    `labeled` lists the labeled frames of the clip's video, because ground truth may cover exactly those.
+    `labeled` lists the labeled frames of the video, because ground truth may cover exactly those.
     """
     original = truth.images[0].parent if truth.images else truth.video or (truth.footage and Path(truth.footage.source))
-    if original and original.resolve() == Path(clip.source).resolve():
+    if original and original.resolve() == Path(source).resolve():
         return
 
+    are_confirmed = [_check_images(clip, truth, original) for clip in clips] if original else [False]
+    if not all(are_confirmed):
+        _check_length(source, truth, labeled)
+
+
+def _check_images(clip: Clip, truth: GroundTruth, original: Path) -> bool:
+    """Raises InputError if a frame shows another true frame. Returns whether the images confirm most frame numbers."""
     by_name = truth.match_images(clip.source)
     expected = np.array([by_name.get(frame, frame) for frame in clip.frames.tolist()])
-    if original:
-        errors = _compare_frames(clip, truth)
-        nearest = np.array(truth.frames)[errors.argmin(axis=1)]
-        expected_errors = np.where(expected[:, None] == truth.frames, errors, np.inf).min(axis=1)
-        is_other = np.isfinite(expected_errors) & (expected_errors > _ERROR_RATIO * errors.min(axis=1) + _NOISE)
-        if is_other.any():
-            t = is_other.argmax()
-            raise InputError(
-                f"{clip.source}: frame {clip.frames[t]} shows frame {nearest[t]} of {original}, "
-                f"expected frame {expected[t]}. {_REMEDY}"
-            )
-        if np.mean(nearest == expected) > 0.5:
-            return
+    errors = _compare_frames(clip, truth)
+    nearest = np.array(truth.frames)[errors.argmin(axis=1)]
+    expected_errors = np.where(expected[:, None] == truth.frames, errors, np.inf).min(axis=1)
+    is_other = np.isfinite(expected_errors) & (expected_errors > _ERROR_RATIO * errors.min(axis=1) + _NOISE)
+    if is_other.any():
+        t = is_other.argmax()
+        raise InputError(
+            f"{clip.source}: frame {clip.frames[t]} shows frame {nearest[t]} of {original}, "
+            f"expected frame {expected[t]}. {_REMEDY}"
+        )
+    return bool(np.mean(nearest == expected) > 0.5)
 
-    # The images cannot tell, so the names or the lengths must agree.
+
+def _check_length(source: str, truth: GroundTruth, labeled: Sequence[int]) -> None:
+    """Raises InputError unless a video has the names or the length of its ground truth."""
     true_count = _count_frames(truth.footage.source) if truth.footage else len(truth.frames)
-    if by_name or true_count in (None, len(labeled)):
+    if truth.match_images(source) or true_count in (None, len(labeled)):
         return
     is_label_files = truth.size is None
     needs_count = is_label_files and labeled[-1] + KEY_STRIDE * usual_step(np.array(labeled)) < true_count
-    count = _count_frames(clip.source, may_download=needs_count)
+    count = _count_frames(source, may_download=needs_count)
     if count not in (None, true_count):
         raise InputError(
-            f"{clip.source}: has {count} frames, but its ground truth has {true_count}, "
+            f"{source}: has {count} frames, but its ground truth has {true_count}, "
             f"so it is unclear which frames were labeled. {_REMEDY}"
         )
     if count is None and needs_count:
         raise InputError(
-            f"{clip.source}: is labeled only up to frame {labeled[-1]} of {true_count}, and cannot be read "
+            f"{source}: is labeled only up to frame {labeled[-1]} of {true_count}, and cannot be read "
             f"to show that it is no excerpt. Restore it. {_REMEDY}"
         )
 

@@ -121,7 +121,7 @@ def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
     for read in readers.get(match_name(readers, clip.source), []):
         whole = read()
         if (truth := whole.for_source(clip.source)).covers(clip):
-            check_frames(clip, whole, clip.frames.tolist())
+            check_frames(clip.source, [clip], whole, clip.frames.tolist())
             return truth
     return None
 

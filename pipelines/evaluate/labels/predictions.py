@@ -242,8 +242,7 @@ def _combine(source: str, segments: Sequence[_Segment], truth: GroundTruth, foot
     """
     labeled = sorted({frame for segment in segments for frame in segment.labels.frames})
     true_numbers = _match_frames(source, labeled, truth)
-    for clip in footage:
-        check_frames(clip, truth, labeled)
+    check_frames(source, footage, truth, labeled)
 
     depth = {}
     masks = {}
