@@ -35,6 +35,7 @@ def main(pipe: connection.Connection) -> None:
             if not pipe.poll(_IDLE_S):
                 heap.release()
             message = pipe.recv()
+            num_modules = len(sys.modules)
             if isinstance(message, Worker):
                 with heap.freeze_after_loading():
                     worker, outcome = load(message)
@@ -47,6 +48,8 @@ def main(pipe: connection.Connection) -> None:
             if isinstance(message, Task):
                 # Automatic collection counts objects, not bytes, so cycles could hold the arrays of many clips.
                 gc.collect()
+                if len(sys.modules) > num_modules:  # later collections need not search a library that the task loaded
+                    gc.freeze()
 
 
 def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, Outcome]:
