@@ -183,6 +183,16 @@ def cached_histograms() -> None:
     histograms._draw_histogram = draw_once
 
 
+@pytest.fixture(scope="module")
+def with_cached_work() -> Iterator[None]:
+    """Lets a file's tests decode, score, solve and audit each clip only once, however often they repeat a command."""
+    from tests.support.workers import cached_work
+
+    with pytest.MonkeyPatch.context() as patch:
+        cached_work.install(patch)
+        yield
+
+
 @pytest.fixture
 def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
     """Turns off the loss plots, which take longer than training a tiny model. `test_log` covers them."""

@@ -2,7 +2,6 @@
 
 import shutil
 import tarfile
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,9 +11,10 @@ import pytest
 import yaml
 
 from tests.support.command import KNOWN_FOCAL, worldreel
-from tests.support.workers import cached_work
 from worldreel.pipelines import recipes
 from worldreel.shared import shards
+
+pytestmark = pytest.mark.usefixtures("with_cached_work")  # all releases stored the same video
 
 HERE = Path(__file__).parent
 LOADERS = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
@@ -34,14 +34,6 @@ OLDER = (
 )
 """The releases whose tests are all left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
-
-
-@pytest.fixture(scope="module", autouse=True)
-def with_cached_work() -> Iterator[None]:
-    """All releases stored the same video, so labeling it again repeats most of the work."""
-    with pytest.MonkeyPatch.context() as patch:
-        cached_work.install(patch)
-        yield
 
 
 @pytest.fixture(scope="module", params=[*NEWEST, *(pytest.param(name, marks=pytest.mark.slow) for name in OLDER)])

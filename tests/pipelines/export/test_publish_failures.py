@@ -80,6 +80,7 @@ def test_publish_skips_only_the_trimmed_clip_whose_metadata_is_damaged(dataset: 
     assert list(rows_by_id(dest)) == ["c0", "c2"]
 
 
+@pytest.mark.fresh_workers
 def test_publish_skips_only_the_clip_that_crashes_its_worker(dataset: Path, dest: Path, monkeypatch) -> None:
     monkeypatch.setattr(shard_jobs, "Publisher", CrashingPublisher)
 
