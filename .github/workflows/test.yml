@@ -5,7 +5,7 @@ on:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 80  # the tests' budget of an hour, the documentation, and a margin
     strategy:
       fail-fast: false
       matrix:
