@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +16,7 @@ def test_the_threads_of_torch_do_not_spin_while_they_wait(annotated: Path, tmp_p
     """OpenMP reads its settings once, so this also fails if torch is imported too early."""
     env = os.environ | {"OMP_DISPLAY_ENV": "VERBOSE"}
     env.pop("OMP_WAIT_POLICY", None)
-    command = [Path(sys.executable).with_name("worldreel"), "look", annotated / "data"]
+    dataset = shutil.copytree(annotated / "data", tmp_path / "data")
+    command = [Path(sys.executable).with_name("worldreel"), "export", dataset, "--to=colmap"]  # its points need torch
     done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=True)
     assert set(re.findall(r"GOMP_SPINCOUNT = '(\d+)'", done.stderr)) == {"0"}
