@@ -99,6 +99,9 @@ def find(uri: str, values_per_unit: float, convention: str, parts: Collection[st
     if sources.is_dataset_folder(uri):
         for row in ClipFilter().rows(uri, Counter()):
             by_source[row["source"]].append(row)
+        for source, rows in by_source.items():
+            if len({row["source_sha256"] for row in rows} - {None}) > 1:
+                raise InputError(f"{uri}: has several videos with the path {source}. Evaluate them before merging.")
         read = functools.partial(_read_clips, uri, parts)
     elif not parse_dataset(uri) and files.exists(files.join(uri, "export.json")):
         for path in files.list_files(files.join(uri, DESCRIPTIONS), (".json",)):

@@ -28,7 +28,7 @@ from tests.support.wrong_labels import write_run
 from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
 from worldreel.pipelines.evaluate.labels.protocols import PROTOCOLS
 from worldreel.pipelines.evaluate.labels.run import evaluate_labels
-from worldreel.shared import label_files
+from worldreel.shared import label_files, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import write_whole
@@ -146,6 +146,16 @@ def test_a_shorter_copy_is_scored_against_a_clip_that_begins_later_than_its_vide
     truth = write_run(tmp_path / "truth", label(write_source(tmp_path / "whole/desk.mp4", PAN)))
     run = write_run(tmp_path / "run", label(write_source(tmp_path / "desk.mp4", PAN[:9])))
     assert score(run, truth, "vggt")["total"]["cameras.ate"] < 1e-6
+
+
+def test_two_videos_with_one_path_are_not_scored_as_one(tmp_path: Path) -> None:
+    write_truth(tmp_path / "truth", "label files")
+    for name, frames in (("first", range(6)), ("second", range(6, 12))):
+        clip = with_cameras(blank_clip(tmp_path / "desk.mp4", frames), POSES[frames]).with_(id=name)
+        row = shards.index_row(clip) | {"source_sha256": name}
+        shards.write_shard(tmp_path / "merged/shards", name, [(name, shards.encode(clip, shards.Store()), row)])
+
+    assert "several videos" in refusal("evaluate", "labels", tmp_path / "merged", tmp_path / "truth", "--protocol=vggt")
 
 
 def test_a_deleted_excerpt_is_refused_if_the_truth_is_label_files(tmp_path: Path) -> None:
