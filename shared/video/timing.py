@@ -8,8 +8,8 @@ from jaxtyping import Float64, Int64
 
 Seconds = Float64[np.ndarray, " T"]
 
-_JUMP_RATIO = 1.75
-"""A jump lasts more than this many median steps of its neighborhood."""
+_JUMP_RATIO = 1.72
+"""A jump lasts more than this many median steps of its neighborhood. At a ratio like 7/4, rounding would decide."""
 _NEIGHBORS = 4
 """The number of steps on either side with which a step is compared."""
 _MAX_JITTER = 0.3

@@ -128,10 +128,12 @@ def test_the_jitter_of_a_clock_makes_no_jump_of_the_long_step_of_a_rate_conversi
 
 def test_rounding_of_the_times_neither_hides_a_jump_nor_makes_one():
     with_gap = np.cumsum([0, *[1] * 12, 3, *[1] * 11])
+    strided = np.cumsum([0, *[4] * 12, 7, *[4] * 11])
     converted = np.rint(np.arange(49) * 25 / 24).astype(int)
 
     for start in range(100):
         assert timing.find_jumps((start + with_gap) / 30, with_gap) == [13]
+        assert timing.find_jumps(np.round((start + strided) / 60, 3), strided) == [13]
         ticks = np.floor((converted / 25 + start / 9.98) * 64)
         assert timing.find_jumps(np.round(ticks / 64, 3), converted) == []
 
