@@ -99,9 +99,6 @@ def find(uri: str, values_per_unit: float, convention: str, parts: Collection[st
     if sources.is_dataset_folder(uri):
         for row in ClipFilter().rows(uri, Counter()):
             by_source[row["source"]].append(row)
-        for source, rows in by_source.items():
-            if len({row["source_sha256"] for row in rows} - {None}) > 1:
-                raise InputError(f"{uri}: has several videos with the path {source}. Evaluate them before merging.")
         read = functools.partial(_read_clips, uri, parts)
     elif not parse_dataset(uri) and files.exists(files.join(uri, "export.json")):
         for path in files.list_files(files.join(uri, DESCRIPTIONS), (".json",)):
@@ -159,6 +156,11 @@ def _read_clips(
     dataset_folder: str, parts: Collection[str], rows: Sequence[IndexRow], truth: GroundTruth
 ) -> Prediction:
     """Reads all clips of a video, and joins them as `export --shot` does. Curation is ignored."""
+    if len({row["source_sha256"] for row in rows} - {None}) > 1:
+        raise InputError(
+            f"{dataset_folder}: has several videos with the path {rows[0]['source']}. Evaluate them before merging."
+        )
+
     read = functools.partial(shards.read_clip, shards.folder_of(dataset_folder))
     if ("depth" in parts and truth.depth) or ("cameras" in parts and truth.world_from_cam):
         joined = (shot for group in shots.group_consecutive_clips(rows) for shot in shots.join_clips(group, read))

@@ -157,6 +157,11 @@ def test_two_videos_with_one_path_are_not_scored_as_one(tmp_path: Path) -> None:
 
     assert "several videos" in refusal("evaluate", "labels", tmp_path / "merged", tmp_path / "truth", "--protocol=vggt")
 
+    # They are no obstacle if only another video has ground truth.
+    (tmp_path / "truth/desk").rename(tmp_path / "truth/hall")
+    write_run(tmp_path / "merged", with_cameras(blank_clip(tmp_path / "hall.mp4", range(12)), POSES))
+    assert score(tmp_path / "merged", tmp_path / "truth", "vggt")["total"]["cameras.ate"] < 1e-6
+
 
 def test_a_deleted_excerpt_is_refused_if_the_truth_is_label_files(tmp_path: Path) -> None:
     write_truth(tmp_path / "truth", "label files")
