@@ -56,7 +56,8 @@ def test_publish_uploads_a_shard_larger_than_2_gb_intact(bucket, tmp_path):
     clip = AnnotatedClip.of(Clip(id="0", rgb=noise, fps=8.0, source="noise", frames=np.arange(9)))
     members = shards.encode(clip, shards.Store(rgb_crf=0))
     count = 2**31 // sum(map(len, members.values())) + 1
-    items = ((str(number), members, shards.index_row(clip.with_(id=str(number)))) for number in range(count))
+    copies = (clip.with_(id=str(number)) for number in range(count))
+    items = ((copy.id, shards.encode(copy, shards.Store(rgb_crf=0)), shards.index_row(copy)) for copy in copies)
     shards.write_shard(tmp_path / "out" / "shards", "large", items)
 
     worldreel("publish", tmp_path / "out", f"{bucket}/to")
