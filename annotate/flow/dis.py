@@ -16,7 +16,7 @@ class Dis(Annotator):
     """Optical flow by dense inverse search (DIS), on the CPU."""
 
     kind: Literal["dis"] = "dis"
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
     skip_smoke_test: ClassVar[bool] = True
     finest_scale: Annotated[int, Field(ge=0, le=5)] = 0
     """Finest pyramid level that is searched: 0 is full resolution, 1 is half resolution, and so on. Level 1 takes
@@ -113,9 +113,13 @@ class DisFlow:
         """Computes the flow of each pair of frames. `start` optionally gives an initial flow for each pair."""
         import cv2
 
+        from . import large_motion
+
         gray = {t: cv2.cvtColor(rgb[t], cv2.COLOR_RGB2GRAY) for t in np.unique(pairs).tolist()}
         flow = np.empty((len(pairs), *rgb.shape[1:3], 2), np.float32)
         for index, (first, second) in enumerate(pairs.tolist()):
             initial = None if start is None else start[index].copy()
             flow[index] = self._search(gray[first], gray[second], initial)
+            if start is None:
+                flow[index] = large_motion.recover(gray[first], gray[second], flow[index], self._search)
         return PairFlow(flow=flow)
