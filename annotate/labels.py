@@ -21,6 +21,7 @@ from ..shared.clip import (
     RawDepth,
     Tracks,
 )
+from ..shared.source_map import StatedFocal
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -212,6 +213,14 @@ class Inputs(AnnotatedClip):
             raw_scene_flow=labels.raw_scene_flow,
             uncertain_sky=labels.uncertain_sky,
         )
+
+    @property
+    def stated_focal(self) -> StatedFocal | None:
+        """The focal length that the video's metadata states, in pixels of the clip's own frames."""
+        mapping = self.source_map
+        if mapping is None or mapping.stated_focal is None:
+            return None
+        return replace(mapping.stated_focal, px=mapping.stated_focal.px * self.shape[2] / mapping.window[2])
 
 
 def compose(clip: Clip, labels: Labels) -> AnnotatedClip:

@@ -38,7 +38,8 @@ def fingerprint(clip: AnnotatedClip, dataset_labels: Labels) -> str:
     The hash covers the frames and any labels that came with them, such as ground-truth depth. It ignores the clip's
     embedding, and texts such as the caption, which may be corrected later.
     """
-    values = _leaves([clip.rgb, clip.fps, clip.overlay, clip.known_intrinsics, replace(dataset_labels, embedding=None)])
+    lens = [clip.known_intrinsics, clip.source_map and clip.source_map.stated_focal]
+    values = _leaves([clip.rgb, clip.fps, clip.overlay, lens, replace(dataset_labels, embedding=None)])
     numbers = (np.ascontiguousarray(value) for value in values if isinstance(value, np.ndarray | float | bool))
     return digest([[value.shape, zlib.crc32(value.data)] for value in numbers])
 

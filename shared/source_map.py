@@ -3,7 +3,7 @@
 import functools
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
@@ -25,6 +25,18 @@ _MIN_UNDISTORTED_SHARE = 0.25
 """The least share of the source's pixels that undistorted frames must show."""
 _GRID = np.dstack(np.meshgrid(np.linspace(0, 1, 33), np.linspace(0, 1, 33)))
 """The points at which a view is tested and measured, as shares of its width and height."""
+_OMITTED_IF_UNSET = ("first_frame", "stated_focal")
+"""The fields that are stored only if they are set, so that other clips keep the bytes of earlier releases."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class StatedFocal:
+    """A focal length that a video's own metadata states. It is a prior for the camera solver, and not a calibration."""
+
+    px: float
+    """The focal length of a pinhole camera in pixels, along the width of the frames."""
+    rel_sigma: float
+    """Its relative standard deviation."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,7 +61,9 @@ class SourceMap:
     distortion_model: distortions.Model | None = None
     distortion: tuple[float, ...] = ()
     is_estimated: bool = False
-    """Whether intrinsics and distortion were fitted to the clip. They undistort it, but fx and fy may be wrong."""
+    """Whether intrinsics and distortion were fitted or read from tags. They undistort, but fx and fy may be wrong."""
+    stated_focal: StatedFocal | None = None
+    """The focal length that the source's metadata states, in the same pixels as `window`."""
     first_pts: int | None = None
     """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
     first_frame: int | None = None
@@ -78,11 +92,12 @@ class SourceMap:
     @classmethod
     def from_json(cls, values: Mapping[str, Any]) -> "SourceMap":
         fields: dict[str, Any] = {name: tuple(v) if isinstance(v, list) else v for name, v in values.items()}
+        if fields.get("stated_focal"):
+            fields["stated_focal"] = StatedFocal(**fields["stated_focal"])
         return cls(**fields)
 
     def to_json(self) -> dict[str, Any]:
-        """Returns the fields for JSON. An unset `first_frame` is omitted, to keep the bytes of earlier releases."""
-        return {name: value for name, value in vars(self).items() if name != "first_frame" or value is not None}
+        return {name: v for name, v in asdict(self).items() if v is not None or name not in _OMITTED_IF_UNSET}
 
     def cut(self, frames: slice, first_frame: int) -> "SourceMap":
         """Returns the mapping for a frame range of the clip. The uncut clip starts at the source's `first_frame`."""
