@@ -19,8 +19,8 @@ class Focal(Check):
     doubts: ClassVar = GEOMETRY
     focal_drift: Thresholds | None = None
     """How much the camera zooms: the range of the focal length during the clip, divided by its median."""
-    fov_deg: Thresholds | None = Thresholds(fail_below=14.0, flag_below=18.0, flag_above=100.0, fail_above=130.0)
-    """The field of view along the longer side of the image, in degrees."""
+    fov_deg: Thresholds | None = Thresholds(fail_below=14.0, flag_below=18.0, flag_above=115.0, fail_above=130.0)
+    """The field of view along the longer side of the image, in degrees. An undistorted fisheye has up to 110."""
     focal_rel_ci: Thresholds | None = None
     """The relative uncertainty of the estimated focal length. 0.1 means 10%."""
 

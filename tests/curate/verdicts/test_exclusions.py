@@ -15,6 +15,7 @@ from worldreel.curate.config import PerSource, checks_for
 from worldreel.curate.verdicts.explain import explain, plain_reasons
 from worldreel.pipelines.curate.search import list_clips
 from worldreel.shared.shards.selection import LABELS, SELECTION
+from worldreel.shared.source_map import MAX_FOV_DEG
 
 
 def row(clip_id: str, **changes: Any) -> dict[str, Any]:
@@ -151,11 +152,16 @@ def test_lateral_scene_flow_stays_usable_if_only_the_motion_in_depth_is_unreliab
 
 
 def test_guessed_focal_length_flags_a_clip_without_lowering_its_weight(tmp_path: Path) -> None:
-    clips = curated(write(tmp_path, [row("guess", score_is_focal_weak=1.0), row("wide", score_fov_deg=110.0)]))
+    clips = curated(write(tmp_path, [row("guess", score_is_focal_weak=1.0), row("wide", score_fov_deg=120.0)]))
     assert {name: (clip["outcome"], clip["weight"]) for name, clip in clips.items()} == {
         "guess": ("flag", 1),
         "wide": ("flag", 0.5),
     }
+
+
+def test_widest_view_of_an_undistorted_fisheye_is_not_flagged(tmp_path: Path) -> None:
+    clips = curated(write(tmp_path, [row("fisheye", score_fov_deg=MAX_FOV_DEG)]))
+    assert clips["fisheye"]["weight"] == 1
 
 
 @pytest.mark.parametrize(
