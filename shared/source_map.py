@@ -25,8 +25,6 @@ _MIN_UNDISTORTED_SHARE = 0.25
 """The least share of the source's pixels that undistorted frames must show."""
 _GRID = np.dstack(np.meshgrid(np.linspace(0, 1, 33), np.linspace(0, 1, 33)))
 """The points at which a view is tested and measured, as shares of its width and height."""
-_OMITTED_IF_UNSET = ("first_frame", "stated_focal")
-"""The fields that are stored only if they are set, so that other clips keep the bytes of earlier releases."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -97,7 +95,8 @@ class SourceMap:
         return cls(**fields)
 
     def to_json(self) -> dict[str, Any]:
-        return {name: v for name, v in asdict(self).items() if v is not None or name not in _OMITTED_IF_UNSET}
+        """Returns the fields for JSON. Unset newer fields are omitted, to keep the bytes of earlier releases."""
+        return {k: v for k, v in asdict(self).items() if v is not None or k not in ("first_frame", "stated_focal")}
 
     def cut(self, frames: slice, first_frame: int) -> "SourceMap":
         """Returns the mapping for a frame range of the clip. The uncut clip starts at the source's `first_frame`."""

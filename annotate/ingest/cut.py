@@ -16,7 +16,7 @@ from jaxtyping import Float64, Int64
 
 from ...shared import video as videos
 from ...shared.clip import Clip
-from ...shared.errors import InputError
+from ...shared.errors import InputError, report_unread
 from ...shared.source_map import Size, SourceMap
 from ...shared.video import Video
 from ...shared.video.frame_folder import JITTER
@@ -28,6 +28,7 @@ from .scene_frames import SceneFrames
 from .screen import QualityMeter, Screen
 from .shots import ShotDetector
 from .split_screens import SplitScreenDetector
+from .stated_lens import StatedLenses
 from .video_options import KnownCamera
 
 _MIN_SIDE_PX = 32
@@ -76,10 +77,10 @@ class Span:
     """Why the clip is screened out; empty if it is to be annotated."""
 
 
-def screen_and_cut(video: Video, cut: Cut, screen: Screen) -> list[Span]:
+def screen_and_cut(video: Video, cut: Cut, screen: Screen, *, reads_lens: bool = True) -> list[Span]:
     """Cuts a whole video, and returns its clips and skipped frame ranges in order. See `find_clips`."""
     spans: list[Span] = []
-    scanned_video = find_clips(video, cut, screen, spans.extend)
+    scanned_video = find_clips(video, cut, screen, spans.extend, reads_lens=reads_lens)
     return [replace(span, video=replace(span.video, unused=scanned_video.unused)) for span in spans]
 
 
@@ -95,6 +96,7 @@ def find_clips(
     tag: str = "",
     labeled_frames: Frames | None = None,
     undistort: bool = True,
+    reads_lens: bool = True,
 ) -> Video:
     """Decodes a video once, divides it into shots, and cuts them into clips.
 
@@ -109,7 +111,8 @@ def find_clips(
         tag: The suffix of the clip IDs. By default, it is derived from `start` and `end`.
         labeled_frames: The sorted numbers of the frames that have imported labels. Clips then consist only of these
             frames, and no lens is estimated, because the labels describe the frames as they are.
-        undistort: Whether a fisheye lens may be estimated.
+        undistort: Whether a fisheye lens that is estimated, or that the video states, may be undistorted.
+        reads_lens: Whether to use the lens that the video states. It is never used with `camera` or `labeled_frames`.
 
     Returns:
         The video with the frames that could be decoded (`shared.video.scan`).
@@ -133,7 +136,12 @@ def find_clips(
         if np.count_nonzero(steps > 1) > len(steps) / 2:
             # The labels skip frames, so a labeled frame is needed even if it duplicates the frame before it.
             cut = cut.changed(layout=cut.layout.changed(drop_repeats=False))
-    estimates_lens = undistort and cut.layout.undistort and camera is None and labeled_frames is None
+    for note in video.notes:
+        report_unread(f"{video.uri}: {note}")
+    is_uncalibrated = camera is None and labeled_frames is None
+    undistort = undistort and cut.layout.undistort and is_uncalibrated
+    lenses = StatedLenses(video, undistort=undistort) if reads_lens and is_uncalibrated else None
+    estimates_lens = undistort and not (lenses and lenses.knows_distortion)
 
     counted_seconds = 0.0
     first_gap = _find_first_gap(video)
@@ -142,6 +150,10 @@ def find_clips(
         nonlocal counted_seconds
         counted_seconds += _count_seconds(spans)
         spans = [_add_timestamps(span, seconds) if span.frames[0] >= first_gap else span for span in spans]
+        for index, span in enumerate(spans):
+            if lenses and span.source_map and not span.reason:
+                size = clip_size(*span.source_map.shown_size, cut)
+                spans[index] = replace(span, source_map=lenses.apply_to(span.source_map, size, span.frames, seconds))
         on_clips([replace(span, id=span.id + tag) for span in spans])
 
     def add_frame(thumbnail: videos.Thumbnail, layout: Layout, shift: float) -> None:

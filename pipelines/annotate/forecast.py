@@ -145,7 +145,7 @@ def _predict_clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
                 if not span.reason
             ]
 
-        probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe))
+        probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe), raw_fps=entry.fps)
         used_frames = video_options.frames_between(probed, *entry.time_range(probed))
         seconds = probed.seconds
 

@@ -78,7 +78,8 @@ def label(
 
     * `source` is a video file, a folder of frames, or a uint8 RGB array of the shape (frames, height, width, 3). A
       video or folder is cut into clips as by `worldreel annotate`, whereas an array becomes one clip.
-    * `fps` is the frame rate of an array or a folder of frames. The default is 24.
+    * `fps` is the frame rate of an array or a folder of frames, where the default is 24, or of a raw stream such as
+      a `.h264` file.
     * `recipe` chooses the labeling methods, like the option `--recipe` of `worldreel annotate`.
     * `options` lists changes to the recipe, such as `["cut.frames=25"]`, like the option `--set`.
 
@@ -165,8 +166,9 @@ def _cut_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterato
     from ...annotate.ingest import cut
 
     uri = files.absolute(uri)  # also without a signature, which messages must not show
-    probed = video.probe(uri, decoder=recipe.cut.decoder, folder_fps=float(fps or recipe.cut.folder_fps))
-    spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen)
+    probed = video.probe(uri, decoder=recipe.cut.decoder, folder_fps=float(fps or recipe.cut.folder_fps), raw_fps=fps)
+    has_fov = bool(getattr(recipe.cameras, "horizontal_fov_deg", None))
+    spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen, reads_lens=not has_fov)
 
     rejections = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
     if len(rejections) == len(spans):

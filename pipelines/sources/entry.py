@@ -50,7 +50,7 @@ class Entry:
     range_column: str = field(default="", compare=False)
     """The list's column from which the range was read, for error messages."""
     fps: float | None = None
-    """The rate of a folder of frames; None: the recipe's."""
+    """The rate of a folder of frames or of a raw stream; None: the recipe's or the stream's."""
     camera: Mapping[str, Any] = field(default_factory=dict)
     """The fields of `annotate.ingest.video_options.KnownCamera`; empty if the camera is not known."""
     stamp: str = field(default="", compare=False)

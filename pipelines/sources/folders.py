@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
-from ...shared.video import frame_folder, frame_names
+from ...shared.video import frame_folder, frame_names, probing
 from . import captures, lists, sidecars
 from .entry import Entry
 from .left_out import LeftOut
@@ -19,6 +19,7 @@ from .stills import StillImageDetector, have_caption_files
 _EXAMINED_AT_ONCE = 16
 """The number of folders of images that are examined in parallel."""
 _OTHER_FILE = "not a video by its file extension; to read it as a video anyway, name it in a list of videos"
+_SUBTITLES = "subtitles without a video of the same name"
 _NPZ = (
     "not a video; to import results of ViPE, pass their folder as vipe:FOLDER, and for those of MegaSaM or "
     "Depth Anything 3, as npz:FOLDER"
@@ -72,12 +73,14 @@ def find_footage(listing: Iterable[tuple[str, str]], root: str, left_out: LeftOu
             elif name.lower().endswith(VIDEO_SUFFIXES):
                 with_videos.add(folder)
                 yield uri, stamp
-            elif name.lower().endswith(sidecars.SUFFIXES) or stamp == files.NO_TARGET:
+            elif name.lower().endswith((*sidecars.SUFFIXES, ".srt")) or stamp == files.NO_TARGET:
                 yield uri, stamp
             elif name.lower().endswith(lists.SUFFIXES):
                 left_out.add(uri, _TABLE)
             elif name.lower().endswith(".npz"):
                 left_out.add(uri, _NPZ)
+            elif name.lower().endswith(probing.RECORDING_SUFFIXES):
+                left_out.add(uri, probing.RECORDING_ADVICE)
             else:
                 left_out.add(uri, _TAR if name.lower().endswith(".tar") else _OTHER_FILE)
 
@@ -188,7 +191,10 @@ def _pair_with_sidecars(listing: Iterator[tuple[str, str]], left_out: LeftOut) -
         stamps = dict(group)
         sidecar_index = sidecars.index(stamps)
         sidecar_uris = set(sidecar_index.values())
-        videos = {uri: sidecars.find(uri, sidecar_index) for uri in stamps if uri not in sidecar_uris}
+        subtitles = {uri for uri in stamps if uri.lower().endswith(".srt")}  # they are read when their video is cut
+        videos = {uri: sidecars.find(uri, sidecar_index) for uri in stamps if uri not in sidecar_uris | subtitles}
+        for uri in () if videos else sorted(subtitles):
+            left_out.add(uri, _SUBTITLES)
         for uri in sorted(sidecar_uris.difference(*videos.values())):
             left_out.add(uri, _TABLE if uri.lower().endswith(".json") else _TEXT)
         yield from ((Entry(uri=uri, stamp=stamps[uri]), video_sidecars) for uri, video_sidecars in videos.items())

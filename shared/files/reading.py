@@ -64,10 +64,10 @@ def identity(uri: Uri) -> str:
     return f"{handle.size()}-{etag.decode().strip(chr(34))}"
 
 
-def open_input(uri: Uri) -> io.BufferedReader:
+def open_input(uri: Uri, read_ahead_bytes: int = READ_AHEAD_BYTES) -> io.BufferedReader:
     """Opens a local file, an object in a bucket, a URL or a file inside a tar as a seekable binary stream.
 
-    All but local files are read in ranges that start at `READ_AHEAD_BYTES`, and grow while reads are sequential. Within
+    All but local files are read in ranges that start at `read_ahead_bytes`, and grow while reads are sequential. Within
     `memo.remembered`, small S3 files are instead read whole and cached.
     """
     if has_path(uri):
@@ -77,7 +77,7 @@ def open_input(uri: Uri) -> io.BufferedReader:
     content = memo.content(uri, lambda: _RangeStream(uri).readall())
     if content is not None:
         return io.BufferedReader(io.BytesIO(content))
-    return io.BufferedReader(_RangeStream(uri), READ_AHEAD_BYTES)
+    return io.BufferedReader(_RangeStream(uri), read_ahead_bytes)
 
 
 def read_bytes(uri: Uri) -> bytes:

@@ -34,7 +34,10 @@ ANY_METADATA: dict[str, Any] = {"metadata_errors": "replace"} if int(av.__versio
 
 _FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,mpegvideo,flv,asf,ogg,mxf,m4v,h264,hevc,obu,ivf"
 """The allowed demuxers. Others would read still images, text, and playlists that name other files as videos."""
-_WITHOUT_INDEX = ("mpegts", "mpeg", "mpegvideo", "h264", "hevc", "obu", "m4v")
+_RAW_STREAMS = ("mpegvideo", "h264", "hevc", "obu", "m4v")
+_WITHOUT_INDEX = ("mpegts", "mpeg", *_RAW_STREAMS)
+_MAX_STILLS = 16
+_MAX_STREAM_FPS = 300  # a higher rate in a raw stream is usually the resolution of the encoder's clock
 _BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
 """How far before the wanted frames each attempt seeks. None decodes from the beginning, without a seek."""
 _LATE_STREAM = IndexError
@@ -46,7 +49,7 @@ _LOCAL_BUFFER_BYTES = 1 << 15
 
 @contextlib.contextmanager
 def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.VideoStream]]:
-    """Opens a video file with PyAV, and yields the container and the video stream that ffmpeg would choose.
+    """Opens a video file with PyAV, and yields the container and the video stream with the footage.
 
     The decoder uses one thread, and raises on damaged data instead of concealing it. Raises InputError if the file is
     missing or not a video, and StorageError if access is denied or remote storage fails.
@@ -59,8 +62,7 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
         except (av.FFmpegError, FileNotFoundError, IsADirectoryError) as error:
             raise InputError(f"{uri}: {_explain_open_error(uri, error)}, expected a video file") from None
 
-        video_streams = [s for s in container.streams.video if not s.disposition & Disposition.attached_pic]
-        if not video_streams:
+        if not (video_streams := _list_footage(container)):
             kinds = " and ".join(sorted({stream.type for stream in container.streams})) or "no streams"
             raise InputError(f"{uri}: holds only {kinds}, expected a video stream")
         stream = max(video_streams, key=_priority)
@@ -78,6 +80,13 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
         yield container, stream
 
 
+def _list_footage(container: av.container.InputContainer) -> list[av.VideoStream]:
+    """Lists the video streams, without cover art, and without the few stills that a motion photo has beside a video."""
+    streams = [stream for stream in container.streams.video if not stream.disposition & Disposition.attached_pic]
+    max_stills = min(_MAX_STILLS, max((stream.frames for stream in streams), default=0) / 3)
+    return [stream for stream in streams if not 0 < stream.frames <= max_stills]
+
+
 def _priority(stream: av.VideoStream) -> int:
     """Ranks a video stream as ffmpeg does: by its number of pixels, plus five million for the default stream."""
     context = stream.codec_context
@@ -85,11 +94,11 @@ def _priority(stream: av.VideoStream) -> int:
     return pixels + 5_000_000 if stream.disposition & Disposition.default else pixels
 
 
-def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
+def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = None) -> Video:
     """Reads the metadata of a video file, by going through all its packets and decoding its first frame.
 
-    `known_as` is the URI that goes into the video's identity hash. `decoder` is replaced by PyAV if the video needs
-    special handling of its colors or is mirrored. Raises InputError if the file is not a video.
+    `known_as` and `raw_fps` are those of `probe`. `decoder` is replaced by PyAV if the video needs special handling of
+    its colors or is mirrored. Raises InputError if the file is not a video.
     """
     with open_video(uri) as (container, stream):
         packets = _PacketScanner(container, stream)
@@ -114,6 +123,22 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
         is_indexed = len(pts) > 0 and len(np.unique(pts)) == len(pts)
         time_base = Fraction(stream.time_base or Fraction(1, 1_000_000))
         fps = _choose_fps(stream, num_frames - 1, float((pts[-1] - pts[0]) * time_base) if is_indexed else 0.0)
+        notes = [
+            f"its video track {other.index} is left out, because only track {stream.index} is read. To label it, copy "
+            f"it into a file of its own with `ffmpeg -i VIDEO -map 0:{other.index} -c copy track{other.index}.mkv`."
+            for other in _list_footage(container)
+            if other.index != stream.index
+        ]
+        if container.format.name in _RAW_STREAMS:
+            # Unless the stream states a rate, the demuxer makes one up, and may derive timestamps from it.
+            stream_fps = float(stream.codec_context.framerate or 0)
+            if not raw_fps and 0 < stream_fps <= _MAX_STREAM_FPS:
+                raw_fps = fps if is_indexed else stream_fps
+            if not raw_fps:
+                raw_fps = _FALLBACK_FPS
+                notes.append(f"states no frame rate, so {raw_fps:g} fps is assumed. Give it in a list's column `fps`.")
+            time_base *= Fraction(fps / raw_fps).limit_denominator()
+            fps = raw_fps
         if not is_indexed:
             pts, time_base = even_times(fps, num_frames)
 
@@ -134,6 +159,8 @@ def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
             is_mirrored=is_mirrored,
             plain_seeks=packets.closed_gops and container.format.name not in _WITHOUT_INDEX,
             num_leading=0 if packets.first_key_pts is None else int(np.searchsorted(pts, packets.first_key_pts)),
+            mp4_track=stream.index if "mp4" in container.format.name else None,
+            notes=notes,
             time_base=time_base,
             pts=pts,
         )

@@ -49,6 +49,10 @@ class Video:
     """The number of frames before the first keyframe. No decoder shows them, so `scan` takes them out."""
     lost: Sequence[int] = ()
     """The frames that `scan` found lost to damage, in order. They keep their numbers and times, but cannot be read."""
+    mp4_track: int | None = None
+    """The number of the track that is read, from 0, if the file is an MP4 or a MOV."""
+    notes: Sequence[str] = ()
+    """Warnings for the user about what was assumed or left out, such as further video tracks."""
     time_base: Fraction = Fraction(1, 1_000_000)
     pts: Int64[np.ndarray, " N"]
     """Presentation time of every frame, in `time_base`."""

@@ -6,6 +6,7 @@ from dataclasses import replace
 import numpy as np
 
 from .. import files
+from ..errors import InputError
 from ..files import url_secrets
 from ..process import heartbeat
 from . import frame_folder, npz_frames
@@ -15,6 +16,8 @@ SUFFIXES = (
     *(".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts"),
     *(".3gp", ".flv", ".wmv", ".ogv", ".mxf"),
 )
+RECORDING_SUFFIXES = (".bag", ".mcap", ".db3", ".svo", ".svo2", ".vrs")
+RECORDING_ADVICE = "a sensor recording, which is not read; export each camera as a video or a folder of numbered images"
 FOLDER_FPS = 24.0
 """The default frame rate of a folder of frames."""
 _TICKS_PER_FRAME, _MAX_GAP_FRAMES = 1000, 1_000_000
@@ -34,6 +37,7 @@ def probe(
     decoder: Decoder = "pyav",
     known_as: str | None = None,
     folder_fps: float = FOLDER_FPS,
+    raw_fps: float | None = None,
 ) -> Video:
     """Reads the metadata of a video file, a folder of numbered images, or an npz file of frames.
 
@@ -42,6 +46,7 @@ def probe(
     Args:
         known_as: The URI that the video had before it was moved, so that it keeps its identity hash.
         folder_fps: The frame rate of a folder of images, or of an npz file that states none.
+        raw_fps: The frame rate of a stream without a container, such as a `.h264` file. By default, it is the stream's.
 
     Raises:
         InputError: If the file is missing, is not a video, or has no frame.
@@ -53,8 +58,10 @@ def probe(
         video = _probe_folder(uri, known_as or uri, folder_fps)
     elif npz_frames.is_npz(uri):
         video = npz_frames.probe(uri, known_as or uri, folder_fps)
+    elif uri.lower().endswith(RECORDING_SUFFIXES):
+        raise InputError(f"{uri}: is {RECORDING_ADVICE}")
     else:
-        video = decoding.inspect(uri, known_as or uri, decoder)
+        video = decoding.inspect(uri, known_as or uri, decoder, raw_fps)
     return replace(video, licence=licence, caption=caption)
 
 

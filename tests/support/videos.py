@@ -106,6 +106,21 @@ def write_sizes(path: Path, parts: Iterable[Iterable[np.ndarray]], fps: int = 24
     return str(path)
 
 
+def write_tracks(path: Path, *tracks: Iterable[np.ndarray]) -> str:
+    """Writes a file with one video track for each sequence of frames. All are marked as default tracks."""
+    images = [list(track) for track in tracks]
+    with av.open(str(path), "w") as out:
+        streams: list[Any] = [out.add_stream("libx264", rate=24) for _ in tracks]
+        for stream, frames in zip(streams, images):
+            stream.height, stream.width = frames[0].shape[:2]
+            stream.disposition = av.stream.Disposition.default.value
+        for stream, frames in zip(streams, images):
+            for rgb in frames:
+                out.mux(stream.encode(av.VideoFrame.from_ndarray(rgb, format="rgb24")))
+            out.mux(stream.encode(None))
+    return str(path)
+
+
 def numbered(count: int, height: int = 64, width: int = 96) -> Iterable[np.ndarray]:
     return (pattern(number, height, width) for number in range(count))
 

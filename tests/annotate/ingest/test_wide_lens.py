@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 import pytest
 
-from tests.support import videos
+from tests.support import lens_tags, videos
 from tests.support.disturbances import panning
 from worldreel.annotate.ingest import cut_list
 from worldreel.annotate.ingest.cut import Cut, clip_id, find_clips, load_clip, screen_and_cut
@@ -130,3 +130,15 @@ def test_fisheye_that_is_too_wide_to_undistort_is_rejected(tmp_path: Path) -> No
     (span,) = screen_and_cut(render_fisheye_video(tmp_path, 195), CUT, Screen())
     with pytest.raises(InputError, match=r"a\.mp4: has a fisheye lens of about \d+°"):
         load_clip(span, CUT)
+
+
+@pytest.mark.slow
+def test_gopro_linear_is_not_undistorted_even_if_its_tracks_suggest_a_fisheye(tmp_path: Path) -> None:
+    uri = render_fisheye_video(tmp_path, 130).uri
+    lens_tags.add_gopro_tags(Path(uri), b"L", 90)
+    (span,) = screen_and_cut(video.probe(uri), CUT, Screen())
+
+    mapping = load_clip(span, CUT).source_map
+
+    assert mapping.distortion_model is None
+    assert mapping.stated_focal.px == pytest.approx(np.hypot(HEIGHT, WIDTH) / 2)
