@@ -181,7 +181,8 @@ def test_dji_subtitles_state_millimeters_or_tenths(mp4: Path, suffix: str, focal
 
 def test_each_clip_of_a_zooming_drone_gets_the_lens_of_its_own_frames(tmp_path: Path) -> None:
     path = write_video(tmp_path, panning(27, 96, 128))
-    path.with_suffix(".SRT").write_text(lens_tags.dji_subtitles([240] * 9 + [300] * 8 + [310] + [480] * 9))
+    tenths = [240] * 9 + [300] * 8 + [310] + [480] * 9
+    path.with_suffix(".SRT").write_text(lens_tags.dji_subtitles(tenths, fps=23.9))  # the times are slightly late
     with pytest.warns(UnreadInput, match="clips in which the lens changes"):
         focals = [focal_px(path, start=first / 24, end=(first + 9) / 24) for first in (0, 9, 18)]
     assert focals == [pytest.approx(24 * PX_PER_MM), None, pytest.approx(48 * PX_PER_MM)]
