@@ -51,8 +51,8 @@ class LayoutOptions(Config):
     drop_repeats: bool = True
     """Whether to drop frames that repeat the previous frame, as when 24 fps footage is stored at 30 fps."""
     mask_overlays: bool = True
-    """Whether to mask logos, subtitles, tickers, inset videos and the hood of a car. Masked pixels get no depth or
-    motion labels."""
+    """Whether to mask logos, subtitles, tickers, inset videos and the corners around a round image. Masked pixels get
+    no depth or motion labels."""
     undistort: bool = True
     """Whether to detect and remove the strong distortion of wide-angle lenses in videos whose intrinsics are
     unknown."""

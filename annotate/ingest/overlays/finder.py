@@ -18,7 +18,7 @@ _MARGIN_PX = 2
 def find(
     rgb: UInt8[np.ndarray, "T H W 3"], fps: float, *, webcams: bool = True, confirm: bool = True
 ) -> Bool[np.ndarray, "T H W"] | None:
-    """Returns a mask of the logos, subtitles, inset videos and padding in each frame.
+    """Returns a mask of the logos, subtitles, inset videos, padding and a round image's border in each frame.
 
     Returns None if the clip has none, or is too short or too small to tell. `webcams` also looks for inset videos that
     hardly change. With `confirm`, a single black bar must pass a second test, which tells it from dark scenery.
@@ -26,7 +26,7 @@ def find(
     import cv2
 
     from .. import layout
-    from . import fixed, text
+    from . import fixed, round_border, text
 
     num_frames, height, width, _ = rgb.shape
     if num_frames < _MIN_FRAMES or min(height, width) < _MIN_SIDE_PX:
@@ -41,9 +41,12 @@ def find(
     sampled_frames = gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16)
     left, top, right, bottom = layout.scene_box(sampled_frames, confirm=confirm)
     scene = np.ascontiguousarray(gray[:, top:bottom, left:right])
-    fixed_overlay = fixed.find(scene, webcams=webcams)
+    edges = fixed.EdgeStatistics(scene)
+    fixed_overlay = fixed.find(edges, webcams=webcams)
+    in_scene = text.find(scene, fps, fixed_overlay) | fixed_overlay
     masks = np.ones(gray.shape, bool)
-    masks[:, top:bottom, left:right] = text.find(scene, fps, fixed_overlay) | fixed_overlay
+    masks[:, top:bottom, left:right] = in_scene & ~fixed.find_solid_objects(edges)
+    masks |= round_border.find(gray)
     if not masks.any():
         return None
 

@@ -1,4 +1,4 @@
-"""Detects overlays that stay for a whole clip: logos, strips and tickers, picture in picture, and a car's hood."""
+"""Detects overlays that stay for a whole clip: logos, strips and tickers, and picture in picture."""
 
 import itertools
 from collections.abc import Iterator
@@ -23,16 +23,17 @@ _ACTIVITY_GAIN = 40.0
 """The factor on the logarithm of a pixel's change that makes its steps comparable with steps of luma."""
 _WEBCAM_EDGES = 0.2
 """The least share of fixed edges in a webcam's image. A plain sky or wall does not change either, but has none."""
+_CALM, _MIN_SOLID_AREA = 0.5, 0.04
+"""A solid object changes by less than `_CALM` of the image's median change, and covers this share of the frame."""
 
 
-def find(gray: UInt8[np.ndarray, "T H W"], *, webcams: bool) -> Mask:
-    """Returns a mask of the overlays that stay for the whole clip: logos, banners, inset videos and a car's hood.
+def find(evidence: "EdgeStatistics", *, webcams: bool) -> Mask:
+    """Returns a mask of the overlays that stay for the whole clip: logos, banners and inset videos.
 
     They are recognized by staying in place while the scene moves. If the scene is static, only scrolling tickers are
     masked. `webcams` also looks for inset videos that hardly change.
     """
-    evidence = _EdgeStatistics(gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))])
-    mask = np.zeros(gray.shape[1:], bool)
+    mask = np.zeros((evidence.height, evidence.width), bool)
     tickers = mask.copy()
     for box in _find_banners_and_insets(evidence):
         mask[box] |= evidence.moves_around(box)
@@ -43,7 +44,6 @@ def find(gray: UInt8[np.ndarray, "T H W"], *, webcams: bool) -> Mask:
     if not evidence.scene_moves(mask, at_least=0.45):
         return tickers
 
-    mask |= _find_car_hood(evidence, mask)
     logo_candidates = regions.apply_morphology(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
     for box, region in regions.find_components(logo_candidates, min_area=40):
         if _is_logo(evidence, box, region):
@@ -53,12 +53,33 @@ def find(gray: UInt8[np.ndarray, "T H W"], *, webcams: bool) -> Mask:
     return mask | tickers if is_plausible else tickers
 
 
-class _EdgeStatistics:
+def find_solid_objects(evidence: "EdgeStatistics") -> Mask:
+    """Returns a mask of the objects that reach into the frame and stay there, such as a gripper, with a margin.
+
+    Their edges are as fixed as a logo's, but they belong to the scene. They are calm, and have a fixed outline that is
+    no rectangle, which tells them from a plain sky and from a banner.
+    """
+    change = evidence.frames.std(0, dtype=np.float32)
+    is_calm = regions.apply_morphology(change < _CALM * np.median(change), cv2.MORPH_CLOSE, 5, 5)
+    near_fixed_edge = regions.apply_morphology(evidence.mostly_fixed, cv2.MORPH_DILATE, 7, 7)
+    solid = np.zeros_like(is_calm)
+    for box, region in regions.find_components(is_calm, min_area=round(_MIN_SOLID_AREA * solid.size)):
+        body = np.zeros_like(solid)
+        body[box] = regions.fill_holes(region)
+        outline = body & ~regions.apply_morphology(body, cv2.MORPH_ERODE, 3, 3)
+        reaches_in = body[1:-1, 1:-1].sum() < body.sum()
+        is_rectangle = body[box].mean() > 0.9
+        if reaches_in and not is_rectangle and body.mean() <= _MAX_AREA and near_fixed_edge[outline].mean() > 0.5:
+            solid |= body
+    return regions.apply_morphology(solid, cv2.MORPH_DILATE, _MIN_BOX_PX, _MIN_BOX_PX)
+
+
+class EdgeStatistics:
     """Measures which edges of a clip stay in place and which regions move, to tell overlays from scenery."""
 
-    def __init__(self, frames: UInt8[np.ndarray, "N H W"]) -> None:
+    def __init__(self, gray: UInt8[np.ndarray, "T H W"]) -> None:
         """Averages the frames' gradients, and marks the edges that stay in place and the textured cells that move."""
-        self.frames = frames
+        self.frames = frames = gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))]
         self.height, self.width = frames.shape[1:]
         gx, gy = (np.stack([cv2.Sobel(frame, cv2.CV_32F, dx, 1 - dx, scale=0.25) for frame in frames]) for dx in (1, 0))
         self.gx = gx.mean(0)
@@ -113,7 +134,7 @@ class _EdgeStatistics:
         return bool(self._moving[nearest].mean() >= 0.75)
 
 
-def _is_logo(evidence: _EdgeStatistics, box: Slices, region: Mask) -> bool:
+def _is_logo(evidence: EdgeStatistics, box: Slices, region: Mask) -> bool:
     """Checks whether a region is a logo: it has sharp edges and corners that stay in place while the scene moves.
 
     In the middle of the frame, only regions shaped like a line of text count, because a subject that the camera follows
@@ -138,7 +159,7 @@ def _is_logo(evidence: _EdgeStatistics, box: Slices, region: Mask) -> bool:
     )
 
 
-def _measure_drift_px(evidence: _EdgeStatistics, box: Slices, edges: Mask) -> float:
+def _measure_drift_px(evidence: EdgeStatistics, box: Slices, edges: Mask) -> float:
     """Estimates how many pixels these edges move from the first frames to the last, with one Lucas-Kanade step."""
     frames = evidence.frames[(slice(None), *box)][:, edges]
     change = frames[-3:].mean(0) - frames[:3].mean(0)
@@ -147,58 +168,14 @@ def _measure_drift_px(evidence: _EdgeStatistics, box: Slices, edges: Mask) -> fl
     return float(np.hypot(*np.linalg.lstsq(terms, change)[0][:2]))
 
 
-def _find_car_hood(evidence: _EdgeStatistics, overlay: Mask) -> Mask:
-    """Returns a mask of the car's hood in dashcam footage, which is empty if there is no hood.
-
-    A hood is everything below a wide, fixed boundary near the bottom, if it changes much less than the scene above it.
-    """
-    height, width = evidence.height, evidence.width
-    first = round(0.55 * height)
-    change = np.abs(np.diff(evidence.frames[::2, first:].astype(np.int16), axis=0)).mean(0, dtype=np.float32)
-    edges = (evidence.mostly_fixed & ~regions.apply_morphology(overlay, cv2.MORPH_DILATE, 5, 5))[first:]
-
-    # In each column, the boundary is the fixed edge at which the change drops most.
-    sums = np.cumsum(cv2.blur(change, (9, 1)), axis=0)
-    reach = 8
-    padded = np.pad(sums, ((reach + 1, 0), (0, 0)), constant_values=np.nan)
-    above = (padded[reach:-1] - padded[: -reach - 1]) / reach
-    below = (sums[-1] - sums) / np.arange(len(sums), 0, -1)[:, None]
-    drop = np.where(edges & (below < 0.5 * above), above - below, 0)[:-4]
-    columns = np.flatnonzero(drop.max(0) > 2)
-    hood = np.zeros((height, width), bool)
-    if len(columns) < 0.5 * width:
-        return hood
-
-    # Fit a smooth curve to the boundary, and reject outliers ever more strictly.
-    rows = first + drop.argmax(0)[columns]
-    on_curve = np.ones(len(columns), bool)
-    for tolerance in (16, 8, 4, 3):
-        curve = np.polynomial.Polynomial.fit(columns[on_curve], rows[on_curve], 4)
-        on_curve = np.abs(curve(columns) - rows) <= tolerance
-        if np.count_nonzero(on_curve) < 0.45 * width:
-            return hood
-
-    # The boundary must keep its position from frame to frame.
-    across = np.clip(rows[on_curve] + np.arange(-4, 5)[:, None], 0, height - 1)
-    straightened = evidence.frames[:, across, columns[on_curve]]
-    if not _is_fixed_straight_edge(straightened, 4):  # the far edge of a plain floor moves slowly
-        return hood
-
-    boundary = curve(np.clip(np.arange(width), *columns[on_curve][[0, -1]]))
-    hood = np.arange(height)[:, None] >= boundary - 1
-    is_calm = not hood[first].any() and change[hood[first:]].mean() < 0.5 * change[~hood[first:]].mean()
-    is_calm = is_calm and evidence.scene_moves(hood | overlay, at_least=0.85)  # not a platform before a passing train
-    return hood & (is_calm and evidence.moves_around((slice(int(boundary.min()), height), slice(0, width))))
-
-
-def _find_banners_and_insets(evidence: _EdgeStatistics) -> Iterator[Slices]:
+def _find_banners_and_insets(evidence: EdgeStatistics) -> Iterator[Slices]:
     """Yields boxes with fixed, straight sides. Their content may move, as a ticker or a second video does."""
     for box in _find_boxes(evidence.steps_x, evidence.steps_y, evidence.frames):
         if box[1] != slice(0, evidence.width) or _is_text_banner(evidence, box):
             yield box
 
 
-def _find_webcam_insets(evidence: _EdgeStatistics) -> Iterator[Slices]:
+def _find_webcam_insets(evidence: EdgeStatistics) -> Iterator[Slices]:
     """Yields possible webcam insets: boxes that contain fixed edges, and at whose sides the motion changes.
 
     `_find_banners_and_insets` can miss them, because the edges inside hide their sides.
@@ -277,7 +254,7 @@ def _find_horizontal_edges(steps: Image) -> tuple[list[int], Mask]:
     return [0, *sorted(rows), height], regions.apply_morphology(lines, cv2.MORPH_DILATE, 3, 1)
 
 
-def _is_text_banner(evidence: _EdgeStatistics, box: Slices) -> bool:
+def _is_text_banner(evidence: EdgeStatistics, box: Slices) -> bool:
     """Checks whether a band near the top or bottom of the frame is a banner, with text on a plain color.
 
     This rules out the sky, which has no text, and the ground, which has many colors.
