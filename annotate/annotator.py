@@ -136,9 +136,10 @@ class Annotator(Config):
     def label_options(self) -> dict[str, Any]:
         """Returns the options that the annotator's labels depend on, for its cache key.
 
-        Options marked FREE are included with their default values, as in the keys of earlier releases.
+        Options marked FREE are included with their default values, as in the keys of earlier releases. `trust_poses`
+        changes no label.
         """
-        return without_secrets(self.model_dump(mode="json")) | self.defaults_of(FREE)
+        return without_secrets(self.model_dump(mode="json", exclude={"trust_poses"})) | self.defaults_of(FREE)
 
     def working_bytes(self, frames: int, height: int, width: int) -> int:
         """Estimates the GPU memory that a clip needs besides the weights, with the smallest batches.

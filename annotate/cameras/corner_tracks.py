@@ -1,4 +1,4 @@
-"""Tracks corners between pairs of a clip's frames, and measures how well camera poses explain them without depth.
+"""Tracks corners between pairs of a clip's frames, and measures how well camera poses explain them.
 
 A pair of poses explains a track if a static point in front of both cameras could have made it. The epipolar distance
 would not do, because a straight path and its inverse share their epipolar lines.
@@ -10,12 +10,14 @@ from itertools import pairwise
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float64
+from jaxtyping import Bool, Float32, Float64, Int64
 
 from ...shared import camera
 from ...shared.clip import AnnotatedClip, Cameras
 from ...shared.geometry import poses
 
+DepthMaps = Float32[np.ndarray, "T H W"]
+_GRID_SIDE = 10
 _LONG_SIDE_PX = 384
 """Larger frames are reduced to this size, at which the thresholds in pixels hold."""
 _FRAME_GAPS = (1, 2, 2, 4, 4, 8, 12, 16)
@@ -40,6 +42,10 @@ class CornerTracks:
     first_rays: Float64[np.ndarray, "N 3"]
     second_rays: Float64[np.ndarray, "N 3"]
     focal_px: float
+    cells: Int64[np.ndarray, " N"]
+    """The index of each corner's cell in a coarse grid over the first frame."""
+    nearness: Float64[np.ndarray, " N"]
+    """Each corner's inverse depth in the first frame, or 0 if it is unknown."""
 
     @property
     def motion_px(self) -> Float64[np.ndarray, " N"]:
@@ -50,7 +56,16 @@ class CornerTracks:
         return bool(np.count_nonzero(self.motion_px < _STILL_PX) < _STILL_SHARE * len(self.first_rays))
 
 
-def track_moving_pairs(clip: AnnotatedClip, cameras: Cameras, keys: np.ndarray | None = None) -> list[CornerTracks]:
+def average_in_cells(pairs: Sequence[CornerTracks], values: np.ndarray) -> Float64[np.ndarray, "rows columns"]:
+    """Takes one value for each corner of all pairs, and returns each cell's mean. A cell without corners gets 0."""
+    cells = np.concatenate([tracks.cells for tracks in pairs])
+    sums, counts = (np.bincount(cells, weights, _GRID_SIDE**2) for weights in (values, None))
+    return (sums / counts.clip(min=1)).reshape(_GRID_SIDE, _GRID_SIDE)
+
+
+def track_moving_pairs(
+    clip: AnnotatedClip, cameras: Cameras, keys: np.ndarray | None, z: DepthMaps | None
+) -> list[CornerTracks]:
     """Tracks corners in pairs of frames, and returns the pairs in which the camera clearly moves.
 
     With `keys`, only the frames at these indices are paired. They may be far apart, so corners are tracked in steps.
@@ -59,7 +74,7 @@ def track_moving_pairs(clip: AnnotatedClip, cameras: Cameras, keys: np.ndarray |
         routes = _choose_pairs(len(clip.rgb))
     else:
         routes = [(*range(keys[a], keys[b], _STEP_FRAMES), int(keys[b])) for a, b in _choose_pairs(len(keys))]
-    pairs = (_track_corners(clip, cameras, route) for route in routes)
+    pairs = (_track_corners(clip, cameras, route, z) for route in routes)
     return [tracks for tracks in pairs if tracks.shows_camera_motion]
 
 
@@ -73,7 +88,7 @@ def _choose_pairs(num_frames: int) -> list[tuple[int, int]]:
     return sorted(pairs)
 
 
-def _track_corners(clip: AnnotatedClip, cameras: Cameras, route: Sequence[int]) -> CornerTracks:
+def _track_corners(clip: AnnotatedClip, cameras: Cameras, route: Sequence[int], z: DepthMaps | None) -> CornerTracks:
     """Tracks the background's corners through the frames `route`, and keeps those that can be tracked back."""
     first, second = route[0], route[-1]
     reduction = min(1.0, _LONG_SIDE_PX / max(clip.shape[1:]))
@@ -98,6 +113,9 @@ def _track_corners(clip: AnnotatedClip, cameras: Cameras, route: Sequence[int]) 
             is_reliable &= (is_found.ravel() > 0) & (is_found_again.ravel() > 0) & (round_trip_px < _MAX_ROUND_TRIP_PX)
         start, end = (uv.reshape(-1, 2)[is_reliable].astype(np.float64) for uv in (corners, moved))
 
+    fractions = (start[:, ::-1] + camera.CENTER) / (height, width)
+    rows, columns = (fractions * clip.shape[1:]).astype(int).T
+    corner_z = np.zeros(len(start)) if z is None else z[first, rows, columns].astype(np.float64)
     intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], (height, width))
     return CornerTracks(
         first=first,
@@ -105,6 +123,8 @@ def _track_corners(clip: AnnotatedClip, cameras: Cameras, route: Sequence[int]) 
         first_rays=_normalize(camera.rays(start + camera.CENTER, intrinsics[first])),
         second_rays=_normalize(camera.rays(end + camera.CENTER, intrinsics[second])),
         focal_px=float(intrinsics[second, 0]),
+        cells=(fractions * _GRID_SIDE).astype(np.int64) @ (_GRID_SIDE, 1),
+        nearness=1 / np.where(corner_z > 0, corner_z, np.inf),
     )
 
 
@@ -120,10 +140,12 @@ def _find_background(clip: AnnotatedClip, frame: int) -> Bool[np.ndarray, "H W"]
     return background
 
 
-def measure_errors(tracks: CornerTracks, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, " N"]:
-    """Measures how well camera poses explain corners that were tracked between two frames, without knowing their depth.
+def measure_errors(
+    tracks: CornerTracks, world_from_cam: Float64[np.ndarray, "T 4 4"], *, with_depth: bool = False
+) -> Float64[np.ndarray, " N"]:
+    """Measures each corner's reprojection error in pixels, at the positive depth that minimizes it.
 
-    Returns each corner's reprojection error in pixels, at the positive depth that minimizes it.
+    With `with_depth`, corners keep their known depth instead. Its unit is fitted to the poses in each pair of frames.
     """
     second_from_first = poses.inverse(world_from_cam[tracks.second]) @ world_from_cam[tracks.first]
     at_infinity = tracks.first_rays @ second_from_first[:3, :3].T
@@ -133,8 +155,14 @@ def measure_errors(tracks: CornerTracks, world_from_cam: Float64[np.ndarray, "T 
     cos_arc = (at_infinity @ epipole).clip(-1, 1)
     tangent = _normalize(epipole - cos_arc[:, None] * at_infinity)
     angle = np.arctan2((tracks.second_rays * tangent).sum(-1), (tracks.second_rays * at_infinity).sum(-1))
-    angle = angle.clip(0, np.arccos(cos_arc))[:, None]
-    nearest_rays = np.cos(angle) * at_infinity + np.sin(angle) * tangent
+    arc = np.arccos(cos_arc)
+    angle = angle.clip(0, arc)
+    if with_depth and (is_known := tracks.nearness > 0).any():
+        inverse_distance = tracks.nearness * tracks.first_rays[:, 2]
+        parallax = np.sin(angle) / np.sin(arc - angle).clip(min=1e-9)  # the baseline over the distance
+        parallax = inverse_distance * np.median(parallax[is_known] / inverse_distance[is_known])
+        angle = np.where(is_known, np.arctan2(parallax * np.sin(arc), 1 + parallax * cos_arc), angle)
+    nearest_rays = np.cos(angle)[:, None] * at_infinity + np.sin(angle)[:, None] * tangent
     return tracks.focal_px * np.linalg.norm(tracks.second_rays - nearest_rays, axis=-1)
 
 

@@ -49,6 +49,8 @@ class Vipe(Annotator):
     semantic_masks: bool = False
     """If true, every person, animal and vehicle that ViPE finds is labeled as dynamic, as in the paper. If false,
     only those that actually move are."""
+    trust_poses: bool = False
+    """Whether to keep poses that seem not to fit the video. They then cause a warning instead of a refusal."""
     overrides: tuple[str, ...] = ()
     """Overrides of ViPE's configuration, such as pipeline.slam.ba.dense_disp_alpha=0.01."""
     weights_dir: str | None = None
@@ -109,7 +111,9 @@ class Vipe(Annotator):
                     "run `worldreel tools weights fetch` with the same options"
                 )
             weights.get(network)
-        return VipeSession(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
+        return VipeSession(
+            self._attempts(), self._environment(), self.timeout_s, self.clips_per_process, self.trust_poses
+        )
 
     def _attempts(self) -> dict[tuple[str, ...], str]:
         """Maps the ViPE commands to try to their presets: the configured command first, and then lighter fallbacks.

@@ -8,7 +8,7 @@ object that can move. The solver, the test of fit and the refinement of given ca
 import numpy as np
 from jaxtyping import Shaped
 
-Part = Shaped[np.ndarray, "*frames rows columns"]
+Part = Shaped[np.ndarray, "*#frames rows columns"]
 """How much each point of a grid belongs to a part of the image, from 0 to 1, in one frame or in several."""
 
 DECISIVE = 0.5
@@ -35,18 +35,20 @@ def measure_lead(first: Part, second: Part, *, nearness: Part | None = None, imm
     """
     first, second = np.broadcast_arrays(first.astype(float), second.astype(float))
     rows, columns = first.shape[-2:]
-    if nearness is None:
-        depth_lead = _HEIGHT_WEIGHT * _measure_behind(first, second, np.arange(rows)[:, None])
-    else:
-        depth_lead = _DEPTH_WEIGHT * _measure_behind(first, second, nearness)
-
     width = max(round(_BORDER * max(rows, columns)), 1)
     is_border = np.ones((rows, columns), bool)
     is_border[width:-width, width:-width] = False
     weight = 1.0 if immovable is None else immovable
     area_lead = _compare_sums(first * weight, second * weight)
     border_lead = _compare_sums(first * weight * is_border, second * weight * is_border)
-    return area_lead + border_lead + depth_lead
+    return area_lead + border_lead + measure_depth_lead(first, second, nearness)
+
+
+def measure_depth_lead(first: Part, second: Part, nearness: Part | None) -> float:
+    """Returns the share of `measure_lead` that comes from depth. It is positive if the first part lies farther away."""
+    if nearness is None:
+        return _HEIGHT_WEIGHT * _measure_behind(first, second, np.arange(first.shape[-2])[:, None])
+    return _DEPTH_WEIGHT * _measure_behind(first, second, nearness)
 
 
 def is_island(evidence: Part) -> bool:
@@ -61,7 +63,7 @@ def _compare_sums(first: Part, second: Part) -> float:
     return float((first.sum() - second.sum()) / max(first.sum() + second.sum(), 1e-9))
 
 
-def _measure_behind(first: Part, second: Part, nearness: Part) -> float:
+def _measure_behind(first: Part, second: Part, nearness: np.ndarray) -> float:
     """Returns 1 if the first part lies wholly behind the second, -1 if wholly before it, and 0 if they mingle."""
     first, second, nearness = np.broadcast_arrays(first, second, nearness)
     _, rank = np.unique(nearness, return_inverse=True)

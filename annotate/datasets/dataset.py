@@ -64,6 +64,8 @@ class Facts:
     """True if cameras and depth are another tool's estimates, which are checked like worldreel's own."""
     refines_depth: bool = False
     """True if triangulation may correct the estimated depth."""
+    trusts_poses: bool = False
+    """True if estimated poses are kept even if they seem not to fit the frames."""
     is_turned: bool = False
     """True if the frames were rotated upright. Their clips then get other IDs than without the rotation."""
     static: bool = False

@@ -108,6 +108,8 @@ class External(_ExternalModel):
 
     refine_cameras: bool = True
     """Whether bundle adjustment on the optical flow removes the jitter from the model's cameras."""
+    trust_poses: bool = False
+    """Whether to keep poses that seem not to fit the video. They then cause a warning instead of a refusal."""
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         """Defines the step of the labeling pipeline that runs this external model.
@@ -122,7 +124,7 @@ class External(_ExternalModel):
 
     def load(self, needed: str | None = None) -> Annotate:
         """Starts the script, which must write the array `needed` for each clip. Raises InputError if it cannot load."""
-        return _ExternalLabeler(self.start_model(), self.name(), self.timeout_s, needed, self.refine_cameras)
+        return _ExternalLabeler(self.start_model(), self.name(), needed, self)
 
 
 class ExternalFlow(_ExternalModel):
@@ -163,9 +165,8 @@ class _ExternalLabeler:
 
     model: _Model
     source: str
-    timeout_s: float | None
     needed: str | None
-    refine_cameras: bool
+    options: External
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Runs the external model on the clip's frames, and converts the arrays that it writes into labels.
@@ -180,7 +181,7 @@ class _ExternalLabeler:
             frames=clip.frames,
             known_intrinsics=clip.known_intrinsics,
         )
-        arrays = self.model(unlabeled_clip, self.timeout_s, {})
+        arrays = self.model(unlabeled_clip, self.options.timeout_s, {})
         if self.needed is not None and self.needed not in arrays:
             raise InputError(f"{clip.id}: {self.source} wrote {', '.join(arrays) or 'nothing'}, expected {self.needed}")
 
@@ -192,9 +193,10 @@ class _ExternalLabeler:
         raw_depth = output.depth() if "z" in arrays else None
         instances = output.instances() if "instances" in arrays else None
         cameras = output.cameras() if "world_from_cam" in arrays else None
+        refine, is_trusted = self.options.refine_cameras, self.options.trust_poses
         return Labels(
             raw_depth=raw_depth,
-            raw_cameras=cameras and RawCameras(cameras=cameras, refine=self.refine_cameras),
+            raw_cameras=cameras and RawCameras(cameras=cameras, refine=refine, is_trusted=is_trusted),
             instances=instances,
             dynamic=output.dynamic(instances) if "dynamic" in arrays else None,
             raw_scene_flow=output.scene_flow(raw_depth) if "scene_flow" in arrays else None,

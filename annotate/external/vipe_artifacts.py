@@ -22,7 +22,7 @@ _MIN_FOCAL, _MAX_FOCAL = 0.2, 10.0
 """The range of plausible focal lengths, as multiples of the image's longer side."""
 
 
-def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
+def read_labels(clip: Clip, folder: Path, source: str, is_trusted: bool = False) -> Labels:
     """Reads the cameras in ViPE's output folder, and the depth and instances if its preset has them.
 
     Raises InputError, which names the file, for whatever is missing, damaged, of another shape, or implausible.
@@ -44,7 +44,7 @@ def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
     if files.exists(paths.masks):
         masks = _read_maps(MaskZip(paths.masks), clip)
         instances = to_instances(masks, vipe.read_phrases(paths), source)
-    raw_cameras = RawCameras(cameras=cameras, refine=False)  # ViPE has run its own bundle adjustment
+    raw_cameras = RawCameras(cameras=cameras, refine=False, is_trusted=is_trusted)  # ViPE has refined them
     return Labels(raw_cameras=raw_cameras, raw_depth=raw_depth, instances=instances, scores=scores)
 
 

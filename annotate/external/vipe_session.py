@@ -30,11 +30,13 @@ class VipeSession:
         environment: Mapping[str, str],
         timeout_s: float | None,
         clips_per_process: int,
+        is_trusted: bool,
     ) -> None:
         """Starts ViPE. `attempts` maps each command to the name of its preset, in the order in which they are tried."""
         self._attempts = attempts
         self._timeout_s = timeout_s
         self._clips_per_process = clips_per_process
+        self._is_trusted = is_trusted
         self._process = ModelProcess(next(iter(attempts)), "ViPE", environment)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
@@ -59,7 +61,7 @@ class VipeSession:
             process.close()  # `run` starts it again
             process.command = command
         output_folder = process.run(clip, folder, self._timeout_s)
-        return vipe_artifacts.read_labels(clip, output_folder, f"vipe-{self._attempts[command]}")
+        return vipe_artifacts.read_labels(clip, output_folder, f"vipe-{self._attempts[command]}", self._is_trusted)
 
 
 def _check_size(clip: AnnotatedClip) -> None:

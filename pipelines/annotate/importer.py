@@ -168,7 +168,7 @@ class LabelImporter:
 
     def check_video(self, entry: Entry, matched: MatchedLabels, clips: Sequence[tuple[np.ndarray, LoadFrames]]) -> None:
         """Raises InputError if some clips of a video, given by their frames, show that its poses are misread."""
-        from ...annotate.cameras.pose_fit import TrackedClip, check_clips  # not at the top: it imports torch
+        from ...annotate.cameras.pose_fit import TrackedClip, check_poses  # not at the top: it imports torch
 
         labels = self._open(entry)
         tracked_clips = []
@@ -176,10 +176,11 @@ class LabelImporter:
             frames, keys = matched.extend_to_keyframes(clip_frames)
             try:
                 clip = _add_masks(load_frames(frames), labels, matched)
+                z = _read_depth(labels, matched, clip)
             except InputError:
                 continue  # only this clip fails, when it is labeled
-            tracked_clips.append(TrackedClip.of(clip, _read_cameras(labels, matched, clip), keys))
-        check_clips(tracked_clips, entry.label_file, labels.convention)
+            tracked_clips.append(TrackedClip.of(clip, _read_cameras(labels, matched, clip), keys, z))
+        check_poses(tracked_clips, entry.label_file, labels.convention, is_trusted=self._trusts(entry))
 
     def attach(
         self, clip: AnnotatedClip, entry: Entry, matched: MatchedLabels, load_frames: LoadFrames
@@ -189,7 +190,8 @@ class LabelImporter:
 
         labels = self._open(entry)
         clip = _add_masks(clip, labels, matched)
-        cameras = _find_cameras(labels, matched, clip, load_frames, entry.label_file)
+        z = _read_depth(labels, matched, clip)
+        cameras = self._find_cameras(entry, matched, clip, z, load_frames)
 
         # Poses that were estimated for other intrinsics than the user's must be solved again.
         refine_cameras = self._options.refine_cameras
@@ -201,9 +203,7 @@ class LabelImporter:
             else:
                 cameras = replace(cameras, intrinsics=np.tile(calibration, (len(clip.rgb), 1)), focal_source="given")
 
-        z = None
-        if labels.depth:
-            z = labels.read_depth(matched.positions_of(clip.frames), fit=_resampler(clip, labels).depth)
+        if labels.depth and z is not None:
             travel = np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).max()
             z[z < travel / _MAX_TRAVEL_PER_DEPTH] = 0
             if not z.any():
@@ -222,6 +222,32 @@ class LabelImporter:
             refine=self._options.refine,
             refine_cameras=refine_cameras,
         )
+
+    def _find_cameras(
+        self, entry: Entry, matched: MatchedLabels, clip: AnnotatedClip, z: np.ndarray | None, load_frames: LoadFrames
+    ) -> Cameras:
+        """Reads a clip's cameras, tests them against its frames, and solves those that lie between keyframes."""
+        # not at the top: they import torch
+        from ...annotate.cameras.between_keyframes import solve_between_keyframes
+        from ...annotate.cameras.pose_fit import TrackedClip, check_poses
+
+        labels = self._open(entry)
+        frames, keys = matched.extend_to_keyframes(clip.frames)
+        extended_clip = clip if keys is None else load_frames(frames)
+        cameras = _read_cameras(labels, matched, extended_clip)
+        tracked = TrackedClip.of(extended_clip, cameras, keys, z)
+        check_poses([tracked], entry.label_file, labels.convention, is_trusted=self._trusts(entry))
+        if keys is None:
+            return cameras
+
+        cameras = solve_between_keyframes(extended_clip, cameras, keys)
+        is_in_clip = np.isin(frames, clip.frames)
+        return replace(
+            cameras, world_from_cam=cameras.world_from_cam[is_in_clip], intrinsics=cameras.intrinsics[is_in_clip]
+        )
+
+    def _trusts(self, entry: Entry) -> bool:
+        return self._options.trust_poses or bool(entry.poses_convention)
 
     def _open(self, entry: Entry) -> LabelFile:
         uris = label_files.files_of(entry.label_file)
@@ -250,26 +276,10 @@ def _add_masks(clip: AnnotatedClip, labels: LabelFile, matched: MatchedLabels) -
     return clip.with_(instances=instances)
 
 
-def _find_cameras(
-    labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip, load_frames: LoadFrames, origin: str
-) -> Cameras:
-    """Reads a clip's cameras, tests them against its frames, and solves those that lie between keyframes."""
-    # not at the top: they import torch
-    from ...annotate.cameras.between_keyframes import solve_between_keyframes
-    from ...annotate.cameras.pose_fit import TrackedClip, check_clips
-
-    frames, keys = matched.extend_to_keyframes(clip.frames)
-    extended_clip = clip if keys is None else load_frames(frames)
-    cameras = _read_cameras(labels, matched, extended_clip)
-    check_clips([TrackedClip.of(extended_clip, cameras, keys)], origin, labels.convention)
-    if keys is None:
-        return cameras
-
-    cameras = solve_between_keyframes(extended_clip, cameras, keys)
-    is_in_clip = np.isin(frames, clip.frames)
-    return replace(
-        cameras, world_from_cam=cameras.world_from_cam[is_in_clip], intrinsics=cameras.intrinsics[is_in_clip]
-    )
+def _read_depth(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip) -> np.ndarray | None:
+    if not labels.depth:
+        return None
+    return labels.read_depth(matched.positions_of(clip.frames), fit=_resampler(clip, labels).depth)
 
 
 def _read_cameras(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip) -> Cameras:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """Returns those options of an annotation recipe that affect the labels, without secrets or worker settings."""
-    options = without_secrets(recipe.model_dump(mode="json"))
+    options = without_secrets(recipe.model_dump(mode="json", exclude={"source": {"trust_poses"}}))
     options = options | {name: section.label_options() for name, section in recipe if isinstance(section, Annotator)}
     if isinstance(recipe.source, ImportOptions | SpatialVID) and not recipe.source.refine_cameras:
         del options["source"]["refine_cameras"]  # the cache keys of earlier releases lack it
@@ -22,7 +22,7 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
         del options["source"]["metric"]  # likewise
     if isinstance(recipe.source, VipeFolder):
         del options["source"]["videos"]  # videos may be moved
-    elif recipe.source == VideosWithPoses():
+    elif recipe.source in (VideosWithPoses(), VideosWithPoses(trust_poses=True)):
         del options["source"]  # these defaults also hold without any options
     return {name: config for name, config in options.items() if name != "fleet" and config is not None}
 

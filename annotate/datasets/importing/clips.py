@@ -14,7 +14,7 @@ from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.label_files.captions import clean_caption
 from ....shared.video import Video
-from ...cameras.pose_fit import check_poses
+from ...cameras.pose_fit import TrackedClip, check_poses
 from ...ingest import sampling
 from ...ingest.cut import Cut, Span, build_spans, clip_size
 from ...ingest.screen import phash
@@ -124,7 +124,8 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         if facts.is_estimated:
             clip = estimates.mark_imported(clip, world_from_cam[0], file_id=source)
         if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
-            check_poses(clip, replace(cameras, world_from_cam=world_from_cam), facts.uri)
+            tracked = TrackedClip.of(clip, replace(cameras, world_from_cam=world_from_cam))
+            check_poses([tracked], facts.uri, is_trusted=facts.trusts_poses)
 
     flows = flows.complete(clip, static=facts.static)
     return _add_motion_labels(flows.store(clip, source), arrays, flows, scene, source)

@@ -55,6 +55,8 @@ class Capture(Choice):
     refine: bool = False
     """If true, the imported depth is corrected by triangulation, like that of a depth network. If false, it keeps its
     values, and gets a low weight where it contradicts the parallax."""
+    trust_poses: bool = False
+    """Whether to keep, with a warning, poses that seem not to fit the images. It applies only without depth."""
 
     def predict_labels(self, root: str, cut: Cut) -> frozenset[str]:
         """Predicts which labels need no estimating for the captures below `root`, judging by the first capture."""
@@ -138,6 +140,7 @@ class _CaptureScene(Scene):
             is_scale_guessed=is_scale_guessed,
             is_estimated=not metric or is_scale_guessed or config.refine,
             refines_depth=config.refine,
+            trusts_poses=config.trust_poses,
             is_turned=self._usual_orientation != AS_STORED,
             step=int(np.quantile(steps, 0.5, method="lower")) if len(steps) else 1,
             unused=reading.describe_unused(range(num_frames), [np.array(list(self._views))]),

@@ -54,6 +54,8 @@ class SpatialVID(Choice):
     values, and gets a low weight where it contradicts the parallax."""
     refine_cameras: bool = False
     """Whether bundle adjustment on the optical flow removes the jitter from imported cameras. They keep their unit."""
+    trust_poses: bool = False
+    """Whether to keep poses that seem not to fit the video. They then cause a warning instead of a refusal."""
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
     about: ClassVar[About] = About(
         title="SpatialVID and SpatialVID-HQ",
@@ -95,7 +97,7 @@ class SpatialVID(Choice):
         left to be estimated. If the option `labels` is false, nothing is added.
         """
         # imported late: listing the dataset needs no torch
-        from ...cameras.pose_fit import check_poses
+        from ...cameras.pose_fit import TrackedClip, check_poses
         from ..importing import estimates
 
         paths = _AnnotationPaths.for_video(clip.source)
@@ -118,7 +120,7 @@ class SpatialVID(Choice):
             _report_missing("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
 
         cameras = _interpolate_cameras(clip, annotated, resizer, video, self.kind)
-        check_poses(clip, cameras, pose_file)
+        check_poses([TrackedClip.of(clip, cameras, z=z)], pose_file, is_trusted=self.trust_poses)
         return estimates.attach(
             clip, cameras, file_id=self.kind, z=z, refine=self.refine, refine_cameras=self.refine_cameras
         )

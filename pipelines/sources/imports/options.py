@@ -18,6 +18,8 @@ class ImportOptions(Config):
     """Whether to correct imported depth by triangulation, like that of worldreel's own depth networks."""
     refine_cameras: bool = False
     """Whether bundle adjustment on the optical flow removes the jitter from imported cameras. They keep their unit."""
+    trust_poses: bool = False
+    """Whether to keep poses that seem not to fit the video. They then cause a warning instead of a refusal."""
     metric: bool = False
     """Whether the imported poses and depth were measured in meters, for example by motion capture or LiDAR. If false,
     their unit is arbitrary, unless the label file states its `scale_source`."""

@@ -7,11 +7,16 @@ import numpy as np
 import pytest
 from scipy.spatial.transform import Rotation
 
-from tests.support import scene
+from tests.support import cards, labeling, scene
 from tests.support.label_writers import write_trajectory
-from worldreel.annotate.cameras.pose_fit import TrackedClip, check_clips, check_poses
+from worldreel.annotate.cameras.pose_fit import TrackedClip, check_poses
+from worldreel.annotate.labels import Labels, RawCameras
+from worldreel.pipelines import recipes
 from worldreel.pipelines.evaluate.ground_truth import trajectories
-from worldreel.shared.errors import InputError
+from worldreel.pipelines.maintain.options import label_options
+from worldreel.shared import config
+from worldreel.shared.clip import RawDepth
+from worldreel.shared.errors import InputError, UnreadInput
 from worldreel.shared.label_files import open_labels
 
 WORDS = (("camera-to-world", "world-to-camera"), ("opencv", "opengl"), ("xyzw", "wxyz"))
@@ -38,7 +43,7 @@ def shaken(degrees: float, first_frame: int = 0) -> np.ndarray:
 
 def check(world_from_cam, convention=None, kind: str = "orbit") -> None:
     clip = render(kind)
-    check_poses(clip, replace(clip.cameras, world_from_cam=world_from_cam), "path.txt", convention)
+    check_poses([TrackedClip.of(clip, replace(clip.cameras, world_from_cam=world_from_cam))], "path.txt", convention)
 
 
 @pytest.mark.parametrize(
@@ -68,7 +73,9 @@ def test_unknown_or_opposite_words_are_refused(tmp_path, words):
 
 
 def test_poses_that_fit_in_no_convention_are_refused_unless_the_camera_is_fixed():
-    with pytest.raises(InputError, match=r"do not fit frames 0 to 12 .* is right\.$"):
+    with pytest.raises(
+        InputError, match=r"do not fit frames 0 to 12 .* is right\. If the poses are right, .*trust_poses"
+    ):
         check(shaken(20))
 
     check(shaken(20), kind="static")
@@ -92,8 +99,8 @@ def track(world_from_cam, kind: str = "orbit", keys=None) -> TrackedClip:
 def test_one_clip_refuses_its_video_unless_another_one_fits(spoil):
     wrong = track(spoil(true_poses()))
     with pytest.raises(InputError):
-        check_clips([track(true_poses(), "static"), wrong], "path.txt")
-    check_clips([wrong, track(true_poses())], "path.txt")
+        check_poses([track(true_poses(), "static"), wrong], "path.txt")
+    check_poses([wrong, track(true_poses())], "path.txt")
 
 
 def test_only_the_poses_of_keyframes_are_tested():
@@ -101,6 +108,106 @@ def test_only_the_poses_of_keyframes_are_tested():
     world_from_cam = shaken(10)
     world_from_cam[keys] = true_poses()[keys]
 
-    check_clips([track(world_from_cam, keys=keys)], "path.txt")
+    check_poses([track(world_from_cam, keys=keys)], "path.txt")
     with pytest.raises(InputError, match="inverted"):
-        check_clips([track(np.linalg.inv(world_from_cam), keys=keys)], "path.txt")
+        check_poses([track(np.linalg.inv(world_from_cam), keys=keys)], "path.txt")
+
+
+OPENGL = np.diag((1.0, -1, -1, 1))
+
+
+def check_cards(clip, world_from_cam=None, z=None, **options) -> None:
+    cameras = clip.cameras if world_from_cam is None else replace(clip.cameras, world_from_cam=world_from_cam)
+    check_poses([TrackedClip.of(clip, cameras, z=z)], "path.txt", **options)
+
+
+@pytest.mark.parametrize("drift", [0, 1e-4])
+def test_fixed_camera_before_a_plain_backdrop_passes(drift):
+    check_cards(cards.studio(), cards.path((drift, 0, 0), frames=17))
+
+
+def test_fixed_poses_are_refused_if_the_whole_picture_moves():
+    with pytest.raises(InputError, match="do not fit"):
+        check_cards(cards.film(cards.ROOM, cards.path(turn_deg=(0, 1, 0))), cards.path())
+
+
+def test_orbit_before_a_plain_backdrop_is_refused_only_with_wrong_axes():
+    world_from_cam = cards.path(turn_deg=(0.8, 2, 0))
+    world_from_cam[:, :3, 3] = (0, 0, 2) - 2 * world_from_cam[:, :3, 2]
+    subject = cards.Card(1.7, (-0.4, 0.4), (-0.3, 0.3))
+    clip = cards.film((cards.Card(4, contrast=0), subject), world_from_cam)
+    assert TrackedClip.of(clip, clip.cameras).is_island
+
+    check_cards(clip)
+    with pytest.raises(InputError, match="seem to have OpenGL's axes"):
+        check_cards(clip, world_from_cam @ OPENGL)
+
+
+@pytest.mark.parametrize(("share", "has_depth"), [(0.8, False), (0.93, True)])
+def test_poses_pass_if_they_explain_the_background_of_an_overtaking_bus(share, has_depth):
+    clip = cards.bus(share)
+    check_cards(clip, z=clip.depth.z if has_depth else None)
+
+
+@pytest.mark.parametrize("unit", [1, 1000])
+def test_depth_in_any_unit_reveals_axes_that_the_corners_alone_allow(unit):
+    clip = cards.sidestep()
+    misread = clip.cameras.world_from_cam @ OPENGL
+
+    check_cards(clip, misread)
+    with pytest.raises(InputError, match="seem to have OpenGL's axes"):
+        check_cards(clip, misread, unit * clip.depth.z)
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda z: 1000 * z,
+        lambda z: 1 / z,
+        lambda z: z * np.random.default_rng(0).lognormal(0, 0.3, z.shape).astype(np.float32),
+        lambda z: 1 / (1 / z - 0.14),
+    ],
+    ids=["other unit", "disparity", "noisy", "shifted just as the reverse turn needs"],
+)
+def test_wrong_depth_refuses_no_true_poses(spoil):
+    clip = cards.film(cards.ROOM, cards.path((-0.06, 0, 0), (0, 0.24, 0)))
+    check_cards(clip, z=spoil(clip.depth.z))
+
+
+@pytest.mark.parametrize(("spoil", "finding"), [(np.linalg.inv, "be inverted"), (lambda _: shaken(20), "contradict")])
+def test_trusted_poses_that_do_not_fit_cause_only_a_warning(spoil, finding):
+    with pytest.warns(UnreadInput, match=f"path.txt: the poses seem to {finding}.*are kept"):
+        check_poses([track(spoil(true_poses()))], "path.txt", is_trusted=True)
+
+
+def test_model_whose_depth_shows_wrong_axes_is_refused_unless_it_is_trusted():
+    clip = cards.sidestep()
+    cameras = replace(clip.cameras, world_from_cam=clip.cameras.world_from_cam @ OPENGL)
+    depth = RawDepth(z=clip.depth.z, valid=clip.depth.valid, metric=False, source=cameras.source)
+
+    def label(is_trusted: bool) -> None:
+        output = Labels(raw_cameras=RawCameras(cameras=cameras, refine=False, is_trusted=is_trusted), raw_depth=depth)
+        model = "depth={kind: external, command: [model]}"
+        labeling.label(labeling.bare(clip), model, until="camera_flags", depth=lambda *_: output)
+
+    with pytest.raises(InputError, match=r"depth\.trust_poses=true"):
+        label(is_trusted=False)
+    with pytest.warns(UnreadInput, match="OpenGL's axes"):
+        label(is_trusted=True)
+
+
+@pytest.mark.parametrize(
+    ("section", "options"),
+    [
+        ("source", {"kind": "video"}),
+        ("source", {"kind": "spatialvid"}),
+        ("cameras", {"kind": "vipe"}),
+        ("depth", {"kind": "external", "command": ["model"]}),
+    ],
+)
+def test_trusting_poses_leaves_finished_clips_valid(section, options):
+    before, after = (
+        label_options(config.load(recipes.AnnotateRecipe, {section: options | {"trust_poses": is_trusted}}))
+        for is_trusted in (False, True)
+    )
+    assert before == after

@@ -58,6 +58,7 @@ def test_vipe_cameras_depth_and_masks_are_converted_to_worldreel_conventions(opt
     assert np.array_equal(clip.instances.sky, mask == fake.SKY)
     assert np.array_equal(clip.instances.ids, (mask == fake.PERSON) + 2 * (mask == fake.CAR))
     assert clip.instances.classes == ["person", "car"]
+    assert not clip.raw_cameras.is_trusted
     assert clip.dynamic is None  # movable is not moving
 
     # ViPE leaves no files in the working directory.
@@ -67,6 +68,10 @@ def test_vipe_cameras_depth_and_masks_are_converted_to_worldreel_conventions(opt
 def test_vipe_depth_is_used_if_the_recipe_has_no_depth_network(options):
     clip = labeling.label(a_clip(shape=(T, 96, 128)), f"cameras={options.model_dump_json()}")
     assert (clip.cameras.source, clip.depth.source) == ("vipe-default", "vipe-default")
+
+
+def test_vipe_cameras_are_trusted_on_request(options):
+    assert options.changed(trust_poses=True).load()(a_clip(), FLOW).raw_cameras.is_trusted
 
 
 def test_vipe_restarts_after_clips_per_process_clips(options):

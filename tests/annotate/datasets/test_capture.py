@@ -11,13 +11,13 @@ import numpy as np
 import pycolmap
 import pytest
 
-from tests.support import scene, shot
+from tests.support import cards, scene, shot
 from tests.support.command import worldreel
 from tests.support.miniatures import capture, drawing, imported
 from worldreel.annotate import labels
 from worldreel.annotate.datasets.readers.capture import Capture
 from worldreel.shared import shards
-from worldreel.shared.errors import InputError
+from worldreel.shared.errors import InputError, UnreadInput
 
 
 def edit_transforms(root: Path, change: Callable[[dict[str, Any]], object]) -> None:
@@ -311,3 +311,19 @@ def test_imported_cameras_and_depth_count_as_estimates_unless_declared_metric(
     provided_labels = labels.extract_dataset_labels(imported.clip(Capture(metric=metric), tmp_path, 8))
 
     assert labels.list_present(provided_labels).isdisjoint({"camera_flags", "depth"}) == is_judged
+
+
+def test_poses_that_do_not_fit_are_kept_only_if_they_are_trusted(tmp_path: Path) -> None:
+    """The file has OpenCV's axes, although its format prescribes OpenGL's."""
+    truth = cards.film(cards.ROOM, cards.path((0, 0.02, 0.1), (0, 1, 0)))
+    frames = []
+    for t, pose in enumerate(truth.cameras.world_from_cam):
+        drawing.image(tmp_path / f"{t}.png", truth.rgb[t])
+        frames.append({"file_path": f"{t}.png", "transform_matrix": pose.tolist()})
+    camera = {"fl_x": cards.FOCAL, "fl_y": cards.FOCAL, "cx": 72, "cy": 48, "w": cards.WIDTH, "h": cards.HEIGHT}
+    drawing.document(tmp_path / "transforms.json", camera | {"frames": frames})
+
+    with pytest.raises(InputError, match="trust_poses"):
+        imported.clip(Capture(), tmp_path, 8)
+    with pytest.warns(UnreadInput, match="are kept"):
+        imported.clip(Capture(trust_poses=True), tmp_path, 8)

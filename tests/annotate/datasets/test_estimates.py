@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from tests.support import curation, labeling, scene
-from worldreel.annotate.cameras.pose_fit import check_poses
+from worldreel.annotate.cameras.pose_fit import TrackedClip, check_poses
 from worldreel.annotate.datasets.importing import estimates
 from worldreel.curate import measure
 from worldreel.shared import shards
@@ -33,7 +33,7 @@ def imported(truth: AnnotatedClip, world_from_cam: np.ndarray | None = None, ins
     if world_from_cam is not None:
         cameras = replace(cameras, world_from_cam=world_from_cam)
     clip = labeling.bare(truth, instances=instances and replace(instances, source="tool"))
-    check_poses(clip, cameras, "walk.npz")
+    check_poses([TrackedClip.of(clip, cameras)], "walk.npz")
     return estimates.attach(clip, cameras, file_id="walk", **labels)
 
 

@@ -45,6 +45,17 @@ def test_spatialvid_video_is_imported_with_its_cameras_depth_masks_caption_and_s
     assert note.scores == {"spatialvid_motion": 3.5, "spatialvid_aesthetic": 4.25, "spatialvid_move_dist": 0.1}
 
 
+def test_spatialvid_poses_that_do_not_fit_are_kept_only_if_they_are_trusted(tmp_path: Path) -> None:
+    uri = str(miniature.write(tmp_path))
+    (path,) = tmp_path.rglob("poses.npy")
+    np.save(path, np.load(path)[::-1])
+
+    with pytest.raises(InputError, match="trust_poses"):
+        _import_clip(uri, 30.0, drawing.FRAMES)
+    with pytest.warns(UnreadInput, match="are kept"):
+        _import_clip(uri, 30.0, drawing.FRAMES, trust_poses=True)
+
+
 def test_spatialvid_depth_at_half_resolution_stays_aligned_with_the_image(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, depth_size=2))
     truth = drawing.true(height=96, width=128)

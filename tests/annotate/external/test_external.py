@@ -94,6 +94,11 @@ def clip():
     return AnnotatedClip(id="clip", rgb=rgb, fps=8.0, source="made", frames=np.arange(5))
 
 
+@pytest.mark.parametrize("is_trusted", [False, True])
+def test_cameras_of_a_model_are_trusted_on_request(command, clip, is_trusted):
+    assert External(command=command(), trust_poses=is_trusted).load()(clip, FLOW).raw_cameras.is_trusted == is_trusted
+
+
 def test_external_model_output_is_resized_to_the_clip(command, clip):
     """The fake model writes maps at half resolution with infinite depth in the top row, and poses from x = 5 on."""
     labeled = External(command=command(), refine_cameras=False).load()(clip, FLOW)

@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 import pytest
 
-from tests.support import label_writers
+from tests.support import cards, label_writers
 from tests.support.command import worldreel
 from tests.support.labeled_videos import (
     FPS,
@@ -252,6 +252,36 @@ def test_stating_the_convention_that_a_refusal_names_imports_the_true_path(tmp_p
     annotate(tmp_path / "list.csv", tmp_path / "out")
 
     assert_same_path_up_to_scale(only_clip(tmp_path / "out"), truth.cameras.world_from_cam)
+
+
+def test_stated_convention_is_believed_with_a_warning(tmp_path):
+    truth = ground_truth()
+    label_writers.write_mp4(tmp_path / "walk.mp4", truth.rgb, FPS)
+    label_writers.write_trajectory(tmp_path / "path.txt", truth.cameras.world_from_cam, "world-to-camera")
+    (tmp_path / "list.csv").write_text("video,poses,fx,poses_convention\nwalk.mp4,path.txt,90,camera-to-world\n")
+
+    assert "path.txt: the poses seem to be inverted" in annotate(tmp_path / "list.csv", tmp_path / "out")
+
+    assert_same_path_up_to_scale(only_clip(tmp_path / "out"), np.linalg.inv(truth.cameras.world_from_cam))
+
+
+def test_npz_whose_depth_shows_wrong_axes_is_refused_until_its_poses_are_trusted(tmp_path):
+    truth = cards.sidestep()
+    poses = truth.cameras.world_from_cam @ np.diag((1, -1, -1, 1))
+    np.savez(tmp_path / "a.npz", video=truth.rgb, poses=poses, intrinsics=truth.cameras.intrinsics, depth=truth.depth.z)
+    command = (
+        f"npz:{tmp_path}/a.npz",
+        tmp_path / "out",
+        "--set=cut.frames=9",
+        "--set=cut.height=96",
+        "--set=cut.width=144",
+    )
+    assert "`--set source.trust_poses=true`" in annotate(*command, code=1)
+
+    output = annotate(*command, "--retry=failed", "--set=source.trust_poses=true")
+
+    assert "a.npz: the poses seem to have OpenGL's axes" in output
+    assert len(index_rows(tmp_path / "out")) == 1
 
 
 @pytest.mark.parametrize(("source", "first_time", "cell"), [("rgb", 1.3e9, ""), ("walk.mp4", 0, "0")])
