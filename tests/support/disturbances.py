@@ -84,7 +84,25 @@ def hood(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
     return mask
 
 
-OVERLAYS = (strip, clock, logo, transparent_logo, subtitles, ticker, picture_in_picture, hood)
+def gripper(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
+    """Draws a dark gripper with two fingers and a bright label, hanging from the top. Returns its mask."""
+    y, x = np.indices(frame.shape[:2]) / np.array(frame.shape[:2])[:, None, None]
+    fingers = (np.abs(np.abs(x - 0.5) - 0.25 + 0.2 * y) < 0.05) & (y < 0.4)
+    mask = _paint(frame, fingers | ((np.abs(x - 0.5) < 0.33 - 0.3 * y) & (y < 0.2)), 15)
+    _paint(frame, _written(frame, "2F-85", 0.4, 0.13), 230)
+    return mask
+
+
+def round_border(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
+    """Darkens the corners of the frame, with a soft edge. Returns the mask of what loses half of its light."""
+    height, width = frame.shape[:2]
+    radius = np.hypot(*(np.indices((height, width)) - np.array((height, width))[:, None, None] / 2)) / width
+    light = ((0.52 - radius) / 0.03).clip(0, 1)
+    frame[:] = frame * light[..., None]
+    return light < 0.5
+
+
+OVERLAYS = (strip, clock, logo, transparent_logo, subtitles, ticker, picture_in_picture, round_border)
 
 
 def overlaid(frames: Frames, overlay: Callable[[np.ndarray, int, Frames], np.ndarray]) -> tuple[Frames, np.ndarray]:

@@ -42,10 +42,10 @@ def find(
     left, top, right, bottom = layout.scene_box(sampled_frames, confirm=confirm)
     scene = np.ascontiguousarray(gray[:, top:bottom, left:right])
     edges = fixed.EdgeStatistics(scene)
-    fixed_overlay = fixed.find(edges, webcams=webcams)
-    in_scene = text.find(scene, fps, fixed_overlay) | fixed_overlay
+    solid = fixed.find_solid_objects(edges)
+    fixed_overlay = fixed.find(edges, solid, webcams=webcams)
     masks = np.ones(gray.shape, bool)
-    masks[:, top:bottom, left:right] = in_scene & ~fixed.find_solid_objects(edges)
+    masks[:, top:bottom, left:right] = (text.find(scene, fps, fixed_overlay) & ~solid) | fixed_overlay
     masks |= round_border.find(gray)
     if not masks.any():
         return None

@@ -27,11 +27,11 @@ _CALM, _MIN_SOLID_AREA = 0.5, 0.04
 """A solid object changes by less than `_CALM` of the image's median change, and covers this share of the frame."""
 
 
-def find(evidence: "EdgeStatistics", *, webcams: bool) -> Mask:
+def find(evidence: "EdgeStatistics", solid: Mask, *, webcams: bool) -> Mask:
     """Returns a mask of the overlays that stay for the whole clip: logos, banners and inset videos.
 
     They are recognized by staying in place while the scene moves. If the scene is static, only scrolling tickers are
-    masked. `webcams` also looks for inset videos that hardly change.
+    masked. No logo is looked for in `solid`. `webcams` also looks for inset videos that hardly change.
     """
     mask = np.zeros((evidence.height, evidence.width), bool)
     tickers = mask.copy()
@@ -44,7 +44,7 @@ def find(evidence: "EdgeStatistics", *, webcams: bool) -> Mask:
     if not evidence.scene_moves(mask, at_least=0.45):
         return tickers
 
-    logo_candidates = regions.apply_morphology(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
+    logo_candidates = regions.apply_morphology(evidence.fixed & ~mask & ~solid, cv2.MORPH_CLOSE, 7, 13)
     for box, region in regions.find_components(logo_candidates, min_area=40):
         if _is_logo(evidence, box, region):
             mask[box] |= regions.fill_holes(region)

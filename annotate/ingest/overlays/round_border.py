@@ -14,7 +14,7 @@ _RIM = 0.96
 _MIN_LIT_RIM = 0.6
 """The share of the rim that must be lit in some frame. Dark scenery in the corners has no round outline."""
 _INSIDE, _MIN_LIGHT = 0.85, 0.8
-"""The border includes its soft edge, where the image has less than `_MIN_LIGHT` of its light at the radius `_INSIDE`."""
+"""The border includes its soft edge, which has less than `_MIN_LIGHT` of the light at the radius `_INSIDE`."""
 
 
 def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:

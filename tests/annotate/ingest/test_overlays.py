@@ -11,6 +11,7 @@ from tests.support import disturbances, videos
 from tests.support.disturbances import overlaid, panning
 from worldreel.annotate.ingest import overlays
 from worldreel.annotate.ingest.cut import Cut, load_clip, screen_and_cut
+from worldreel.annotate.ingest.overlays import round_border
 from worldreel.annotate.ingest.screen import Screen
 from worldreel.shared import video
 from worldreel.shared.shards import codecs
@@ -39,6 +40,19 @@ def test_overlays_are_masked(overlay: Callable, scene: np.ndarray) -> None:
     assert mask[covered].mean() > 0.95
     assert (mask & ~covered).mean() < 0.06
     assert not mask[~covered.any((1, 2))].any(), "a pause between subtitles has no mask"
+
+
+@pytest.mark.parametrize("solid", [disturbances.hood, disturbances.gripper])
+def test_object_that_travels_with_the_camera_is_no_overlay(solid: Callable, scene: np.ndarray) -> None:
+    assert overlays.find(overlaid(scene, solid)[0], 8.0) is None
+
+
+def test_dark_corners_are_no_border_unless_they_are_round(scene: np.ndarray) -> None:
+    height, width = scene.shape[1:3]
+    rows, columns = np.indices((height, width))
+    is_lit = np.abs(rows / height - 0.5) + np.abs(columns / width - 0.5) < 0.6
+
+    assert not round_border.find(scene[..., 1] * is_lit).any()
 
 
 @pytest.mark.parametrize("overlay", [disturbances.subtitles, disturbances.ticker])
