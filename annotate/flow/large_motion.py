@@ -1,14 +1,15 @@
 """Recovers the flow of image motion that is too large for DIS, such as that of a fast camera at a low frame rate.
 
 DIS searches locally, and so loses a scene that moves by more than about a tenth of the frame. Matched features have no
-such limit. They give a homography that removes most of the motion, and DIS then finds the rest.
+such limit. They give an affine map that removes most of the motion, and DIS then finds the rest.
 """
 
+import math
 from collections.abc import Callable
 
 import cv2
 import numpy as np
-from jaxtyping import Float64
+from jaxtyping import Float64, UInt8
 
 from . import photometric
 from .fields import Field, resized_field
@@ -22,7 +23,7 @@ _MIN_MATCHES = 8
 _NEAREST_RATIO = 0.8
 """A match counts if its descriptor distance is below this share of the second best one's."""
 _TOLERANCE = 0.02
-"""A match fits the homography within this share of the long side. It is wide, because the scene is no plane."""
+"""A match fits the affine map within this share of the long side. It is wide, because the scene is no plane."""
 
 
 def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray], Field]) -> Field:
@@ -30,15 +31,15 @@ def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray
     agreement = _measure_agreement(first, second, flow)
     if agreement >= _MIN_AGREEMENT:
         return flow
-    homography = _fit_homography(first, second)
-    if homography is None:
+    affine = _fit_affine(first, second)
+    if affine is None:
         return flow
 
     height, width = first.shape
     flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
-    aligned = cv2.warpPerspective(second, homography, (width, height), flags=flags, borderMode=cv2.BORDER_REPLICATE)
+    aligned = cv2.warpAffine(second, affine, (width, height), flags=flags, borderMode=cv2.BORDER_REPLICATE)
     pixels = np.indices((width, height), np.float32).T
-    target = cv2.perspectiveTransform(pixels + search(first, np.asarray(aligned, np.uint8)), homography)
+    target = cv2.transform(pixels + search(first, np.asarray(aligned, np.uint8)), affine)
     retried = np.asarray(target - pixels, np.float32)
 
     # What has left the frame matches nothing, so its first flow must also be good to stay.
@@ -51,18 +52,19 @@ def recover(first: Gray, second: Gray, flow: Field, search: Callable[[Gray, Gray
 
 
 def _measure_agreement(first: Gray, second: Gray, flow: Field) -> float:
-    first, second = (_reduce(image, _TEST_SIDE_PX) for image in (first, second))
-    agreement = photometric.agreement(first, second, resized_field(flow, first.shape))
-    return float(np.average(agreement, weights=photometric.contrast(first.astype(np.float32))))
+    small_first, small_second = (_reduce(image, _TEST_SIDE_PX) for image in (first, second))
+    agreement = photometric.agreement(small_first, small_second, resized_field(flow, small_first.shape))
+    return float(np.average(agreement, weights=photometric.contrast(small_first.astype(np.float32))))
 
 
-def _reduce(image: Gray, long_side_px: int) -> Gray:
+def _reduce(image: Gray, long_side_px: int) -> UInt8[np.ndarray, "h w"]:
     scale = min(1.0, long_side_px / max(image.shape))
-    return np.asarray(cv2.resize(image, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA), np.uint8)
+    size = [math.ceil(scale * side) for side in image.shape[::-1]]
+    return np.asarray(cv2.resize(image, size, interpolation=cv2.INTER_AREA), np.uint8)
 
 
-def _fit_homography(first: Gray, second: Gray) -> Float64[np.ndarray, "3 3"] | None:
-    """Fits a homography to the features that move far. Those that stay, as on a gripper, need no help."""
+def _fit_affine(first: Gray, second: Gray) -> Float64[np.ndarray, "2 3"] | None:
+    """Fits an affine map to the features that move far. Those that stay, as on a gripper, need no help."""
     sift = cv2.SIFT.create(500, contrastThreshold=0.01)
     reduced = [_reduce(image, _MATCH_SIDE_PX) for image in (first, second)]
     (starts, start_descriptors), (ends, end_descriptors) = (sift.detectAndCompute(image, None) for image in reduced)
@@ -79,4 +81,4 @@ def _fit_homography(first: Gray, second: Gray) -> Float64[np.ndarray, "3 3"] | N
         return None
 
     affine, is_inlier = cv2.estimateAffine2D(uv[:, 0].copy(), uv[:, 1].copy(), ransacReprojThreshold=tolerance_px)
-    return None if affine is None or is_inlier.sum() < _MIN_MATCHES else np.vstack((affine, (0, 0, 1)))
+    return None if affine is None or is_inlier.sum() < _MIN_MATCHES else np.asarray(affine, np.float64)
