@@ -111,6 +111,11 @@ class AnnotateRecipe(Config):
         return of_recipe(self)
 
     @property
+    def horizontal_fov_deg(self) -> float | None:
+        """The field of view that the user has given for all videos."""
+        return self.cameras.horizontal_fov_deg if isinstance(self.cameras, FlowBA) else None
+
+    @property
     def refines_imported_cameras(self) -> bool:
         return isinstance(self.source, ImportOptions | SpatialVID) and self.source.refine_cameras
 

@@ -189,10 +189,11 @@ class Cameras(Scaled):
     """Reasons why the cameras may be poorly determined, such as `rotation_only`, joined by commas. None if there are
     none."""
     focal_source: str = "given"
-    """Where the focal length comes from: `given`, `metadata`, `self_calibrated`, `network`, or `prior` for a default
-    guess."""
+    """Where the focal length comes from: `given` by the user or a dataset, the file's `metadata`, straight `lines`, a
+    depth `network`, `self_calibrated` from the camera's motion, or `prior` for a default guess. If several of them
+    were combined, it is the most precise one."""
     focal_rel_ci: float | None = None
-    """Relative uncertainty of the focal length; None if unknown."""
+    """The relative standard deviation of the focal length; None if it is given or unknown."""
 
     @property
     def flags(self) -> tuple[str, ...]:

@@ -3,14 +3,13 @@
 The clip has one focal length unless it zooms. The scale of the translations is arbitrary.
 """
 
-import math
 from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Literal
 
 import numpy as np
 from pydantic import Field
 
-from ...shared.clip import AnnotatedClip, Cameras
+from ...shared.clip import Cameras
 from ..annotator import Annotate, Annotator, FlowModel
 from ..labels import Inputs, Labels
 from ..networks.weights import device_of
@@ -25,7 +24,7 @@ class FlowBA(Annotator):
     uses: ClassVar = ("raw_cameras", "raw_depth", "instances", "dynamic")
     scores: ClassVar = ()
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 11
+    version: ClassVar[int] = 12
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"
@@ -37,17 +36,6 @@ class FlowBA(Annotator):
 
     def load(self) -> Annotate:
         return _LoadedFlowBA(self)
-
-    def known_intrinsics(self, clip: AnnotatedClip) -> np.ndarray | None:
-        """Returns the intrinsics that came with the clip, else those of the configured field of view, else None."""
-        fov = self.horizontal_fov_deg
-        if clip.known_intrinsics is not None or fov is None:
-            return clip.known_intrinsics
-        _, height, width = clip.shape
-        if (source := clip.source_map) is not None:  # the angle is that of the source frame, which the clip may crop
-            return source.clip_intrinsics(source.intrinsics_of_fov(fov), (height, width))
-        focal_px = width / 2 / math.tan(math.radians(fov) / 2)
-        return np.array([focal_px, focal_px, width / 2, height / 2])
 
 
 @dataclass(frozen=True)
@@ -64,18 +52,17 @@ class _LoadedFlowBA:
         from ...shared import camera
         from . import attached
         from .estimate import estimate
-        from .focal import Focal
+        from .focal import Focal, calibrate
         from .given import adopt_cameras
         from .views import Views
 
         device = device_of(self.config.gpus)
-        known_intrinsics = self.config.known_intrinsics(clip)
+        clip = calibrate(clip, self.config.horizontal_fov_deg)
+        known_intrinsics = clip.known_intrinsics
         if clip.raw_cameras is not None:
-            calibrated_clip = replace(clip, known_intrinsics=known_intrinsics)
-            return adopt_cameras(calibrated_clip, flow, self.config.long_side_px, device)
+            return adopt_cameras(clip, flow, self.config.long_side_px, device)
 
         views = Views.of(clip, flow, self.config.long_side_px, device)
-        raw = clip.raw_depth
         size = views.pairs.size
         assert clip.attached is not None
         has_attached = clip.attached.is_certain
@@ -85,12 +72,8 @@ class _LoadedFlowBA:
             views = replace(views, known_intrinsics=camera.resized(known_intrinsics, clip.shape[1:], size))
 
         # The solver works on downscaled frames.
-        scale = size[1] / clip.shape[2]
-        given_px = None if known_intrinsics is None else scale * float(known_intrinsics[0])
-        network_px = scale * raw.focal_px if raw is not None and raw.focal_px else None
-        estimated = estimate(
-            views, Focal.choose_prior(given_px, network_px, views.long_side), has_attached=has_attached
-        )
+        prior = Focal.choose_prior(clip, scale=size[1] / clip.shape[2])
+        estimated = estimate(views, prior, has_attached=has_attached)
 
         if known_intrinsics is None:
             centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in estimated.focal.px * estimated.zoom])

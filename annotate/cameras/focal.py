@@ -1,15 +1,27 @@
-"""The prior on the focal length, and the decision whether bundle adjustment may override it."""
+"""Combines all evidence on a clip's focal length by its precision.
+
+A calibration from the user always wins. Otherwise the file's metadata, straight lines and a depth network give a prior,
+which the camera's motion may correct. The default guess is used only if none of the three says anything.
+"""
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import TypeVar
 
-from . import bundle
+import numpy as np
+
+from ...shared.clip import AnnotatedClip
+from ..labels import Inputs
+from . import bundle, lines
 from .bundle import Fit, Problem, SolverSettings, State
 
-DEFAULT_FOCAL = 0.9
-"""The focal length in long sides when nothing is known: a field of view of 58 degrees."""
-REL_SIGMA = {"given": None, "network": 0.1, "prior": 0.3}
-"""The relative standard deviation of a focal length from each source."""
+ClipT = TypeVar("ClipT", bound=AnnotatedClip)
+
+DEFAULT_FOCAL, _GUESS_SIGMA = 0.9, 0.3
+"""The guessed focal length in long sides, which is a field of view of 58 degrees, and its relative deviation."""
+REL_SIGMA = {"network": 0.1, "prior": _GUESS_SIGMA}
+"""The relative standard deviation of a focal length from each source that does not state its own."""
 SIGMA_INFLATION = 8.0
 """The factor on the solver's standard deviations, which ignore that neighboring pixels share their flow errors."""
 
@@ -25,13 +37,20 @@ class Focal:
     """The relative standard deviation, or None for a given focal length, which is never optimized."""
 
     @classmethod
-    def choose_prior(cls, given_px: float | None, network_px: float | None, long_side: int) -> "Focal":
-        """Chooses the prior on the focal length: a given value, else a depth network's prediction, else the default."""
-        if given_px:
-            return cls(given_px, "given", REL_SIGMA["given"])
-        if network_px:
-            return cls(network_px, "network", REL_SIGMA["network"])
-        return cls(DEFAULT_FOCAL * long_side, "prior", REL_SIGMA["prior"])
+    def choose_prior(cls, clip: Inputs, scale: float = 1.0) -> "Focal":
+        """Returns what is known about a clip's focal length before its motion is solved, times `scale`."""
+        if clip.known_intrinsics is not None:
+            return cls(scale * float(clip.known_intrinsics[0]), "given", None)
+
+        evidence = []
+        if (stated := clip.stated_focal) is not None:
+            evidence.append(cls(stated.px, "metadata", stated.rel_sigma))
+        if from_lines := lines.estimate_focal(clip.rgb, None if clip.overlay is None else clip.overlay.any(0)):
+            evidence.append(cls(from_lines[0], "lines", from_lines[1]))
+        if clip.raw_depth is not None and clip.raw_depth.focal_px:
+            evidence.append(cls(clip.raw_depth.focal_px, "network", REL_SIGMA["network"]))
+        prior = combine(evidence) if evidence else cls(DEFAULT_FOCAL * max(clip.shape[1:]), "prior", _GUESS_SIGMA)
+        return replace(prior, px=scale * prior.px)
 
     @property
     def is_given(self) -> bool:
@@ -46,19 +65,64 @@ class Focal:
             return settings
         return replace(settings, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
-    def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
-        """Runs bundle adjustment, and estimates the focal length along with the cameras if that is reliable.
+    def corrected_to(self, px: float) -> "Focal":
+        """Returns the focal length that a pan or a zoom has shown. The more it contradicts this one, the less sure."""
+        change = min(abs(math.log(px / self.px)), _GUESS_SIGMA)
+        return Focal(px, "self_calibrated", max(self.rel_sigma or 0, change))
 
-        If the optical flow constrains the focal length less than the prior (`self`) does, it stays fixed at the prior.
-        Returns the solver's state, its fit, and the final focal length.
+    def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
+        """Runs bundle adjustment, and combines the focal length that the motion shows with the prior (`self`).
+
+        Motion counts only if it is more precise than the prior, or clearly contradicts it. A weaker estimate would only
+        add its bias. Returns the solver's state, its fit, and the final focal length.
         """
+        focal = self
         if self.rel_sigma is not None:
-            prior = math.log(self.px), self.rel_sigma / SIGMA_INFLATION
-            calibrated, fit = bundle.solve(problem, state, replace(settings, focal_prior=prior))
-            rel_sigma = SIGMA_INFLATION * fit.focal_std
-            if 2 * rel_sigma**2 < self.rel_sigma**2:
+            weak_prior = math.log(self.px), _GUESS_SIGMA / SIGMA_INFLATION
+            calibrated, fit = bundle.solve(problem, state, replace(settings, focal_prior=weak_prior))
+            rel_sigma = measure_sigma(fit)
+            motion_share = 1 - (rel_sigma / _GUESS_SIGMA) ** 2
+            if motion_share > 0.5 and self.source == "prior":
                 return calibrated, fit, Focal(calibrated.focal, "self_calibrated", rel_sigma)
-        return *bundle.solve(problem, _set_focal(state, self.px), settings), self
+            if motion_share > 0.5:
+                # The weak prior is taken out again, so that `self` does not count twice.
+                motion_px = self.px * (calibrated.focal / self.px) ** (1 / motion_share)
+                motion_sigma = rel_sigma / math.sqrt(motion_share)
+                if motion_sigma < self.rel_sigma or abs(math.log(motion_px / self.px)) > 2 * motion_sigma:
+                    focal = combine([self, Focal(motion_px, "self_calibrated", motion_sigma)])
+                    state = calibrated
+        return *bundle.solve(problem, _set_focal(state, focal.px), settings), focal
+
+
+def calibrate(clip: ClipT, horizontal_fov_deg: float | None) -> ClipT:
+    """Gives a clip the intrinsics of the recipe's field of view, unless it came with a calibration of its own."""
+    if clip.known_intrinsics is not None or horizontal_fov_deg is None:
+        return clip
+    _, height, width = clip.shape
+    if (source := clip.source_map) is not None:  # the angle is that of the source frame, which the clip may crop
+        intrinsics = source.clip_intrinsics(source.intrinsics_of_fov(horizontal_fov_deg), (height, width))
+    else:
+        focal_px = width / 2 / math.tan(math.radians(horizontal_fov_deg) / 2)
+        intrinsics = np.array([focal_px, focal_px, width / 2, height / 2])
+    return replace(clip, known_intrinsics=intrinsics)
+
+
+def combine(evidence: Sequence[Focal]) -> Focal:
+    """Averages independent estimates by their precision, and names the most precise one as the source.
+
+    If they disagree by more than their deviations explain, the result's deviation grows in proportion.
+    """
+    log_px = np.log([focal.px for focal in evidence])
+    precision = np.array([focal.rel_sigma for focal in evidence], float) ** -2
+    mean = np.average(log_px, weights=precision)
+    disagreement = precision @ (log_px - mean) ** 2 / max(len(evidence) - 1, 1)
+    rel_sigma = math.sqrt(max(disagreement, 1) / precision.sum())
+    return Focal(math.exp(mean), evidence[precision.argmax()].source, rel_sigma)
+
+
+def measure_sigma(fit: Fit) -> float:
+    """Returns the relative standard deviation of a focal length that bundle adjustment has estimated."""
+    return SIGMA_INFLATION * fit.focal_std
 
 
 def _set_focal(state: State, focal_px: float) -> State:

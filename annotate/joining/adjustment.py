@@ -9,6 +9,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+from ...shared.clip import Cameras
 from ..cameras import bundle, epipolar
 from ..cameras.bundle import Problem
 from . import chain, held_out, seam_pose, sparse_bundle
@@ -120,7 +121,7 @@ def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is
     start = chained_estimate(unweighted_graph, chained, links[0].size)
     free = FreeUnknowns(
         translations=any(seam_pose.has_translation(link.cameras) for link in links),
-        focal=not all(link.cameras.focal_source in ("given", "metadata") for link in links),
+        focal=not all(_has_precise_lens(link.cameras) for link in links),
     )
 
     # The lens stays fixed until the guessed seams have settled.
@@ -150,6 +151,12 @@ def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is
         reveals_lens=reveals_lens,
         held_out_errors_px=held_out.mean_errors(feature_tracks, start, estimate),
     )
+
+
+def _has_precise_lens(cameras: Cameras) -> bool:
+    """Returns whether the user or the file states the focal length more precisely than a shot could reveal it."""
+    is_precise = cameras.focal_rel_ci is not None and cameras.focal_rel_ci <= MAX_FOCAL_SIGMA
+    return cameras.focal_source == "given" or (cameras.focal_source == "metadata" and is_precise)
 
 
 def _static_weights(graph: KeyframeGraph, estimate: ShotEstimate) -> Float[Tensor, "K N"]:

@@ -203,6 +203,6 @@ def chained_estimate(graph: KeyframeGraph, chained: Sequence[Placement], stored_
 
 
 def _median_focal_px(links: Sequence[ChainLink]) -> float:
-    """Returns the median focal length of the clips that measured it, or of all clips if none did."""
-    calibrated = [link for link in links if link.cameras.focal_source == "self_calibrated"]
+    """Returns the median focal length of the clips that have evidence on it, or of all clips if none has."""
+    calibrated = [link for link in links if link.cameras.focal_source not in ("prior", "network")]
     return float(np.median([link.cameras.intrinsics[0, 0] for link in calibrated or links]))

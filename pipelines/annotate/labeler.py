@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from ...annotate.annotator import Annotator
-from ...annotate.cameras.flow_ba import FlowBA
+from ...annotate.cameras.focal import calibrate
 from ...annotate.external.annotators import External
 from ...annotate.plan import Plan
 from ...annotate.provenance import ReadEarlier
@@ -63,8 +63,8 @@ class Labeler:
         """
         if self._skipped and (unloaded := self._runner.find_unloaded(clip)):
             raise StagesNotLoaded(unloaded)
-        if isinstance(self._recipe.depth, External) and isinstance(self._recipe.cameras, FlowBA):
-            clip = clip.with_(known_intrinsics=self._recipe.cameras.known_intrinsics(clip))  # the model may use them
+        if isinstance(self._recipe.depth, External):
+            clip = calibrate(clip, self._recipe.horizontal_fov_deg)  # the model may use the intrinsics
         clip = self._runner(clip, clock, earlier)
         clip = clip.with_(scores=measure.scores(clip))
         clock.lap("scores")

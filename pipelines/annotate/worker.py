@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 import cv2
 import numpy as np
 
-from ...annotate.cameras.flow_ba import FlowBA
 from ...annotate.datasets.dataset import Dataset, Footage
 from ...annotate.datasets.readers.capture import open_for_cutting
 from ...annotate.ingest import cut as cutting
@@ -88,7 +87,7 @@ class VideoClips:
             note = self._footage.describe(entry.uri)
             caption = note.caption
             scores = note.scores
-        metadata = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as}
+        metadata = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as, "raw_fps": entry.fps}
         source_video = video.probe(
             entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
         )
@@ -117,6 +116,7 @@ class VideoClips:
             tag=entry.tag,
             labeled_frames=np.array(matched.frames, np.int64) if matched else None,
             undistort=not self._keeps_frames,
+            reads_lens=not self._recipe.horizontal_fov_deg,
         )
         if matched:
             self._check_poses(entry, matched, untested_spans)
@@ -138,10 +138,8 @@ class VideoClips:
         """Returns the list's calibration. An import skips the solver, so it takes the solver's field of view here."""
         if entry.camera:
             return KnownCamera.from_json(entry.camera)
-        solver = self._recipe.cameras
-        if entry.label_file and isinstance(solver, FlowBA) and solver.horizontal_fov_deg:
-            return KnownCamera(fov=solver.horizontal_fov_deg)
-        return None
+        fov = self._recipe.horizontal_fov_deg
+        return KnownCamera(fov=fov) if entry.label_file and fov else None
 
     def _check_poses(self, entry: Entry, matched: MatchedLabels, spans: list[cutting.Span]) -> None:
         """Refuses a whole video whose poses are misread. A single clip is tested only once, when it is labeled."""

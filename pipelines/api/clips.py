@@ -167,8 +167,7 @@ def _cut_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterato
 
     uri = files.absolute(uri)  # also without a signature, which messages must not show
     probed = video.probe(uri, decoder=recipe.cut.decoder, folder_fps=float(fps or recipe.cut.folder_fps), raw_fps=fps)
-    has_fov = bool(getattr(recipe.cameras, "horizontal_fov_deg", None))
-    spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen, reads_lens=not has_fov)
+    spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen, reads_lens=not recipe.horizontal_fov_deg)
 
     rejections = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
     if len(rejections) == len(spans):

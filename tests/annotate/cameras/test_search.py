@@ -63,7 +63,7 @@ def problem(room: State, moving: State) -> Problem:
     return replace(problem, target=target)
 
 
-GUESS = Focal.choose_prior(None, None, max(SIZE))
+GUESS = Focal(0.9 * max(SIZE), "prior", 0.3)
 
 
 def solution(problem: Problem, state: State, sigma_px: float = 0.15) -> Solution:
@@ -122,7 +122,7 @@ def test_depth_reversal_is_corrected_for_a_ground_plane_and_reported_as_ambiguou
     true = replace(true, inverse_depth=ground, log_focal=true.log_focal + math.log(12))
     noise = 0.2 * torch.randn(problem.target.shape, generator=torch.Generator().manual_seed(0))
     problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT + noise)
-    lens = Focal.choose_prior(true.focal, None, max(SIZE))
+    lens = Focal(true.focal, "given", None)
 
     mirrored = Solution.of(problem, *initialization.from_depth(problem, 2 - ground, true.focal))
     mirrored = search.refit_on_inliers(problem, mirrored, lens)
@@ -142,7 +142,7 @@ def test_focal_length_is_self_calibrated_only_if_the_camera_rotates(
     true = trajectory((-0.06, 0.01, -0.01), yaw_deg, seed=0)
     problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT)
 
-    state, _, focal = Focal.choose_prior(None, 330.0, max(SIZE)).solve(problem, true, SolverSettings(iterations=12))
+    state, _, focal = Focal(330.0, "network", 0.1).solve(problem, true, SolverSettings(iterations=12))
 
     assert focal.source == source
     assert state.focal == pytest.approx(300 if yaw_deg else 330, rel=0.02 if yaw_deg else 1e-6)

@@ -331,3 +331,18 @@ def test_label_prefers_the_configured_field_of_view_to_a_wide_lens(mp4: Path) ->
     options = [option.removeprefix("--set=") for option in (*command.TINY, command.KNOWN_FOCAL)]
     (clip,) = worldreel.label(mp4, recipe="embedded", options=options)
     assert clip.source_map.distortion_model is None
+
+
+@pytest.mark.slow
+def test_annotate_prefers_the_configured_field_of_view_and_the_listed_rate(mp4: Path) -> None:
+    folder = mp4.parent
+    lens_tags.add_gopro_tags(mp4, b"W", 140)
+    videos.write(folder / "raw.h264", FRAMES, fps=10)
+    (folder / "list.csv").write_text("video,fps\na.mp4,\nraw.h264,20\n")
+
+    options = "--recipe=embedded", "--inline", *command.TINY, command.KNOWN_FOCAL
+    command.worldreel("annotate", folder / "list.csv", folder / "out", *options)
+
+    clips = {Path(clip.source).name: clip for clip in worldreel.read_clips(folder / "out")}
+    assert clips["a.mp4"].source_map.distortion_model is None
+    assert clips["raw.h264"].fps == 20
