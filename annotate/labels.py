@@ -30,6 +30,8 @@ class Attached:
 
     region: Bool[np.ndarray, "rows columns"] | None = None
     """The region's mask on a coarse grid, the same for all frames; None if there is no such region."""
+    with_load: Bool[np.ndarray, "T rows columns"] | None = None
+    """The region in each frame, together with what it carries at that time, such as the object in a gripper."""
     is_certain: bool = False
     """False if the region may instead be the background of a fixed camera that films a train or a turntable."""
 
@@ -41,6 +43,8 @@ class RawCameras:
     cameras: Cameras
     refine: bool
     """Whether bundle adjustment may change them."""
+    is_trusted: bool = False
+    """Whether the user wants to keep them even if they seem not to fit the video."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

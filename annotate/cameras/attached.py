@@ -1,12 +1,13 @@
-"""Finds regions that are attached to the camera, such as a car's hood, a dashboard or the face in a selfie.
+"""Finds regions that are attached to the camera, such as a robot's gripper, a dashboard or the face in a selfie.
 
 Such a region stays in place in the frame, as the background of a fixed camera does. But the boundary of an object in
 front of a fixed camera moves, whereas a rigid scene streams past the fixed boundary of an attached region, which is the
-nearer of the two.
+nearer of the two. `world.py` decides which of the two parts is the world.
 """
 
 from dataclasses import dataclass
 from itertools import pairwise
+from typing import Literal
 
 import cv2
 import numpy as np
@@ -15,10 +16,9 @@ from jaxtyping import Bool, Float32
 
 from ..annotator import FlowModel
 from ..labels import Attached, Inputs, Labels
-from . import epipolar, keyframes
+from . import epipolar, keyframes, world
 from .bundle import CONFIDENT, Problem
-from .degenerate import BORDER
-from .views import FINE, LONG_SIDE_PX, Views
+from .views import LONG_SIDE_PX, Views
 
 FAST_QUANTILE, SLOW_QUANTILE = 0.85, 0.2
 """The quantile of flow over grid points that counts as fast, and the quantile over time that counts as slow."""
@@ -51,26 +51,29 @@ region. Measured shares are 0.67 to 1, and at most 0.44 around people in front o
 """
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
-MAYBE_RIGID, RIGID = 0.5, 0.6
-"""The shares of epipolar inliers at which the scene outside the region is possibly rigid, and certainly rigid."""
-FLAT_SHARE, MIN_CROSSING = 0.85, 0.12
-"""The thresholds for a flat scene, and for flow that crosses a region's boundary.
+MAYBE_RIGID, RIGID, CLEARLY_RIGID = 0.5, 0.6, 0.85
+"""The shares of epipolar inliers at which the scene outside the region is possibly, probably and clearly rigid."""
+FAST_FLOW_PX = 8.0
+"""The flow beyond which the tolerance for epipolar inliers grows in proportion, as the errors of flow do."""
+FLAT_SHARE, MIN_CROSSING, HIDING_CROSSING = 0.85, 0.12, 0.4
+"""The thresholds for a flat scene, and for the share of the flow around a region that is normal to its boundary.
 
-A scene is flat if homographies have `FLAT_SHARE` of its epipolar inliers. Flow crosses a boundary if `MIN_CROSSING` of
-it is normal to the boundary.
+A scene is flat if homographies have `FLAT_SHARE` of its epipolar inliers. With less than `MIN_CROSSING`, it slides
+along the boundary. With more than `HIDING_CROSSING`, it disappears behind the region, which must then be nearer.
 """
-IN_FRONT_SHARE, BEHIND_SHARE = 0.75, 0.5
-"""Thresholds on the share of a region that the depth network puts nearer than the rest of the scene.
+MIN_FIXED_OUTLINE, EDGE_STEP = 0.6, 15.0
+"""A region that hides the scene has a fixed edge of `EDGE_STEP` gray levels along this share of its outline."""
+STRETCH_STEPS = 10
+"""The least number of keyframe steps in a part of a clip that is judged by itself."""
+CARRIED_SPEED = 0.1
+"""The speed, relative to the moving part's, below which a point travels with the camera in one step."""
 
-The region is in front above the first, and behind below the second.
-"""
-MIN_BORDER_BIAS = 0.25
-"""A region lies low or high in the frame if its shares of the bottom and top borders differ by this much."""
-
+Verdict = Literal["attached", "unclear", "background"]
 Grid = Float32[np.ndarray, "rows columns"]
 Region = Bool[np.ndarray, "rows columns"]
 Steps = Float32[np.ndarray, "S rows columns 2"]
 """The flow from each keyframe to the next."""
+StepMasks = Bool[np.ndarray, "S rows columns"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -84,6 +87,8 @@ class ImageMotion:
     """The extent of the summed flow. Swaying back and forth does not add up in it."""
     lasting: Grid
     """`travel`, capped by a low quantile of the speed over time, so that it is small where an object only passes by."""
+    speed: Float32[np.ndarray, "T rows columns"]
+    """The speed in each frame. While the camera halts, it is that of the nearest frame in which the camera moves."""
 
 
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
@@ -92,21 +97,25 @@ def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
 
 
 def without_attached(views: Views, attached: Attached) -> Views:
-    """Returns the solver's inputs with zero weight on the attached region and a margin around it."""
-    return views if attached.region is None else views.without(_distance_to(attached.region) <= RING_INNER)
+    """Returns the solver's inputs with zero weight on all that travels with the camera, and on a margin around it."""
+    if attached.with_load is None:
+        return views
+    return views.without(np.stack([_distance_to(region) <= RING_INNER for region in attached.with_load]))
 
 
 def _detect_attached_region(views: Views) -> Attached | None:
     """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none."""
     if len(views.keys) < 3:
         return None
-    grid, points = keyframes.point_grid(views.pairs.size, FINE)
-    steps = views.pairs.at_points(np.array(list(pairwise(views.keys))), points)[0].numpy().reshape(-1, *grid, 2)
-    weight = views.fine.weight.mean(0).cpu().numpy().reshape(grid)
+    problem = views.fine
+    flow, confidence, _ = views.pairs.at_points(np.array(list(pairwise(views.keys))), problem.points)
+    steps = flow.numpy().reshape(-1, *problem.grid, 2)
+    is_tracked = confidence.numpy().reshape(-1, *problem.grid) > CONFIDENT
+    weight = problem.weight.mean(0).numpy().reshape(problem.grid)
     usable = weight > MIN_WEIGHT
 
     # The region must stay in place while most of the remaining image keeps moving.
-    image_motion = _measure_image_motion(steps, usable)
+    image_motion = _measure_image_motion(views.keys, steps, is_tracked, usable)
     if image_motion is None:
         return None
     region = _find_still_region(image_motion, weight)
@@ -115,37 +124,79 @@ def _detect_attached_region(views: Views) -> Attached | None:
         return None
     if np.average(image_motion.lasting[rest] > MIN_LASTING, weights=weight[rest]) < MIN_MOVING:
         return None
-
-    # The remaining image must be one rigid scene that lies behind the region.
-    in_front = _is_in_front(views.fine, region & usable, rest)
-    rigid, flat = _measure_inlier_shares(views.fine, rest)
-    if in_front is False or rigid < MAYBE_RIGID:
+    verdict = _judge_region(views, steps, is_tracked, region, rest)
+    if verdict == "background":
         return None
-
-    # A plane that slides along the region's boundary could also be a train in front of a fixed camera.
-    may_be_a_train = flat > FLAT_SHARE * rigid and _measure_crossing_flow(steps, region, rest) < MIN_CROSSING
-    is_certain = bool(in_front) and rigid >= RIGID and not may_be_a_train
-    return Attached(region=region, is_certain=is_certain)
+    with_load = np.stack([_add_load(region, speed) for speed in image_motion.speed])
+    return Attached(region=region, with_load=with_load, is_certain=verdict == "attached")
 
 
-def _measure_image_motion(steps: Steps, usable: Region) -> ImageMotion | None:
+def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Region, rest: Region) -> Verdict:
+    """Decides whether a still region travels with the camera, or is the background of a fixed one."""
+    problem = views.fine
+    crossing = _measure_crossing_flow(steps * is_tracked[..., None], region, rest)
+    hides_scene = crossing > HIDING_CROSSING and _measure_fixed_outline(views, region) > MIN_FIXED_OUTLINE
+
+    # The sky stands still too, and flow fails around it. But it has no fixed outline, and is not in front.
+    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
+    is_in_front = world.measure_depth_lead(~region, region, inverse_depth) > 0
+    is_ring_tracked = is_tracked[:, _ring_around(region)].mean() > 0.5
+    if not (hides_scene or (is_in_front and is_ring_tracked)):
+        return "background"
+
+    still = torch.from_numpy(region).flatten().float()
+    lead = views.measure_lead(problem, 1 - still, still)
+    rigid, flat = _measure_inlier_shares(problem, rest)
+    if lead < 0:
+        may_be_a_porthole = hides_scene and inverse_depth is None and rigid > CLEARLY_RIGID  # or else a turntable
+        return "unclear" if may_be_a_porthole else "background"
+    if rigid < MAYBE_RIGID:
+        may_be_too_plain = hides_scene and lead > 2 * world.DECISIVE  # or else water
+        return "unclear" if may_be_too_plain else "background"
+
+    # What slides along the region's boundary could also be a train or a crowd in front of a fixed camera.
+    may_be_a_train = flat > FLAT_SHARE * rigid and crossing < MIN_CROSSING
+    may_be_a_crowd = rigid < RIGID and not hides_scene
+    return "unclear" if lead <= world.DECISIVE or may_be_a_train or may_be_a_crowd else "attached"
+
+
+def _measure_image_motion(keys: list[int], steps: Steps, is_tracked: StepMasks, usable: Region) -> ImageMotion | None:
     """Measures how far and how persistently the image moves at each grid point, from the flow between keyframes.
 
     Returns None if the `usable` points hardly move.
     """
     if not usable.any():
         return None
-    path = np.cumsum([np.zeros_like(steps[0]), *steps], axis=0)
+    speed = np.linalg.norm(steps, axis=-1)
+    pace = np.quantile(speed[:, usable], FAST_QUANTILE, axis=1)
+    moves = np.flatnonzero(pace >= pace.mean() / 2)  # a camera may halt for a while
+
+    # The flow of a fast scene fails, and spills over into a still region. So a rare failure says nothing about a point,
+    # and frequent ones say that it moves.
+    is_often_lost = is_tracked[moves].mean(0) < 0.5
+    path = np.cumsum([np.zeros_like(steps[0]), *steps * (is_tracked | is_often_lost)[..., None]], axis=0)
     travel = np.linalg.norm(np.ptp(path, axis=0), axis=-1)
     fast_px = np.quantile(travel[usable], FAST_QUANTILE)
     if fast_px < MIN_TRAVEL_PX:
         return None
+    travel = travel / fast_px
 
-    speed = np.linalg.norm(steps, axis=-1)
-    pace = np.quantile(speed[:, usable], FAST_QUANTILE, axis=1)
-    moves = pace > pace.mean() / 2  # a camera may halt for a while
-    slow = np.quantile(speed[moves] / pace[moves, None, None], SLOW_QUANTILE, axis=0)
-    return ImageMotion(travel=travel / fast_px, lasting=np.minimum(travel / fast_px, slow))
+    # A gripper may hold a load for much of the clip, so the part of the clip with the most motion counts.
+    relative_speed = np.where(is_tracked[moves], speed[moves] / pace[moves, None, None], 1)
+    stretches = np.array_split(relative_speed, max(len(moves) // STRETCH_STEPS, 1))
+    slow = max((np.quantile(stretch, SLOW_QUANTILE, axis=0) for stretch in stretches), key=np.mean)
+    nearest_step = np.abs(np.arange(keys[-1] + 1)[:, None] - np.array(keys)[moves]).argmin(1)
+    return ImageMotion(
+        travel=travel,
+        lasting=np.where(is_often_lost, slow, np.minimum(travel, slow)),
+        speed=relative_speed[nearest_step],
+    )
+
+
+def _add_load(region: Region, speed: Grid) -> Region:
+    """Adds what touches the region and stands as still in one frame, such as the object in a gripper."""
+    _, labels = cv2.connectedComponents((region | (speed < CARRIED_SPEED)).astype(np.uint8), connectivity=4)
+    return np.isin(labels, labels[region])
 
 
 def _find_still_region(image_motion: ImageMotion, weight: Grid) -> Region:
@@ -177,21 +228,14 @@ def _ring_around(region: Region) -> Region:
     return (distance > RING_INNER) & (distance <= RING_OUTER)
 
 
-def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
-    """Returns whether an image region is nearer to the camera than the rest of the image, or None if that is unclear.
-
-    A depth network's prediction decides. Without one, a region at the bottom of the image counts as near.
-    """
-    bottom_bias = region[-BORDER:].any(0).mean() - region[:BORDER].any(0).mean()
-    if problem.prior is None:
-        return None if abs(bottom_bias) < MIN_BORDER_BIAS else bool(bottom_bias > 0)
-
-    inverse_depth = problem.prior.median(0).values.cpu().numpy().reshape(region.shape)
-    nearer_share = np.mean(inverse_depth[region] > np.median(inverse_depth[rest]))
-    if nearer_share >= IN_FRONT_SHARE:
-        return True
-    # A network may give a glossy hood the depth of its reflections, so a low region is never ruled out.
-    return None if nearer_share > BEHIND_SHARE or bottom_bias > MIN_BORDER_BIAS else False
+def _measure_fixed_outline(views: Views, region: Region) -> float:
+    """Returns the share of a region's outline at which the mean of all keyframes still has an edge."""
+    gray = cv2.cvtColor(views.pairs.rgb[views.keys].mean(0, dtype=np.float32), cv2.COLOR_RGB2GRAY)
+    gradient = cv2.magnitude(*(cv2.Sobel(gray, cv2.CV_32F, dx, 1 - dx, scale=0.25) for dx in (1, 0)))
+    cell_px = round(len(gray) / len(region))
+    strongest = cv2.dilate(gradient, np.ones((3 * cell_px, 3 * cell_px), np.uint8))
+    outline = _distance_to(region) == 1
+    return float((cv2.resize(strongest, region.shape[::-1])[outline] > EDGE_STEP).mean())
 
 
 def _measure_inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
@@ -200,15 +244,17 @@ def _measure_inlier_shares(problem: Problem, rest: Region) -> tuple[float, float
     Returns the share of its flow vectors that fit a fundamental matrix, and the share that fit a homography. Both are
     medians over the keyframe pairs with the most matches.
     """
-    problem = problem.to("cpu")
-    moves = (problem.target - problem.points).norm(dim=-1) > MIN_FLOW_PX
-    usable = torch.from_numpy(rest).flatten() & (problem.weight > CONFIDENT) & moves
+    flow_px = (problem.target - problem.points).norm(dim=-1)
+    usable = torch.from_numpy(rest).flatten() & (problem.weight > CONFIDENT) & (flow_px > MIN_FLOW_PX)
     edges = usable.sum(1).argsort(descending=True, stable=True)[: len(usable) // 2 + 1]
 
-    shares = [
-        epipolar.inlier_shares(problem.points[usable[edge]], problem.target[edge, usable[edge]])
-        for edge in keyframes.pick_evenly(edges.tolist(), 9)
-    ]
+    shares = []
+    for edge in keyframes.pick_evenly(edges.tolist(), 9):
+        points = usable[edge]
+        reduction = (flow_px[edge, points].nanmedian() / FAST_FLOW_PX).clamp(min=1)
+        shares.append(
+            epipolar.inlier_shares(problem.points[points] / reduction, problem.target[edge, points] / reduction)
+        )
     rigid, flat = np.median(shares, axis=0)
     return float(rigid), float(flat)
 

@@ -13,7 +13,7 @@ from ...shared.clip import AnnotatedClip
 from ..annotator import FlowModel
 from ..flow import warping
 from ..flow.pairs import PairFlows
-from . import degenerate, keyframes, rough_depth
+from . import degenerate, keyframes, rough_depth, world
 from .bundle import Problem
 
 LONG_SIDE_PX = 384
@@ -74,11 +74,19 @@ class Views:
             )
         return cls(pairs=pairs, weight=weight, prior=prior, device=device)
 
-    def without(self, region: Bool[np.ndarray, "rows columns"]) -> "Views":
-        """Returns a copy with no weight on a region of every frame. The region's mask may have any size."""
-        kept = cv2.resize((~region).astype(np.float32), self.pairs.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT)
-        weight = np.broadcast_to(kept, self.pairs.rgb.shape[:3]) if self.weight is None else self.weight * kept
-        return replace(self, weight=weight)
+    def without(self, region: Shaped[np.ndarray, "T rows columns"]) -> "Views":
+        """Returns a copy with no weight on a region of each frame. The region's masks may be soft, and of any size."""
+        kept = warping.resized(1 - region.astype(np.float32), self.pairs.size, cv2.INTER_NEAREST_EXACT)
+        return replace(self, weight=kept if self.weight is None else self.weight * kept)
+
+    def measure_lead(
+        self, problem: Problem, first: Float[Tensor, "*keyframes N"], second: Float[Tensor, "*keyframes N"]
+    ) -> float:
+        """Applies `world.measure_lead` to two parts of a problem's grid, with the clip's depth and objects."""
+        immovable = None if self.weight is None else problem.to_maps(self.at_points(self.weight, self.keys, problem))
+        nearness = None if problem.prior is None else problem.to_maps(problem.prior)
+        parts = problem.to_maps(first), problem.to_maps(second)
+        return world.measure_lead(*parts, nearness=nearness, immovable=immovable)
 
     @property
     def long_side(self) -> int:

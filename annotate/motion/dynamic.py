@@ -12,6 +12,7 @@ from itertools import compress
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int, Int32
+from scipy import ndimage
 
 from ...shared.clip import AnnotatedClip, Flow, Instances
 from ..annotator import FlowModel
@@ -80,15 +81,18 @@ class FindDynamic:
             logits = self.weigh(clip.rgb, clip.cameras, coarse_flow)
             logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
 
+        attached = None if is_measured else _find_attached(clip, inverse_depth)
         if self.segment is None or is_measured:
             dynamic = _segment_motion_without_sam(clip, logits, vote)
+            if attached is not None and clip.instances is None:
+                dynamic = _verify_regions(clip, dynamic & ~attached, logits, coarse_flow)
             instances = clip.instances
             non_solid = np.zeros_like(dynamic)
         else:
             tracker = Tracker(clip, adjacent_flow, self.segment, self.every)
             dynamic, non_solid, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
-        if not is_measured:
-            dynamic |= _find_attached(clip, inverse_depth)
+        if attached is not None:
+            dynamic |= attached
         dynamic &= ~excluded
 
         unknown = None if is_measured else _find_unknown_motion(dynamic, non_solid, instances, logits) & ~excluded
@@ -113,6 +117,20 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
     count = clip.instances.count
     moves = vote(warping.resized_mask(ids, logits.shape[1:]), count, _probability(logits))
     return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic)
+
+
+def _verify_regions(clip: AnnotatedClip, dynamic: Masks, logits: MotionLogits, flow: Flow) -> Masks:
+    """Keeps the regions of each frame that no static surface explains.
+
+    A camera with a gripper moves close to plain surfaces, where flow fails in a way that the network takes for motion.
+    """
+    within_frames = np.pad(np.ones((1, 3, 3), bool), ((1, 1), (0, 0), (0, 0)))
+    ids = np.zeros(logits.shape, np.int32)
+    ndimage.label(warping.resized_mask(dynamic, logits.shape[1:]), within_frames, output=ids)
+    static_ids = verify.find_static_instances(clip, flow, range(len(ids)), ids, logits > DYNAMIC_LOGIT)
+    is_moving = (ids > 0) & ~np.isin(ids, static_ids)
+    is_moving = ndimage.binary_opening(is_moving, np.ones((2, 1, 1), bool))  # no object moves in one frame only
+    return dynamic & _upsample_and_threshold(is_moving.astype(np.float32), 0, clip.shape[1:])
 
 
 def _segment_motion_with_sam(
@@ -209,23 +227,20 @@ def _normalized_inverse_depth(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
     return rough_depth.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3])
 
 
-def _find_attached(clip: Inputs, inverse_depth: voting.Maps) -> Bool[np.ndarray, "#H #W"]:
-    """Returns the mask of the regions that are attached to a moving camera, such as a car's hood.
+def _find_attached(clip: Inputs, inverse_depth: voting.Maps) -> Bool[np.ndarray, "H W"] | None:
+    """Returns the mask of the regions that are attached to a moving camera, such as a gripper or a car's hood.
 
-    By flow alone they look infinitely far, so the depth network must confirm that they are near.
+    By flow alone they look infinitely far. A depth network, if there is one, removes the parts that really are.
     """
     assert clip.cameras is not None
-    empty_mask = np.zeros((1, 1), bool)
-    if not inverse_depth.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
-        return empty_mask
     attached = clip.attached
-    if attached is None or attached.region is None or not attached.is_certain:
-        return empty_mask
+    if attached is None or attached.region is None or not attached.is_certain or "static_camera" in clip.cameras.flags:
+        return None
 
     size = clip.shape[:0:-1]
     region = cv2.resize(attached.region.astype(np.float32), size) > 0.25
-    if region.all():
-        return empty_mask
+    if region.all() or not inverse_depth.any():
+        return region
 
     median_inverse_depth = cv2.resize(np.median(inverse_depth, 0), size)
     is_near = median_inverse_depth > np.quantile(median_inverse_depth[~region], 0.75)

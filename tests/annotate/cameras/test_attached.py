@@ -36,6 +36,10 @@ OBJECTS = {
         body((0.45, 0.45, 0.45), (SWAY_M, 0, 1.6), is_round=True, yaw_deg=90),
         body((0.8, 0.3, 0.1), (SWAY_M, 0.6, 1.6)),
     ],
+    "gripper": [
+        body((0.16, 0.04, 0.02), (0, -0.13, 0.4)),
+        *(body((0.02, 0.06, 0.02), (side * 0.1, -0.07, 0.4)) for side in (-1, 1)),
+    ],
     "truck": [body((1.1, 0.8, 0.5), (0.12 * TIME, 0.3, 3), yaw_deg=25)],
     "train": [body((30, 1.2, 0.3), (0.1 * TIME, -0.7, 3))],
     "turntable": [body((1, 1, 1), (0, 0, 2.8), is_round=True, yaw_deg=90 + 3 * TIME)],
@@ -89,6 +93,17 @@ def test_car_hood_is_labeled_as_moving_even_if_the_motion_network_misses_it() ->
     dynamic = label(bare(clip, cameras=clip.cameras, raw_depth=raw), until="dynamic", dynamic=blind).motion.dynamic
 
     assert iou(dynamic, clip.motion.dynamic) > 0.8
+
+
+def test_gripper_that_hangs_into_the_view_moves_with_the_camera_even_without_a_depth_network() -> None:
+    clip = rendered("gripper", "orbit")
+    is_gripper = clip.motion.dynamic
+    clip = clip.with_(rgb=np.where(is_gripper[..., None], clip.rgb // 4, clip.rgb))
+
+    result = label(bare(clip), until="dynamic", dynamic=telling(np.zeros(clip.shape, bool), None))
+
+    assert rotation_deg(result.cameras.world_from_cam, clip.cameras.world_from_cam).max() < 1
+    assert iou(result.motion.dynamic, is_gripper) > 0.6
 
 
 @pytest.mark.parametrize(("objects", "has_network"), [("truck", False), ("turntable", True)])
