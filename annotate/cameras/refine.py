@@ -2,7 +2,7 @@
 
 A feed-forward network gets a path roughly right, but jitters from frame to frame. The flow is precise between nearby
 frames, but drifts. So the given poses are both the solver's start and a prior, which is the stronger the less they
-jitter. The result replaces them only if it explains the flow clearly better.
+jitter. The result replaces them only if it explains the flow clearly better, and stays near their path.
 """
 
 import math
@@ -15,9 +15,9 @@ from torch import Tensor
 
 from ...shared import camera
 from ...shared.clip import Cameras, RawDepth
-from . import bundle, degenerate, epipolar, estimate, steady, triangulate, zoom
+from . import bundle, degenerate, drift, epipolar, estimate, steady, triangulate, world, zoom
 from .bundle import PosePrior, Problem, SolverSettings, State
-from .focal import REL_SIGMA, SIGMA_INFLATION, Focal
+from .focal import REL_SIGMA, Focal, measure_sigma
 from .search import COMMON_NOISE_PX, Solution
 from .views import COARSE, FINE, Views
 
@@ -27,6 +27,11 @@ _SIGMA_PER_JITTER = 2.0
 """The `PosePrior.sigma` as a multiple of the given poses' error from one keyframe to the next."""
 _MIN_GAIN = 0.05
 """The least drop in the robust cost that justifies a change. Fitting the errors of the flow gains less."""
+_BEST_SHARE, _OUTLIER_RATIO = 0.05, 4.0
+"""A point moves by itself if the given cameras miss it by `_OUTLIER_RATIO` times the error of their best points.
+
+Jitter affects all points alike. The best share is small, because a vehicle may fill nearly the whole view.
+"""
 
 
 def refine(
@@ -55,23 +60,68 @@ def refine(
     if (views.coarse.weight > bundle.CONFIDENT).float().mean() < degenerate.MIN_TRACKED_SHARE:
         return constant
 
+    # The given cameras say which points are static, so that the solver cannot follow a large object instead.
+    moving = _find_moving(views, given)
+    static_views = views.without(views.coarse.to_maps(moving))
+    refined, path = _choose_cameras(static_views, given, constant, depth, calibration is None, has_attached)
+
+    # A subject before a plain backdrop may move by itself, so it can neither show a drift nor contradict the cameras.
+    evidence = views.coarse.find_confident(len(views.keys))
+    is_island = world.is_island(views.coarse.to_maps(evidence))
+    focal_error = abs(math.log(np.median(refined.intrinsics[:, 0]) / np.median(given.intrinsics[:, 0])))
+    unchanged = given if calibration is None else constant
+    if path is not None and drift.strays(path, given.world_from_cam, depth, focal_error, may_drift=not is_island):
+        return unchanged if is_island else _with_flag(unchanged, "poor_fit")
+    if path is not None and depth is None and drift.loses_travel(path, given.world_from_cam):
+        return unchanged
+
+    moving = moving[views.keys]
+    lead = views.measure_lead(views.coarse, evidence * (1 - moving), evidence * moving)
+    return refined if lead > -world.DECISIVE else _with_flag(refined, "dynamic_dominated")
+
+
+def _with_flag(cameras: Cameras, flag: str) -> Cameras:
+    return replace(cameras, degenerate=",".join((*cameras.flags, flag)))
+
+
+def _choose_cameras(
+    views: Views, given: Cameras, constant: Cameras, depth: RawDepth | None, is_lens_free: bool, has_attached: bool
+) -> tuple[Cameras, Float64[np.ndarray, "T 4 4"] | None]:
+    """Returns the simplest cameras that fit the flow, and their poses in median depths if they are not the given ones.
+
+    `constant` are the given cameras with one lens for all frames.
+    """
+    focal_px = float(constant.intrinsics[0, 0])
     misfit_by_cameras = {constant: _measure_misfit(views, constant)}
-    if calibration is None and _measure_zoom(given) > 1:
+    if is_lens_free and _measure_zoom(given) > 1:
         misfit_by_cameras[given] = _measure_misfit(views, given)
 
-    if not has_attached and _seems_fixed(views, lens[0]):
+    if not has_attached and _seems_fixed(views, focal_px):
         still = replace(constant, world_from_cam=np.tile(np.eye(4), (len(given.intrinsics), 1, 1)))
         if _measure_misfit(views, still) <= min(misfit_by_cameras.values()) + _MIN_GAIN:
-            return still
+            return still, still.world_from_cam
 
-    focal_error = abs(math.log(lens[0] / np.median(given.intrinsics[:, 0])))
-    may_zoom = calibration is None and _measure_zoom(given) >= zoom.MIN_ZOOM
-    for start in (constant, given) if may_zoom else (constant,):
-        adjusted = _adjust(views, start, depth, focal_error)
-        misfit_by_cameras[adjusted] = _measure_misfit(views, adjusted)
+    focal_error = abs(math.log(focal_px / np.median(given.intrinsics[:, 0])))
+    may_zoom = is_lens_free and _measure_zoom(given) >= zoom.MIN_ZOOM
+    path_by_cameras = dict(
+        _adjust(views, start, depth, focal_error) for start in ((constant, given) if may_zoom else (constant,))
+    )
+    misfit_by_cameras |= {adjusted: _measure_misfit(views, adjusted) for adjusted in path_by_cameras}
 
     good_enough = min(misfit_by_cameras.values()) + _MIN_GAIN
-    return next(cameras for cameras, misfit in misfit_by_cameras.items() if misfit <= good_enough)
+    simplest = next(cameras for cameras, misfit in misfit_by_cameras.items() if misfit <= good_enough)
+    return simplest, path_by_cameras.get(simplest)
+
+
+def _find_moving(views: Views, given: Cameras) -> Float[Tensor, "T N"]:
+    """Marks the grid points of each frame that the given cameras explain far worse than their best points."""
+    problem, state = _fit_depths(views, given)
+    error_px = bundle.predict(problem, state).residual.norm(dim=1)
+    confident_px = torch.where(problem.weight > bundle.CONFIDENT, error_px, torch.nan)
+    best_px = confident_px.nanquantile(_BEST_SHARE, dim=1, keepdim=True).nan_to_num(0)
+    relative_error = error_px / (_OUTLIER_RATIO * best_px + COMMON_NOISE_PX / 2)
+
+    return (problem.sum_by_source(problem.weight * (relative_error - 1), len(given.intrinsics)) > 0).float()
 
 
 def _without_blank_regions(views: Views) -> Views:
@@ -93,6 +143,11 @@ def _seems_fixed(views: Views, focal_px: float) -> bool:
 
 def _measure_misfit(views: Views, cameras: Cameras) -> float:
     """Returns the robust reprojection cost between adjacent frames and between keyframes, at the best depths."""
+    return _cost(*_fit_depths(views, cameras))
+
+
+def _fit_depths(views: Views, cameras: Cameras) -> tuple[Problem, State]:
+    """Fits the depths of all frames to their flow, with the cameras held fixed."""
     frames = list(range(len(cameras.intrinsics)))
     steps = np.column_stack((frames[:-1], frames[1:]))
     edges = np.unique(np.concatenate((steps, steps[:, ::-1], np.array(views.keys)[views.edges])), axis=0)
@@ -100,7 +155,7 @@ def _measure_misfit(views: Views, cameras: Cameras) -> float:
 
     settings = SolverSettings(iterations=5, free=torch.zeros(len(frames), dtype=torch.bool), tolerance=1e-2)
     state, _ = bundle.solve(problem, _initialize(views, problem, cameras, frames), settings)
-    return _cost(problem, state)
+    return problem, state
 
 
 def _cost(problem: Problem, state: State) -> float:
@@ -117,8 +172,13 @@ def _initialize(views: Views, problem: Problem, cameras: Cameras, frames: list[i
     return replace(state, rotation=cam_from_world[:, :3, :3], translation=cam_from_world[:, :3, 3] / unit)
 
 
-def _adjust(views: Views, start: Cameras, depth: RawDepth | None, focal_error: float) -> Cameras:
-    """Runs bundle adjustment from given cameras, which were estimated for a focal length off by `focal_error`."""
+def _adjust(
+    views: Views, start: Cameras, depth: RawDepth | None, focal_error: float
+) -> tuple[Cameras, Float64[np.ndarray, "T 4 4"]]:
+    """Runs bundle adjustment from given cameras, which were estimated for a focal length off by `focal_error`.
+
+    Returns the cameras in the unit of the given ones, and their poses in median depths.
+    """
     lens = np.median(start.intrinsics, axis=0)
     views = replace(views, known_intrinsics=lens)
     focal = Focal(float(lens[0]), start.focal_source, REL_SIGMA.get(start.focal_source))
@@ -143,10 +203,11 @@ def _adjust(views: Views, start: Cameras, depth: RawDepth | None, focal_error: f
     if focal.rel_sigma is not None:
         # Moving objects can favor another focal length, even if the camera's motion does not reveal it.
         calibrated, calibrated_fit = bundle.solve(inliers, state, focal.free_in(settings))
-        is_observable = SIGMA_INFLATION * calibrated_fit.focal_std < focal.rel_sigma
+        is_observable = measure_sigma(calibrated_fit) < focal.rel_sigma
         if is_observable and _cost(inliers, calibrated) < _cost(inliers, state) - _MIN_GAIN:
             focal_error = abs(math.log(calibrated.focal / state.focal))
             focal = replace(focal, source="self_calibrated")
+            start = replace(start, focal_source=focal.source, focal_rel_ci=measure_sigma(calibrated_fit))
             state = calibrated
 
     # Poses that were estimated for another focal length are biased, so their prior stays weak.
@@ -160,12 +221,12 @@ def _adjust(views: Views, start: Cameras, depth: RawDepth | None, focal_error: f
     state, _ = bundle.solve(epipolar.reweight(fine, static), state, settings)
     solved = estimate.solve_all_frames(views, state, static, FINE, settings, focal, pose_prior)
 
-    world_from_cam = solved.world_from_cam
+    world_from_cam = solved.world_from_cam.copy()
     depth_unit = _measure_depth_unit(views, state, static, depth) if depth else None
     world_from_cam[:, :3, 3] *= _choose_unit(world_from_cam, start.world_from_cam, depth_unit, focal_error)
     intrinsics = np.tile(lens, (len(world_from_cam), 1))
     intrinsics[:, :2] *= (solved.zoom * solved.focal.px / focal.px)[:, None]
-    return replace(start, world_from_cam=world_from_cam, intrinsics=intrinsics, focal_source=focal.source)
+    return replace(start, world_from_cam=world_from_cam, intrinsics=intrinsics), solved.world_from_cam
 
 
 def _measure_depth_unit(views: Views, state: State, static: Float[Tensor, "K N"], depth: RawDepth) -> float | None:

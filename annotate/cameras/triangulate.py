@@ -145,7 +145,8 @@ def median_depth(
         d = observations.solve_linear()[observations.confidence.sum(0) > 0.5]
         positive = d[d > 0]
         if positive.numel():
-            medians.append(float(positive.median()))
+            # Most of the image may seem infinitely far, such as a vehicle that keeps pace with the camera.
+            medians.append(float(max(positive.median(), positive.quantile(0.95) / 10)))
     return 1 / float(np.median(medians)) if medians else 1.0
 
 

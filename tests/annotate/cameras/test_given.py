@@ -26,14 +26,15 @@ def scaled(world_from_cam, unit):
     return poses.pose(world_from_cam[:, :3, :3], unit * world_from_cam[:, :3, 3])
 
 
-def adopt(truth, world_from_cam, *options, key="depth", focal=1.0, refine=True, calibration=None):
+def adopt(truth, world_from_cam, *options, key="depth", focal=1.0, refine=True, calibration=None, is_trusted=False):
     """Returns the cameras, in meters, that the plan makes of a model's. Under `depth`, the model has exact depth."""
     intrinsics = truth.cameras.intrinsics.copy()
     intrinsics[:, :2] *= np.reshape(focal, (-1, 1))
     world_from_cam = MODEL_FROM_FIRST @ scaled(world_from_cam, UNIT)
     cameras = replace(truth.cameras, world_from_cam=world_from_cam, intrinsics=intrinsics, focal_source="network")
     depth = RawDepth(z=UNIT * truth.depth.z, valid=truth.depth.valid, metric=False, source=cameras.source)
-    output = Labels(raw_cameras=RawCameras(cameras=cameras, refine=refine), raw_depth=depth if key == "depth" else None)
+    raw_cameras = RawCameras(cameras=cameras, refine=refine, is_trusted=is_trusted)
+    output = Labels(raw_cameras=raw_cameras, raw_depth=depth if key == "depth" else None)
 
     adopted = labeling.label(
         labeling.bare(truth, known_intrinsics=calibration),
@@ -157,7 +158,9 @@ def test_exact_path_between_keyframes_gets_their_world_and_unit():
 
 def test_cut_between_keyframes_is_flagged():
     truth = render().cut(0, 5)
-    rgb = np.concatenate((truth.rgb[:3], truth.rgb[3:, ::-1, ::-1]))
+    rgb = np.concatenate(
+        (truth.rgb[:3], scene.clip("orbit", frames=2, height=128, width=192, focal=90.0, seed=1).rgb[[0, 1, 1]])
+    )
 
     cameras = solve_between_keyframes(labeling.bare(truth.with_(rgb=rgb)), truth.cameras, np.array((0, 5)))
 
