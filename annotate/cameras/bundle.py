@@ -13,6 +13,7 @@ import math
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+import numpy as np
 import torch
 import torch.nn.functional as F
 from jaxtyping import Bool, Float, Int
@@ -84,6 +85,17 @@ class Problem:
         return replace(
             self, edges=self.edges[keep], target=self.target[keep], weight=self.weight[keep], certainty=certainty
         )
+
+    def sum_by_source(self, values: Float[Tensor, "E N"], num_keyframes: int) -> Float[Tensor, "K N"]:
+        """Sums each grid point's values over the edges that start in its keyframe."""
+        return values.new_zeros(num_keyframes, len(self.points)).index_add(0, self.edges[:, 0], values)
+
+    def find_confident(self, num_keyframes: int) -> Float[Tensor, "K N"]:
+        """Marks with 1 the grid points that have confident flow to another keyframe."""
+        return self.sum_by_source((self.weight > CONFIDENT).float(), num_keyframes).clamp(max=1)
+
+    def to_maps(self, values: Float[Tensor, "*keyframes N"]) -> Float[np.ndarray, "K rows columns"]:
+        return values.cpu().numpy().reshape(-1, *self.grid)
 
     def subsample(self) -> "Problem":
         """Returns a cheaper bundle adjustment problem, with about a quarter of the points and no depth prior."""

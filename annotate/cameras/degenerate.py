@@ -78,7 +78,7 @@ def measure_still_border(problem: Problem) -> float:
     Only the border is tested, because a near object that travels with the camera can fill most of a frame, but rarely
     its border. The result is the 20th percentile over keyframe pairs.
     """
-    border, lower_border = (mask.to(problem.points.device) for mask in border_points(problem.grid))
+    border, lower_border = (mask.to(problem.points.device) for mask in border_points(problem.grid, problem.weight))
     still = (problem.target - problem.points).norm(dim=-1) < STILL_PX
 
     def share(mask: Bool[Tensor, " N"]) -> Float[Tensor, " E"]:
@@ -90,12 +90,20 @@ def measure_still_border(problem: Problem) -> float:
     return float(torch.quantile(shares, BORDER_QUANTILE))
 
 
-def border_points(grid: tuple[int, int]) -> tuple[Bool[Tensor, " N"], Bool[Tensor, " N"]]:
-    """Returns two masks of the grid points: the whole image border, and its lower half."""
-    rows, columns = grid
-    row, column = torch.arange(rows)[:, None], torch.arange(columns)[None]
-    ring = (row < BORDER) | (row >= rows - BORDER) | (column < BORDER) | (column >= columns - BORDER)
-    return ring.flatten(), (ring & (row >= rows / 2)).flatten()
+def border_points(
+    grid: tuple[int, int], weight: Float[Tensor, "M N"] | None
+) -> tuple[Bool[Tensor, " N"], Bool[Tensor, " N"]]:
+    """Returns two masks of the grid points: the whole image border, and its lower half.
+
+    The border lies inside of what never has any `weight`, such as the dark corners around a round image.
+    """
+    is_visible = torch.ones(grid, dtype=torch.bool) if weight is None else weight.amax(0).view(grid).cpu() > 0
+    ring = torch.zeros_like(is_visible)
+    for axis in (0, 1):
+        rank = is_visible.cumsum(axis)
+        ring |= is_visible & ((rank <= BORDER) | (rank > is_visible.sum(axis, keepdim=True) - BORDER))
+    is_low = torch.arange(grid[0])[:, None] >= grid[0] / 2
+    return ring.flatten(), (ring & is_low).flatten()
 
 
 def _median_of_medians(lengths: Float[Tensor, "E N"], weight: Float[Tensor, "E N"]) -> float:
@@ -123,7 +131,7 @@ def measure_agreement(problem: Problem, state: State, sigma_px: float) -> Agreem
     """Measures the share of the optical flow that the cameras and depths explain, overall and at the image border."""
     error_px = bundle.predict(problem, state).residual.norm(dim=1)
     threshold = max(1.0, 4 * sigma_px)
-    border = border_points(problem.grid)[0].to(error_px.device)
+    border = border_points(problem.grid, problem.weight)[0].to(error_px.device)
     inlier_weight = problem.weight * (error_px < threshold)
     total = problem.weight.sum()
     return Agreement(
@@ -176,7 +184,7 @@ def ground_cue(problem: Problem, state: State, static: Float[Tensor, "K N"]) -> 
     It is positive if the bottom of the image is nearer, as with a ground plane. That tells the true solution from
     one in which near and far are reversed.
     """
-    weight = torch.zeros_like(static).index_add_(0, problem.edges[:, 0], problem.weight) * static + 1e-9
+    weight = problem.sum_by_source(problem.weight, len(static)) * static + 1e-9
     d, row = (
         values - (weight * values).sum(1, keepdim=True) / weight.sum(1, keepdim=True)
         for values in (state.inverse_depth.clamp(max=3), problem.points[:, 1])

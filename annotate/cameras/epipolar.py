@@ -26,13 +26,10 @@ MIN_AGREEMENT, MIN_STATIC = 0.02, 0.005
 def static_by_residual(problem: Problem, state: State, sigma_px: float) -> Float[Tensor, "K N"]:
     """Scores from 0 to 1 how likely each grid point belongs to the static scene, from its reprojection errors."""
     agreement = falloff(bundle.predict(problem, state).residual.norm(dim=1), max(0.4, 2 * sigma_px))
-    i = problem.edges[:, 0]
-    weight = problem.weight
 
     # Take the geometric mean over edges: one edge that disagrees says more than many short ones that agree.
-    zeros = weight.new_zeros(len(state.rotation), len(problem.points))
-    total = zeros.index_add(0, i, weight)
-    votes = zeros.index_add(0, i, weight * agreement.clamp(min=MIN_AGREEMENT).log())
+    total = problem.sum_by_source(problem.weight, len(state.rotation))
+    votes = problem.sum_by_source(problem.weight * agreement.clamp(min=MIN_AGREEMENT).log(), len(state.rotation))
     static = torch.where(total > 0, votes / total.clamp(min=1e-12), 0.0).exp()
 
     # Average over the neighbors, because objects are larger than the spacing of the grid.

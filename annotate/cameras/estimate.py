@@ -62,6 +62,13 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Camer
         return still if steady.is_still(solution.state) else _solve_rotating(views, solution, focal, is_steady=True)
 
     solution = search.search(views, focal) if views.prior is None else _solve_with_prior(views, focal)
+    solution, is_certain = search.choose_world(views, solution, focal)
+    estimated = _complete(views, solution, focal, has_attached=has_attached)
+    return estimated if is_certain else estimated.with_flag("dynamic_dominated")
+
+
+def _complete(views: Views, solution: Solution, focal: Focal, *, has_attached: bool) -> CameraEstimate:
+    """Decides whether a coarse solution is a zoom, a rotation or a translation, and solves all frames accordingly."""
     if not has_attached and (zooming := zoom.fit_on_tripod(views, solution, focal)) is not None:
         return _solve_rotating(views, *zooming)
     if views.prior is not None:
@@ -133,13 +140,13 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
     state, fit, final_focal = focal.solve(epipolar.reweight(coarse, solution.static), solution.state, settings)
 
     if not has_attached and (tripod := false_travel.find_tripod(views, solution, state, focal)) is not None:
-        return _solve_rotating(views, tripod, replace(focal, px=tripod.state.focal, source="self_calibrated"))
+        return _solve_rotating(views, tripod, focal.corrected_to(tripod.state.focal))
 
-    # Refine on the fine grid. The focal length stays free only if the flow could calibrate it.
+    # Refine on the fine grid. The focal length stays free only if the flow alone has calibrated it.
     static = resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
     state = replace(state, inverse_depth=resize_grid(state.inverse_depth, coarse.grid, fine.grid))
     settings = replace(settings, iterations=6)
-    if final_focal is not focal:
+    if final_focal is not focal and focal.source == "prior":
         settings = focal.free_in(settings)
     state, _ = bundle.solve(epipolar.reweight(fine, static), state, settings)
 

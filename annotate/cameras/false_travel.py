@@ -67,7 +67,7 @@ def _measure_relief(views: Views, travel: Solution, inverse_depth: Float[Tensor,
     Returns the ratio of far to near depth, as the median over the keyframes. A wall that faces the camera gives 1.
     """
     problem = views.coarse
-    flow_weight = torch.zeros_like(travel.static).index_add_(0, problem.edges[:, 0], problem.weight)
+    flow_weight = problem.sum_by_source(problem.weight, len(travel.static))
     is_usable = (flow_weight > bundle.CONFIDENT) & (travel.static > 0.5) & (inverse_depth > 0)
     usable = torch.where(is_usable, inverse_depth, torch.nan)
     far, near = usable.nanquantile(usable.new_tensor([0.1, 0.9]), dim=1)

@@ -11,7 +11,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from . import bundle, degenerate, epipolar, initialization
+from . import bundle, degenerate, epipolar, initialization, world
 from .bundle import Fit, Problem, SolverSettings, State
 from .focal import Focal
 from .views import Views
@@ -36,6 +36,13 @@ With a long lens, the inliers may hardly grow for twenty refits before an object
 """
 TIE_RATIO = 0.9
 """The ratio of two solutions' explained flow above which the flow cannot rule out the worse one."""
+MIN_RIVAL_SHARE, MIN_RIVAL_EXPLAINED = 0.1, 0.6
+"""A second motion competes if it has this share of the confident flow, and explains this share of the first's outliers.
+
+Failed flow and a crowd are outliers too, but no single camera explains them.
+"""
+MAX_PRIOR_ERROR = 3.0
+"""The largest factor by which a network misjudges the depth of a static point, relative to the other points."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -63,6 +70,50 @@ def search(views: Views, focal: Focal) -> Solution:
     if _agreement(views, best).is_unreliable(MIN_EXPLAINED):
         best = best_of(problem, [best, *solve_point_subsets(problem, best, focal)])
     return best
+
+
+def choose_world(views: Views, solution: Solution, focal: Focal) -> tuple[Solution, bool]:
+    """Tests whether the points that a solution leaves unexplained are a second rigid motion, and the true world.
+
+    Returns the solution that follows the world, and whether that choice is certain.
+    """
+    problem = views.coarse
+    state = solution.state
+    if state.focal > max(START_FOCAL_FACTORS) * focal.px:  # through a long lens, an orbit explains any two slides
+        state, _, _ = focal.solve(epipolar.reweight(problem, solution.static), state, SolverSettings(iterations=12))
+    explained = _find_explained(problem, state)
+    evidence = problem.find_confident(len(views.keys))
+    outliers = evidence * (1 - explained)
+    if outliers.sum() < MIN_RIVAL_SHARE * evidence.sum():
+        return solution, True
+    lead = views.measure_lead(problem, evidence * explained, outliers)
+    if lead > world.DECISIVE:
+        return solution, True
+
+    subset = replace(problem, weight=problem.weight * outliers[problem.edges[:, 0]])
+    depth = torch.ones_like(outliers) if problem.prior is None else problem.prior.clamp(min=1e-3)
+    start, _ = initialization.from_depth(subset, depth, focal.px)
+    rival = Solution.of(problem, *bundle.solve(subset, start, SolverSettings(iterations=12, tolerance=1e-3)))
+    if (outliers * _find_explained(problem, rival.state)).sum() < MIN_RIVAL_EXPLAINED * outliers.sum():
+        return solution, True
+    return solution if lead > -world.DECISIVE else rival, lead < -world.DECISIVE
+
+
+def _find_explained(problem: Problem, state: State) -> Float[Tensor, "K N"]:
+    """Marks the grid points that a solution explains at a plausible depth.
+
+    A free depth can hide a second motion, so it must be positive, and near the network's depth if there is one.
+    """
+    inverse_depth = state.inverse_depth.clamp(min=0)
+    if problem.prior is not None:
+        has_prior = problem.prior > 0
+        ratio = torch.where(has_prior, inverse_depth / problem.prior, torch.nan).nanmedian(1, keepdim=True).values
+        expected = torch.where(has_prior, ratio * problem.prior, inverse_depth)
+        inverse_depth = inverse_depth.clamp(expected / MAX_PRIOR_ERROR, expected * MAX_PRIOR_ERROR)
+
+    error_px = bundle.predict(problem, replace(state, inverse_depth=inverse_depth)).residual.norm(dim=1)
+    margin = problem.weight * (degenerate.MAX_TRACKED_ERROR_PX - error_px)
+    return (problem.sum_by_source(margin, len(state.rotation)) > 0).float()
 
 
 def best_of(problem: Problem, solutions: Iterable[Solution]) -> Solution:

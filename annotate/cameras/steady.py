@@ -4,6 +4,7 @@ Flow is not used for this, because it drags the background along with a large pe
 """
 
 import itertools
+from dataclasses import replace
 from typing import NamedTuple
 
 import cv2
@@ -13,7 +14,7 @@ from jaxtyping import Float, Float32, UInt8
 from torch import Tensor
 
 from . import bundle, degenerate, epipolar, initialization, keyframes
-from .bundle import Fit, State
+from .bundle import Fit, Problem, SolverSettings, State
 from .views import Views
 
 WINDOW_PX = 15
@@ -29,6 +30,8 @@ Measured: 0.08 to 0.4 behind large people, below 0.03 if it moves.
 """
 STEADY_PX = 0.6
 """The noise level in pixels: less residual after a rotation means no parallax, and less motion means no rotation."""
+MIN_RIGID_SHARE = 0.95
+"""A translation that explains this share of the flow cannot have followed a person."""
 
 
 def fit_steady_camera(views: Views, focal_px: float) -> tuple[State, Fit] | None:
@@ -53,7 +56,23 @@ def fit_steady_camera(views: Views, focal_px: float) -> tuple[State, Fit] | None
     state, fit = bundle.solve(
         steady, State.start(steady, len(views.keys), focal_px, inverse_depth=0.0), initialization.ROTATING
     )
-    return (state, fit) if degenerate.median_residual(steady, state) < STEADY_PX else None
+    residual_px = degenerate.median_residual(steady, state)
+    if residual_px >= STEADY_PX or _creeps(problem, steady, state, residual_px):
+        return None
+    return state, fit
+
+
+def _creeps(problem: Problem, steady: Problem, rotating: State, residual_px: float) -> bool:
+    """Returns whether the regions that seem unchanged are only the distant part of a scene that the camera walks into.
+
+    They then show parallax themselves, and the translation that explains it also explains the rest of the image.
+    """
+    if residual_px < 2 * bundle.MIN_SIGMA_PX:
+        return False
+    start = replace(rotating, inverse_depth=torch.ones_like(rotating.inverse_depth))
+    moving, fit = bundle.solve(steady, start, SolverSettings(iterations=12, tolerance=1e-3))
+    has_parallax = residual_px > 2 * degenerate.median_residual(steady, moving)
+    return has_parallax and degenerate.measure_agreement(problem, moving, fit.sigma_px).agreeing > MIN_RIGID_SHARE
 
 
 def is_still(state: State) -> bool:
@@ -85,7 +104,7 @@ def find_still_background(
         return (texture * same)[:, mask].sum(1) / texture[:, mask].sum(1).clamp(min=1e-9)
 
     # The border's lower half is also tested alone, because the sky stands still for a moving camera too.
-    whole, lower = map(share, degenerate.border_points(grid))
+    whole, lower = map(share, degenerate.border_points(grid, weight))
     unchanged_rate = (texture * same).sum(0) / texture.sum(0).clamp(min=1e-9)
     return unchanged_rate, float(torch.quantile(torch.minimum(whole, lower), degenerate.BORDER_QUANTILE))
 

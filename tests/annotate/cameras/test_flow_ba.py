@@ -97,7 +97,7 @@ def test_instance_masks_let_camera_estimation_ignore_an_object_that_fills_most_o
     masked, unmasked = (labeled(ground_truth, **inputs, **more) for more in ({"instances": masks}, {}))
 
     assert path_error(masked, ground_truth.cameras) < 0.33
-    assert not unmasked.world_from_cam[:, :3, 3].any() or path_error(unmasked, ground_truth.cameras) > 0.5
+    assert not unmasked.world_from_cam[:, :3, 3].any() or path_error(unmasked, ground_truth.cameras) > 0.33
 
 
 @pytest.mark.slow

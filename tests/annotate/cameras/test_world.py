@@ -1,0 +1,108 @@
+"""The static world is told from what fills the view, by the decision itself, by the solver and by the refinement."""
+
+import numpy as np
+import pytest
+
+from tests.annotate.cameras.test_given import adopt, render
+from tests.support import cards, labeling
+from tests.support.labeling import jittered, step_errors
+from worldreel.annotate.cameras import world
+from worldreel.annotate.datasets.synthetic.raycast import poses
+from worldreel.shared.clip import RawDepth
+
+IGNORE_MISFIT = pytest.mark.filterwarnings("ignore:.*They are kept as you asked")
+ROWS, COLUMNS = np.indices((20, 30)) / np.array((20, 30))[:, None, None]
+BUS = ROWS >= 0.3
+GRIPPER = (ROWS < 0.3) & (np.abs(COLUMNS - 0.5) < 0.3)
+SUBJECT = (np.abs(ROWS - 0.5) < 0.37) & (np.abs(COLUMNS - 0.5) < 0.4)
+
+
+@pytest.mark.parametrize(
+    ("part", "cues", "verdict"),
+    [
+        (GRIPPER, {}, "object"),
+        (SUBJECT, {}, "object"),
+        (BUS, {}, "unclear"),
+        (BUS, {"nearness": BUS}, "object"),
+        (BUS, {"nearness": ~BUS}, "world"),
+        (BUS, {"immovable": ~BUS}, "object"),
+    ],
+)
+def test_area_place_depth_and_detector_each_count(part, cues, verdict):
+    lead = world.measure_lead(part, ~part, **cues)
+
+    assert verdict == ("unclear" if abs(lead) <= world.DECISIVE else "world" if lead > 0 else "object")
+    assert world.measure_lead(~part, part, **cues) == pytest.approx(-lead)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_depth", [True, False])
+def test_solver_follows_the_background_of_a_bus_or_says_that_it_cannot_tell(has_depth):
+    truth = cards.bus(0.7, 0.05, sink=0.02)
+    raw_depth = RawDepth(z=truth.depth.z, valid=truth.depth.valid, metric=False, source="net") if has_depth else None
+
+    cameras = labeling.label(labeling.bare(truth, raw_depth=raw_depth), until="cameras").cameras
+
+    assert ("dynamic_dominated" in cameras.flags) != has_depth
+    if has_depth:
+        x, y, _ = cameras.world_from_cam[-1, :3, 3]
+        assert x > 5 * abs(y)
+
+
+@IGNORE_MISFIT
+@pytest.mark.parametrize(
+    ("share", "step_m", "key"),
+    [
+        (0.73, (0.075, 0), "depth"),
+        (0.73, (0.02, 0.008), "cameras"),
+        (0.73, (0.05, 0), "cameras"),
+        (1.2, (0.075, 0), "cameras"),
+        (1.2, (0.05, 0), "depth"),
+    ],
+)
+def test_exact_cameras_stay_exact_before_a_bus(share, step_m, key):
+    truth = cards.bus(share, *step_m)
+
+    cameras = adopt(truth, truth.cameras.world_from_cam, key=key, is_trusted=True)
+
+    np.testing.assert_allclose(cameras.world_from_cam, truth.cameras.world_from_cam, atol=1e-9)
+
+
+@IGNORE_MISFIT
+def test_cameras_that_the_whole_image_contradicts_stay_and_are_flagged():
+    truth = cards.bus(1.2)
+    given = jittered(truth.cameras.world_from_cam, 0.1)
+
+    cameras = adopt(truth, given, is_trusted=True)
+
+    np.testing.assert_allclose(cameras.world_from_cam, np.linalg.inv(given[0]) @ given, atol=1e-9)
+    assert "poor_fit" in cameras.flags
+
+
+def test_jitter_is_removed_by_the_background_of_a_bus():
+    truth = cards.bus(0.73, 0.075).cameras.world_from_cam
+    given = jittered(truth, 0.4)
+
+    cameras = adopt(cards.bus(0.73, 0.075), given, is_trusted=True)
+
+    np.testing.assert_array_less(step_errors(cameras.world_from_cam, truth), step_errors(given, truth) / 4)
+
+
+def test_drift_is_removed():
+    truth = render().cameras.world_from_cam
+    zero = np.zeros(len(truth))
+    given = truth @ poses(zero, zero, zero, pitch_deg=np.linspace(0, 1.5, len(truth)))
+
+    cameras = adopt(render(), given)
+
+    assert labeling.rotation_deg(cameras.world_from_cam, truth).max() < 0.5
+    assert "poor_fit" not in cameras.flags
+
+
+def test_fixed_camera_stays_fixed_when_a_subject_moves_before_a_plain_backdrop():
+    truth = cards.studio(0.006)
+
+    cameras = adopt(truth, truth.cameras.world_from_cam)
+
+    assert (cameras.world_from_cam == np.eye(4)).all()
+    assert cameras.flags == ("static_camera",)
