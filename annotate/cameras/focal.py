@@ -45,7 +45,8 @@ class Focal:
         evidence = []
         if (stated := clip.stated_focal) is not None:
             evidence.append(cls(stated.px, "metadata", stated.rel_sigma))
-        if from_lines := lines.estimate_focal(clip.rgb, None if clip.overlay is None else clip.overlay.any(0)):
+        overlay = None if clip.overlay is None else clip.overlay.max(0)
+        if from_lines := lines.estimate_focal(clip.rgb, overlay):
             evidence.append(cls(from_lines[0], "lines", from_lines[1]))
         if clip.raw_depth is not None and clip.raw_depth.focal_px:
             evidence.append(cls(clip.raw_depth.focal_px, "network", REL_SIGMA["network"]))
@@ -117,7 +118,7 @@ def combine(evidence: Sequence[Focal]) -> Focal:
     mean = np.average(log_px, weights=precision)
     disagreement = precision @ (log_px - mean) ** 2 / max(len(evidence) - 1, 1)
     rel_sigma = math.sqrt(max(disagreement, 1) / precision.sum())
-    return Focal(math.exp(mean), evidence[precision.argmax()].source, rel_sigma)
+    return Focal(math.exp(mean), evidence[int(precision.argmax())].source, rel_sigma)
 
 
 def measure_sigma(fit: Fit) -> float:
