@@ -140,13 +140,13 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
     state, fit, final_focal = focal.solve(epipolar.reweight(coarse, solution.static), solution.state, settings)
 
     if not has_attached and (tripod := false_travel.find_tripod(views, solution, state, focal)) is not None:
-        return _solve_rotating(views, tripod, focal.corrected_to(tripod.state.focal))
+        return _solve_rotating(views, tripod, Focal.of_zoom(tripod.state.focal))
 
     # Refine on the fine grid. The focal length stays free only if the flow alone has calibrated it.
     static = resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
     state = replace(state, inverse_depth=resize_grid(state.inverse_depth, coarse.grid, fine.grid))
     settings = replace(settings, iterations=6)
-    if final_focal is not focal and focal.source == "prior":
+    if final_focal is not focal and focal.is_guess:
         settings = focal.free_in(settings)
     state, _ = bundle.solve(epipolar.reweight(fine, static), state, settings)
 

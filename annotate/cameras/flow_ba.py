@@ -52,7 +52,7 @@ class _LoadedFlowBA:
         from ...shared import camera
         from . import attached
         from .estimate import estimate
-        from .focal import Focal, calibrate
+        from .focal import Focal, calibrate, warn_if_tag_is_refuted
         from .given import adopt_cameras
         from .views import Views
 
@@ -89,4 +89,5 @@ class _LoadedFlowBA:
             focal_source=estimated.focal.source,
             focal_rel_ci=estimated.focal.rel_sigma,
         )
+        warn_if_tag_is_refuted(clip, cameras)
         return Labels(cameras=cameras)

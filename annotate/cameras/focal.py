@@ -11,7 +11,8 @@ from typing import TypeVar
 
 import numpy as np
 
-from ...shared.clip import AnnotatedClip
+from ...shared.clip import AnnotatedClip, Cameras
+from ...shared.errors import report_unread
 from ..labels import Inputs
 from . import bundle, lines
 from .bundle import Fit, Problem, SolverSettings, State
@@ -22,6 +23,8 @@ DEFAULT_FOCAL, _GUESS_SIGMA = 0.9, 0.3
 """The guessed focal length in long sides, which is a field of view of 58 degrees, and its relative deviation."""
 REL_SIGMA = {"network": 0.1, "prior": _GUESS_SIGMA}
 """The relative standard deviation of a focal length from each source that does not state its own."""
+MAX_TAG_ERROR = 0.25
+"""A stated focal length that is farther from the result, in its logarithm, is wrong rather than imprecise."""
 SIGMA_INFLATION = 8.0
 """The factor on the solver's standard deviations, which ignore that neighboring pixels share their flow errors."""
 
@@ -57,6 +60,11 @@ class Focal:
     def is_given(self) -> bool:
         return self.rel_sigma is None
 
+    @property
+    def is_guess(self) -> bool:
+        """Whether this is the default guess, or no more certain than that."""
+        return self.rel_sigma is not None and self.rel_sigma >= _GUESS_SIGMA
+
     def free_in(self, settings: SolverSettings) -> SolverSettings:
         """Returns bundle adjustment settings in which the focal length is optimized too, unless it is known.
 
@@ -66,16 +74,30 @@ class Focal:
             return settings
         return replace(settings, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
-    def corrected_to(self, px: float) -> "Focal":
-        """Returns the focal length that a pan or a zoom has shown. The more it contradicts this one, the less sure."""
-        change = min(abs(math.log(px / self.px)), _GUESS_SIGMA)
-        return Focal(px, "self_calibrated", max(self.rel_sigma or 0, change))
+    def corrected_by(self, motion: "Focal") -> "Focal":
+        """Combines this prior with the focal length that the camera's motion shows.
+
+        A less precise estimate that agrees would only add its bias. One that is far away refutes the prior, which then
+        belongs to other pixels, such as those before a crop.
+        """
+        assert self.rel_sigma is not None
+        assert motion.rel_sigma is not None
+        change = abs(math.log(motion.px / self.px))
+        if change > max(MAX_TAG_ERROR, 2.5 * math.hypot(self.rel_sigma, motion.rel_sigma)):
+            return motion
+        if motion.rel_sigma > self.rel_sigma and change < 2 * motion.rel_sigma:
+            return self
+        return combine([self, motion])
+
+    @classmethod
+    def of_zoom(cls, px: float) -> "Focal":
+        """Returns the mean focal length that fits a zoom on a tripod, which is hardly more certain than a guess."""
+        return cls(px, "self_calibrated", _GUESS_SIGMA)
 
     def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
         """Runs bundle adjustment, and combines the focal length that the motion shows with the prior (`self`).
 
-        Motion counts only if it is more precise than the prior, or clearly contradicts it. A weaker estimate would only
-        add its bias. Returns the solver's state, its fit, and the final focal length.
+        Returns the solver's state, its fit, and the final focal length.
         """
         focal = self
         if self.rel_sigma is not None:
@@ -83,15 +105,13 @@ class Focal:
             calibrated, fit = bundle.solve(problem, state, replace(settings, focal_prior=weak_prior))
             rel_sigma = measure_sigma(fit)
             motion_share = 1 - (rel_sigma / _GUESS_SIGMA) ** 2
-            if motion_share > 0.5 and self.source == "prior":
+            if motion_share > 0.5 and self.is_guess:
                 return calibrated, fit, Focal(calibrated.focal, "self_calibrated", rel_sigma)
             if motion_share > 0.5:
                 # The weak prior is taken out again, so that `self` does not count twice.
                 motion_px = self.px * (calibrated.focal / self.px) ** (1 / motion_share)
-                motion_sigma = rel_sigma / math.sqrt(motion_share)
-                if motion_sigma < self.rel_sigma or abs(math.log(motion_px / self.px)) > 2 * motion_sigma:
-                    focal = combine([self, Focal(motion_px, "self_calibrated", motion_sigma)])
-                    state = calibrated
+                focal = self.corrected_by(Focal(motion_px, "self_calibrated", rel_sigma / math.sqrt(motion_share)))
+                state = state if focal is self else calibrated
         return *bundle.solve(problem, _set_focal(state, focal.px), settings), focal
 
 
@@ -119,6 +139,17 @@ def combine(evidence: Sequence[Focal]) -> Focal:
     disagreement = precision @ (log_px - mean) ** 2 / max(len(evidence) - 1, 1)
     rel_sigma = math.sqrt(max(disagreement, 1) / precision.sum())
     return Focal(math.exp(mean), evidence[int(precision.argmax())].source, rel_sigma)
+
+
+def warn_if_tag_is_refuted(clip: Inputs, cameras: Cameras) -> None:
+    """Warns if the estimated focal length is far from the one that the video's metadata states."""
+    if clip.stated_focal is None or cameras.focal_source in ("given", "metadata"):
+        return
+    if abs(math.log(np.median(cameras.intrinsics[:, 0]) / clip.stated_focal.px)) > MAX_TAG_ERROR:
+        report_unread(
+            f"{clip.source}: the frames show another focal length than the metadata states, as after a crop. "
+            "The frames decide. If you know the lens, give its calibration in a list of videos."
+        )
 
 
 def measure_sigma(fit: Fit) -> float:

@@ -40,7 +40,7 @@ def fit_on_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solutio
         if state.zoom < MIN_ZOOM:
             break
         if degenerate.only_rotates(views.far, state, moving.state, moving.fit.sigma_px):
-            return Solution.of(problem, state, fit), focal.corrected_to(state.focal) if is_free else focal
+            return Solution.of(problem, state, fit), Focal.of_zoom(state.focal) if is_free else focal
     return None
 
 

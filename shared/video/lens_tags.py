@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from .. import files
-from ..errors import report_unread
+from ..errors import NotFound, StorageError, report_unread
 from .metadata import Video
 from .mp4_boxes import Box
 
@@ -30,7 +30,7 @@ _HEADER_BYTES = 1 << 14
 _APPLE_KEY = b"com.apple.quicktime.camera.focal_length.35mm_equivalent"
 _EXIF_UNITS_PER_MM = {2: 1 / 25.4, 3: 0.1, 4: 1.0}
 _CUE_START = re.compile(rb"(\d+):(\d+):(\d+[,.]\d+) *-->")
-_DJI_FOCAL = re.compile(rb"\[focal_len *: *([^\]]*)")
+_DJI_FOCAL = re.compile(rb"\[focal_len *: *([^\]\n]*)\]")
 _DJI_DIGITAL_ZOOM = re.compile(rb"dzoom_ratio *: *(?![ 0]|1(0000|\.0+)?[,\] ])")
 """Matches any ratio but 1, which some drones write as 10000. The focal length may or may not include that zoom."""
 
@@ -52,8 +52,8 @@ def read_header(video: Video) -> StatedLens | None:
     if video.mp4_track is not None:
         with _ignoring_damage(video.uri), files.open_input(video.uri, _HEADER_BYTES) as file:
             movie = next(Box(file, b"", 0, file.seek(0, os.SEEK_END)).find(b"moov"))
-            for track in list(movie.find(b"trak"))[video.mp4_track :]:
-                return _read_spatial(track, video.rotation) or _read_apple(track, movie) or _read_gopro(movie)
+            track = list(movie.find(b"trak"))[video.mp4_track]
+            return _read_spatial(track, video.rotation) or _read_apple(track, movie) or _read_gopro(movie)
     return None
 
 
@@ -61,12 +61,11 @@ def read_subtitles(uri: str) -> list[tuple[float, StatedLens | None]]:
     """Reads the start in seconds and the lens of each subtitle that a DJI drone has written beside a video."""
     stem = os.path.splitext(uri)[0]
     candidates = () if files.is_web(uri) or files.split_member(uri) else (f"{stem}.SRT", f"{stem}.srt")
-    with _ignoring_damage(f"{stem}.SRT"):
-        for subtitles in filter(files.exists, candidates):
-            with _ignoring_damage(subtitles), files.open_input(subtitles, _HEADER_BYTES) as file:
-                start = file.read(_HEADER_BYTES).replace(b"\0", b"")  # without zeros, UTF-16 reads like ASCII
-                if _DJI_FOCAL.search(start):
-                    return list(_parse_cues(start + file.read().replace(b"\0", b"")))
+    for subtitles in filter(_is_readable, candidates):
+        with _ignoring_damage(subtitles), files.open_input(subtitles, _HEADER_BYTES) as file:
+            start = file.read(_HEADER_BYTES).replace(b"\0", b"")  # without zeros, UTF-16 reads like ASCII
+            if _DJI_FOCAL.search(start):
+                return list(_parse_cues(start + file.read().replace(b"\0", b"")))
     return []
 
 
@@ -87,11 +86,19 @@ def read_photo(folder: str, name: str) -> StatedLens | None:
     return None
 
 
+def _is_readable(uri: str) -> bool:
+    with suppress(StorageError):  # a bucket that may not be listed denies the lookup of a missing file
+        return files.exists(uri)
+    return False
+
+
 @contextmanager
 def _ignoring_damage(uri: str) -> Iterator[None]:
     """Turns an error in reading a lens into a warning, because a video can be labeled without its tags."""
     try:
         yield
+    except (NotFound, StorageError):  # these say nothing about the tag, and the video must be tried again
+        raise
     except Exception as error:  # Pillow raises errors of many kinds, and a tag can have any type
         reason = "it is cut off" if isinstance(error, struct.error) else str(error).strip(" .")
         report_unread(f"{uri}: its lens metadata is ignored ({reason}). You can give a calibration in a video list.")
@@ -178,7 +185,9 @@ def _parse_cues(text: bytes) -> Iterator[tuple[float, StatedLens | None]]:
 def _convert_exif(tags: dict[Any, Any], size: tuple[int, int]) -> StatedLens | None:
     """Finds the lens in a photo's EXIF tags, which describe the photo as it was before any resizing."""
     original_size = float(tags.get("ExifImageWidth") or 0), float(tags.get("ExifImageHeight") or 0)
-    mm = tags.get("FocalLengthIn35mmFilm", 0)
+    mm = stated_mm = tags.get("FocalLengthIn35mmFilm", 0)
+    if float(tags.get("DigitalZoomRatio") or 1) > 1.05:  # only some cameras include it in the focal length
+        return None
     # A photo editor may write the new size of a photo, but leave the resolution of the sensor as it was.
     if not mm and "FocalPlaneXResolution" in tags and all(original_size) and "Software" not in tags:
         px_per_mm = tags["FocalPlaneXResolution"] * _EXIF_UNITS_PER_MM.get(tags.get("FocalPlaneResolutionUnit", 2), 0)
@@ -187,5 +196,6 @@ def _convert_exif(tags: dict[Any, Any], size: tuple[int, int]) -> StatedLens | N
     aspect = max(size) / min(size)
     if mm and all(original_size) and not math.isclose(aspect, max(original_size) / min(original_size), rel_tol=0.02):
         raise ValueError("the photos were cropped after they were taken")
-    # A photo that is wider than 3:2 is a crop of the sensor, and a lens below 18 mm is often a fisheye.
-    return _from_35mm(mm, PHOTO_SIGMA if aspect < 1.6 and mm >= 18 else VIDEO_SIGMA)
+    # Sensors have shapes from 4:3 to 3:2, and a lens below 18 mm is often a fisheye.
+    is_precise = 1.3 < aspect < 1.6 and stated_mm >= 18
+    return _from_35mm(mm, PHOTO_SIGMA if is_precise else VIDEO_SIGMA)

@@ -5,9 +5,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from tests.annotate.cameras.test_lines import OBLIQUE, room
 from tests.support import labeling, scene
 from worldreel.annotate.cameras.focal import Focal, combine
-from worldreel.shared.clip import RawDepth
+from worldreel.shared.clip import AnnotatedClip, RawDepth
+from worldreel.shared.errors import UnreadInput
 from worldreel.shared.source_map import SourceMap, StatedFocal
 
 TRUE_PX = 180.0
@@ -58,6 +60,31 @@ def test_motion_corrects_a_stated_lens_that_a_stabilizer_has_cropped():
 
     assert cameras.intrinsics[0, 0] == pytest.approx(TRUE_PX, rel=0.05)
     assert cameras.focal_source == "self_calibrated"
+
+
+def test_motion_replaces_a_precise_tag_that_a_crop_has_made_wrong():
+    with pytest.warns(UnreadInput, match="another focal length than the metadata states"):
+        cameras = solve("pure_rotation", TRUE_PX / 1.6, 0.03)
+
+    assert cameras.intrinsics[0, 0] == pytest.approx(TRUE_PX, rel=0.05)
+
+
+@pytest.mark.parametrize(("motion_px", "counts"), [(310.0, False), (360.0, True)])
+def test_imprecise_motion_counts_only_if_it_disagrees(motion_px, counts):
+    result = Focal(300.0, "metadata", 0.06).corrected_by(Focal(motion_px, "self_calibrated", 0.08))
+
+    assert (300 < result.px < motion_px) == counts
+    assert result.source == "metadata"
+
+
+def test_lines_give_the_focal_length_of_a_fixed_camera_in_a_large_frame():
+    rgb = np.repeat(room(560, OBLIQUE, 480, 720).reshape(-1, 480, 720, 3)[:1], 2, 0)
+    clip = AnnotatedClip(id="room", rgb=rgb, fps=8.0, source="room", frames=np.arange(2))
+
+    cameras = labeling.label(clip, until="cameras").cameras
+
+    assert cameras.intrinsics[0, 0] == pytest.approx(560, rel=0.05)
+    assert cameras.focal_source == "lines"
 
 
 def test_calibration_wins_over_a_stated_lens():

@@ -6,6 +6,7 @@ from dataclasses import replace
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -14,15 +15,16 @@ import worldreel
 from tests.support import command, lens_tags, videos
 from tests.support.disturbances import panning
 from worldreel.annotate import provenance
+from worldreel.annotate.ingest import cut
 from worldreel.annotate.ingest.cut import Cut, find_clips, load_clip
 from worldreel.annotate.ingest.screen import Screen
 from worldreel.annotate.ingest.video_options import KnownCamera
 from worldreel.annotate.labels import Inputs, Labels
 from worldreel.shared import files, video
-from worldreel.shared.errors import UnreadInput
+from worldreel.shared.errors import NotFound, UnreadInput
 from worldreel.shared.files import reading
 from worldreel.shared.source_map import load_frames
-from worldreel.shared.video.lens_tags import PHOTO_SIGMA, VIDEO_SIGMA, read_photo
+from worldreel.shared.video.lens_tags import PHOTO_SIGMA, VIDEO_SIGMA, read_photo, read_subtitles
 
 CUT = Cut(frames=9, min_frames=9, fps=24, height=48, width=64)
 FRAMES = panning(9, 96, 128)
@@ -221,6 +223,36 @@ def test_resolution_of_the_sensor_gives_the_lens_unless_the_photo_was_edited(tmp
     tags = {"FocalLength": 18.0, "FocalPlaneXResolution": 5080.0, "ExifImageWidth": 4000, "ExifImageHeight": 3000}
     assert focal_px(write_photos(tmp_path, **tags)) == pytest.approx(18 / 20 * 64)  # the sensor is 20 mm wide
     assert focal_px(write_photos(tmp_path, **tags, Software="an editor")) is None
+
+
+def test_square_photo_is_less_certain_and_a_digital_zoom_gives_no_lens(tmp_path: Path) -> None:
+    lens_tags.write_photo(tmp_path / "0.jpg", FRAMES[0][:64, :64], FocalLengthIn35mmFilm=35)
+    lens_tags.write_photo(tmp_path / "1.jpg", FRAMES[0], FocalLengthIn35mmFilm=35, DigitalZoomRatio=2.0)
+
+    assert read_photo(str(tmp_path), "0.jpg").rel_sigma == VIDEO_SIGMA
+    assert read_photo(str(tmp_path), "1.jpg") is None
+
+
+def test_file_that_cannot_be_read_is_not_taken_for_a_damaged_tag(tmp_path: Path) -> None:
+    with pytest.raises(NotFound):
+        read_photo(str(tmp_path), "gone.jpg")
+
+
+def test_subtitles_that_are_cut_off_keep_their_whole_cues(tmp_path: Path) -> None:
+    (tmp_path / "a.SRT").write_text("00:00:00,000 --> 1\n[focal_len : 240]\n00:00:01,000 --> 2\n[focal_len : 24")
+
+    assert [start for start, _ in read_subtitles(str(tmp_path / "a.mp4"))] == [0]
+
+
+@pytest.mark.parametrize(("mode", "estimates"), [(b"L", False), (b"N", True)])
+def test_distortion_is_estimated_only_if_the_file_does_not_state_it(mp4: Path, monkeypatch, mode, estimates) -> None:
+    lens_tags.add_gopro_tags(mp4, mode, 90)
+    spy = Mock(wraps=cut._ShotLensEstimator)
+    monkeypatch.setattr(cut, "_ShotLensEstimator", spy)
+
+    cut_clips(mp4)
+
+    assert spy.call_args.kwargs["is_estimated"] == estimates
 
 
 def test_photos_with_differing_lenses_state_none(tmp_path: Path) -> None:
