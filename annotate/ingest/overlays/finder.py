@@ -26,7 +26,7 @@ def find(
     import cv2
 
     from .. import layout
-    from . import fixed, round_border, text
+    from . import fixed, regions, round_border, text
 
     num_frames, height, width, _ = rgb.shape
     if num_frames < _MIN_FRAMES or min(height, width) < _MIN_SIDE_PX:
@@ -44,8 +44,9 @@ def find(
     edges = fixed.EdgeStatistics(scene)
     solid = fixed.find_solid_objects(edges)
     fixed_overlay = fixed.find(edges, solid, webcams=webcams)
+    text_masks = np.stack([regions.drop_marks(mask, solid) for mask in text.find(scene, fps, fixed_overlay)])
     masks = np.ones(gray.shape, bool)
-    masks[:, top:bottom, left:right] = (text.find(scene, fps, fixed_overlay) & ~solid) | fixed_overlay
+    masks[:, top:bottom, left:right] = text_masks | fixed_overlay
     masks |= round_border.find(gray)
     if not masks.any():
         return None

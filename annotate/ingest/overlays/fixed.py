@@ -23,6 +23,8 @@ _ACTIVITY_GAIN = 40.0
 """The factor on the logarithm of a pixel's change that makes its steps comparable with steps of luma."""
 _WEBCAM_EDGES = 0.2
 """The least share of fixed edges in a webcam's image. A plain sky or wall does not change either, but has none."""
+_SOLID_JUMP = 4.0
+"""The scene beside a solid object changes this many times as much. Around a plain floor, the change grows slowly."""
 _CALM, _MIN_SOLID_AREA = 0.5, 0.04
 """A solid object changes by less than `_CALM` of the image's median change, and covers this share of the frame."""
 
@@ -31,9 +33,9 @@ def find(evidence: "EdgeStatistics", solid: Mask, *, webcams: bool) -> Mask:
     """Returns a mask of the overlays that stay for the whole clip: logos, banners and inset videos.
 
     They are recognized by staying in place while the scene moves. If the scene is static, only scrolling tickers are
-    masked. No logo is looked for in `solid`. `webcams` also looks for inset videos that hardly change.
+    masked. The marks on `solid` objects are no logos. `webcams` also looks for inset videos that hardly change.
     """
-    mask = np.zeros((evidence.height, evidence.width), bool)
+    mask = np.zeros_like(solid)
     tickers = mask.copy()
     for box in _find_banners_and_insets(evidence):
         mask[box] |= evidence.moves_around(box)
@@ -44,8 +46,8 @@ def find(evidence: "EdgeStatistics", solid: Mask, *, webcams: bool) -> Mask:
     if not evidence.scene_moves(mask, at_least=0.45):
         return tickers
 
-    logo_candidates = regions.apply_morphology(evidence.fixed & ~mask & ~solid, cv2.MORPH_CLOSE, 7, 13)
-    for box, region in regions.find_components(logo_candidates, min_area=40):
+    logo_candidates = regions.apply_morphology(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
+    for box, region in regions.find_components(regions.drop_marks(logo_candidates, solid), min_area=40):
         if _is_logo(evidence, box, region):
             mask[box] |= regions.fill_holes(region)
 
@@ -54,7 +56,7 @@ def find(evidence: "EdgeStatistics", solid: Mask, *, webcams: bool) -> Mask:
 
 
 def find_solid_objects(evidence: "EdgeStatistics") -> Mask:
-    """Returns a mask of the objects that reach into the frame and stay there, such as a gripper, with a margin.
+    """Returns a mask of the objects that reach into the frame and stay there, such as a gripper.
 
     Their edges are as fixed as a logo's, but they belong to the scene. They are calm, and have a fixed outline that is
     no rectangle, which tells them from a plain sky and from a banner.
@@ -69,9 +71,12 @@ def find_solid_objects(evidence: "EdgeStatistics") -> Mask:
         outline = body & ~regions.apply_morphology(body, cv2.MORPH_ERODE, 3, 3)
         reaches_in = body[1:-1, 1:-1].sum() < body.sum()
         is_rectangle = body[box].mean() > 0.9
-        if reaches_in and not is_rectangle and body.mean() <= _MAX_AREA and near_fixed_edge[outline].mean() > 0.5:
+        if not reaches_in or is_rectangle or body.mean() > _MAX_AREA:
+            continue
+        around = regions.apply_morphology(body, cv2.MORPH_DILATE, _CELL_PX, _CELL_PX) & ~body
+        if near_fixed_edge[outline].mean() > 0.5 and np.median(change[around]) > _SOLID_JUMP * np.median(change[body]):
             solid |= body
-    return regions.apply_morphology(solid, cv2.MORPH_DILATE, _MIN_BOX_PX, _MIN_BOX_PX)
+    return solid
 
 
 class EdgeStatistics:

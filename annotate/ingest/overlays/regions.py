@@ -9,6 +9,9 @@ from jaxtyping import Bool
 Mask = Bool[np.ndarray, "_ _"]
 Slices = tuple[slice, slice]
 
+_MAX_MARK_PX = 80
+"""A wider component is a line of text, such as a timestamp on a hood."""
+
 
 def apply_morphology(mask: Mask, operation: int, height: int, width: int) -> Mask:
     """Applies one of OpenCV's morphological operations, with a rectangular kernel whose sides are rounded up to odd."""
@@ -25,6 +28,15 @@ def find_components(mask: Mask, min_area: int) -> Iterator[tuple[Slices, Mask]]:
         if label and area >= min_area:
             box = slice(top, top + height), slice(left, left + width)
             yield box, labels[box] == label
+
+
+def drop_marks(mask: Mask, solid: Mask) -> Mask:
+    """Removes the short components of a mask that lie on a solid object, whose edges can pass for text or a logo."""
+    kept = mask.copy()
+    for box, region in find_components(mask, min_area=1):
+        if region.shape[1] <= _MAX_MARK_PX and solid[box][region].mean() > 0.15:
+            kept[box] &= ~region
+    return kept
 
 
 def fill_holes(region: Mask) -> Mask:

@@ -6,13 +6,14 @@ from jaxtyping import UInt8
 
 from .regions import Mask
 
-_DARK = 32
-"""The luma that the border never exceeds."""
+_DARK, _MAX_BLACK = 28, 40
+"""The border is at most `_DARK` above the luma of black, which analog video may lift to `_MAX_BLACK`."""
+_CORNERS = [0, 0, -1, -1], [0, -1, 0, -1]
 _MIN_AREA = 0.002
 _RIM = 0.96
 """The rim is the part of the image beyond this share of the circle's radius."""
 _MIN_LIT_RIM = 0.6
-"""The share of the rim that must be lit in some frame. Dark scenery in the corners has no round outline."""
+"""The share of the rim that must be lit. Dark scenery in the corners has no round outline."""
 _INSIDE, _MIN_LIGHT = 0.85, 0.8
 """The border includes its soft edge, which has less than `_MIN_LIGHT` of the light at the radius `_INSIDE`."""
 
@@ -20,7 +21,9 @@ _INSIDE, _MIN_LIGHT = 0.85, 0.8
 def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
     """Returns a mask of all that lies outside the lens's image circle. It is empty if the image fills the frame."""
     nothing = np.zeros(gray.shape[1:], bool)
-    is_lit = gray.max(0) > _DARK
+    brightest = np.sort(gray, axis=0)[round(0.9 * (len(gray) - 1))]  # glare may light the corners for a moment
+    black = min(int(brightest[_CORNERS].min()), _MAX_BLACK)
+    is_lit = brightest > black + _DARK
     outlines, _ = cv2.findContours(is_lit.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)
     if not outlines:
         return nothing
@@ -28,9 +31,8 @@ def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
     rows, columns = np.indices(is_lit.shape)
     radius = np.hypot(columns - x, rows - y) / max(radius_px, 1)
 
-    # An image circle leaves all four corners dark, and spans most of the frame.
-    corners = radius[[0, 0, -1, -1], [0, -1, 0, -1]]
-    if corners.min() <= 1 or (radius > 1).mean() < _MIN_AREA or 2 * radius_px < 0.8 * min(is_lit.shape):
+    # An image circle leaves at least three corners dark, and spans most of the frame.
+    if (radius[_CORNERS] > 1).sum() < 3 or (radius > 1).mean() < _MIN_AREA or 2 * radius_px < 0.8 * min(is_lit.shape):
         return nothing
     if is_lit[(radius > _RIM) & (radius <= 1)].mean() < _MIN_LIT_RIM:
         return nothing

@@ -11,7 +11,7 @@ from tests.support import disturbances, videos
 from tests.support.disturbances import overlaid, panning
 from worldreel.annotate.ingest import overlays
 from worldreel.annotate.ingest.cut import Cut, load_clip, screen_and_cut
-from worldreel.annotate.ingest.overlays import round_border
+from worldreel.annotate.ingest.overlays import regions, round_border
 from worldreel.annotate.ingest.screen import Screen
 from worldreel.shared import video
 from worldreel.shared.shards import codecs
@@ -45,6 +45,33 @@ def test_overlays_are_masked(overlay: Callable, scene: np.ndarray) -> None:
 @pytest.mark.parametrize("solid", [disturbances.hood, disturbances.gripper])
 def test_object_that_travels_with_the_camera_is_no_overlay(solid: Callable, scene: np.ndarray) -> None:
     assert overlays.find(overlaid(scene, solid)[0], 8.0) is None
+
+
+def test_subtitles_stay_masked_beside_a_hood(scene: np.ndarray) -> None:
+    frames, covered = overlaid(overlaid(scene, disturbances.hood)[0], disturbances.subtitles)
+
+    assert overlays.find(frames, 8.0)[covered].mean() > 0.95
+
+
+def test_only_short_marks_on_a_solid_object_are_dropped() -> None:
+    solid = np.zeros((30, 200), bool)
+    solid[10:] = True
+    above, across, line = np.zeros((3, 30, 200), bool)
+    above[6:9, :8] = across[8:12, 10:18] = line[20:25, 20:] = True
+
+    assert (regions.drop_marks(above | across | line, solid) == above | line).all()
+
+
+def test_round_border_is_found_off_center_despite_gray_corners_and_a_glare(scene: np.ndarray) -> None:
+    rows, columns = np.indices(scene.shape[1:3])
+    is_outside = np.hypot(rows - 0.4 * len(rows), columns - 0.44 * columns.shape[1]) > 0.52 * columns.shape[1]
+    gray = np.where(is_outside, np.uint8(36), scene[..., 1].clip(min=70))
+    gray[3, is_outside] = 90
+
+    mask = round_border.find(gray)
+
+    assert mask[is_outside].mean() > 0.95
+    assert (mask & ~is_outside).mean() < 0.05
 
 
 def test_dark_corners_are_no_border_unless_they_are_round(scene: np.ndarray) -> None:
