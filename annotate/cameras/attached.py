@@ -43,11 +43,11 @@ Inside the inner one, flow mixes the two parts.
 """
 MIN_JUMP, MIN_STREAMING = 2.5, 0.5
 """A region's boundary is fixed if `MIN_STREAMING` of its ring moves `MIN_JUMP` times as far as the region may."""
-MIN_LASTING, MIN_MOVING = 0.1, 0.6
+MIN_LASTING, MIN_MOVING = 0.1, 0.5
 """The thresholds that tell a moving camera from a fixed one.
 
 The camera moves if `ImageMotion.lasting` exceeds `MIN_LASTING` at the share `MIN_MOVING` of the grid points outside the
-region. Measured shares are 0.67 to 1, and at most 0.44 around people in front of a fixed camera.
+region. Measured shares are from 0.6 under a wide sky to 1.
 """
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
@@ -135,13 +135,14 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     """Decides whether a still region travels with the camera, or is the background of a fixed one."""
     problem = views.fine
     crossing = _measure_crossing_flow(steps * is_tracked[..., None], region, rest)
-    hides_scene = crossing > HIDING_CROSSING and _measure_fixed_outline(views, region) > MIN_FIXED_OUTLINE
+    has_outline = _measure_fixed_outline(views, region) > MIN_FIXED_OUTLINE
+    hides_scene = has_outline and crossing > HIDING_CROSSING
 
     # The sky stands still too, and flow fails around it. But it has no fixed outline, and is not in front.
     inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
     is_in_front = world.measure_depth_lead(~region, region, inverse_depth) > 0
-    is_ring_tracked = is_tracked[:, _ring_around(region)].mean() > 0.5
-    if not (hides_scene or (is_in_front and is_ring_tracked)):
+    is_distinct = has_outline or is_tracked[:, _ring_around(region)].mean() > 0.5
+    if not (hides_scene or (is_in_front and is_distinct)):
         return "background"
 
     still = torch.from_numpy(region).flatten().float()
@@ -155,9 +156,12 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
         return "unclear" if may_be_too_plain else "background"
 
     # What slides along the region's boundary could also be a train or a crowd in front of a fixed camera.
-    may_be_a_train = flat > FLAT_SHARE * rigid and crossing < MIN_CROSSING
+    is_flat = flat > FLAT_SHARE * rigid
+    may_be_a_train = is_flat and crossing < MIN_CROSSING
     may_be_a_crowd = rigid < RIGID and not hides_scene
-    return "unclear" if lead <= world.DECISIVE or may_be_a_train or may_be_a_crowd else "attached"
+    is_a_scene = rigid >= RIGID and not is_flat and is_in_front  # it counts even if a dashboard hides half of it
+    is_world = lead > world.DECISIVE or is_a_scene
+    return "attached" if is_world and not may_be_a_train and not may_be_a_crowd else "unclear"
 
 
 def _measure_image_motion(keys: list[int], steps: Steps, is_tracked: StepMasks, usable: Region) -> ImageMotion | None:

@@ -35,8 +35,11 @@ def strays(refined: Poses, given: Poses, depth: RawDepth | None, focal_error: fl
         given: The given poses, in any unit.
         depth: Depth in the unit of the given poses, if there is any.
         focal_error: The relative error of the focal length for which the given poses were estimated.
-        may_drift: Whether even a given camera that stands still may be corrected by a smooth motion.
+        may_drift: Whether the frames show enough of the world to reveal a drift.
     """
+    if depth is None and _loses_travel(refined, given):
+        return True
+
     centers, given_centers = (path[:, :3, 3] - path[:, :3, 3].mean(0) for path in (refined, given))
     scale = max(float((centers * given_centers).sum()) / max(float(np.square(given_centers).sum()), 1e-30), 0.0)
     if depth is not None and depth.valid.any():
@@ -48,16 +51,19 @@ def strays(refined: Poses, given: Poses, depth: RawDepth | None, focal_error: fl
     slow_change = median_filter(change, _SMOOTHING_FRAMES, mode="nearest", axes=0)
     motion = _measure_extent(_to_vectors(given, given_centers))
     allowed = (_MOTION_SHARE + focal_error) * motion + _measure_jitter(change) / 2
-    if may_drift:
+    if may_drift and motion > 0:  # poses that never change have not drifted
         allowed += _DRIFT_PER_FRAME * math.sqrt(len(given))
     return _measure_extent(slow_change) > allowed
 
 
-def loses_travel(refined: Poses, given: Poses) -> bool:
+def _loses_travel(refined: Poses, given: Poses) -> bool:
     """Returns whether the given camera clearly travels, and the refined one does not follow it, whatever their units.
 
     The frames cannot refute a travel, because all that they show may be far away, or may keep pace with the camera.
+    But they do refute a turn. If they stand still while the given camera turns, it is a fixed camera that drifts.
     """
+    if (refined == np.eye(4)).all() and not np.allclose(given[:, :3, :3], np.eye(3), atol=1e-5):
+        return False
     centers, given_centers = (path[:, :3, 3] - path[:, :3, 3].mean(0) for path in (refined, given))
     travels = _measure_extent(given_centers) > _SMOOTH_TRAVEL * _measure_jitter(given_centers)
     follows = (centers * given_centers).sum() > 0.5 * np.linalg.norm(centers) * np.linalg.norm(given_centers)

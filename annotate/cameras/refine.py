@@ -72,8 +72,6 @@ def refine(
     unchanged = given if calibration is None else constant
     if path is not None and drift.strays(path, given.world_from_cam, depth, focal_error, may_drift=not is_island):
         return unchanged if is_island else _with_flag(unchanged, "poor_fit")
-    if path is not None and depth is None and drift.loses_travel(path, given.world_from_cam):
-        return unchanged
 
     moving = moving[views.keys]
     lead = views.measure_lead(views.coarse, evidence * (1 - moving), evidence * moving)

@@ -129,7 +129,10 @@ def _verify_regions(clip: AnnotatedClip, dynamic: Masks, logits: MotionLogits, f
     ndimage.label(warping.resized_mask(dynamic, logits.shape[1:]), within_frames, output=ids)
     static_ids = verify.find_static_instances(clip, flow, range(len(ids)), ids, logits > DYNAMIC_LOGIT)
     is_moving = (ids > 0) & ~np.isin(ids, static_ids)
-    is_moving = ndimage.binary_opening(is_moving, np.ones((2, 1, 1), bool))  # no object moves in one frame only
+
+    # A large surface does not move in one frame only. A small, fast object may well leave its last place.
+    is_large = (np.bincount(ids.ravel()) > 0.05 * ids[0].size)[ids]
+    is_moving &= ~is_large | ndimage.binary_opening(is_moving, np.ones((2, 1, 1), bool))
     return dynamic & _upsample_and_threshold(is_moving.astype(np.float32), 0, clip.shape[1:])
 
 

@@ -39,7 +39,8 @@ class Degenerate(Check):
     """1 if the scene is flat, such as a wall or a sliding photograph. Many different camera paths explain such a
     video equally well."""
     is_poor_fit: Thresholds | None = _REJECT
-    """1 if the reprojection error of the estimated cameras is much larger than the noise of the optical flow."""
+    """1 if the reprojection error of the estimated cameras is much larger than the noise of the optical flow, or if
+    the flow contradicts the path of given cameras."""
     is_dynamic_dominated: Thresholds | None = _REJECT
     """1 if moving objects fill so much of the image that the camera poses may have been fitted to an object instead
     of the background."""

@@ -11,8 +11,11 @@ from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import telling
+from worldreel.annotate.cameras.attached import find_attached
 from worldreel.annotate.datasets.synthetic.raycast import Body, build_annotated_clip, cast, centers, poses
+from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.instances.tracking import iou
+from worldreel.annotate.labels import Inputs
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
 pytestmark = pytest.mark.slow
@@ -104,6 +107,29 @@ def test_gripper_that_hangs_into_the_view_moves_with_the_camera_even_without_a_d
 
     assert rotation_deg(result.cameras.world_from_cam, clip.cameras.world_from_cam).max() < 1
     assert iou(result.motion.dynamic, is_gripper) > 0.6
+
+
+def test_static_surface_beside_a_gripper_is_not_dynamic_although_the_network_says_so() -> None:
+    clip = rendered("gripper", "orbit")
+    wall = np.zeros(clip.shape, bool)
+    wall[:, 55:90, 30:110] = True
+
+    motion = label(bare(clip), until="dynamic", dynamic=telling(wall, None)).motion
+
+    assert motion.dynamic[wall].mean() < 0.1
+    assert motion.unknown[wall].mean() > 0.9
+
+
+def test_load_counts_as_attached_only_while_the_gripper_holds_it() -> None:
+    clip = rendered("gripper", "orbit")
+    rgb = clip.rgb.copy()
+    load = np.s_[15:55, 50:94]
+    rgb[(slice(6, None), *load)] = rgb[0, -40:, :44]
+
+    with_load = find_attached(Inputs(**vars(bare(clip.with_(rgb=rgb)))), Dis().load()).attached.with_load
+
+    assert with_load[6, 10:14, 16:24].mean() > 0.8
+    assert with_load[2, 10:14, 16:24].mean() < 0.2
 
 
 @pytest.mark.parametrize(("objects", "has_network"), [("truck", False), ("turntable", True)])

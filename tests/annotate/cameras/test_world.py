@@ -7,7 +7,10 @@ from tests.annotate.cameras.test_given import adopt, render
 from tests.support import cards, labeling
 from tests.support.labeling import jittered, step_errors
 from worldreel.annotate.cameras import world
+from worldreel.annotate.cameras.refine import refine
+from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
 from worldreel.annotate.datasets.synthetic.raycast import poses
+from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import RawDepth
 
 IGNORE_MISFIT = pytest.mark.filterwarnings("ignore:.*They are kept as you asked")
@@ -86,6 +89,28 @@ def test_jitter_is_removed_by_the_background_of_a_bus():
     cameras = adopt(cards.bus(0.73, 0.075), given, is_trusted=True)
 
     np.testing.assert_array_less(step_errors(cameras.world_from_cam, truth), step_errors(given, truth) / 4)
+
+
+def test_fixed_camera_that_a_model_lets_drift_becomes_still():
+    truth = cards.film(cards.ROOM, cards.path())
+
+    cameras = adopt(truth, cards.path((0.01, 0, 0), (0, 0.06, 0)), key="cameras")
+
+    assert (cameras.world_from_cam == np.eye(4)).all()
+
+
+def test_fixed_camera_stays_fixed_behind_a_slow_bus():
+    truth = cards.film((cards.Card(2.2, speed=0.004),), cards.path())
+
+    assert (adopt(truth, truth.cameras.world_from_cam).world_from_cam == np.eye(4)).all()
+
+
+@pytest.mark.parametrize(("share", "is_flagged"), [(0.25, False), (0.85, True)])
+def test_given_cameras_are_flagged_if_what_they_miss_looks_like_the_world(share, is_flagged):
+    truth = cards.bus(share, 0.02, sink=0.02)
+    views = Views.of(labeling.bare(truth), Dis().load(), LONG_SIDE_PX)
+
+    assert ("dynamic_dominated" in refine(views, truth.cameras).flags) == is_flagged
 
 
 def test_drift_is_removed():
