@@ -47,7 +47,7 @@ MIN_LASTING, MIN_MOVING = 0.1, 0.5
 """The thresholds that tell a moving camera from a fixed one.
 
 The camera moves if `ImageMotion.lasting` exceeds `MIN_LASTING` at the share `MIN_MOVING` of the grid points outside the
-region. Measured shares are from 0.6 under a wide sky to 1.
+region. Measured shares are from 0.6 under a wide sky to 1, and about 0.4 around people before a fixed camera.
 """
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
@@ -159,7 +159,9 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     is_flat = flat > FLAT_SHARE * rigid
     may_be_a_train = is_flat and crossing < MIN_CROSSING
     may_be_a_crowd = rigid < RIGID and not hides_scene
-    is_a_scene = rigid >= RIGID and not is_flat and is_in_front  # it counts even if a dashboard hides half of it
+
+    # A scene with relief that streams behind a dashboard is the world, even if half of it is hidden.
+    is_a_scene = rigid >= RIGID and not is_flat and is_in_front and crossing >= MIN_CROSSING
     is_world = lead > world.DECISIVE or is_a_scene
     return "attached" if is_world and not may_be_a_train and not may_be_a_crowd else "unclear"
 

@@ -25,6 +25,7 @@ _MAX_UNIT_ERROR = 1.5
 _SMOOTH_TRAVEL = 20.0
 """A path clearly travels if its extent is this multiple of its jitter."""
 _SMOOTHING_FRAMES = 5
+_VISIBLE_TURN, _ROUNDING = math.radians(0.2), 1e-4
 
 
 def strays(refined: Poses, given: Poses, depth: RawDepth | None, focal_error: float, *, may_drift: bool) -> bool:
@@ -51,7 +52,7 @@ def strays(refined: Poses, given: Poses, depth: RawDepth | None, focal_error: fl
     slow_change = median_filter(change, _SMOOTHING_FRAMES, mode="nearest", axes=0)
     motion = _measure_extent(_to_vectors(given, given_centers))
     allowed = (_MOTION_SHARE + focal_error) * motion + _measure_jitter(change) / 2
-    if may_drift and motion > 0:  # poses that never change have not drifted
+    if may_drift and motion > _ROUNDING:  # poses that never change have not drifted
         allowed += _DRIFT_PER_FRAME * math.sqrt(len(given))
     return _measure_extent(slow_change) > allowed
 
@@ -59,10 +60,11 @@ def strays(refined: Poses, given: Poses, depth: RawDepth | None, focal_error: fl
 def _loses_travel(refined: Poses, given: Poses) -> bool:
     """Returns whether the given camera clearly travels, and the refined one does not follow it, whatever their units.
 
-    The frames cannot refute a travel, because all that they show may be far away, or may keep pace with the camera.
+    The frames can neither refute nor confirm such a travel, because all that they show may keep pace with the camera.
     But they do refute a turn. If they stand still while the given camera turns, it is a fixed camera that drifts.
     """
-    if (refined == np.eye(4)).all() and not np.allclose(given[:, :3, :3], np.eye(3), atol=1e-5):
+    turn = Rotation.from_matrix(given[:, :3, :3]).magnitude().max()
+    if (refined == np.eye(4)).all() and turn > _VISIBLE_TURN:
         return False
     centers, given_centers = (path[:, :3, 3] - path[:, :3, 3].mean(0) for path in (refined, given))
     travels = _measure_extent(given_centers) > _SMOOTH_TRAVEL * _measure_jitter(given_centers)

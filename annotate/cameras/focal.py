@@ -91,7 +91,7 @@ class Focal:
 
     @classmethod
     def of_zoom(cls, px: float) -> "Focal":
-        """Returns the mean focal length that fits a zoom on a tripod, which is hardly more certain than a guess."""
+        """Returns the mean focal length that fits a pan and zoom on a tripod. It is as uncertain as a guess."""
         return cls(px, "self_calibrated", _GUESS_SIGMA)
 
     def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
@@ -142,10 +142,10 @@ def combine(evidence: Sequence[Focal]) -> Focal:
 
 
 def warn_if_tag_is_refuted(clip: Inputs, cameras: Cameras) -> None:
-    """Warns if the estimated focal length is far from the one that the video's metadata states."""
+    """Warns if every frame's focal length is far from the one that the video's metadata states."""
     if clip.stated_focal is None or cameras.focal_source in ("given", "metadata"):
         return
-    if abs(math.log(np.median(cameras.intrinsics[:, 0]) / clip.stated_focal.px)) > MAX_TAG_ERROR:
+    if np.abs(np.log(cameras.intrinsics[:, 0] / clip.stated_focal.px)).min() > MAX_TAG_ERROR:
         report_unread(
             f"{clip.source}: the frames show another focal length than the metadata states, as after a crop. "
             "The frames decide. If you know the lens, give its calibration in a list of videos."

@@ -60,7 +60,7 @@ class Degenerate(Check):
     """1 if the camera travels very little compared with its distance from the scene."""
     is_focal_weak: NoteThresholds | None = NoteThresholds(note_above=0)
     """1 if the video does not determine the focal length, so it is mostly a guess. This is typical of a camera that
-    is fixed or drives straight ahead."""
+    is fixed or drives straight ahead, unless the file states its lens or straight lines reveal it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

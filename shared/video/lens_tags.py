@@ -62,7 +62,7 @@ def read_subtitles(uri: str) -> list[tuple[float, StatedLens | None]]:
     stem = os.path.splitext(uri)[0]
     candidates = () if files.is_web(uri) or files.split_member(uri) else (f"{stem}.SRT", f"{stem}.srt")
     for subtitles in filter(_is_readable, candidates):
-        with _ignoring_damage(subtitles), files.open_input(subtitles, _HEADER_BYTES) as file:
+        with _ignoring_damage(subtitles, is_optional=True), files.open_input(subtitles, _HEADER_BYTES) as file:
             start = file.read(_HEADER_BYTES).replace(b"\0", b"")  # without zeros, UTF-16 reads like ASCII
             if _DJI_FOCAL.search(start):
                 return list(_parse_cues(start + file.read().replace(b"\0", b"")))
@@ -93,13 +93,13 @@ def _is_readable(uri: str) -> bool:
 
 
 @contextmanager
-def _ignoring_damage(uri: str) -> Iterator[None]:
+def _ignoring_damage(uri: str, *, is_optional: bool = False) -> Iterator[None]:
     """Turns an error in reading a lens into a warning, because a video can be labeled without its tags."""
     try:
         yield
-    except (NotFound, StorageError):  # these say nothing about the tag, and the video must be tried again
-        raise
     except Exception as error:  # Pillow raises errors of many kinds, and a tag can have any type
+        if isinstance(error, NotFound | StorageError) and not is_optional:
+            raise  # this says nothing about the tag, and the video must be tried again
         reason = "it is cut off" if isinstance(error, struct.error) else str(error).strip(" .")
         report_unread(f"{uri}: its lens metadata is ignored ({reason}). You can give a calibration in a video list.")
 

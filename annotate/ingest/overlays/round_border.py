@@ -6,8 +6,8 @@ from jaxtyping import UInt8
 
 from .regions import Mask
 
-_DARK, _MAX_BLACK = 28, 40
-"""The border is at most `_DARK` above the luma of black, which analog video may lift to `_MAX_BLACK`."""
+_DARK, _MAX_BLACK, _NOISE = 32, 40, 10
+"""The border has at most the luma `_DARK`, or `_NOISE` more than a black that the camera lifts, up to `_MAX_BLACK`."""
 _CORNERS = [0, 0, -1, -1], [0, -1, 0, -1]
 _MIN_AREA = 0.002
 _RIM = 0.96
@@ -23,7 +23,7 @@ def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
     nothing = np.zeros(gray.shape[1:], bool)
     brightest = np.sort(gray, axis=0)[round(0.9 * (len(gray) - 1))]  # glare may light the corners for a moment
     black = min(int(brightest[_CORNERS].min()), _MAX_BLACK)
-    is_lit = brightest > black + _DARK
+    is_lit = brightest > max(_DARK, black + _NOISE)
     outlines, _ = cv2.findContours(is_lit.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)
     if not outlines:
         return nothing

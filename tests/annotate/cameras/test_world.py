@@ -99,6 +99,14 @@ def test_fixed_camera_that_a_model_lets_drift_becomes_still():
     assert (cameras.world_from_cam == np.eye(4)).all()
 
 
+def test_travel_beside_a_bus_that_keeps_pace_stays_although_the_camera_turns_a_little():
+    given = cards.path((0.05, 0, 0), (0, 0.001, 0))
+
+    cameras = adopt(cards.bus(1.2, 0.05), given, key="cameras")
+
+    np.testing.assert_allclose(cameras.world_from_cam, given, atol=1e-9)
+
+
 def test_fixed_camera_stays_fixed_behind_a_slow_bus():
     truth = cards.film((cards.Card(2.2, speed=0.004),), cards.path())
 
