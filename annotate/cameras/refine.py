@@ -162,7 +162,8 @@ def _cost(problem: Problem, state: State) -> float:
 
 def _initialize(views: Views, problem: Problem, cameras: Cameras, frames: list[int]) -> State:
     """Converts the cameras of some frames to the solver's state, in which the median depth is 1."""
-    unit = triangulate.median_depth(views.pairs, cameras.world_from_cam, cameras.intrinsics)
+    # Most of the image may seem infinitely far, such as a vehicle that keeps pace with the camera.
+    unit = triangulate.median_depth(views.pairs, cameras.world_from_cam, cameras.intrinsics, max_ratio=10.0)
     cam_from_world = torch.from_numpy(camera.invert(cameras.world_from_cam[frames])).to(views.device)
     state = State.start(problem, len(frames), float(np.median(cameras.intrinsics[:, 0])))
     if problem.prior is not None:

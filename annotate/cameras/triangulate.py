@@ -135,9 +135,15 @@ def find_outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T 
 
 
 def median_depth(
-    pairs: PairFlows, world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]
+    pairs: PairFlows,
+    world_from_cam: Float64[np.ndarray, "T 4 4"],
+    intrinsics: Float64[np.ndarray, "T 4"],
+    max_ratio: float = np.inf,
 ) -> float:
-    """Estimates the scene's median depth by triangulation, in the cameras' unit. Returns 1 if no point gets a depth."""
+    """Estimates the scene's median depth by triangulation, in the cameras' unit. Returns 1 if no point gets a depth.
+
+    The result is at most `max_ratio` times the depth of the nearest points.
+    """
     _, points = keyframes.point_grid(pairs.size, 20)
     medians = []
     for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):
@@ -145,8 +151,7 @@ def median_depth(
         d = observations.solve_linear()[observations.confidence.sum(0) > 0.5]
         positive = d[d > 0]
         if positive.numel():
-            # Most of the image may seem infinitely far, such as a vehicle that keeps pace with the camera.
-            medians.append(float(max(positive.median(), positive.quantile(0.95) / 10)))
+            medians.append(float(max(positive.median(), positive.quantile(0.95) / max_ratio)))
     return 1 / float(np.median(medians)) if medians else 1.0
 
 

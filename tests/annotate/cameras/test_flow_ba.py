@@ -10,6 +10,8 @@ import pytest
 from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
 from worldreel.annotate.cameras import keyframes
+from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
+from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
 
 SMALL = {"frames": 12, "height": 120, "width": 160, "focal": 150.0}
@@ -87,6 +89,11 @@ def test_network_depth_recovers_a_translation_too_small_for_flow_alone(monkeypat
     assert estimated @ expected > 0.8 * np.linalg.norm(estimated) * np.linalg.norm(expected) > 0
 
 
+def solver_weight(clip: AnnotatedClip, **labels: object) -> np.ndarray:
+    """Returns the weights that the solver gives to the pixels of a clip with these labels."""
+    return Views.of(bare(clip, **labels), Dis().load(), LONG_SIDE_PX).weight
+
+
 @pytest.mark.slow
 def test_instance_masks_let_camera_estimation_ignore_an_object_that_fills_most_of_the_frame() -> None:
     ground_truth = scene.recorded("follow", frames=12, height=120, width=160, focal=400.0)
@@ -94,20 +101,20 @@ def test_instance_masks_let_camera_estimation_ignore_an_object_that_fills_most_o
     masks = Instances(ids=ground_truth.motion.instances, source="truth")
     inputs = {"raw_depth": network(ground_truth), "known_intrinsics": ground_truth.cameras.intrinsics[0]}
 
-    masked, unmasked = (labeled(ground_truth, **inputs, **more) for more in ({"instances": masks}, {}))
+    masked = labeled(ground_truth, **inputs, instances=masks)
 
     assert path_error(masked, ground_truth.cameras) < 0.33
-    assert not unmasked.world_from_cam[:, :3, 3].any() or path_error(unmasked, ground_truth.cameras) > 0.33
+    assert solver_weight(ground_truth, instances=masks)[masks.ids > 0].max() < 0.01
 
 
 @pytest.mark.slow
 def test_overlay_mask_keeps_static_banners_from_hiding_the_camera_motion() -> None:
     ground_truth = scene.recorded("orbit", **SMALL)
     overlay = np.zeros((12, 120, 160), bool)
-    overlay[:, :20] = overlay[:, 100:] = True  # one bar alone would be left out as attached to the camera
+    overlay[:, :20] = overlay[:, 100:] = True
     covered = ground_truth.with_(rgb=np.where(overlay[..., None], ground_truth.rgb[0], ground_truth.rgb))
 
-    assert "static_camera" in labeled(covered).flags
+    assert not solver_weight(covered, overlay=overlay)[overlay].any()
     assert path_error(labeled(covered, overlay=overlay), ground_truth.cameras) < 0.03
 
 
