@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from tests.annotate.cameras.test_flow_ba import labeled, path_error
-from tests.support import scene
+from tests.support import cards, scene
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import telling
@@ -147,6 +147,15 @@ def test_camera_is_flagged_if_it_is_ambiguous_whether_it_or_a_large_object_moves
         "dynamic_dominated",
         "focal_weak",
     )
+
+
+def test_ground_below_two_trains_is_not_certain_to_be_a_dashboard() -> None:
+    trains = cards.Card(3, y=(-99, -0.4), speed=0.05), cards.Card(2, y=(-0.35, 0), speed=0.1)
+    clip = cards.film((cards.Card(6.5), *trains), cards.path())
+
+    attached = find_attached(Inputs(**vars(bare(clip))), Dis().load()).attached
+
+    assert not attached.is_certain
 
 
 @pytest.mark.parametrize("tremor_deg", [0.0, 0.01])

@@ -5,10 +5,13 @@ import numpy as np
 import pytest
 import torch
 
-from tests.support.labeling import label
+from tests.support import cards
+from tests.support.labeling import bare, label
 from worldreel.annotate.cameras import degenerate, keyframes, steady
 from worldreel.annotate.cameras.bundle import Problem, State
 from worldreel.annotate.cameras.degenerate import Agreement
+from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
+from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import AnnotatedClip
 
 SIZE = (240, 320)
@@ -132,3 +135,11 @@ def test_a_background_is_steady_if_its_border_stays_in_place(travel_px: float, s
     unchanged_rate, border_share = steady.find_still_background(frames, POINTS, GRID)
     assert (border_share > steady.MIN_BORDER_SHARE) is steady_camera
     assert unchanged_rate.reshape(GRID)[4:, 6:14].mean() < 0.2
+
+
+@pytest.mark.parametrize(("step_m", "turn_deg", "is_steady"), [(0.014, 0, False), (0, 0.03, True)])
+def test_slow_walk_is_not_taken_for_a_steady_hand(step_m: float, turn_deg: float, is_steady: bool) -> None:
+    clip = cards.film(cards.ROOM, cards.path((0, 0, step_m), (0, turn_deg, 0), frames=17))
+    views = Views.of(bare(clip), Dis().load(), LONG_SIDE_PX)
+
+    assert (steady.fit_steady_camera(views, cards.FOCAL) is not None) == is_steady

@@ -37,6 +37,12 @@ def test_sources_that_contradict_each_other_give_an_uncertainty_that_covers_both
     assert np.log(300 / combined.px) < 2 * combined.rel_sigma
 
 
+def test_two_sources_that_contradict_each_other_give_the_standard_error_of_their_mean():
+    combined = combine([Focal(200.0, "metadata", 0.05), Focal(300.0, "lines", 0.05)])
+
+    assert combined.rel_sigma == pytest.approx(np.log([200, 300]).std(ddof=1) / np.sqrt(2))
+
+
 def solve(kind, stated_px=None, rel_sigma=0.12, **labels):
     clip = labeling.bare(scene.clip(kind, frames=13, height=128, width=192, focal=TRUE_PX), **labels)
     if stated_px:

@@ -6,7 +6,7 @@ import pytest
 from tests.annotate.cameras.test_given import adopt, render
 from tests.support import cards, labeling
 from tests.support.labeling import jittered, step_errors
-from worldreel.annotate.cameras import world
+from worldreel.annotate.cameras import drift, world
 from worldreel.annotate.cameras.refine import refine
 from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
 from worldreel.annotate.datasets.synthetic.raycast import poses
@@ -130,6 +130,13 @@ def test_drift_is_removed():
 
     assert labeling.rotation_deg(cameras.world_from_cam, truth).max() < 0.5
     assert "poor_fit" not in cameras.flags
+
+
+@pytest.mark.parametrize(("given_deg", "strays"), [(1e-6, True), (0.02, False)])
+def test_poses_that_change_only_by_rounding_have_not_drifted(given_deg, strays):
+    refined, given = (cards.path(turn_deg=(0, degrees, 0)) for degrees in (0.1, given_deg))
+
+    assert drift.strays(refined, given, None, 0, may_drift=True) == strays
 
 
 def test_fixed_camera_stays_fixed_when_a_subject_moves_before_a_plain_backdrop():

@@ -74,6 +74,18 @@ def test_round_border_is_found_off_center_despite_gray_corners_and_a_glare(scene
     assert (mask & ~is_outside).mean() < 0.05
 
 
+def test_dim_round_image_keeps_its_border_if_black_is_lifted(scene: np.ndarray) -> None:
+    height, width = scene.shape[1:3]
+    rows, columns = np.indices((height, width))
+    is_outside = np.hypot(rows - height / 2, columns - width / 2) > 0.48 * width
+    gray = np.where(is_outside, np.uint8(24), 38 + scene[..., 1] // 20)
+
+    mask = round_border.find(gray)
+
+    assert mask[is_outside].mean() > 0.95
+    assert (mask & ~is_outside).mean() < 0.05
+
+
 def test_dark_corners_are_no_border_unless_they_are_round(scene: np.ndarray) -> None:
     height, width = scene.shape[1:3]
     rows, columns = np.indices((height, width))
