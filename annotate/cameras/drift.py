@@ -22,10 +22,11 @@ _MOTION_SHARE = 0.3
 """The share of a path's own motion that a correction may change."""
 _MAX_UNIT_ERROR = 1.5
 """The largest factor by which the unit of a model's poses may differ from that of its depth."""
-_SMOOTH_TRAVEL = 20.0
-"""A path clearly travels if its extent is this multiple of its jitter."""
+_SMOOTH_TRAVEL, _SMOOTH_TURN = 20.0, 3.0
+"""A path clearly travels, or turns, if its extent is this multiple of its jitter."""
 _SMOOTHING_FRAMES = 5
-_VISIBLE_TURN, _ROUNDING = math.radians(0.2), 1e-4
+_VISIBLE_TURN = math.radians(0.2)
+_ROUNDING = 1e-4
 
 
 def strays(refined: Poses, given: Poses, depth: RawDepth | None, focal_error: float, *, may_drift: bool) -> bool:
@@ -63,8 +64,9 @@ def _loses_travel(refined: Poses, given: Poses) -> bool:
     The frames can neither refute nor confirm such a travel, because all that they show may keep pace with the camera.
     But they do refute a turn. If they stand still while the given camera turns, it is a fixed camera that drifts.
     """
-    turn = Rotation.from_matrix(given[:, :3, :3]).magnitude().max()
-    if (refined == np.eye(4)).all() and turn > _VISIBLE_TURN:
+    rotations = Rotation.from_matrix(given[:, :3, :3]).as_rotvec()
+    turns = _measure_extent(rotations) > max(_SMOOTH_TURN * _measure_jitter(rotations), _VISIBLE_TURN)
+    if turns and (refined == np.eye(4)).all():
         return False
     centers, given_centers = (path[:, :3, 3] - path[:, :3, 3].mean(0) for path in (refined, given))
     travels = _measure_extent(given_centers) > _SMOOTH_TRAVEL * _measure_jitter(given_centers)

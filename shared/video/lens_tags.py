@@ -62,7 +62,8 @@ def read_subtitles(uri: str) -> list[tuple[float, StatedLens | None]]:
     stem = os.path.splitext(uri)[0]
     candidates = () if files.is_web(uri) or files.split_member(uri) else (f"{stem}.SRT", f"{stem}.srt")
     for subtitles in filter(_is_readable, candidates):
-        with _ignoring_damage(subtitles, is_optional=True), files.open_input(subtitles, _HEADER_BYTES) as file:
+        is_optional = not files.is_remote(uri)  # a bucket may answer again later
+        with _ignoring_damage(subtitles, is_optional=is_optional), files.open_input(subtitles, _HEADER_BYTES) as file:
             start = file.read(_HEADER_BYTES).replace(b"\0", b"")  # without zeros, UTF-16 reads like ASCII
             if _DJI_FOCAL.search(start):
                 return list(_parse_cues(start + file.read().replace(b"\0", b"")))

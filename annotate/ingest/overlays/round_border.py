@@ -22,7 +22,7 @@ def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
     """Returns a mask of all that lies outside the lens's image circle. It is empty if the image fills the frame."""
     nothing = np.zeros(gray.shape[1:], bool)
     brightest = np.sort(gray, axis=0)[round(0.9 * (len(gray) - 1))]  # glare may light the corners for a moment
-    black = min(int(brightest[_CORNERS].min()), _MAX_BLACK)
+    black = min(int(np.sort(brightest[_CORNERS])[2]), _MAX_BLACK)  # the fourth corner may show the image
     is_lit = brightest > max(_DARK, black + _NOISE)
     outlines, _ = cv2.findContours(is_lit.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)
     if not outlines:

@@ -139,6 +139,14 @@ def test_poses_that_change_only_by_rounding_have_not_drifted(given_deg, strays):
     assert drift.strays(refined, given, None, 0, may_drift=True) == strays
 
 
+@pytest.mark.parametrize(("drift_deg", "jitter_deg", "strays"), [(0.05, 0, False), (0, 0.2, True), (0, 0, True)])
+def test_still_frames_refute_a_given_travel_only_if_its_rotation_drifts_too(drift_deg, jitter_deg, strays):
+    given = cards.path((0.05, 0, 0), (0, drift_deg, 0))
+    given[:, :3, :3] = jittered(given, jitter_deg)[:, :3, :3]
+
+    assert drift.strays(cards.path(), given, None, 0, may_drift=True) == strays
+
+
 def test_fixed_camera_stays_fixed_when_a_subject_moves_before_a_plain_backdrop():
     truth = cards.studio(0.006)
 

@@ -86,6 +86,16 @@ def test_dim_round_image_keeps_its_border_if_black_is_lifted(scene: np.ndarray) 
     assert (mask & ~is_outside).mean() < 0.05
 
 
+def test_round_border_is_found_if_one_side_is_brighter(scene: np.ndarray) -> None:
+    height, width = scene.shape[1:3]
+    rows, columns = np.indices((height, width))
+    is_outside = np.hypot(rows - height / 2, columns - width / 2) > 0.48 * width
+
+    mask = round_border.find(np.where(is_outside, 24 + 16 * columns // width, scene[..., 1]).astype(np.uint8))
+
+    assert mask[is_outside].mean() > 0.95
+
+
 def test_dark_corners_are_no_border_unless_they_are_round(scene: np.ndarray) -> None:
     height, width = scene.shape[1:3]
     rows, columns = np.indices((height, width))

@@ -21,7 +21,7 @@ from worldreel.annotate.ingest.screen import Screen
 from worldreel.annotate.ingest.video_options import KnownCamera
 from worldreel.annotate.labels import Inputs, Labels
 from worldreel.shared import files, video
-from worldreel.shared.errors import NotFound, UnreadInput
+from worldreel.shared.errors import NotFound, StorageError, UnreadInput
 from worldreel.shared.files import reading
 from worldreel.shared.source_map import load_frames
 from worldreel.shared.video.lens_tags import PHOTO_SIGMA, VIDEO_SIGMA, read_photo, read_subtitles
@@ -306,6 +306,16 @@ def test_damaged_or_absurd_tag_is_ignored_with_one_warning(mp4: Path, damage: An
     (message,) = {str(warning.message) for warning in caught}
     assert message.startswith(str(source.with_suffix("")))
     assert lens_tags.POSITION not in message
+
+
+def test_unreadable_subtitles_are_ignored_on_a_disk_but_tried_again_in_a_bucket(monkeypatch) -> None:
+    monkeypatch.setattr(files, "exists", lambda uri: uri.endswith(".SRT"))
+    monkeypatch.setattr(files, "open_input", Mock(side_effect=StorageError("no answer")))
+
+    with pytest.warns(UnreadInput, match="no answer"):
+        assert read_subtitles("/videos/drone.mp4") == []
+    with pytest.raises(StorageError):
+        read_subtitles("s3://videos/drone.mp4")
 
 
 @pytest.mark.bucket
