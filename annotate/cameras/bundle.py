@@ -222,7 +222,7 @@ class Linearization:
     """
 
     residual: Float[Tensor, "E 2 N"]
-    columns: Float[Tensor, "E 8 2 N"]
+    columns: Float[Tensor, "E C 2 N"]
     depth: Float[Tensor, "E 2 N"]
     adjoint: Float[Tensor, "E 8 7"]
 

@@ -3,6 +3,7 @@
 The thresholds on flow are shares of the image's long side.
 """
 
+from collections.abc import Sequence
 from itertools import pairwise
 
 import numpy as np
@@ -13,7 +14,7 @@ from torch import Tensor
 from ...shared import camera
 from ...shared.geometry import warp
 from ..annotator import FlowModel
-from ..flow.pairs import PairFlows, certainty
+from ..flow.pairs import Pair, PairFlows, certainty
 from .bundle import Problem
 
 MIN_KEYFRAMES = 8
@@ -58,10 +59,18 @@ def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side
     # Flow between consecutive keyframes is refined, not only chained. Choosing them before any other use of the cache
     # keeps its results independent of which stage asks first.
     if not pairs.keyframes:
-        pairs.keyframes = keys = choose(pairs)
-        pairs.add_direct_pairs(pair for a, b in pairwise(keys) for pair in ((a, b), (b, a)))
-        pairs.keyframe_edges = _choose_edges(pairs, keys)
+        assign(pairs, choose(pairs))
     return pairs
+
+
+def assign(pairs: PairFlows, keys: list[int], bridges: Sequence[Pair] = ()) -> None:
+    """Makes these frames the keyframes of a flow cache, and chooses the edges between them.
+
+    `bridges` are pairs of these frames that get an edge however far apart they are.
+    """
+    pairs.keyframes = keys
+    pairs.add_direct_pairs(pair for a, b in pairwise(keys) for pair in ((a, b), (b, a)))
+    pairs.keyframe_edges = _choose_edges(pairs, keys, bridges)
 
 
 def choose(pairs: PairFlows) -> list[int]:
@@ -180,14 +189,16 @@ def _sample_for_centered_camera(
     return target, confidence, uncertainty
 
 
-def _choose_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
+def _choose_edges(pairs: PairFlows, keys: list[int], bridges: Sequence[Pair]) -> Int64[np.ndarray, "E 2"]:
     """Builds the keyframe graph, with edges in both directions between keyframes that are 1, 2 and `MAX_GAP` apart.
 
     Edges of length 2 add little to most clips, but without them a moving object in a telephoto shot bends the
     trajectory's end.
     """
     count = len(keys)
-    edges = np.array([(a, a + gap) for gap in (1, 2, MAX_GAP) for a in range(count - gap)], np.int64).reshape(-1, 2)
+    forward = [(a, a + gap) for gap in (1, 2, MAX_GAP) for a in range(count - gap)]
+    forward += sorted({(keys.index(first), keys.index(last)) for first, last in bridges}.difference(forward))
+    edges = np.array(forward, np.int64).reshape(-1, 2)
     edges = np.concatenate((edges, edges[:, ::-1]))
 
     # An edge that skips keyframes is kept only if enough of its flow is confident.

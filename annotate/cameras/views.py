@@ -13,8 +13,9 @@ from ...shared.clip import AnnotatedClip
 from ..annotator import FlowModel
 from ..flow import warping
 from ..flow.pairs import PairFlows
-from . import degenerate, keyframes, rough_depth, world
+from . import degenerate, keyframes, occlusion, rough_depth, world
 from .bundle import Problem
+from .shutter import Shutter
 
 LONG_SIDE_PX = 384
 """The working size at which thresholds in pixels hold. Stages that use the same size share their flow."""
@@ -42,13 +43,16 @@ class Views:
     """A network's inverse depth; 0 where it is not known."""
     known_intrinsics: Float[np.ndarray, "*frames 4"] | None = None
     """The intrinsics of the clip or of each frame, from which the flow is converted to the solver's centered camera."""
+    shutter: tuple[Shutter, float] | None = None
+    """A rolling shutter that is removed from the flow, and the focal length with which it was estimated."""
     device: str = "cpu"
 
     @classmethod
     def of(cls, clip: AnnotatedClip, flow: FlowModel, long_side_px: int, device: str = "cpu") -> "Views":
         """Prepares a clip for camera estimation: chooses keyframes, weights the pixels, and interpolates network depth.
 
-        Overlays such as subtitles get no weight, and objects that may move get very little.
+        Overlays such as subtitles get no weight, and objects that may move get very little. Where they fill the view,
+        the keyframes skip those frames.
         """
         pairs = keyframes.with_keyframes(clip.rgb, flow, long_side_px)
         movable = None
@@ -72,7 +76,13 @@ class Views:
             prior = rough_depth.inverse_depth(
                 raw, warping.reduced(clip.flow), warping.size_within(pairs.size, (2 * FINE) ** 2)
             )
-        return cls(pairs=pairs, weight=weight, prior=prior, device=device)
+        views = cls(pairs=pairs, weight=weight, prior=prior, device=device)
+        if weight is None or len(views.keys) < 2:
+            return views
+        bridged = occlusion.bridge_blocked_frames(
+            pairs, views.coarse, views.at_points(weight, views.keys, views.coarse)
+        )
+        return views if bridged is pairs else replace(views, pairs=bridged)
 
     def without(self, region: Shaped[np.ndarray, "T rows columns"]) -> "Views":
         """Returns a copy with no weight on a region of each frame. The region's masks may be soft, and of any size."""
@@ -135,6 +145,9 @@ class Views:
             problem = replace(problem, weight=problem.weight * (starts_well & ends_well))
         if self.prior is not None:
             problem = replace(problem, prior=self.at_points(self.prior, frames, problem))
+        if self.shutter is not None:
+            shutter, focal_px = self.shutter
+            problem = shutter.only(frames).correct(problem, focal_px)
         return problem.to(self.device)
 
     def at_points(

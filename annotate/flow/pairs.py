@@ -1,5 +1,6 @@
 """Caches the optical flow between any two frames of a clip, because several stages need the same pairs."""
 
+import copy
 from collections.abc import Iterable
 from functools import cached_property
 from typing import NamedTuple
@@ -86,6 +87,17 @@ class PairFlows:
         """Lets points be tracked between these frames in one step, by refined flow that is computed on demand."""
         for first, last in pairs:
             self._direct[first].add(last)
+
+    def with_direct_match(self, first: int, last: int) -> "PairFlows":
+        """Returns a copy of the cache in which two distant frames are matched without the frames between them."""
+        both_ways = (first, last), (last, first)
+        matched = copy.copy(self)
+        matched._direct = copy.deepcopy(self._direct)
+        matched.add_direct_pairs(both_ways)
+        matched._fields = self._fields | dict(zip(both_ways, self._search(self.rgb, np.array(both_ways)).flow))
+        matched._uncertainty = {pair: value for pair, value in self._uncertainty.items() if pair not in both_ways}
+        matched._agreement = {pair: value for pair, value in self._agreement.items() if pair not in both_ways}
+        return matched
 
     @property
     def size(self) -> tuple[int, int]:

@@ -118,7 +118,7 @@ def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is
     """
     chained = chain.chain_clips(links)
     unweighted_graph = build_graph(links, tracks, chained)
-    start = chained_estimate(unweighted_graph, chained, links[0].size)
+    start = chained_estimate(unweighted_graph, chained, links[0])
     free = FreeUnknowns(
         translations=any(seam_pose.has_translation(link.cameras) for link in links),
         focal=not all(_has_precise_lens(link.cameras) for link in links),
@@ -134,6 +134,7 @@ def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is
 
     matcher = FeatureMatcher(graph.keyframes)
     feature_tracks = held_out.find_tracks(graph, matcher)
+    estimate, free = _try_shutter(graph, estimate, free, feature_tracks)
     graph, estimate, num_loops = _close_loops(graph, estimate, free, matcher, feature_tracks)
 
     reveals_lens = sparse_bundle.focal_uncertainty(graph, estimate, free) <= MAX_FOCAL_SIGMA
@@ -207,6 +208,21 @@ def _adjust_with_loops(
     closed = sparse_bundle.adjust(looped, estimate, free, iterations)
     loop_errors = _edge_errors(looped, closed)[len(graph.problem.edges) :].view(-1, 2).amax(1)
     return closed, [loop for loop, error in zip(loops, loop_errors) if error < MAX_LOOP_ERROR_PX]
+
+
+def _try_shutter(
+    graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, feature_tracks: Sequence[Problem]
+) -> tuple[ShotEstimate, FreeUnknowns]:
+    """Repeats bundle adjustment with a rolling shutter, and keeps it only if held-out feature tracks fit better.
+
+    Returns the chosen estimate, and the unknowns with which to continue.
+    """
+    with_readout = replace(free, readout=True)
+    rolling = sparse_bundle.adjust(graph, estimate, with_readout, iterations=4)
+    errors = held_out.mean_errors(feature_tracks, estimate, rolling)
+    if errors is None or errors[1] >= (1 - HELD_OUT_MARGIN) * errors[0]:
+        return estimate, free
+    return rolling, with_readout
 
 
 def _try_distortion(

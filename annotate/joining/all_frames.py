@@ -11,6 +11,7 @@ from ...shared import camera
 from ...shared.process import heartbeat
 from ..cameras import bundle, epipolar
 from ..cameras.bundle import SolverSettings, State
+from ..cameras.shutter import measure_turn_rates
 from . import chain, depth_fields
 from .adjustment import Adjustment
 from .graph import make_problem
@@ -84,7 +85,10 @@ def _solve_poses(
         log_focal=estimate.state.log_focal[clip_keyframes][key_before],
     )
     problem = make_problem(tracks.frame_edges, (tracks.keyframes[0].frame + times).tolist(), estimate.lens.size)
-    problem = epipolar.reweight(estimate.undistort(problem), adjustment.static[clip_keyframes][key_before])
+    shutter = replace(estimate.shutter, turn_rates=measure_turn_rates(chained.world_from_cam))
+    problem = epipolar.reweight(
+        replace(estimate, shutter=shutter).undistort(problem), adjustment.static[clip_keyframes][key_before]
+    )
     is_between = torch.from_numpy(~np.isin(times, keys))
     settings = SolverSettings(iterations=6, free=is_between, translations=adjustment.free.translations, depths=False)
     state, _ = bundle.solve(problem, state, settings)

@@ -21,6 +21,8 @@ class ChainLink:
 
     cameras: Cameras
     size: tuple[int, int]
+    reads_columns: bool
+    """Whether a rolling shutter would run along the frames' width."""
     first_depth: float
     """The median depth of the first frame with enough valid depth, or else 1, which is the camera solver's unit."""
     last_depth: float

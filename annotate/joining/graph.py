@@ -14,6 +14,7 @@ from ...shared import camera
 from ..cameras import bundle
 from ..cameras.bundle import Problem, State
 from ..cameras.keyframes import point_grid
+from ..cameras.shutter import Shutter, measure_turn_rates
 from .chain import ChainLink
 from .lens import Lens
 from .result import Placement
@@ -75,6 +76,7 @@ class ShotEstimate:
 
     state: State
     lens: Lens
+    shutter: Shutter
     log_scale: Float[Tensor, "K 1"]
     """The logarithm of the factor that takes each keyframe's stored inverse depth to the estimated one."""
 
@@ -84,6 +86,7 @@ class ShotEstimate:
 
     def undistort(self, problem: Problem) -> Problem:
         """Returns the measurements as the pinhole camera of `state` would have made them."""
+        problem = self.shutter.correct(problem, self.state.focal)
         return replace(
             problem, points=self.lens.to_pinhole(problem.points), target=self.lens.to_pinhole(problem.target)
         )
@@ -180,16 +183,16 @@ def _without_lost_flow(problem: Problem, num_keyframes: int) -> tuple[Problem, B
     return replace(problem, weight=problem.weight * is_tracked[:, None]), is_lost
 
 
-def chained_estimate(graph: KeyframeGraph, chained: Sequence[Placement], stored_size: tuple[int, int]) -> ShotEstimate:
+def chained_estimate(graph: KeyframeGraph, chained: Sequence[Placement], first_link: ChainLink) -> ShotEstimate:
     """Builds the initial state of a multi-clip bundle adjustment from the clips' concatenated camera paths.
 
     Each keyframe still has the focal length of its own clip.
     """
     frames = [keyframe.frame - graph.keyframes[0].frame for keyframe in graph.keyframes]
-    world_from_cam = np.concatenate([placement.world_from_cam for placement in chained])[frames]
-    cam_from_world = torch.from_numpy(camera.invert(world_from_cam))
+    world_from_cam = np.concatenate([placement.world_from_cam for placement in chained])
+    cam_from_world = torch.from_numpy(camera.invert(world_from_cam[frames]))
     stored_intrinsics = np.concatenate([placement.intrinsics for placement in chained])[frames]
-    intrinsics = camera.resized(stored_intrinsics, stored_size, graph.problem.size)
+    intrinsics = camera.resized(stored_intrinsics, first_link.size, graph.problem.size)
 
     state = State(
         rotation=cam_from_world[:, :3, :3],
@@ -199,7 +202,8 @@ def chained_estimate(graph: KeyframeGraph, chained: Sequence[Placement], stored_
     )
     fx, fy, cx, cy = intrinsics[0].tolist()
     lens = Lens(size=graph.problem.size, principal_point=(cx, cy), aspect=fy / fx)
-    return ShotEstimate(state=state, lens=lens, log_scale=torch.zeros_like(graph.median_prior))
+    shutter = Shutter(reads_columns=first_link.reads_columns, turn_rates=measure_turn_rates(world_from_cam)[frames])
+    return ShotEstimate(state=state, lens=lens, shutter=shutter, log_scale=torch.zeros_like(graph.median_prior))
 
 
 def _median_focal_px(links: Sequence[ChainLink]) -> float:

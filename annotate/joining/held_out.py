@@ -85,5 +85,6 @@ def _reprojection_errors(tracks: Problem, estimate: ShotEstimate) -> Float[np.nd
 
     # Errors are compared in the frames' own pixels, or a lens that shrinks the image would seem better.
     projected = estimate.lens.from_pinhole(camera.project(p_target.mT, target_cameras, bundle.NEAR_Z))
-    errors = (projected - tracks.target).norm(dim=-1)[tracks.weight > 0]
+    observed_px = estimate.shutter.correct(tracks, estimate.state.focal).target
+    errors = (projected - observed_px).norm(dim=-1)[tracks.weight > 0]
     return errors.nan_to_num(MAX_ERROR_PX).clamp(max=MAX_ERROR_PX).numpy()

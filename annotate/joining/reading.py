@@ -10,6 +10,7 @@ from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards import codecs
 from ..cameras.flags import UNRELIABLE
+from ..cameras.shutter import reads_columns
 from . import imported, seam_pose, seams
 from .chain import ChainLink
 from .seam_pose import Join
@@ -20,6 +21,8 @@ PARTS = ("rgb", "overlay", "cameras", "depth.z", "flow", "key_flow", "motion.dyn
 """The fields of a clip that are read."""
 MAX_KEYFRAMES = 3000
 """The limit on the keyframes of one bundle adjustment, which bounds its memory. Longer shots are only chained."""
+AMBIGUOUS = "depth_ambiguous"
+"""The flag of a clip whose depth may be reversed. Only a joint bundle adjustment can connect it with its neighbors."""
 
 ReadClip = Callable[[int, Collection[str]], AnnotatedClip]
 """Reads the named fields of the clip at this position in the shot."""
@@ -110,13 +113,16 @@ def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, F
     flow = seams.seam_flow(earlier.rgb[-1], later.rgb[0])
     matches = seams.find_matches(earlier, later, flow, with_depth=True)
     seam = Seam(matches=matches, encoded_flow=codecs.encode_flow(np.concatenate((flow.forward, flow.backward))))
+    may_adjust = not (_reason_to_keep_cameras(earlier) or _reason_to_keep_cameras(later))
     try:
+        for clip in (earlier, later):
+            if clip.cameras is not None and AMBIGUOUS in clip.cameras.flags:
+                raise InputError(f"the cameras of clip {clip.id} are unreliable: {AMBIGUOUS}")
         join = imported.join_by_file(earlier, later, flow, matches)
         join = join or seam_pose.estimate_join(earlier, later, flow, matches)
     except InputError as error:
         if not _show_same_region(earlier, later):
             return Seam(refusal=prefix + "the two clips were cropped or undistorted differently"), None
-        may_adjust = not (_reason_to_keep_cameras(earlier) or _reason_to_keep_cameras(later))
         return replace(seam, refusal=f"{prefix}{error}"), flow if may_adjust else None
     return replace(seam, join=join), flow
 
@@ -127,7 +133,7 @@ def _find_defect(clip: AnnotatedClip) -> str:
         return f"clip {clip.id} has no cameras"
     if clip.depth is None:
         return f"clip {clip.id} has no depth"
-    if flags := UNRELIABLE.intersection(clip.cameras.flags):
+    if flags := UNRELIABLE.intersection(clip.cameras.flags) - {AMBIGUOUS}:
         return f"the cameras of clip {clip.id} are unreliable: {', '.join(sorted(flags))}"
     return ""
 
@@ -200,6 +206,7 @@ def _make_link(clip: AnnotatedClip, join: Join | None) -> ChainLink | None:
     return ChainLink(
         cameras=clip.cameras,
         size=clip.shape[1:],
+        reads_columns=reads_columns(clip),
         first_depth=medians[0],
         last_depth=medians[-1],
         join=join,

@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, Float64
 
-VERSION = 4
+VERSION = 5
 """Changes whenever `solve` gives the same clips another result, so that exports of shots are written again."""
 
 Method = Literal["single_clip", "chain", "bundle_adjustment"]
@@ -56,6 +56,8 @@ class Piece:
     """One placement for each clip. A single clip has none, because it stays as it is stored."""
     k1: float = 0.0
     """The radial distortion of the stored frames, in OpenCV's model."""
+    readout_frames: float = 0.0
+    """The readout time of a rolling shutter, as a share of the time between two labeled frames."""
     focal_source: str | None = None
     """The new value of `Cameras.focal_source`; None unless the shot has measured the focal length."""
     method: Method = "single_clip"

@@ -15,7 +15,7 @@ import numpy as np
 from . import all_frames, bridging, chain, depth_fields, seam_pose
 from .adjustment import Adjustment, adjust_clips
 from .chain import ChainLink
-from .reading import ClipSummary, ReadClip, read_groups
+from .reading import AMBIGUOUS, ClipSummary, ReadClip, read_groups
 from .result import Piece, Placement
 from .tracking import ClipTracks
 
@@ -41,33 +41,40 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
     if all(seam_pose.is_fixed(link.cameras) for link in links):
         return _chained_pieces(clips, "the camera does not move")
 
+    is_ambiguous = [AMBIGUOUS in link.cameras.flags for link in links]
+    if all(is_ambiguous):
+        return _chained_pieces(clips, "every clip has ambiguous depth")
+
     adjustment = adjust_clips(links, _tracks(clips), is_undistorted=clips[0].is_undistorted)
 
+    objection = adjustment.find_objection(
+        is_chain_whole=all(link.join is not None for link in links[1:]),
+        has_conflicting_clips=bridging.has_conflicting_clips(links),
+    )
+
     # A cut has also disturbed the lens and the poses around it, so the parts are solved again.
-    is_cut = [
+    is_split = [
         clip.seam.join is None and inlier_share < seam_pose.MIN_INLIER_SHARE
         for clip, inlier_share in zip(clips[1:], adjustment.seam_inlier_shares)
     ]
-    if any(is_cut):
+    if objection and not any(is_split):
+        is_split = [earlier or later for earlier, later in pairwise(is_ambiguous)]
+    if any(is_split):
         del adjustment  # frees its memory
-        return [piece for part in _split(clips, is_cut) for piece in _solve_group(part)]
+        return [piece for part in _split(clips, is_split) for piece in _solve_group(part)]
 
-    return _choose_pieces(clips, adjustment)
+    return _choose_pieces(clips, adjustment, objection)
 
 
-def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment) -> list[Piece]:
+def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment, objection: str) -> list[Piece]:
     """Aligns the consecutive clips of one shot, and returns the groups of clips that then share a world frame.
 
-    It uses their joint bundle `adjustment` if there is evidence that it is better, and otherwise joins their camera
+    It uses their joint bundle `adjustment` unless there is an `objection` to it, and otherwise joins their camera
     paths end to end. A group in which camera tracking was lost gets a warning.
     """
-    is_chain_whole = all(clip.seam.join is not None for clip in clips[1:])
-    objection = adjustment.find_objection(
-        is_chain_whole=is_chain_whole, has_conflicting_clips=bridging.has_conflicting_clips(_links(clips))
-    )
     if objection:
         # Frames without features look alike across a cut too, so their seams are not bridged.
-        if not is_chain_whole and adjustment.held_out_errors_px is not None:
+        if any(clip.seam.join is None for clip in clips[1:]) and adjustment.held_out_errors_px is not None:
             clips = bridging.bridge_seams(clips, _place_adjusted(clips, adjustment), adjustment.seam_inlier_shares)
         pieces = _chained_pieces(clips, objection)
         is_gap = adjustment.graph.is_lost
@@ -167,6 +174,7 @@ def _adjusted_piece(clips: Sequence[ClipSummary], adjustment: Adjustment) -> Pie
         method_reason=adjustment.describe_evidence(),
         focal_source="self_calibrated" if adjustment.free.focal and adjustment.reveals_lens else None,
         num_loops=adjustment.num_loops,
+        readout_frames=estimate.shutter.readout,
         warnings=_describe_guessed_scale(clips, adjustment),
     )
 

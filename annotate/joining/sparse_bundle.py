@@ -2,8 +2,8 @@
 
 Residuals and Jacobians are those of `cameras/bundle.py`. Here, depths are eliminated for a batch of keyframes at a
 time, and the reduced system is sparse. A keyframe has seven unknowns: translation, rotation, and the scale of its
-stored depth. That depth is a prior, which carries the scale through frames without parallax. ln f and the distortion
-come last.
+stored depth. That depth is a prior, which carries the scale through frames without parallax. The readout time, ln f
+and the distortion come last.
 """
 
 import math
@@ -24,8 +24,8 @@ from ..cameras.focal import SIGMA_INFLATION
 from .graph import KeyframeGraph, ShotEstimate
 from .lens import MAX_DISTORTION
 
-POSE_PARAMS, KEYFRAME_PARAMS, LENS_PARAMS = 6, 7, 2
-FOCAL, DISTORTION = -2, -1
+POSE_PARAMS, KEYFRAME_PARAMS, LENS_PARAMS = 6, 7, 3
+READOUT, FOCAL, DISTORTION = -3, -2, -1
 """The positions of the lens's unknowns."""
 BATCH_KEYFRAMES = 32
 DEPTH_SIGMA, MISSING_DEPTH_SIGMA = 0.3, 3.0
@@ -38,6 +38,8 @@ RELATIVE_POSE_DAMPING = 100.0
 """Keeps the relative pose of keyframes that no flow connects. It is far below the weight of any measured edge."""
 FOCAL_SIGMA = 0.15
 """The standard deviation of the prior on ln f. It only matters where the flow says nothing about the lens."""
+READOUT_DAMPING = 100.0
+"""Keeps the readout time of a camera that turns too evenly to reveal it."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,14 +49,15 @@ class FreeUnknowns:
     translations: bool = True
     focal: bool = True
     distortion: bool = False
+    readout: bool = False
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _BatchEquations:
     """The normal equations of bundle adjustment for a batch of B keyframes, after their depths were eliminated.
 
-    Each keyframe has L local unknowns: the relative pose of each outgoing edge, the scale of its depth prior, the focal
-    length and the distortion.
+    Each keyframe has L local unknowns: the relative pose of each outgoing edge, the scale of its depth prior, the
+    readout time, the focal length and the distortion.
     """
 
     keyframes: Int[Tensor, " B"]
@@ -73,13 +76,13 @@ def adjust(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, ite
     """Runs sparse bundle adjustment on a keyframe graph, for at most `iterations` reweighted Gauss-Newton steps."""
     columns = _free_columns(len(graph.keyframes), free)
     for _ in range(iterations):
-        batches = _linearize(graph, estimate)
+        batches = _linearize(graph, estimate, free)
         hessian, gradient = _assemble(graph, estimate, batches)
         step = np.zeros_like(gradient)
         step[columns] = _factorize(hessian, columns).solve(gradient[columns])
 
-        rotations_and_scales = step[:FOCAL].reshape(-1, KEYFRAME_PARAMS)[:, 3:]
-        largest = max(np.abs(rotations_and_scales).max(), np.abs(step[FOCAL:]).max())
+        rotations_and_scales = step[:-LENS_PARAMS].reshape(-1, KEYFRAME_PARAMS)[:, 3:]
+        largest = max(np.abs(rotations_and_scales).max(), np.abs(step[-LENS_PARAMS:]).max())
         if not math.isfinite(largest):
             break
         step *= MAX_SCALE_STEP / max(largest, MAX_SCALE_STEP)
@@ -92,7 +95,7 @@ def adjust(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns, ite
 def focal_uncertainty(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns) -> float:
     """Estimates the relative standard deviation of the focal length from the Hessian of bundle adjustment."""
     columns = _free_columns(len(graph.keyframes), replace(free, focal=True, distortion=False))
-    hessian, _ = _assemble(graph, estimate, _linearize(graph, estimate))
+    hessian, _ = _assemble(graph, estimate, _linearize(graph, estimate, free))
     unit_vector = np.zeros(len(columns))
     unit_vector[-1] = 1
     variance = _factorize(hessian, columns).solve(unit_vector)[-1]
@@ -108,10 +111,10 @@ def _free_columns(num_keyframes: int, free: FreeUnknowns) -> Int[np.ndarray, " F
     is_free = np.ones((num_keyframes, KEYFRAME_PARAMS), bool)
     is_free[:, :3] = free.translations
     is_free[0] = False  # the first keyframe defines the world and its unit
-    return np.flatnonzero(np.append(is_free, (free.focal, free.distortion)))
+    return np.flatnonzero(np.append(is_free, (free.readout, free.focal, free.distortion)))
 
 
-def _linearize(graph: KeyframeGraph, estimate: ShotEstimate) -> list[_BatchEquations]:
+def _linearize(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns) -> list[_BatchEquations]:
     """Builds the normal equations of bundle adjustment in batches of keyframes, with the depths eliminated.
 
     The keyframes of a batch have the same number of edges, so nothing is padded.
@@ -137,19 +140,22 @@ def _linearize(graph: KeyframeGraph, estimate: ShotEstimate) -> list[_BatchEquat
                 target=problem.target[edge_indices],
                 weight=problem.weight[edge_indices],
             )
-            linear = _linearize_edges(edges, estimate, noise_px)
+            linear = _linearize_edges(edges, estimate, free, noise_px)
             batches.append(_eliminate_depths(graph, estimate, linear, keyframes, edges.edges[:, 1].view(-1, degree)))
     return batches
 
 
-def _linearize_edges(problem: Problem, estimate: ShotEstimate, noise_px: float) -> bundle.Linearization:
-    """Computes robustly weighted reprojection residuals, and their Jacobians for pose, focal length and distortion.
+def _linearize_edges(
+    problem: Problem, estimate: ShotEstimate, free: FreeUnknowns, noise_px: float
+) -> bundle.Linearization:
+    """Computes robustly weighted reprojection residuals, and their Jacobians.
 
-    The Jacobian's columns are the target camera's pose, the log focal length and the distortion.
+    The Jacobian's columns are the target camera's pose, the readout time, the log focal length and the distortion.
     """
+    shifts = estimate.shutter.shifts_per_readout(problem, estimate.state.focal).mT if free.readout else 0
     used, edges = problem.edges.unique(return_inverse=True)
     state = State(**{name: values[used] for name, values in vars(estimate.state).items()})
-    problem = estimate.undistort(replace(problem, edges=edges))
+    problem = replace(estimate.undistort(problem), edges=edges)
     predicted = bundle.predict(problem, state)
 
     # An edge that is off as a whole, such as a new loop, gets a wider kernel. Otherwise it would count as an outlier.
@@ -165,9 +171,9 @@ def _linearize_edges(problem: Problem, estimate: ShotEstimate, noise_px: float) 
     target_zoom = estimate.lens.zoom_per_distortion(problem.target - predicted.residual.mT)[:, None]
     source_zoom = estimate.lens.zoom_per_distortion(problem.points)
     by_distortion = by_target_zoom * target_zoom + (by_focal - by_target_zoom) * source_zoom
-    linear.columns[:, FOCAL] = by_focal
-    linear.columns[:, DISTORTION] = by_distortion
-    return linear
+    by_readout = (shifts * weight.sqrt()[:, None]).expand_as(by_focal)
+    by_lens = torch.stack((by_readout, by_focal, by_distortion), 1)
+    return replace(linear, columns=torch.cat((linear.columns[:, :POSE_PARAMS], by_lens), 1))
 
 
 def _eliminate_depths(
@@ -197,7 +203,7 @@ def _eliminate_depths(
     gradient = hessian.new_zeros(count, size, 1)
     coupling = torch.zeros(count, size, linear.depth.shape[-1])
     for edge in range(degree):
-        unknowns = torch.tensor([*range(POSE_PARAMS * edge, POSE_PARAMS * (edge + 1)), size + FOCAL, size + DISTORTION])
+        unknowns = torch.tensor([*range(POSE_PARAMS * edge, POSE_PARAMS * (edge + 1)), *range(scale_index + 1, size)])
         hessian[:, unknowns[:, None], unknowns] += edge_hessians[:, edge]
         gradient[:, unknowns] += edge_gradients[:, edge]
         coupling.index_add_(1, unknowns, edge_couplings[:, edge])
@@ -284,6 +290,7 @@ def _assemble(
     changes = sparse.diags_array(1 / graph.scale_sigmas) @ (scales[1:] - scales[:-1])
     gradient -= changes.T @ (np.diff(estimate.log_scale[:, 0].numpy()) / graph.scale_sigmas)
 
+    hessian[READOUT, READOUT] += READOUT_DAMPING
     hessian[FOCAL, FOCAL] += 1 / FOCAL_SIGMA**2
     gradient[FOCAL] += math.log(graph.focal_prior_px / estimate.state.focal) / FOCAL_SIGMA**2
     return sparse.csc_array(hessian + changes.T @ changes), gradient
@@ -301,7 +308,7 @@ def _apply_step(
 ) -> ShotEstimate:
     """Applies a Gauss-Newton update to the poses, depth scales and lens, and back-substitutes it for the depths."""
     state = estimate.state
-    translation_step, rotation_step, scale_step = step[:FOCAL].view(-1, KEYFRAME_PARAMS).split(3, dim=1)
+    translation_step, rotation_step, scale_step = step[:-LENS_PARAMS].view(-1, KEYFRAME_PARAMS).split(3, dim=1)
     log_scale = estimate.log_scale + scale_step.float()
 
     depth_step = torch.zeros_like(state.inverse_depth)
@@ -320,4 +327,6 @@ def _apply_step(
         log_focal=state.log_focal + step[FOCAL],
     )
     distortion = float((estimate.lens.distortion + step[DISTORTION]).clamp(-MAX_DISTORTION, MAX_DISTORTION))
-    return ShotEstimate(state=state, lens=replace(estimate.lens, distortion=distortion), log_scale=log_scale)
+    lens = replace(estimate.lens, distortion=distortion)
+    shutter = replace(estimate.shutter, readout=float((estimate.shutter.readout + step[READOUT]).clamp(-1, 1)))
+    return ShotEstimate(state=state, lens=lens, shutter=shutter, log_scale=log_scale)

@@ -189,6 +189,7 @@ def _describe_world(sequence: ExportSequence) -> dict[str, Any]:
         "note": world.method_note,
         "loop_closures": world.piece.num_loops,
         "lens_k1": world.piece.k1,
+        "readout_frames": world.piece.readout_frames,
         "undistorted": sequence.k1 != world.piece.k1,
     }
 

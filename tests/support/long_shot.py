@@ -6,6 +6,7 @@ from functools import cached_property
 
 import cv2
 import numpy as np
+from scipy.spatial.transform import Rotation
 
 from worldreel.annotate.datasets.synthetic import raycast
 from worldreel.annotate.joining.result import Piece
@@ -25,6 +26,8 @@ class LongShot:
     focal_px: float = 100.0
     zoom_per_frame: float = 1.0
     k1: float = 0.0
+    readout: float = 0.0
+    """The time in frames that a rolling shutter takes across the short side. Only the rotation takes part."""
     half_room_m: tuple[float, float, float] = (3.0, 1.2, 4.0)
     texture_period_m: int = 16
     seed: int = 0
@@ -95,11 +98,24 @@ class LongShot:
         for _ in range(10 if self.k1 else 0):
             xy = distorted / (1 + self.k1 * (xy**2).sum(0))
 
+        if self.readout:
+            rays = self._turn(np.stack((*xy, np.ones_like(xy[0]))), t, self._pixels_from_center, 1)
+            xy = (rays[:2] / rays[2]).astype(np.float32)
+
         half = np.array(self.half_room_m)
         room = raycast.World(
             low=-half, high=half, bodies=(), stage_from_cam=self.stage_from_cam, intrinsics=(1.0, 1.0, 0.0, 0.0)
         )
         return raycast.cast(room, t, xy)
+
+    def _turn(self, rays: np.ndarray, t: int, pixels: np.ndarray, sign: int) -> np.ndarray:
+        """Turns rays from the camera at the time of their rows into that of the middle row, or back if `sign` is -1."""
+        before, after = max(t - 1, 0), min(t + 1, len(self.stage_from_cam) - 1)
+        step = Rotation.from_matrix(self.stage_from_cam[before, :3, :3].T @ self.stage_from_cam[after, :3, :3])
+        position = pixels[0] / self.size[1] if self.size[0] > self.size[1] else pixels[1] / self.size[0]
+        delays = sign * self.readout * position.clip(-0.5, 0.5).reshape(-1, 1)
+        turns = Rotation.from_rotvec(delays * step.as_rotvec() / (after - before))
+        return turns.apply(rays.reshape(3, -1).T).T.reshape(rays.shape)
 
     def _flow(self, hits: dict[int, raycast.RayHits], stride: int) -> Flow:
         starts = list(hits)[:-stride:stride]
@@ -111,6 +127,9 @@ class LongShot:
         pose = self.stage_from_cam[t].astype(np.float32)
         p_cam = np.tensordot(pose[:3, :3].T, hits.local - pose[:3, 3, None, None], 1)
         xy = p_cam[:2] / p_cam[2].clip(min=0.01)
+        for _ in range(3 if self.readout else 0):
+            turned = self._turn(p_cam, t, self._intrinsics(t)[0] * xy, -1)
+            xy = turned[:2] / turned[2].clip(min=0.01)
         pixels = self._intrinsics(t)[0] * xy * (1 + self.k1 * (xy**2).sum(0))
         return np.stack(list(pixels - self._pixels_from_center), -1, dtype=np.float32)
 
@@ -138,6 +157,14 @@ def circle(num_frames: int, deg_per_frame: float, radius_m: float = 1.0) -> np.n
     x, z = radius_m * np.sin(np.radians(yaw_deg)), radius_m * np.cos(np.radians(yaw_deg))
     nod = np.sin(yaw_deg / 17)
     return raycast.poses(x, 0.1 * radius_m * nod, z, yaw_deg=yaw_deg, pitch_deg=6 * nod)
+
+
+def shaky(num_frames: int) -> np.ndarray:
+    """Returns the poses of a camera that steps sideways, and swings by up to 4 degrees in a frame."""
+    t = np.arange(num_frames)
+    return raycast.poses(
+        0.07 * t - 0.6, 0 * t, 0.03 * t - 1, yaw_deg=9 * np.sin(t / 2.3), pitch_deg=5 * np.sin(t / 1.7)
+    )
 
 
 def straight(num_frames: int, meters_per_frame: float) -> np.ndarray:

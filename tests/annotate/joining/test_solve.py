@@ -1,13 +1,14 @@
 """Clips of rendered shots, with planted errors, are joined into the true world."""
 
 from dataclasses import replace
+from unittest import mock
 
 import numpy as np
 import pytest
 import torch
 
 from tests.support import labeling
-from tests.support.long_shot import LongShot, circle, path_of, solve, straight
+from tests.support.long_shot import LongShot, circle, path_of, shaky, solve, straight
 from worldreel.annotate.datasets.synthetic import raycast
 from worldreel.annotate.joining import adjustment, chain, held_out, reading, tracking
 from worldreel.annotate.joining.features import FeatureMatcher
@@ -71,6 +72,7 @@ def test_joint_bundle_adjustment_recovers_the_path_of_drifting_clips(adjusted):
 def test_adjustment_recovers_a_pinhole_lens(adjusted):
     assert adjusted.placements[0].intrinsics[0] == pytest.approx([100, 100, 64, 48], rel=0.005)
     assert adjusted.k1 == 0
+    assert adjusted.readout_frames == 0
 
 
 def test_adjusted_depth_has_the_scale_of_the_path(adjusted, drifting_clips):
@@ -89,6 +91,52 @@ def test_adjustment_recovers_radial_distortion():
     (piece,) = solve(replace(WALK, k1=-0.06).estimated_clips())
 
     assert piece.k1 == pytest.approx(-0.06, abs=0.005)
+
+
+@pytest.mark.parametrize(("readout", "size"), [(0.5, (96, 128)), (-0.5, (128, 96)), (0, (96, 128))])
+def test_adjustment_recovers_the_readout_time_and_the_poses_of_the_middle_rows(readout, size):
+    shot = LongShot(stage_from_cam=shaky(18), size=size, readout=readout)
+
+    (piece,) = solve(shot.estimated_clips(focal_factor=1.1))
+
+    assert piece.readout_frames == pytest.approx(readout, rel=0.1)
+    assert rotation_errors_deg(piece, shot).max() < 0.3
+    assert path_error_percent(piece, shot) < 0.5
+
+
+def as_ambiguous(clip: AnnotatedClip) -> AnnotatedClip:
+    """Returns the clip as the solver stores it if it reverses near and far: it seems to move the other way."""
+    poses = clip.cameras.world_from_cam.copy()
+    zeros = np.zeros(len(poses))
+    poses = raycast.poses(zeros, zeros, zeros, yaw_deg=np.degrees(2 * poses[:, 0, 3])) @ poses
+    poses[:, :3, 3] = -clip.cameras.world_from_cam[:, :3, 3]
+    return with_depth_times(with_cameras(clip, world_from_cam=poses, degenerate="depth_ambiguous"), 0.0)
+
+
+def test_a_clip_with_ambiguous_depth_is_bridged_with_its_true_rotations():
+    clips = WALK.estimated_clips()
+    clips[1] = as_ambiguous(clips[1])
+
+    (piece,) = solve(clips)
+
+    assert rotation_errors_deg(piece, WALK).max() < 0.5
+    assert path_error_percent(piece, WALK) < 1
+
+
+def test_a_clip_with_ambiguous_depth_splits_the_shot_if_the_adjustment_is_refused():
+    clips = replace(WALK, stage_from_cam=circle(36, 2.0)).estimated_clips()
+    clips[2] = as_ambiguous(clips[2])
+
+    with mock.patch.object(adjustment.Adjustment, "find_objection", side_effect=["refused", ""]):
+        pieces = solve(clips)
+
+    assert [piece.clips for piece in pieces] == [range(2), range(2, 3), range(3, 4)]
+    assert pieces[0].method == "bundle_adjustment"
+    assert all(piece.split_reason.endswith("clip2 are unreliable: depth_ambiguous") for piece in pieces[1:])
+
+
+def test_clips_that_all_have_ambiguous_depth_are_not_joined():
+    assert len(solve([as_ambiguous(clip) for clip in WALK.estimated_clips()])) == 3
 
 
 def test_joining_estimates_no_lens_distortion_for_already_undistorted_frames():
@@ -172,7 +220,7 @@ def test_loops_that_features_confirm_repair_a_scale_that_is_far_off(monkeypatch)
     chained = chain.chain_clips(links)
     graph = build_graph(links, [clip.tracks for clip in clips], chained)
     graph = replace(graph, scale_sigmas=30 * graph.scale_sigmas)
-    start = chained_estimate(graph, chained, shot.size)
+    start = chained_estimate(graph, chained, links[0])
     matcher = FeatureMatcher(graph.keyframes)
 
     _, closed, _ = adjustment._close_loops(graph, start, FreeUnknowns(), matcher, held_out.find_tracks(graph, matcher))
@@ -247,7 +295,7 @@ def test_loop_detection_rejects_a_repeated_texture_further_along_a_corridor(monk
     chained = chain.chain_clips([clip.link])
     graph = build_graph([clip.link], [clip.tracks], chained)
 
-    finder = LoopFinder(graph, chained_estimate(graph, chained, shot.size), FeatureMatcher(graph.keyframes))
+    finder = LoopFinder(graph, chained_estimate(graph, chained, clip.link), FeatureMatcher(graph.keyframes))
 
     assert finder.find() == []
 
@@ -399,7 +447,7 @@ def as_fisheye(clip: AnnotatedClip) -> AnnotatedClip:
     [
         (lambda clip: clip.with_(depth=None), "clip clip1 has no depth"),
         (lambda clip: clip.with_(cameras=None), "clip clip1 has no cameras"),
-        (lambda clip: with_cameras(clip, degenerate="depth_ambiguous"), "unreliable: depth_ambiguous"),
+        (lambda clip: with_cameras(clip, degenerate="poor_fit"), "unreliable: poor_fit"),
         (lambda clip: replace(WALK, size=(48, 64)).estimated_clip(1), "differ in size"),
         (as_fisheye, "cropped or undistorted differently"),
     ],
