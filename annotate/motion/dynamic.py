@@ -26,7 +26,7 @@ from ..instances.classes import CARS
 from ..instances.segmenter import Segment
 from ..instances.tracking import Tracker
 from ..labels import Dynamic, Inputs, Labels, has_measured_geometry
-from . import evidence, measured, solid, verify, voting
+from . import evidence, measured, plain, solid, verify, voting
 from .evidence import CONFIDENT_LOGIT, DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
 from .limbs import add_limbs
 
@@ -71,16 +71,19 @@ class FindDynamic:
         adjacent_flow = refined_flow(clip, flow, self.long_side_px)
         coarse_flow = warping.reduced(adjacent_flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
         inverse_depth = _normalized_inverse_depth(clip, coarse_flow)
-        vote = voting.InstanceMotionVote(clip, pairs, coarse_flow, inverse_depth * _has_parallax(clip), self.still_px)
+        nearness = inverse_depth * _has_parallax(clip)
 
         # With ground-truth depth and cameras, a rigidity test replaces the motion network.
         is_measured = has_measured_geometry(clip)
         if is_measured:
             logits = np.where(measured.find_moving_pixels(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
+            plain_movers = np.zeros(logits.shape, bool)
         else:
             logits = self.weigh(clip.rgb, clip.cameras, coarse_flow)
             logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
+            plain_movers = warping.resized_mask(plain.find_moving_surfaces(clip, coarse_flow), logits.shape[1:])
 
+        vote = voting.InstanceMotionVote(clip, pairs, coarse_flow, nearness, plain_movers, self.still_px)
         attached = None if is_measured else _find_attached(clip, inverse_depth)
         if self.segment is None or is_measured:
             dynamic = _segment_motion_without_sam(clip, logits, vote)
@@ -95,7 +98,8 @@ class FindDynamic:
             dynamic |= attached
         dynamic &= ~excluded
 
-        unknown = None if is_measured else _find_unknown_motion(dynamic, non_solid, instances, logits) & ~excluded
+        doubtful = non_solid | warping.resized_mask(plain_movers, clip.shape[1:])
+        unknown = None if is_measured else _find_unknown_motion(dynamic, doubtful, instances, logits) & ~excluded
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
         return Labels(
             dynamic=_build_motion_label(dynamic, unknown, instances, sky, source),
@@ -196,13 +200,13 @@ def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Boo
     return replace(instances, ids=new_ids.astype(np.int32)[instances.ids], classes=classes)
 
 
-def _find_unknown_motion(dynamic: Masks, non_solid: Masks, instances: Instances | None, logits: MotionLogits) -> Masks:
+def _find_unknown_motion(dynamic: Masks, doubtful: Masks, instances: Instances | None, logits: MotionLogits) -> Masks:
     """Marks the pixels outside the motion mask that may be moving, so that they are not treated as static.
 
-    `non_solid` marks regions such as smoke. `logits` is the output of the motion network, on a coarser grid.
+    `doubtful` marks regions such as smoke or a plain roof. `logits` is the motion network's output, on a coarser grid.
     """
     grid_size = logits.shape[1:]
-    may_move = non_solid | _upsample_and_threshold(logits, threshold=0, size=dynamic.shape[1:])
+    may_move = doubtful | _upsample_and_threshold(logits, threshold=0, size=dynamic.shape[1:])
 
     # If enough pixels of an instance seem to move, all of its pixels are uncertain.
     if instances is not None:

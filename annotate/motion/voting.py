@@ -31,6 +31,7 @@ NUM_PIXELS = 60 * 80
 
 Ids = Int32[np.ndarray, "T h w"]
 Maps = Float32[np.ndarray, "T h w"]
+Masks = Bool[np.ndarray, "T h w"]
 
 
 class InstanceMotionVote:
@@ -40,10 +41,13 @@ class InstanceMotionVote:
         pairs: The optical flow between pairs of frames, from which the scene's median depth is triangulated.
         flow: The frame-to-frame optical flow. The vote has its resolution.
         nearness: Predicted inverse depth with a median of 1. It is 0 where unknown or not comparable with the cameras.
+        plain_movers: The plain surfaces that move. They vote for motion, whatever the motion network says.
         still_px: The speed below which an object is static, in pixels of `pairs` per `KEY_STRIDE` frames.
     """
 
-    def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, still_px: float) -> None:
+    def __init__(
+        self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, plain_movers: Masks, still_px: float
+    ) -> None:
         assert clip.cameras is not None
         self._poses = clip.cameras.world_from_cam
         self._intrinsics = clip.cameras.intrinsics
@@ -51,6 +55,7 @@ class InstanceMotionVote:
         self._pairs = pairs
         self._flow = flow
         self._nearness = nearness
+        self._plain_movers = plain_movers
         self._still_px = still_px
 
     def __call__(self, ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, "T N"]:
@@ -62,6 +67,7 @@ class InstanceMotionVote:
         if not count:
             return np.zeros((len(ids), 1), bool)
 
+        probability = np.maximum(probability, self._plain_movers)
         scene_depth = median_depth(self._pairs, self._poses, self._intrinsics_at(self._pairs.size))
         is_fast = warping.resized_mask(
             self._measure_residual_speed(scene_depth) > self._still_px, probability.shape[1:]
@@ -80,7 +86,7 @@ class InstanceMotionVote:
                 is_moving[last:following] |= following - last <= 2 * WINDOW
         return moves
 
-    def _follows_camera(self, masks: Bool[np.ndarray, "T h w"], scene_depth: float) -> bool:
+    def _follows_camera(self, masks: Masks, scene_depth: float) -> bool:
         """Returns whether an instance travels along with the camera, as a car ahead does.
 
         Such an instance keeps its apparent size and direction, so by flow alone it looks static and infinitely far.

@@ -1,0 +1,50 @@
+"""Finds large plain surfaces that move, such as the roof of a bus. The motion network takes them for static."""
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Bool
+from scipy import ndimage
+
+from ...shared.clip import AnnotatedClip, Flow
+from ..flow import warping
+from . import filters
+from .neighbors import FlowTracker, length
+from .solid import MAX_ERROR_RATIO, MIN_SHIFT_PX, SMEAR_PX
+from .verify import MIN_CONTRAST, measure_contrast
+
+MIN_AREA = 0.02
+"""The least area of a surface, as a share of the frame. The network judges a smaller one well by its outline."""
+
+
+def find_moving_surfaces(clip: AnnotatedClip, flow: Flow) -> Bool[np.ndarray, "T h w"]:
+    """Marks the plain surfaces that move, with their rims. Each is judged as a whole, by two tests.
+
+    Most of its flow must fit no static point. Flow also spills from a moving object over a blank wall, so the surface's
+    faint texture, summed over time, must match that flow better than it matches a static surface.
+    """
+    assert clip.cameras is not None
+    tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
+    rgb = warping.resized(clip.rgb, flow.forward.shape[1:3])
+    gray = filters.mean(torch.from_numpy(rgb.mean(-1, np.float32)), 3)[..., None]
+    drifts = np.zeros(rgb.shape[:3], bool)
+    flow_error, static_error = np.zeros((2, *drifts.shape), np.float32)
+
+    for t, frame in enumerate(rgb):
+        neighbors = tracks.neighbors([t], (1,))
+        static = neighbors.project(neighbors.triangulate().clamp(min=0))
+        misses = (length(neighbors.ends - static) > MIN_SHIFT_PX).numpy().mean((0, 1, 2))
+        surfaces = cv2.connectedComponents((measure_contrast(frame) < MIN_CONTRAST).view(np.uint8), connectivity=4)[1]
+        areas = np.bincount(surfaces.ravel())
+        is_drifting = (areas > MIN_AREA * surfaces.size) & (np.bincount(surfaces.ravel(), misses.ravel()) > areas / 2)
+        drifts[t] = is_drifting[surfaces] & (surfaces > 0)
+
+        # The better side in time counts, because what is occluded on one side shows on the other.
+        for error, uv in ((flow_error, neighbors.ends), (static_error, static)):
+            differences = (filters.sample(gray, neighbors.frames, uv) - gray[t]).abs()
+            error[t] = differences.amin((0, 1, 2, -1)).clamp(max=MIN_CONTRAST / 2).numpy()
+
+    ids = np.zeros(drifts.shape, np.int32)
+    ndimage.label(drifts, output=ids)
+    moves = np.bincount(ids.ravel(), (MAX_ERROR_RATIO * static_error - flow_error).ravel()) > 0
+    return ndimage.maximum_filter(moves[ids] & drifts, (1, 2 * SMEAR_PX + 1, 2 * SMEAR_PX + 1))

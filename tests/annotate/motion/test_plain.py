@@ -1,0 +1,66 @@
+"""Tests that a plain surface is not static for its lack of texture, and that a plain background stays static."""
+
+import numpy as np
+import pytest
+
+from tests.support import cards
+from tests.support.cards import Card
+from tests.support.labeling import bare, label
+from tests.support.networks.true_masks import telling
+from worldreel.shared.clip import AnnotatedClip, Instances, Motion
+
+FAINT = 1.5
+"""A contrast as low as the sensor's noise."""
+FIXED = cards.path()
+ROOF = Card(2, y=(-0.4, 0.4), speed=0.04, contrast=FAINT)
+
+
+def segment_motion(filmed: AnnotatedClip, **labels: object) -> Motion:
+    """Computes the flow and the motion masks, with a motion network that sees no motion at all."""
+    blind = telling(np.zeros(filmed.shape, bool), None)
+    return label(bare(filmed, cameras=filmed.cameras, **labels), until="dynamic", dynamic=blind).motion
+
+
+@pytest.mark.parametrize("camera_step", [(0, 0, 0), (0, 0.02, 0)], ids=["fixed camera", "traveling camera"])
+def test_moving_plain_roof_without_an_instance_is_unknown(camera_step: tuple[float, ...]) -> None:
+    filmed = cards.film((Card(4), ROOF), cards.path(camera_step))
+    is_roof = filmed.depth.z < 3
+
+    motion = segment_motion(filmed)
+
+    assert motion.unknown[is_roof].mean() > 0.95
+    assert motion.static()[~is_roof].mean() > 0.8
+
+
+def test_plain_vehicle_is_dynamic_while_it_moves_and_static_after_it_stops() -> None:
+    driving = cards.film((Card(4), ROOF), FIXED)
+    frames = np.arange(25).clip(max=8)
+    filmed = bare(driving).with_(rgb=driving.rgb[frames], frames=np.arange(25))
+    filmed = filmed.with_(cameras=cards.film((), cards.path(frames=25)).cameras)
+    is_bus = driving.depth.z[frames] < 3
+
+    motion = segment_motion(filmed, instances=Instances(ids=is_bus.astype(np.int32), source="detector"))
+
+    assert (motion.dynamic[:8] == is_bus[:8]).all()
+    assert motion.static()[16:].all()
+
+
+@pytest.mark.parametrize("contrast", [0, FAINT], ids=["blank", "faint"])
+@pytest.mark.parametrize("camera_step", [(0, 0, 0), (0, 0.02, 0)], ids=["fixed camera", "traveling camera"])
+def test_plain_wall_behind_a_moving_subject_stays_static(contrast: float, camera_step: tuple[float, ...]) -> None:
+    """The subject's flow spills over most of a blank wall."""
+    subject = Card(1.3, (-0.63, -0.01), (-0.31, 0.31), speed=0.04)
+    filmed = cards.film((Card(4, contrast=contrast), subject), cards.path(camera_step))
+
+    assert segment_motion(filmed).static()[filmed.depth.z > 3].mean() > 0.95
+
+
+def test_plain_road_beside_a_plain_roof_stays_static() -> None:
+    """An edge separates the two, and each is judged on its own."""
+    filmed = cards.film((Card(4, contrast=FAINT), ROOF), FIXED)
+    is_roof = filmed.depth.z < 3
+
+    motion = segment_motion(filmed.with_(rgb=filmed.rgb + np.uint8(60) * is_roof[..., None]))
+
+    assert motion.unknown[is_roof].mean() > 0.95
+    assert motion.static()[~is_roof].mean() > 0.8
