@@ -81,7 +81,7 @@ class FindDynamic:
         else:
             logits = self.weigh(clip.rgb, clip.cameras, coarse_flow)
             logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
-            plain_movers = warping.resized_mask(plain.find_moving_surfaces(clip, coarse_flow), logits.shape[1:])
+            plain_movers = plain.find_moving_surfaces(clip, coarse_flow, excluded)
 
         vote = voting.InstanceMotionVote(clip, pairs, coarse_flow, nearness, plain_movers, self.still_px)
         attached = None if is_measured else _find_attached(clip, inverse_depth)

@@ -67,7 +67,7 @@ class InstanceMotionVote:
         if not count:
             return np.zeros((len(ids), 1), bool)
 
-        probability = np.maximum(probability, self._plain_movers)
+        probability = np.maximum(probability, warping.resized_mask(self._plain_movers, probability.shape[1:]))
         scene_depth = median_depth(self._pairs, self._poses, self._intrinsics_at(self._pairs.size))
         is_fast = warping.resized_mask(
             self._measure_residual_speed(scene_depth) > self._still_px, probability.shape[1:]

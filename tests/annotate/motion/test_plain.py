@@ -64,3 +64,10 @@ def test_plain_road_beside_a_plain_roof_stays_static() -> None:
 
     assert motion.unknown[is_roof].mean() > 0.95
     assert motion.static()[~is_roof].mean() > 0.8
+
+
+def test_excluded_pixels_are_no_surface_and_get_no_rim() -> None:
+    """Drifting clouds would otherwise make the skyline unknown. An overlay is excluded as the sky is."""
+    filmed = cards.film((Card(4), ROOF), FIXED)
+
+    assert not segment_motion(filmed, overlay=filmed.depth.z < 3).unknown.any()
