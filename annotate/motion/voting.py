@@ -1,5 +1,6 @@
 """Decides whether an instance moves: enough of its pixels must seem to, and at some time it must really travel."""
 
+from functools import partial
 from itertools import pairwise
 
 import numpy as np
@@ -50,8 +51,7 @@ class InstanceMotionVote:
     ) -> None:
         assert clip.cameras is not None
         self._poses = clip.cameras.world_from_cam
-        self._intrinsics = clip.cameras.intrinsics
-        self._size = clip.shape[1:]
+        self._intrinsics_at = partial(camera.resized, clip.cameras.intrinsics, clip.shape[1:])
         self._pairs = pairs
         self._flow = flow
         self._nearness = nearness
@@ -137,9 +137,6 @@ class InstanceMotionVote:
                 residual = camera.project(p_cam, intrinsics[other], NEAR_Z) - camera.CENTER - np.dstack(at)
                 speed[t] = np.maximum(speed[t], np.hypot(residual[..., 0], residual[..., 1]) / abs(other - t))
         return speed * (KEY_STRIDE * max(self._pairs.size) / max(size))
-
-    def _intrinsics_at(self, size: tuple[int, ...]) -> Float64[np.ndarray, "T 4"]:
-        return camera.resized(self._intrinsics, self._size, size)
 
 
 def seem_to_move(ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, " N"]:
