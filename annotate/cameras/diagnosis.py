@@ -52,7 +52,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
         if depth_is_estimated and "static_camera" not in flags and flat.is_planar(views.far, given_px):
             flags.append("planar")
 
-    if depth_is_estimated and flat.is_drawn(clip.rgb[len(clip.rgb) // 2]):
+    if depth_is_estimated and flat.is_graphic(clip.rgb):
         flags.append("drawn")
     if (cameras.focal_rel_ci or 0) > WEAK_FOCAL:
         flags.append("focal_weak")

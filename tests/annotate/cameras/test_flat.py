@@ -91,4 +91,42 @@ def test_room_is_not_flagged_as_flat_and_keeps_its_metric_scale(camera: str) -> 
 
 def test_a_dark_or_overexposed_frame_is_no_drawing() -> None:
     for change in (-150, 150):
-        assert not flat.is_drawn((texture().astype(int) + change).clip(0, 255).astype(np.uint8))
+        assert not flat.is_graphic((texture().astype(int) + change).clip(0, 255).astype(np.uint8)[None])
+
+
+def record(shifts_px: list[int], bars: slice | None, zoom: int = 1) -> np.ndarray:
+    """Returns the compressed frames of a shifting photograph, under a toolbar with three lines in the rows `bars`."""
+    frames = np.stack([texture()[:240, shift : shift + 368] for shift in shifts_px])
+    if bars is not None:
+        frames[:, bars] = np.repeat([200, 250, 150], 10)[:, None, None]
+    enlarged = frames.repeat(zoom, axis=1).repeat(zoom, axis=2)
+    return np.stack([cv2.imdecode(cv2.imencode(".jpg", frame)[1], cv2.IMREAD_COLOR) for frame in enlarged])
+
+
+DRAGGED, STEADY = [0, 0, 0, 0, 20, 40, 40, 40, 40], list(range(0, 45, 5))
+
+
+@pytest.mark.parametrize(
+    ("shifts_px", "bars", "zoom", "is_graphic"),
+    [
+        (DRAGGED, slice(0, 30), 1, True),
+        (DRAGGED, slice(0, 30), 2, True),
+        ([0] * 9, None, 1, False),
+        ([0] * 9, slice(190, 220), 1, False),
+        (STEADY, slice(0, 30), 1, False),
+    ],
+    ids=["a map in a window", "a larger window", "a tripod", "a tripod with a news banner", "a game with a display"],
+)
+def test_photograph_is_a_screen_recording_only_if_it_is_held_and_has_a_toolbar(
+    shifts_px: list[int], bars: slice | None, zoom: int, is_graphic: bool
+) -> None:
+    assert flat.is_graphic(record(shifts_px, bars, zoom)) == is_graphic
+
+
+@pytest.mark.parametrize(("levels", "is_graphic"), [((60, 160), True), ((0, 30), False)], ids=["slide", "night"])
+def test_bright_details_on_a_gradient_are_a_drawing_unless_the_gradient_is_dark(
+    levels: tuple[int, int], is_graphic: bool
+) -> None:
+    image = np.tile(np.linspace(*levels, 368).astype(np.uint8)[:, None], (240, 1, 3))
+    cv2.putText(image, "A title", (40, 100), 0, 1.5, (255, 255, 255), 2, 16)
+    assert flat.is_graphic(image[None]) == is_graphic
