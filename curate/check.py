@@ -57,6 +57,9 @@ class Threshold(NamedTuple):
 
     @property
     def outcome(self) -> Outcome:
+        """An exclusion flags no clip: it has removed the faulty part, so nothing is left to inspect."""
+        if self.effect == "exclude":
+            return "pass"
         return "fail" if self.effect == "fail" else "flag"
 
 
@@ -78,7 +81,7 @@ class Thresholds(Config):
     threshold's effect."""
 
     def follow(self, flag: float | None) -> float | None:
-        """Returns the `exclude_above` or `note_above` that applies if a user sets only `flag_above`, to `flag`.
+        """Returns the `exclude_above` that applies if a user sets only `flag_above`, to `flag`.
 
         Call it on a score's default thresholds. The result is at least their value, or None if `flag` is None.
         """
@@ -112,9 +115,6 @@ class NoteThresholds(Thresholds):
     model_config = ConfigDict(from_attributes=True)
     note_above: float | None = None
     """If the score is above this value, the clip is reported as flagged, but its sampling weight stays the same."""
-
-    follower: ClassVar[str] = "note_above"
-    always_shown: ClassVar = (follower,)
 
 
 def error_above(threshold: float) -> Thresholds:

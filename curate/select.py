@@ -37,6 +37,7 @@ from .corpus.splits import Splitter
 from .report.summary import EvaluationSets, ScoreSample, Summary
 from .verdicts import (
     clip_lists,
+    evidence,
     jitter,
     motion_filters,
     quality,
@@ -246,6 +247,7 @@ def _build_preliminary_rows(
         level=judged.levels(),
         weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
+        untested=evidence.list_untested(judged.table),
         **_map_distinct_rows(encode_kept, [CURATED.field("kept_frames")], num_frames, failed_ranges, jumping_row),
         **_map_distinct_rows(_encode_label_exclusions, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
         **_map_distinct_rows(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),

@@ -5,7 +5,7 @@ from typing import Any, ClassVar
 
 from ..shared.old_names import FORMER_SCORES
 from ..shared.shards.selection import has_selection, iter_selection
-from .check import GEOMETRY, Check, Thresholds, error_above
+from .check import GEOMETRY, Check, NoteThresholds, Thresholds, error_above
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
 FORMER_COMPLAINTS = {
@@ -18,6 +18,7 @@ FORMER_COMPLAINTS = {
 FORMER_DEFAULTS = {
     "fb_ok": Thresholds(fail_below=0.5, flag_below=0.7),
     "motion_mask_stability": Thresholds(flag_below=0.6),
+    "is_focal_weak": NoteThresholds(note_above=0),
 }
 """The default thresholds that earlier releases stored with a selection. They still apply, but no user chose them."""
 _FLAGS_OF_0AA322A = {

@@ -58,9 +58,10 @@ class Degenerate(Check):
     """1 if the camera rotates without changing its position, as in a pan on a tripod."""
     is_low_parallax: Thresholds | None = None
     """1 if the camera travels very little compared with its distance from the scene."""
-    is_focal_weak: NoteThresholds | None = NoteThresholds(note_above=0)
+    is_focal_weak: NoteThresholds | None = NoteThresholds()
     """1 if the video does not determine the focal length, so it is mostly a guess. This is typical of a camera that
-    is fixed or drives straight ahead, unless the file states its lens or straight lines reveal it."""
+    is fixed or drives straight ahead, unless the file states its lens or straight lines reveal it. The focal
+    length then counts as untested, which lowers the quality score."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

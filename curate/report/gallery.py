@@ -18,7 +18,7 @@ from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import USABILITY, iter_selection
 from ..config import CurateRecipe
 from ..find import read_index_rows
-from ..verdicts.explain import describe_usable_labels, object_words, plain_reasons, plain_verdict
+from ..verdicts.explain import describe_usable_labels, label_words, object_words, plain_reasons, plain_verdict
 from . import clip_page
 
 MOST_ROWS = 20_000
@@ -49,6 +49,8 @@ class Card:
     quality: float | None
     usable_labels: str
     """The labels that may be trained on, if the clip is partly usable or kept with exclusions; otherwise empty."""
+    untested_labels: str
+    """The labels that nothing could test; empty if there are none."""
     caption: str
     camera_motion: list[str]
     object_motion: list[str]
@@ -97,6 +99,7 @@ def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
         reasons=plain_reasons(row["reasons"]),
         quality=row.get("quality"),
         usable_labels=describe_usable_labels(row) if has_exclusions else "",
+        untested_labels=label_words(untested) if (untested := row.get("untested")) else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
         object_motion=object_words(instances),

@@ -87,8 +87,8 @@ def _draw_histogram(values: np.ndarray, thresholds: Thresholds) -> str:
     high = max([high, *(threshold for _, threshold in bounds)])
 
     levels = np.zeros(len(values), int)
-    for crossed in reversed(thresholds.active()):
-        levels[is_beyond(values, crossed.side, crossed.value)] = OUTCOMES.index(crossed.outcome)
+    for crossed in thresholds.active():
+        levels = np.maximum(levels, is_beyond(values, crossed.side, crossed.value) * OUTCOMES.index(crossed.outcome))
 
     with mpl.rc_context(_STYLE):
         figure = Figure(figsize=(4.2, 1.5))

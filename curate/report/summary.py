@@ -52,6 +52,10 @@ class Summary:
     """The same clips as in `main_reasons`, counted by the plain explanation of their first reason."""
     flag_complaints: Counter[str] = field(default_factory=Counter)
     """The number of kept, flagged clips for each complaint. Only a clip's first reason counts."""
+    exclusion_complaints: Counter[str] = field(default_factory=Counter)
+    """The same count for the kept clips that have no flag, but of which a region or an object's motion is excluded."""
+    untested: Counter[str] = field(default_factory=Counter)
+    """For each label, the number of kept clips in which nothing could test it."""
     without_object_motion: int = 0
     """The number of kept clips in which the scene flow of all dynamic objects is excluded."""
     scale_sources: Counter[str] = field(default_factory=Counter)
@@ -104,7 +108,7 @@ class Summary:
             if finding.outcome == "fail":
                 self.failed_by[finding.gate] += len(rows)
                 self.failed_only_by[finding.gate] += int((failures[rows] == 1).sum())
-            else:
+            elif finding.outcome == "flag":
                 self.flagged_by[finding.gate] += len(rows)
 
     def count_decided(self, table: pa.Table) -> None:
@@ -122,9 +126,11 @@ class Summary:
             self.main_reasons[_extract_check_name(reason)] += number
             self.main_complaints[complaint(reason)] += number
 
-        flagged = kept.select(["reasons"]).filter(kept["level"].to_numpy() > 0)
-        for reason, number in _count_first_reasons(flagged).items():
-            self.flag_complaints[complaint(reason)] += number
+        is_flagged = kept["level"].to_numpy() > 0
+        for complaints, rows in ((self.flag_complaints, is_flagged), (self.exclusion_complaints, ~is_flagged)):
+            for reason, number in _count_first_reasons(kept.select(["reasons"]).filter(rows)).items():
+                complaints[complaint(reason)] += number
+        _add_counts(self.untested, pc.list_flatten(kept["untested"]))  # pyright: ignore[reportAttributeAccessIssue]
 
         self.without_object_motion += int(kept["lacks_object_motion"].to_numpy().sum())
         _add_counts(self.scale_sources, kept["scale_source"].drop_null())
@@ -171,8 +177,8 @@ class Summary:
 
 
 def _count_first_reasons(table: pa.Table) -> Counter[str]:
-    """Counts the clips by their first reason, without the part of it that differs from clip to clip."""
-    reasons = pc.list_element(table["reasons"], 0)  # pyright: ignore[reportAttributeAccessIssue]
+    """Counts the clips that have reasons by their first one, without the part that differs from clip to clip."""
+    reasons = pc.list_flatten(pc.list_slice(table["reasons"], 0, 1))  # pyright: ignore[reportAttributeAccessIssue]
     return Counter(pc.replace_substring_regex(reasons, _VALUE, r"\1\2").to_pylist())  # pyright: ignore[reportAttributeAccessIssue]
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from ...shared import scale
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from ..verdicts.evidence import UNTESTED
 from ..verdicts.explain import advice
 from .summary import Summary
 
@@ -35,6 +36,7 @@ def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
     yield f"{line}."
 
     yield from _reason_lines("flagged", summary.flag_complaints)
+    yield from _reason_lines("kept with an exclusion", summary.exclusion_complaints)
     yield from _reason_lines("not kept", summary.main_complaints)
     if verbose:
         yield from _detail_lines(summary)
@@ -98,7 +100,7 @@ def notes(summary: Summary, out: str) -> Iterator[str]:
     """Yields the informational messages that are printed after a dataset was curated.
 
     They count the clips that have no labels or are stored twice, give advice on the quality checks that flagged or
-    dropped clips, and state the unit of the depth.
+    dropped clips, and state which labels are untested and in which unit the depth is.
     """
     if unlabeled := summary.found - summary.status["annotated"]:
         yield (
@@ -116,6 +118,9 @@ def notes(summary: Summary, out: str) -> Iterator[str]:
             "to frame. To refine them, repeat `annotate` with `--redo --set source.refine_cameras=true`."
         )
     yield from dict.fromkeys(filter(None, map(advice, sorted(summary.failed_by | summary.flagged_by))))
+    for label, explanation in UNTESTED.items():
+        if count := summary.untested[label]:
+            yield f"In {_of_kept(summary, count)}, {explanation}."
     for source in scale.SCALE_SOURCES:
         if count := summary.scale_sources[source]:
             yield f"The depth of {_of_kept(summary, count)} is in {scale.describe_unit(source)}."

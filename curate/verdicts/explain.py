@@ -22,6 +22,7 @@ from ..config import CurateRecipe
 from ..find import find_row
 from ..upgrade import FORMER_CHECKS
 from . import clip_lists, rules
+from .evidence import UNTESTED
 
 _COMPLAINTS = {
     "duplicates": "duplicates another clip",
@@ -153,11 +154,16 @@ def plain_verdict(selected: ColumnValues) -> str:
 
 
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
-    """Returns a clip's quality and usable labels as rows of name and text. Older selections give no rows."""
+    """Returns a clip's quality, usable labels and untested labels as rows of name and text, if it has them."""
     quality = selected.get("quality")
     if quality is None:
         return []
-    return [("quality score", f"{quality:.2f}"), ("usable labels", describe_usable_labels(selected))]
+
+    rows = [("quality score", f"{quality:.2f}"), ("usable labels", describe_usable_labels(selected))]
+    if (untested := selected.get("untested")) is not None:
+        phrases = [f"{label_words([label])} ({UNTESTED[label]})" for label in untested]
+        rows.append(("untested labels", "; ".join(phrases) or "none"))
+    return rows
 
 
 def describe_usable_labels(selected: SelectionRow) -> str:

@@ -2,7 +2,10 @@
 
 Each check that measures label errors gives the grade 1 / (1 + r ** STEEPNESS), where r is its worst error divided by
 the failure threshold. That is 1 without an error, and a half at the threshold. The quality is the product of these
-grades, times one of `FACTORS` for a failure or for a flag of another check.
+grades, times a fixed factor for a failure, or for a flag or an exclusion of another check.
+
+A small error means nothing where there was no evidence, so each untested label costs a factor too. A repeated frame
+agrees with the one before whatever its labels are, so it counts as untested.
 """
 
 import numpy as np
@@ -13,24 +16,26 @@ from ...shared.labels.exclusions import ACROSS, Exclusion
 from ...shared.shards.index import SCORE
 from ..check import Check, thresholds_of
 from ..config import CurateRecipe
-from . import rules
+from . import evidence, rules
 from .rules import JudgedTable
 
 STEEPNESS = 4
-FACTORS = {"flag": 0.85, "fail": 0.3}
-"""The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal
-length. A clip that is kept without the motion of its objects ranks as one that fails."""
+FAIL_FACTOR, FLAG_FACTOR = 0.3, 0.85
+"""The factors on the quality of a clip that fails, and of one with a flag or an exclusion that is no measured error,
+such as dark frames. A clip that is kept without the motion of its objects ranks as one that fails."""
+UNTESTED_FACTOR = 0.6
+"""An untested label ranks below one that passed a test without a flag. Two of them still rank above a failure."""
 USUAL_FLOW_PX = 4.0
 """The mean flow of a usual clip, in px per frame at a longer side of 720. Faster clips may have larger errors."""
-COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
+COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion", f"{SCORE}frozen", *evidence.COLUMNS)
 """The columns of an index that the quality reads beside those of the checks."""
 
 
 def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " N"]:
     """Grades the labels of each clip from 0 to 1, for ranking. A clip that was not annotated gets 0.
 
-    The grade falls as the measured errors approach their thresholds, and with failed or flagged checks. Filters that
-    say nothing about the labels, such as the licence, do not count.
+    The grade falls as the measured errors approach their thresholds, with failed or flagged checks, and where
+    nothing could test a label. Filters that say nothing about the labels, such as the licence, do not count.
     """
     grade = np.ones(len(judged.table), np.float32)
     allowance = _motion_allowance(judged.table)
@@ -42,12 +47,18 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
                 grade[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
                 graded_checks.add(name)
 
+    for is_untested in evidence.find_untested(judged.table).values():
+        grade[is_untested] *= UNTESTED_FACTOR
+    repeated_share = np.nan_to_num(rules.column(judged.table, "frozen"))
+    grade *= 1 - repeated_share * (1 - UNTESTED_FACTOR)
+
     # Failures, and flags that the grade does not reflect yet, cost a fixed factor.
     factor = judged.annotated().astype(np.float32)
-    factor[judged.regions[Exclusion(ACROSS)]] *= FACTORS["fail"]
+    factor[judged.regions[Exclusion(ACROSS)]] *= FAIL_FACTOR
     for finding in judged.findings:
-        if finding.labels and (finding.outcome == "fail" or finding.gate.partition(".")[0] not in graded_checks):
-            factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[finding.outcome])
+        fails = finding.outcome == "fail"
+        if finding.labels and (fails or finding.gate.partition(".")[0] not in graded_checks):
+            factor[finding.rows] = np.minimum(factor[finding.rows], FAIL_FACTOR if fails else FLAG_FACTOR)
     return factor * grade
 
 

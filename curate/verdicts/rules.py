@@ -59,7 +59,7 @@ _DERIVED = {
 
 
 class Finding(NamedTuple):
-    """The clips of a table that one threshold or filter flags or rejects, with the reason for each."""
+    """The clips of a table that cross one threshold or that one filter rejects, with the reason for each."""
 
     gate: str
     """The name of the threshold's score as `check.score`, or that of a filter, such as `licences`."""
@@ -107,10 +107,12 @@ class JudgedTable:
         """
         values = column(self.table, score)
         has_reason = np.zeros(len(values), bool)
-        for threshold in thresholds.active():
+        for threshold in sorted(thresholds.active(), key=_by_severity):
             labels, _ = describe_failure(check, score, threshold.side)
             beyond = rows[self._is_beyond(score, threshold)[rows]]
-            effect = "fail" if self._keep == "pass" else threshold.effect
+            effect, outcome = threshold.effect, threshold.outcome
+            if self._keep == "pass" and effect != "fail":  # no threshold at all may be crossed
+                effect, outcome = "fail", "flag"
 
             if effect == "fail" and len(beyond):
                 self._fail(beyond, labels, self._ranges_beyond(score, threshold, beyond))
@@ -123,7 +125,7 @@ class JudgedTable:
             if len(unreported):
                 limit = f"{threshold.side} {threshold.value:g}"
                 reasons = [f"{name}: {score} is {value:.3g}, {limit}" for value in values[unreported].tolist()]
-                self.findings.append(Finding(f"{name}.{score}", unreported, reasons, threshold.outcome, labels))
+                self.findings.append(Finding(f"{name}.{score}", unreported, reasons, outcome, labels))
             has_reason[beyond] = True
 
     def _fail(self, rows: Rows, labels: tuple[str, ...], range_masks: np.ndarray | int) -> None:
@@ -201,11 +203,12 @@ class JudgedTable:
         return np.bincount(np.concatenate([np.zeros(0, np.int64), *rejected]), minlength=len(self.table))
 
     def reasons(self) -> pa.ListArray:
-        """Returns, for each clip, the list of reasons why it was rejected or flagged, with the main reason first.
+        """Returns, for each clip, the list of reasons against it, with the main reason first.
 
-        Rejections come before flags. Within each, reviews and filters come first, and then the checks in their order.
+        Rejections come before flags, and flags before exclusions. Within each, reviews and filters come first, and
+        then the checks in their order.
         """
-        findings = sorted(self.findings, key=lambda finding: finding.outcome != "fail")
+        findings = sorted(self.findings, key=_by_severity)
         rows = np.concatenate([np.zeros(0, np.int64), *(finding.rows for finding in findings)])
         texts = pa.array([text for finding in findings for text in finding.reasons], pa.string())
         ends = np.cumsum(np.r_[0, np.bincount(rows, minlength=len(self.table))])
@@ -273,6 +276,10 @@ def columns(recipe: CurateRecipe) -> set[str]:
     if _judges_licences(recipe):
         metadata |= {"licence", "annotator_licences"}
     return {SCORE + score for score in scores} | metadata
+
+
+def _by_severity(objection: Threshold | Finding) -> int:
+    return -OUTCOMES.index(objection.outcome)
 
 
 def _instance_names(score: str) -> list[str]:

@@ -42,8 +42,7 @@ def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
     """Formats a clip as a line with its ID, verdict and source, and an indented line for each reason against it."""
     state = {"annotated": "labeled", "screened": "skipped"}.get(clip["verdict"], clip["verdict"])
     if state in ("kept", "dropped"):
-        outcome = "flag" if clip["reasons"] else "pass"
-        state = plain_verdict(clip | {"keep": state == "kept", "outcome": outcome}).lower()
+        state = plain_verdict(clip | {"keep": state == "kept"}).lower()
     source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
     return [
         f"{clip['clip_id']}  {state:<13}  {source}",
@@ -151,7 +150,8 @@ def _has_reason(reasons: list[str], text: str) -> bool:
 
 def _read_selection(dataset_folder: str) -> Iterator[dict[str, Any]]:
     absent = check_current(dataset_folder)
-    for rows in iter_selection(dataset_folder, ["clip_id", "source", "keep", "reasons", "shard", *USABILITY.names]):
+    columns = ["clip_id", "source", "keep", "outcome", "reasons", "shard", *USABILITY.names]
+    for rows in iter_selection(dataset_folder, columns):
         for row in rows:
             if row.pop("shard") not in absent:
                 yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}

@@ -85,6 +85,7 @@ class SelectionRow(_CommonColumns):
     partial_weight: NotRequired[float]
     kept_frames: NotRequired[list[dict[str, int]]]
     quality: NotRequired[float]
+    untested: NotRequired[list[str]]
     trusted: NotRequired[list[str]]
     trusted_frames: NotRequired[dict[str, list[dict[str, int]] | None]]
     across_frames: NotRequired[list[dict[str, int]]]

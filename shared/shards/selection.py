@@ -84,6 +84,7 @@ USABILITY = pa.schema(
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for unreliable labels; otherwise 0
         ("kept_frames", exclusion_columns.FRAMES),  # where it fails no check; none if a filter drops it
         ("quality", pa.float32()),  # from 0 to 1, higher is better
+        ("untested", pa.list_(pa.string())),  # the labels that nothing in the clip could test
         *exclusion_columns.OF_LABELS,
         *exclusion_columns.OF_REGIONS,
     ]

@@ -130,7 +130,6 @@ FOLLOWERS = {
     "body_size.size_error": "exclude_above",
     "coverage.doubted_cover": "exclude_above",
     "held_out.depth_held_out": "exclude_above",
-    "degenerate.is_focal_weak": "note_above",
 }
 
 

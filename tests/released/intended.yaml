@@ -12,3 +12,21 @@ A field of view is flagged only above 115 degrees, because an undistorted fishey
   - curate.recipe.checks.focal.fov_deg.flag_above was 100.0, is 115.0
   curate:
   - recipe.checks.focal.fov_deg.flag_above was 100.0, is 115.0
+
+A guessed focal length no longer flags a clip in a new selection, because most web videos have one. So keep=pass keeps such a clip.:
+  curate:
+  - recipe.checks.degenerate.is_focal_weak.note_above was 0.0, is null
+  - recipe.checks.degenerate.is_focal_weak.note_above was 1.0, is null
+  verdicts:
+  - is_focal_weak_0_9.keep was false, is true
+  - is_focal_weak_0_9.weight was 0.0, is 1.0
+  - is_focal_weak_0_9.partial_weight was 0.5, is 0.0
+  - is_focal_weak_0_9.trusted was ["video", "flow", "dynamic"], is ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"]
+  - is_focal_weak_2.keep was false, is true
+  - is_focal_weak_2.weight was 0.0, is 1.0
+  - is_focal_weak_2.partial_weight was 0.5, is 0.0
+  - is_focal_weak_2.trusted was ["video", "flow", "dynamic"], is ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"]
+  - is_focal_weak_0_01.keep was false, is true
+  - is_focal_weak_0_01.weight was 0.0, is 1.0
+  - is_focal_weak_0_01.partial_weight was 0.5, is 0.0
+  - is_focal_weak_0_01.trusted was ["video", "flow", "dynamic"], is ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"]

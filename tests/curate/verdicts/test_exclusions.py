@@ -8,7 +8,7 @@ import pytest
 from pyarrow import parquet
 
 from tests.support import living
-from tests.support.curation import ALL, curate_recipe, write
+from tests.support.curation import ALL, curate_recipe, printed, write
 from tests.support.curation import row as bare_row
 from worldreel.curate import select
 from worldreel.curate.config import PerSource, checks_for
@@ -151,8 +151,28 @@ def test_lateral_scene_flow_stays_usable_if_only_the_motion_in_depth_is_unreliab
     assert clip["across_frames"] == ([{"first": 0, "last": 48}] if across else [])
 
 
-def test_guessed_focal_length_flags_a_clip_without_lowering_its_weight(tmp_path: Path) -> None:
-    clips = curated(write(tmp_path, [row("guess", score_is_focal_weak=1.0), row("wide", score_fov_deg=120.0)]))
+def test_exclusion_is_reported_but_flags_a_clip_only_together_with_a_flag_threshold(tmp_path: Path) -> None:
+    rows = [row("excluded", score_doubted_cover=0.2), row("both", score_doubted_cover=0.2, score_depth_held_out=0.11)]
+    out = write(tmp_path, [clip | {"score.depth_error": 0.01} for clip in rows])
+
+    lines = printed(select.curate(out, ALL))
+
+    clips = curated(out)
+    assert [(clips[name]["outcome"], clips[name]["weight"]) for name in ("excluded", "both")] == [
+        ("pass", 1),
+        ("flag", 0.5),
+    ]
+    assert clips["excluded"]["doubted_depth"]
+    assert lines[1:3] == [
+        "  1 flagged: The depth of one frame does not predict that of another",
+        "  1 kept with an exclusion: The depth of some regions is unreliable",
+    ]
+    assert not curated(out, "keep=pass")["excluded"]["keep"]
+
+
+def test_note_threshold_flags_a_clip_without_lowering_its_weight(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("guess", score_is_focal_weak=1.0), row("wide", score_fov_deg=120.0)])
+    clips = curated(out, "checks.degenerate.is_focal_weak.note_above=0")
     assert {name: (clip["outcome"], clip["weight"]) for name, clip in clips.items()} == {
         "guess": ("flag", 1),
         "wide": ("flag", 0.5),

@@ -78,7 +78,7 @@ def test_viewer_defaults_to_the_kept_clip_with_the_fewest_warnings(truth: Annota
     folder = str(tmp_path)
     ids = ("one", "two")
     assert truth.cameras is not None
-    flagged_cameras = replace(truth.cameras, degenerate="focal_weak")
+    flagged_cameras = replace(truth.cameras, degenerate="tracking_lost")
 
     for flagged_id in ids:  # whichever comes first in the selection
         items = [
