@@ -28,6 +28,8 @@ MIN_SMOOTH, DARK = 0.65, 32
 
 A night sky is smooth too.
 """
+MIN_OUTLINES = 0.03
+"""The least share of such a drawing that sharp edges cover. A bird against the sky has less."""
 MIN_HELD_FRAMES, MAX_HELD_CHANGE = 1 / 3, 0.01
 """A screen holds its image: in more than this share of the frames, less than this share of the pixels changes."""
 MIN_RULED_LINES, RULED_LENGTH = 2, 0.2
@@ -101,9 +103,13 @@ def _is_drawn(gray: Gray) -> bool:
 
     contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))
     sharp = contrast > 40
-    shaded = (contrast > 5) & (cv2.dilate(sharp.view(np.uint8), np.ones((5, 5), np.uint8)) == 0)
+    gradual = (contrast > 2) & (cv2.dilate(sharp.view(np.uint8), np.ones((5, 5), np.uint8)) == 0)
+    has_flat_colors = filled > MIN_FILLED and sharp.sum() > gradual.sum()
+
+    # Compression breaks a color gradient into faint steps, so more of the image may look shaded.
     smooth = (contrast <= 2) & (gray > DARK)
-    return bool((filled > MIN_FILLED or smooth.mean() > MIN_SMOOTH) and sharp.sum() > shaded.sum())
+    has_gradients = smooth.mean() > MIN_SMOOTH and sharp.mean() > max(gradual.mean() / 2, MIN_OUTLINES)
+    return bool(has_flat_colors or has_gradients)
 
 
 def _is_often_held(frames: list[Gray]) -> bool:

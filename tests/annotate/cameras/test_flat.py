@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from scipy.spatial.transform import Rotation
 
-from tests.support import jointed
+from tests.support import cards, jointed
 from tests.support.curation import judge
 from tests.support.labeling import bare, label
 from worldreel.annotate.cameras import flat
@@ -128,5 +128,14 @@ def test_bright_details_on_a_gradient_are_a_drawing_unless_the_gradient_is_dark(
     levels: tuple[int, int], is_graphic: bool
 ) -> None:
     image = np.tile(np.linspace(*levels, 368).astype(np.uint8)[:, None], (240, 1, 3))
-    cv2.putText(image, "A title", (40, 100), 0, 1.5, (255, 255, 255), 2, 16)
+    for row in (60, 120, 180):
+        cv2.putText(image, "A line of text", (30, row), 0, 1.2, (255, 255, 255), 2, 16)
     assert flat.is_graphic(image[None]) == is_graphic
+
+
+def test_subject_before_a_plain_backdrop_or_a_clear_sky_is_no_drawing() -> None:
+    sky = np.tile(np.linspace(160, 220, 240).astype(np.uint8)[:, None, None], (1, 368, 3))
+    cv2.ellipse(sky, (180, 100), (20, 5), 15, 0, 360, (30, 30, 30), -1)
+
+    assert not flat.is_graphic(sky[None])
+    assert not flat.is_graphic(cards.studio().rgb)
