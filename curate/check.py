@@ -76,16 +76,6 @@ class Thresholds(Config):
     """A clip fails the check if its score is above this value."""
 
     fits_one_line: ClassVar[bool] = True
-    follower: ClassVar[str] = ""
-    """The name of the threshold that rises with `flag_above`. In an earlier release, `flag_above` had that
-    threshold's effect."""
-
-    def follow(self, flag: float | None) -> float | None:
-        """Returns the `exclude_above` that applies if a user sets only `flag_above`, to `flag`.
-
-        Call it on a score's default thresholds. The result is at least their value, or None if `flag` is None.
-        """
-        return None if flag is None else max(flag, getattr(self, self.follower))
 
     def active(self) -> list[Threshold]:
         """Lists the thresholds that are not switched off, by severity: fail, exclude, flag, note."""
@@ -105,8 +95,14 @@ class RegionThresholds(Thresholds):
     exclude_above: float | None = None
     """If the score is above this value, training ignores the affected region, but still uses the rest of the clip."""
 
-    follower: ClassVar[str] = "exclude_above"
-    always_shown: ClassVar = (follower,)
+    always_shown: ClassVar = ("exclude_above",)
+
+    def follow(self, flag: float | None) -> float | None:
+        """Returns the `exclude_above` that applies if a user sets only `flag_above`, which once had that effect too.
+
+        Call it on a score's default thresholds. The result is at least their value, or None if `flag` is None.
+        """
+        return None if flag is None or self.exclude_above is None else max(flag, self.exclude_above)
 
 
 class NoteThresholds(Thresholds):
@@ -161,10 +157,10 @@ class Check(Config):
 
         completed = {exception: None for score, exception in cls.exceptions.items() if score in options} | options
         for score, thresholds in options.items():
-            default = cls._with_follower(score)
+            default = cls._with_exclusion(score)
             values = thresholds.model_dump(exclude_defaults=True) if type(thresholds) is Thresholds else thresholds
             if default and isinstance(values, dict) and _sets_flag_alone(values):
-                completed[score] = {default.follower: default.follow(values["flag_above"])} | values
+                completed[score] = {"exclude_above": default.follow(values["flag_above"])} | values
         return completed
 
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
@@ -179,21 +175,21 @@ class Check(Config):
         if score in self.exceptions and threshold in ("", "fail_above"):
             return {self.exceptions[score]: None}
 
-        default = self._with_follower(score)
+        default = self._with_exclusion(score)
         current = dict(self).get(score)
         if threshold != "flag_above" or not default or not current or not isinstance(value, int | float | None):
             return {}
 
-        follower = getattr(current, default.follower)
-        is_set_by_user = follower not in (getattr(default, default.follower), default.follow(current.flag_above))
+        exclude_above = current.exclude_above
+        is_set_by_user = exclude_above not in (default.exclude_above, default.follow(current.flag_above))
         is_unchanged = value is not None and value == current.flag_above
-        return {f"{score}.{default.follower}": follower if is_set_by_user or is_unchanged else default.follow(value)}
+        return {f"{score}.exclude_above": exclude_above if is_set_by_user or is_unchanged else default.follow(value)}
 
     @classmethod
-    def _with_follower(cls, score: str) -> Thresholds | None:
-        """Returns a score's default thresholds if one of them rises with `flag_above`, and otherwise None."""
+    def _with_exclusion(cls, score: str) -> RegionThresholds | None:
+        """Returns a score's default thresholds if they set `exclude_above`, and otherwise None."""
         default = getattr(cls.model_fields.get(score), "default", None)
-        return default if isinstance(default, Thresholds) and vars(default).get(default.follower) is not None else None
+        return default if isinstance(default, RegionThresholds) and default.exclude_above is not None else None
 
     @staticmethod
     def measure(view: "View") -> Mapping[str, float | None]:
@@ -268,8 +264,8 @@ def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[st
         thresholds_by_effect[_describe_effect(check, "fail" if all_fail else effect, labels)].append(name)
 
     lines = [f"{', '.join(names)}: {effect}." for effect, names in thresholds_by_effect.items()]
-    if thresholds.follower:
-        lines.append(f"If you raise only flag_above, {thresholds.follower} rises with it.")
+    if isinstance(thresholds, RegionThresholds):
+        lines.append("If you raise only flag_above, exclude_above rises with it.")
     return lines
 
 

@@ -232,6 +232,7 @@ def _build_preliminary_rows(
     failed_ranges = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
     jumps = table["jumps"].to_pylist()
     jumping_row = np.array([row if frames else -1 for row, frames in enumerate(jumps)])
+    untested = evidence.find_untested(judged.table)
 
     def encode_kept(num_frames: int, failed: int, row: int) -> dict[str, Any]:
         lost = (*frame_ranges.lost_frames(failed, num_frames), *breaks_at(jumps[row] if row >= 0 else ()))
@@ -241,16 +242,19 @@ def _build_preliminary_rows(
     def encode_regions(*is_excluded: bool) -> dict[str, Any]:
         return exclusion_columns.encode_regions(list(compress(judged.regions, is_excluded)))
 
+    def encode_untested(*is_untested: bool) -> dict[str, Any]:
+        return {"untested": list(compress(untested, is_untested))}
+
     return _with_columns(
         table,
         shard=pc.binary_join_element_wise(shard_prefix, judged.table["shard"], ""),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
         weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
-        untested=evidence.list_untested(judged.table),
         **_map_distinct_rows(encode_kept, [CURATED.field("kept_frames")], num_frames, failed_ranges, jumping_row),
         **_map_distinct_rows(_encode_label_exclusions, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
         **_map_distinct_rows(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
+        **_map_distinct_rows(encode_untested, [CURATED.field("untested")], *untested.values()),
         usable=judged.is_chosen,
         lacks_object_motion=judged.regions[Exclusion(ACROSS)],
         scale_source=_scale_sources(judged.table),

@@ -24,10 +24,7 @@ MIN_FILLED = 0.4
 Screens and drawings have 0.5 to 0.8; of 78 real videos only a dark one had as much.
 """
 MIN_SMOOTH, DARK = 0.65, 32
-"""The least share of a drawing that smooth color gradients cover, and the gray level below which they do not count.
-
-A night sky is smooth too.
-"""
+"""The least share of a drawing that smooth color gradients cover, and the gray level up to which they may be night."""
 MIN_OUTLINES = 0.03
 """The least share of such a drawing that sharp edges cover. A bird against the sky has less."""
 MIN_HELD_FRAMES, MAX_HELD_CHANGE = 1 / 3, 0.01
@@ -131,7 +128,6 @@ def _count_ruled_lines(gray: Gray, length_px: int) -> int:
     line = np.ones((1, length_px), np.uint8)
     is_constant = cv2.morphologyEx(rows, cv2.MORPH_GRADIENT, line) <= 2
     least_step = cv2.erode(cv2.absdiff(rows[2:], rows[:-2]), line, borderValue=(0,))
-    has_line = ((least_step > 12) & (is_constant[2:] | is_constant[:-2])).any(axis=1)
-
-    has_line = has_line[2:-2]  # cropping may leave a thin black border
+    is_on_line = (least_step > 12) & (is_constant[2:] | is_constant[:-2])
+    has_line = np.any(is_on_line[2:-2], axis=1)  # cropping may leave a thin black border
     return int(np.count_nonzero(np.diff(has_line.astype(int), prepend=0) == 1))  # an edge spans several rows

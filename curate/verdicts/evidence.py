@@ -26,12 +26,3 @@ def find_untested(table: pa.Table) -> dict[str, Bool[np.ndarray, " N"]]:
     for score in _WITHOUT_PARALLAX:
         lacks_parallax |= column(table, score) > 0
     return {"depth": is_estimated & lacks_parallax, "focal_length": column(table, "is_focal_weak") > 0}
-
-
-def list_untested(table: pa.Table) -> pa.ListArray:
-    """Returns the names of each clip's untested labels, as the column `untested` of the selection."""
-    untested = find_untested(table)
-    is_untested = np.column_stack(list(untested.values()))
-    names = pa.array(list(untested)).take(is_untested.nonzero()[1])
-    offsets = np.r_[0, is_untested.sum(axis=1).cumsum()]
-    return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), names)

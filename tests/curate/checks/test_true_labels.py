@@ -13,6 +13,7 @@ from tests.support.curation import ALL, curate_recipe, judge
 from tests.support.wrong_labels import write_run
 from worldreel.curate import measure, select
 from worldreel.curate.verdicts.explain import explain
+from worldreel.curate.verdicts.quality import UNTESTED_FACTOR
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.train.config import Reading, Size
 from worldreel.train.data import reader
@@ -51,7 +52,7 @@ def test_ground_truth_of_articulated_motion_passes_every_quality_check(seed: int
 
     row = score_and_curate(tmp_path, estimated(truth))
     assert (row["keep"], row["reasons"], row["doubted_instances"]) == (True, [], [])
-    assert row["quality"] > 0.9
+    assert row["quality"] > 0.9 * UNTESTED_FACTOR ** len(row["untested"])  # a fixed camera cannot confirm depth
 
 
 def test_wrong_motion_of_a_small_object_excludes_only_that_objects_scene_flow(tmp_path: Path) -> None:
