@@ -1,0 +1,28 @@
+"""Finds the labels that nothing in a clip could test. They pass every check, but that does not confirm them."""
+
+import numpy as np
+import pyarrow as pa
+from jaxtyping import Bool
+
+from ...shared.shards.index import SCORE
+from .rules import column
+
+UNTESTED = {
+    "depth": "the camera travels too little to check the depth by parallax",
+    "focal_length": "the video does not determine the focal length, so it is a guess",
+}
+"""The values of the selection's column `untested`, each with its explanation."""
+MIN_PARALLAX = 0.02
+"""The least travel of the camera, as a share of the scene's depth. With less, a depth error of 10% moves a point by
+about a pixel during the whole clip."""
+_WITHOUT_PARALLAX = ("is_static_camera", "is_rotation_only", "is_low_parallax")
+COLUMNS = tuple(SCORE + score for score in (*_WITHOUT_PARALLAX, "parallax", "static_cover", "is_focal_weak"))
+
+
+def find_untested(table: pa.Table) -> dict[str, Bool[np.ndarray, " N"]]:
+    """Marks, for each name in `UNTESTED`, the clips in which that label is an estimate without evidence."""
+    is_estimated = ~np.isnan(column(table, "static_cover"))  # ground truth and measured depth lack this score
+    lacks_parallax = column(table, "parallax") < MIN_PARALLAX
+    for score in _WITHOUT_PARALLAX:
+        lacks_parallax |= column(table, score) > 0
+    return {"depth": is_estimated & lacks_parallax, "focal_length": column(table, "is_focal_weak") > 0}
