@@ -139,3 +139,18 @@ def test_subject_before_a_plain_backdrop_or_a_clear_sky_is_no_drawing() -> None:
 
     assert not flat.is_graphic(sky[None])
     assert not flat.is_graphic(cards.studio().rgb)
+
+
+def test_held_photograph_beside_a_side_panel_is_a_screen_recording() -> None:
+    frames = record(DRAGGED, None)
+    frames[:, :, :30] = np.repeat([200, 250, 150], 10)[:, None]
+
+    assert flat.is_graphic(frames)
+
+
+def test_level_ledge_of_a_textured_building_is_no_toolbar() -> None:
+    """Its edges are straight, but neither of their sides has a constant gray level."""
+    frames = record([0] * 9, None) // 2
+    frames[:, 40:70] += 120
+
+    assert not flat.is_graphic(frames)

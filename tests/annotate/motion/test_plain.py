@@ -71,3 +71,9 @@ def test_excluded_pixels_are_no_surface_and_get_no_rim() -> None:
     filmed = cards.film((Card(4), ROOF), FIXED)
 
     assert not segment_motion(filmed, overlay=filmed.depth.z < 3).unknown.any()
+
+
+def test_small_plain_surface_is_left_to_the_motion_network() -> None:
+    patch = Card(2, (-0.3, 0), (-0.12, 0.12), speed=0.02, contrast=FAINT)
+
+    assert not segment_motion(cards.film((Card(4), patch), FIXED)).unknown.any()

@@ -1,6 +1,7 @@
 """The verdict for each label, the quality score, and the selection of the best clips."""
 
 import json
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from tests.support.curation import row as bare_row
 from worldreel.curate import select
 from worldreel.curate.config import PerSource, checks_for
 from worldreel.curate.verdicts.explain import explain, plain_reasons
-from worldreel.pipelines.curate.search import list_clips
+from worldreel.pipelines.curate.search import list_clips, show
 from worldreel.shared.shards.selection import LABELS, SELECTION
 from worldreel.shared.source_map import MAX_FOV_DEG
 
@@ -168,6 +169,19 @@ def test_exclusion_is_reported_but_flags_a_clip_only_together_with_a_flag_thresh
         "  1 kept with an exclusion: The depth of some regions is unreliable",
     ]
     assert not curated(out, "keep=pass")["excluded"]["keep"]
+
+
+def test_exclusion_is_not_counted_or_listed_as_a_flag(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    out = write(tmp_path, [row("excluded", score_doubted_cover=0.2), row("wide", score_fov_deg=120.0)])
+    summary = select.curate(out, ALL)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+
+    show(out)
+
+    assert summary.flagged_by == {"focal.fov_deg": 1}
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines() if "flagged" in line] == ["wide"]
 
 
 def test_note_threshold_flags_a_clip_without_lowering_its_weight(tmp_path: Path) -> None:
