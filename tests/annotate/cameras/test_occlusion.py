@@ -5,8 +5,10 @@ import pytest
 
 from tests.support import cards
 from tests.support.labeling import bare, label, rotation_deg
+from worldreel.annotate.cameras import keyframes
 from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
 from worldreel.annotate.flow.dis import Dis
+from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.shared.clip import Instances
 
 PATH = cards.path((0.02, 0.004, 0), (0.15, -0.5, 0.2), frames=25)
@@ -41,3 +43,18 @@ def test_only_blocked_frames_between_two_views_of_one_place_are_bridged(width_m,
     keys = Views.of(clip, Dis().load(), LONG_SIDE_PX).keys
 
     assert (12 not in keys) == is_bridged
+
+
+def test_bridging_does_not_change_the_flow_that_other_stages_share():
+    clip = film_passerby(0.8)
+    cache = PairFlows(clip.rgb, Dis().load())
+    shared = keyframes.with_keyframes(clip.rgb, cache, LONG_SIDE_PX)
+    first_to_last = np.array([(0, len(clip.rgb) - 1)])
+    _, points = keyframes.point_grid(shared.size, 8)
+    before, _, _ = shared.at_points(first_to_last, points)
+
+    views = Views.of(clip, cache, LONG_SIDE_PX)
+
+    assert 12 not in views.keys
+    assert 12 in shared.keyframes
+    assert shared.at_points(first_to_last, points)[0].equal(before)

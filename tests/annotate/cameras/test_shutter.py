@@ -6,6 +6,8 @@ import pytest
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.long_shot import LongShot, shaky
 from worldreel.annotate.cameras import shutter
+from worldreel.shared.clip import Clip
+from worldreel.shared.source_map import SourceMap
 
 
 @pytest.mark.slow
@@ -24,3 +26,14 @@ def test_shaky_clip_gets_its_readout_time_and_the_poses_of_its_middle_rows(reado
     assert readouts == [pytest.approx(readout, rel=0.1)]
     assert rotation_deg(cameras.world_from_cam, shot.world_from_cam).max() < max_error_deg
     assert np.allclose(cameras.intrinsics[:, 0], shot.focal_px, rtol=0.04)
+
+
+@pytest.mark.parametrize(
+    ("source_size", "size", "reads_columns"), [((64, 36), (16, 24), True), ((36, 64), (24, 16), False)]
+)
+def test_direction_of_the_readout_follows_the_source_and_not_the_cropped_frames(source_size, size, reads_columns):
+    rgb = np.zeros((1, *size, 3), np.uint8)
+    source_map = SourceMap.centered(source_size, size)
+    clip = Clip(id="clip", rgb=rgb, fps=24.0, source="video.mp4", frames=np.arange(1), source_map=source_map)
+
+    assert shutter.reads_columns(clip) == reads_columns

@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
 NAME = "clip0-2"
 LENS = np.array([126.0, 126.0, 64.0, 48.0])
+READOUT = -0.4
 
 
 @pytest.fixture(scope="module")
@@ -43,8 +44,9 @@ def k1(request: pytest.FixtureRequest, dataset: Path):
         replace(placement, intrinsics=np.tile(LENS, (5, 1)), depth_factors=placement.depth_factors.mean() * tilt)
         for placement in piece.placements
     ]
+    piece = replace(piece, placements=placements, k1=request.param, readout_frames=READOUT)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(solve, "solve_shot", lambda *_: [replace(piece, placements=placements, k1=request.param)])
+        patch.setattr(solve, "solve_shot", lambda *_: [piece])
         yield request.param
 
 
@@ -149,6 +151,14 @@ def test_default_export_has_the_distortion_coefficient(dataset: Path, k1: float,
 
     assert "--format colmap-pinhole" in printed
     assert json.loads((tmp_path / "transforms.json").read_text())["k1"] == k1
+
+
+def test_description_has_the_distortion_and_the_readout_time(dataset: Path, k1: float, tmp_path: Path) -> None:
+    export(dataset, tmp_path, "--format=npz", "--size=stored")
+
+    (description,) = (tmp_path / "exported").glob("*.json")
+    world = json.loads(description.read_text())["sequences"][0]["world"]
+    assert (world["lens_k1"], world["readout_frames"]) == (k1, READOUT)
 
 
 def test_optical_flow_between_consecutive_clips_is_undistorted_like_opencv(dataset: Path, k1: float) -> None:
