@@ -177,6 +177,8 @@ class Check(Config):
 
         default = self._with_exclusion(score)
         current = dict(self).get(score)
+        if threshold == "flag_above" and current == NoteThresholds(note_above=0):  # as earlier releases stored it
+            return {f"{score}.note_above": value}
         if threshold != "flag_above" or not default or not current or not isinstance(value, int | float | None):
             return {}
 

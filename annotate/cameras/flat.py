@@ -29,8 +29,11 @@ MIN_OUTLINES = 0.03
 """The least share of such a drawing that sharp edges cover. A bird against the sky has less."""
 MIN_HELD_FRAMES, MAX_HELD_CHANGE = 1 / 3, 0.01
 """A screen holds its image: in more than this share of the frames, less than this share of the pixels changes."""
-MIN_RULED_LINES, RULED_LENGTH = 2, 0.2
-"""The least number of ruled lines on a screen, and their least length as a share of the image's longer side."""
+MIN_RULED_LINES, RULED_LENGTH = 3, 0.2
+"""The least number of ruled lines on a screen, and their least length as a share of the image's longer side.
+
+A label on a filmed image has two such lines, and so have black bars.
+"""
 
 Points = Float64[np.ndarray, "N 2"]
 Gray = UInt8[np.ndarray, "h w"]

@@ -16,6 +16,8 @@ from .voting import Masks
 
 MIN_AREA = 0.02
 """The least area of a surface, as a share of the frame. The network judges a smaller one well by its outline."""
+CAMERA_ERROR = 0.75
+"""The share of a static point's flow that the cameras may miss, for example if they ignore a slow travel."""
 
 
 def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndarray, "T H W"]) -> Masks:
@@ -36,7 +38,8 @@ def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndar
     for t in range(len(rgb)):
         neighbors = tracks.neighbors([t], (1,))
         static = neighbors.project(neighbors.triangulate().clamp(min=0))
-        misses = (length(neighbors.ends - static) > MIN_SHIFT_PX).numpy().mean((0, 1, 2))
+        tolerance_px = (CAMERA_ERROR * length(static - tracks.pixels)).clamp(min=MIN_SHIFT_PX)
+        misses = (length(neighbors.ends - static) > tolerance_px).numpy().mean((0, 1, 2))
         _, surfaces = cv2.connectedComponents(is_plain[t].view(np.uint8), connectivity=4)
         areas = np.bincount(surfaces.ravel())
         is_drifting = (areas > MIN_AREA * surfaces.size) & (np.bincount(surfaces.ravel(), misses.ravel()) > areas / 2)

@@ -57,7 +57,8 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
     factor[judged.regions[Exclusion(ACROSS)]] *= FAIL_FACTOR
     for finding in judged.findings:
         fails = finding.outcome == "fail"
-        if finding.labels and (fails or finding.gate.partition(".")[0] not in graded_checks):
+        is_graded = finding.gate.partition(".")[0] in graded_checks or finding.gate == "degenerate.is_focal_weak"
+        if finding.labels and (fails or not is_graded):
             factor[finding.rows] = np.minimum(factor[finding.rows], FAIL_FACTOR if fails else FLAG_FACTOR)
     return factor * grade
 

@@ -31,7 +31,7 @@ def clips(
     kept: Kept = False,
     reason: Annotated[
         str | None,
-        typer.Option(metavar="TEXT", help="List only clips that were flagged or dropped for a reason with this text."),
+        typer.Option(metavar="TEXT", help="List only clips that have a flag, exclusion or rejection with this text."),
     ] = None,
     search: Annotated[
         str | None, typer.Option(metavar="TEXT", help="List the clips that best match this description.")

@@ -148,6 +148,13 @@ def test_held_photograph_beside_a_side_panel_is_a_screen_recording() -> None:
     assert flat.is_graphic(frames)
 
 
+def test_label_on_a_fixed_camera_is_no_toolbar() -> None:
+    frames = record([0] * 9, None)
+    frames[:, 16:32, 16:144] = 20
+
+    assert not flat.is_graphic(frames)
+
+
 def test_level_ledge_of_a_textured_building_is_no_toolbar() -> None:
     """Its edges are straight, but neither of their sides has a constant gray level."""
     frames = record([0] * 9, None) // 2
