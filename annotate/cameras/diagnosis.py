@@ -70,8 +70,13 @@ def _diagnose(
 
     `has_attached` says that part of the image seems fixed to the camera, like a car's hood, so the camera should move.
     """
-    far = views.far
     state, fit = _solve_depth(views, cameras, focal_px)
+    fixed_poses = SolverSettings(iterations=3, free=torch.zeros(len(views.keys), dtype=torch.bool))
+    if readout := views.find_readout(cameras.world_from_cam, state, fixed_poses):
+        views = views.with_shutter(readout, cameras.world_from_cam, focal_px)
+        state, fit = _solve_depth(views, cameras, focal_px)
+
+    far = views.far
     scores = {"flow_px": degenerate.median_flow(far), "keyframes": float(len(views.keys))}
     if (cameras.world_from_cam == np.eye(4)).all() or (not has_attached and degenerate.is_static(far)):
         return ["static_camera", "dynamic_dominated"] if has_attached else ["static_camera"], scores

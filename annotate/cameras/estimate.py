@@ -14,7 +14,7 @@ from jaxtyping import Float, Float64
 from torch import Tensor
 
 from ...shared.camera import world_from_cam
-from . import bundle, degenerate, epipolar, false_travel, initialization, keyframes, search, shutter, steady, zoom
+from . import bundle, degenerate, epipolar, false_travel, initialization, keyframes, search, steady, zoom
 from .bundle import PosePrior, SolverSettings, State
 from .focal import Focal
 from .search import Solution
@@ -29,6 +29,8 @@ With that much parallax, the prior's errors would only bias the poses.
 """
 MIN_SUPPORT = 0.03
 """The least weight of a frame's matches with its keyframes, relative to that of the clip's well tracked frames."""
+MAX_INTERPOLATED = 6
+"""Tracking counts as lost if more frames than this lack that support."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -43,10 +45,10 @@ class CameraEstimate:
     """The problems that the solver noticed, as in `Cameras.flags`."""
 
     def with_flag(self, flag: str) -> "CameraEstimate":
-        return replace(self, flags=(*self.flags, flag))
+        return replace(self, flags=tuple(dict.fromkeys((*self.flags, flag))))
 
 
-def estimate(views: Views, focal: Focal, *, has_attached: bool = False, reads_columns: bool = False) -> CameraEstimate:
+def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> CameraEstimate:
     """Estimates a clip's camera poses and focal lengths, choosing between a static, a rotating and a moving camera.
 
     Args:
@@ -54,7 +56,6 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False, reads_co
         focal: The prior on the focal length.
         has_attached: Whether something fixed to the camera, such as a car's hood, was masked out. The camera then
             moves, whatever else stands still. It cannot be zooming on a tripod, which would enlarge that region too.
-        reads_columns: Whether a rolling shutter would run along the frames' width.
     """
     num_frames = len(views.pairs.rgb)
     still = CameraEstimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=focal, zoom=np.ones(num_frames))
@@ -67,24 +68,15 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False, reads_co
     solution = search.search(views, focal) if views.prior is None else _solve_with_prior(views, focal)
     solution, is_certain = search.choose_world(views, solution, focal)
     estimated = _complete(views, solution, focal, has_attached=has_attached)
-    if readout := _find_readout(views, solution, estimated, reads_columns=reads_columns):
+
+    settings = SolverSettings(iterations=8, prior_sigma=choose_prior_sigma(views, solution), tolerance=1e-3)
+    zooms = np.ptp(estimated.zoom) > 1e-3
+    if not zooms and (readout := views.find_readout(estimated.world_from_cam, solution.state, settings)):
         for _ in range(2):  # the first turn rates come from poses that the shutter has bent
-            turn_rates = shutter.measure_turn_rates(estimated.world_from_cam)
-            rolling = shutter.Shutter(readout=readout, reads_columns=reads_columns, turn_rates=turn_rates)
-            views = replace(views, shutter=(rolling, estimated.focal.px))
+            views = views.with_shutter(readout, estimated.world_from_cam, estimated.focal.px)
             solution = search.refit_on_inliers(views.coarse, solution, focal)
             estimated = _complete(views, solution, focal, has_attached=has_attached)
     return estimated if is_certain else estimated.with_flag("dynamic_dominated")
-
-
-def _find_readout(views: Views, solution: Solution, estimated: CameraEstimate, *, reads_columns: bool) -> float:
-    """Returns the readout time of a rolling shutter. It is 0 unless the camera shakes, and its flow shows one."""
-    turn_rates = shutter.measure_turn_rates(estimated.world_from_cam)
-    if estimated.focal.px * turn_rates.std(0).norm() < shutter.MIN_SHAKE_PX or np.ptp(estimated.zoom) > 1e-3:
-        return 0.0
-    start = shutter.Shutter(reads_columns=reads_columns, turn_rates=turn_rates[views.keys])
-    settings = SolverSettings(iterations=8, prior_sigma=choose_prior_sigma(views, solution), tolerance=1e-3)
-    return shutter.fit_readout(views.coarse, solution.state, start, settings)
 
 
 def _complete(views: Views, solution: Solution, focal: Focal, *, has_attached: bool) -> CameraEstimate:
@@ -214,6 +206,7 @@ def solve_all_frames(
     """
     keys = views.keys
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))
+    num_interpolated = 0
     if between:
         edges = np.array([(k, len(keys) + b) for b, t in enumerate(between) for k in keyframes.find_neighbors(keys, t)])
         problem = epipolar.reweight(views.problem([*keys, *between], edges, long_side_points), static)
@@ -223,6 +216,7 @@ def solve_all_frames(
         free = support >= MIN_SUPPORT * support[len(keys) :].quantile(0.9)
         free[: len(keys)] = False
         free[len(keys) :] |= pose_prior is not None
+        num_interpolated = len(between) - int(free.sum())
         resect = SolverSettings(iterations=8, free=free, translations=settings.translations, depths=False)
         resect = replace(resect, zoom_frames=settings.zoom_frames and [*keys, *between])
         resect = replace(resect, pose_prior=pose_prior and pose_prior.only([*keys, *between]))
@@ -233,6 +227,7 @@ def solve_all_frames(
         world_from_cam=world_from_cam(state.cam_from_world().cpu().numpy()[order]),
         focal=replace(focal, px=state.focal),
         zoom=state.log_focal.exp().cpu().numpy()[order] / state.focal,
+        flags=("tracking_lost",) if num_interpolated > MAX_INTERPOLATED else (),
     )
 
 

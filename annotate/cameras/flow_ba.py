@@ -54,7 +54,6 @@ class _LoadedFlowBA:
         from .estimate import estimate
         from .focal import Focal, calibrate, warn_if_tag_is_refuted
         from .given import adopt_cameras
-        from .shutter import reads_columns
         from .views import Views
 
         device = device_of(self.config.gpus)
@@ -74,7 +73,7 @@ class _LoadedFlowBA:
 
         # The solver works on downscaled frames.
         prior = Focal.choose_prior(clip, scale=size[1] / clip.shape[2])
-        estimated = estimate(views, prior, has_attached=has_attached, reads_columns=reads_columns(clip))
+        estimated = estimate(views, prior, has_attached=has_attached)
 
         if known_intrinsics is None:
             centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in estimated.focal.px * estimated.zoom])

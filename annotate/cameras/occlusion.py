@@ -4,12 +4,15 @@ Flow cannot be followed through such frames. So the keyframes on both sides are 
 are dropped, because the passing object would decide their poses and bias the focal length.
 """
 
+import cv2
 import numpy as np
+import torch
 from jaxtyping import Float
 from scipy import ndimage
 from torch import Tensor
 
-from ..flow.pairs import PairFlows
+from ..flow.large_motion import match_features
+from ..flow.pairs import Pair, PairFlows
 from . import keyframes
 from .bundle import CONFIDENT, Problem
 
@@ -17,6 +20,8 @@ BLOCKED_SHARE = 0.15
 """The view is blocked if a smaller share of the image is background that can be tracked to the next keyframe."""
 MIN_BRIDGE_SHARE = 0.3
 """The share of the image that must be background which matches between the ends of a bridge."""
+MIN_FEATURES, MAX_FEATURE_ERROR_PX = 20, 2.0
+"""This many features must confirm a bridge within this error, because flow may match the wrong tile of a wall."""
 MAX_WIDENING = 6
 """The number of keyframes by which each end may move outward, until both show the same part of the background."""
 
@@ -30,15 +35,18 @@ def bridge_blocked_frames(pairs: PairFlows, problem: Problem, weight: Float[Tens
     forward = problem.only(problem.edges[:, 1] == problem.edges[:, 0] + 1)
     is_blocked = (forward.weight > CONFIDENT).float().mean(1) < BLOCKED_SHARE
 
-    bridges: list[tuple[int, int]] = []
+    bridges: list[Pair] = []
     blocked_frames: set[int] = set()
     for (steps,) in ndimage.find_objects(ndimage.label(is_blocked.cpu().numpy())[0]):
+        if weight[steps.start : steps.stop + 1].mean(1).min() > 0.5:  # no object is to blame
+            continue
         spans = ((max(steps.start - n, 0), min(steps.stop + n, len(keys) - 1)) for n in range(MAX_WIDENING))
         for start, end in dict.fromkeys(spans):
             ends = keys[start], keys[end]
             bridged = pairs.with_direct_match(*ends)
             _, confidence, _ = bridged.at_points(np.array([ends]), problem.points)
-            if (confidence.cpu() * weight[start] > CONFIDENT).float().mean() >= MIN_BRIDGE_SHARE:
+            matched_share = (confidence.cpu() * weight[start] > CONFIDENT).float().mean()
+            if matched_share >= MIN_BRIDGE_SHARE and _count_confirming_features(bridged, ends) >= MIN_FEATURES:
                 pairs = bridged
                 bridges.append(ends)
                 blocked_frames.update(keys[steps][1:])
@@ -48,3 +56,12 @@ def bridge_blocked_frames(pairs: PairFlows, problem: Problem, weight: Float[Tens
         dropped = blocked_frames.difference(*bridges)
         keyframes.assign(pairs, [key for key in keys if key not in dropped], bridges)
     return pairs
+
+
+def _count_confirming_features(pairs: PairFlows, ends: Pair) -> int:
+    grays = (np.asarray(cv2.cvtColor(pairs.rgb[t], cv2.COLOR_RGB2GRAY), np.uint8) for t in ends)
+    start, end = torch.from_numpy(match_features(*grays)).float().unbind(1)
+    if not len(start):
+        return 0
+    flow, _, _ = pairs.at_points(np.array([ends]), start)
+    return int(((start + flow[0] - end).norm(dim=-1) < MAX_FEATURE_ERROR_PX).sum())

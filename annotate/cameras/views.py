@@ -14,8 +14,8 @@ from ..annotator import FlowModel
 from ..flow import warping
 from ..flow.pairs import PairFlows
 from . import degenerate, keyframes, occlusion, rough_depth, world
-from .bundle import Problem
-from .shutter import Shutter
+from .bundle import Problem, SolverSettings, State
+from .shutter import MIN_SHAKE_PX, Shutter, fit_readout, measure_turn_rates, reads_columns
 
 LONG_SIDE_PX = 384
 """The working size at which thresholds in pixels hold. Stages that use the same size share their flow."""
@@ -43,6 +43,8 @@ class Views:
     """A network's inverse depth; 0 where it is not known."""
     known_intrinsics: Float[np.ndarray, "*frames 4"] | None = None
     """The intrinsics of the clip or of each frame, from which the flow is converted to the solver's centered camera."""
+    reads_columns: bool = False
+    """Whether a rolling shutter would run along the frames' width."""
     shutter: tuple[Shutter, float] | None = None
     """A rolling shutter that is removed from the flow, and the focal length with which it was estimated."""
     device: str = "cpu"
@@ -76,7 +78,7 @@ class Views:
             prior = rough_depth.inverse_depth(
                 raw, warping.reduced(clip.flow), warping.size_within(pairs.size, (2 * FINE) ** 2)
             )
-        views = cls(pairs=pairs, weight=weight, prior=prior, device=device)
+        views = cls(pairs=pairs, weight=weight, prior=prior, reads_columns=reads_columns(clip), device=device)
         if weight is None or len(views.keys) < 2:
             return views
         bridged = occlusion.bridge_blocked_frames(
@@ -88,6 +90,20 @@ class Views:
         """Returns a copy with no weight on a region of each frame. The region's masks may be soft, and of any size."""
         kept = warping.resized(1 - region.astype(np.float32), self.pairs.size, cv2.INTER_NEAREST_EXACT)
         return replace(self, weight=kept if self.weight is None else self.weight * kept)
+
+    def find_readout(self, world_from_cam: Float[np.ndarray, "T 4 4"], state: State, settings: SolverSettings) -> float:
+        """Returns the readout time of a rolling shutter. It is 0 unless the camera shakes, and the flow shows one."""
+        turn_rates = measure_turn_rates(world_from_cam)
+        if state.focal * turn_rates.std(0).norm() < MIN_SHAKE_PX:
+            return 0.0
+        start = Shutter(reads_columns=self.reads_columns, turn_rates=turn_rates[self.keys])
+        return fit_readout(self.coarse, state, start, settings)
+
+    def with_shutter(self, readout: float, world_from_cam: Float[np.ndarray, "T 4 4"], focal_px: float) -> "Views":
+        """Returns a copy whose flow is that of a global shutter, for a camera with these poses and readout time."""
+        turn_rates = measure_turn_rates(world_from_cam)
+        shutter = Shutter(readout=readout, reads_columns=self.reads_columns, turn_rates=turn_rates)
+        return replace(self, shutter=(shutter, focal_px))
 
     def measure_lead(
         self, problem: Problem, first: Float[Tensor, "*keyframes N"], second: Float[Tensor, "*keyframes N"]

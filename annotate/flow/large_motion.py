@@ -63,18 +63,23 @@ def _reduce(image: Gray, long_side_px: int) -> UInt8[np.ndarray, "h w"]:
     return np.asarray(cv2.resize(image, size, interpolation=cv2.INTER_AREA), np.uint8)
 
 
-def _fit_affine(first: Gray, second: Gray) -> Float64[np.ndarray, "2 3"] | None:
-    """Fits an affine map to the features that move far. Those that stay, as on a gripper, need no help."""
+def match_features(first: Gray, second: Gray) -> Float64[np.ndarray, "N 2 2"]:
+    """Returns the positions of SIFT features in both images. Repeated patterns, such as tiles, give no matches."""
     sift = cv2.SIFT.create(500, contrastThreshold=0.01)
     reduced = [_reduce(image, _MATCH_SIDE_PX) for image in (first, second)]
     (starts, start_descriptors), (ends, end_descriptors) = (sift.detectAndCompute(image, None) for image in reduced)
     if min(len(starts), len(ends)) < _MIN_MATCHES:
-        return None
+        return np.zeros((0, 2, 2))
 
     candidates = cv2.BFMatcher().knnMatch(start_descriptors, end_descriptors, k=2)
     matches = [best for best, other in candidates if best.distance < _NEAREST_RATIO * other.distance]
     uv = np.array([(starts[match.queryIdx].pt, ends[match.trainIdx].pt) for match in matches]).reshape(-1, 2, 2)
-    uv *= first.shape[1] / reduced[0].shape[1]
+    return uv * (first.shape[1] / reduced[0].shape[1])
+
+
+def _fit_affine(first: Gray, second: Gray) -> Float64[np.ndarray, "2 3"] | None:
+    """Fits an affine map to the features that move far. Those that stay, as on a gripper, need no help."""
+    uv = match_features(first, second)
     tolerance_px = _TOLERANCE * max(first.shape)
     uv = uv[np.linalg.norm(uv[:, 1] - uv[:, 0], axis=-1) > tolerance_px]
     if len(uv) < _MIN_MATCHES:

@@ -72,7 +72,7 @@ def read_groups(num_clips: int, read_clip: ReadClip) -> Iterator[list[ClipSummar
         heartbeat.report_progress()
         clip = read_clip(index, PARTS)
         seam, flow = (Seam(), None) if earlier is None else _measure_seam(earlier, clip)
-        if group and flow is None:
+        if group and (flow is None or (group[-1].chain_reason and seam.join is None)):
             yield group
             group = []
             tracker = GridTracker()

@@ -35,15 +35,15 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
 
     Returns one result for each run of clips that could be connected.
     """
+    links = _links(clips)
+    is_ambiguous = [AMBIGUOUS in link.cameras.flags for link in links]
+    at_ambiguous = [earlier or later for earlier, later in pairwise(is_ambiguous)]
+    if any(at_ambiguous) and (clips[-1].chain_reason or all(is_ambiguous)):
+        return _solve_parts(clips, at_ambiguous)
     if len(clips) == 1 or clips[-1].chain_reason:
         return _chained_pieces(clips, clips[-1].chain_reason)
-    links = _links(clips)
     if all(seam_pose.is_fixed(link.cameras) for link in links):
         return _chained_pieces(clips, "the camera does not move")
-
-    is_ambiguous = [AMBIGUOUS in link.cameras.flags for link in links]
-    if all(is_ambiguous):
-        return _chained_pieces(clips, "every clip has ambiguous depth")
 
     adjustment = adjust_clips(links, _tracks(clips), is_undistorted=clips[0].is_undistorted)
 
@@ -58,12 +58,15 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
         for clip, inlier_share in zip(clips[1:], adjustment.seam_inlier_shares)
     ]
     if objection and not any(is_split):
-        is_split = [earlier or later for earlier, later in pairwise(is_ambiguous)]
+        is_split = at_ambiguous
     if any(is_split):
         del adjustment  # frees its memory
-        return [piece for part in _split(clips, is_split) for piece in _solve_group(part)]
-
+        return _solve_parts(clips, is_split)
     return _choose_pieces(clips, adjustment, objection)
+
+
+def _solve_parts(clips: Sequence[ClipSummary], is_split: Sequence[bool]) -> list[Piece]:
+    return [piece for part in _split(clips, is_split) for piece in _solve_group(part)]
 
 
 def _choose_pieces(clips: Sequence[ClipSummary], adjustment: Adjustment, objection: str) -> list[Piece]:

@@ -58,3 +58,14 @@ def test_bridging_does_not_change_the_flow_that_other_stages_share():
     assert 12 not in views.keys
     assert 12 in shared.keyframes
     assert shared.at_points(first_to_last, points)[0].equal(before)
+
+
+def test_repeated_tiles_are_not_bridged():
+    """Flow would match a tile with any of its neighbors."""
+    clip = film_passerby(0.8)
+    tile = np.random.default_rng(0).integers(0, 256, (4, 4, 1), np.uint8).repeat(4, 0).repeat(4, 1)
+    wall = np.stack([np.roll(np.tile(tile, (6, 9, 3)), 2 * t, axis=1) for t in range(len(PATH))])
+    is_wall = clip.instances.ids == 0
+    clip.rgb[is_wall] = wall[is_wall]
+
+    assert 12 in Views.of(clip, Dis().load(), LONG_SIDE_PX).keys

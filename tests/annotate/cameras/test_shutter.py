@@ -5,7 +5,7 @@ import pytest
 
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.long_shot import LongShot, shaky
-from worldreel.annotate.cameras import shutter
+from worldreel.annotate.cameras import shutter, views
 from worldreel.shared.clip import Clip
 from worldreel.shared.source_map import SourceMap
 
@@ -19,11 +19,12 @@ def test_shaky_clip_gets_its_readout_time_and_the_poses_of_its_middle_rows(reado
     shot = LongShot(stage_from_cam=shaky(17), clip_frames=17, size=size, readout=readout)
     readouts = []
     fit = shutter.fit_readout
-    monkeypatch.setattr(shutter, "fit_readout", lambda *args: readouts.append(fit(*args)) or readouts[-1])
+    monkeypatch.setattr(views, "fit_readout", lambda *args: readouts.append(fit(*args)) or readouts[-1])
 
-    cameras = label(bare(shot.measured_clip(0)), until="cameras").cameras
+    cameras = label(bare(shot.measured_clip(0)), until="camera_flags").cameras
 
-    assert readouts == [pytest.approx(readout, rel=0.1)]
+    assert readouts[0] == pytest.approx(readout, rel=0.1)
+    assert not {"dynamic_dominated", "poor_fit"} & set(cameras.flags)
     assert rotation_deg(cameras.world_from_cam, shot.world_from_cam).max() < max_error_deg
     assert np.allclose(cameras.intrinsics[:, 0], shot.focal_px, rtol=0.04)
 

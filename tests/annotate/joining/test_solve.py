@@ -135,6 +135,15 @@ def test_a_clip_with_ambiguous_depth_splits_the_shot_if_the_adjustment_is_refuse
     assert all(piece.split_reason.endswith("clip2 are unreliable: depth_ambiguous") for piece in pieces[1:])
 
 
+def test_a_zoom_after_an_ambiguous_clip_does_not_cost_the_earlier_clips_their_adjustment():
+    shot = replace(WALK, stage_from_cam=circle(45, 2.0))
+    clips = shot.estimated_clips(focal_factor=1.1)
+    clips[2] = as_ambiguous(clips[2])
+    clips[4] = with_cameras(clips[4], intrinsics=clips[4].cameras.intrinsics * np.linspace(1, 1.01, 9)[:, None])
+
+    assert [piece.method for piece in solve(clips)] == ["bundle_adjustment", "single_clip", "chain"]
+
+
 def test_clips_that_all_have_ambiguous_depth_are_not_joined():
     assert len(solve([as_ambiguous(clip) for clip in WALK.estimated_clips()])) == 3
 
