@@ -185,9 +185,9 @@ def _solve_rotating(views: Views, solution: Solution, focal: Focal, *, is_steady
     estimated.world_from_cam[:, :3, 3] = 0
 
     # A steady camera was recognized by comparing frames directly, so lost tracking does not matter.
-    if not is_steady and degenerate.loses_tracking(views.coarse, state):
-        return estimated.with_flag("tracking_lost")
-    return estimated
+    if is_steady:
+        return replace(estimated, flags=())
+    return estimated.with_flag("tracking_lost") if degenerate.loses_tracking(views.coarse, state) else estimated
 
 
 def solve_all_frames(

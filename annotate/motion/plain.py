@@ -16,7 +16,7 @@ from .voting import Masks
 
 MIN_AREA = 0.02
 """The least area of a surface, as a share of the frame. The network judges a smaller one well by its outline."""
-CAMERA_ERROR = 0.75
+CAMERA_ERROR = 0.5
 """The share of a static point's flow that the cameras may miss, for example if they ignore a slow travel."""
 
 

@@ -21,10 +21,11 @@ def test_shaky_clip_gets_its_readout_time_and_the_poses_of_its_middle_rows(reado
     fit = shutter.fit_readout
     monkeypatch.setattr(views, "fit_readout", lambda *args: readouts.append(fit(*args)) or readouts[-1])
 
-    cameras = label(bare(shot.measured_clip(0)), until="camera_flags").cameras
+    labeled = label(bare(shot.measured_clip(0)), until="camera_flags")
+    cameras = labeled.cameras
 
     assert readouts[0] == pytest.approx(readout, rel=0.1)
-    assert not {"dynamic_dominated", "poor_fit"} & set(cameras.flags)
+    assert labeled.scores["cameras_agreeing"] > 0.9
     assert rotation_deg(cameras.world_from_cam, shot.world_from_cam).max() < max_error_deg
     assert np.allclose(cameras.intrinsics[:, 0], shot.focal_px, rtol=0.04)
 

@@ -59,10 +59,16 @@ def test_plain_wall_behind_a_moving_subject_stays_static(contrast: float, camera
 
 def test_plain_floor_stays_static_if_the_cameras_explain_most_of_its_flow() -> None:
     """The camera pans, and its estimate lacks the slow travel that moves the near floor a little further."""
-    filmed = cards.film((Card(4), Card(2, y=(0, 99), contrast=FAINT)), cards.path((0.015, 0, 0), (0, 1.2, 0)))
-    turning = replace(filmed.cameras, world_from_cam=cards.path(turn_deg=(0, 1.2, 0)))
+    filmed = cards.film((Card(4), Card(2, y=(0, 99), contrast=2.5)), cards.path((0.025, 0, 0), (0, 1.8, 0)))
+    turning = replace(filmed.cameras, world_from_cam=cards.path(turn_deg=(0, 1.8, 0)))
 
     assert segment_motion(filmed.with_(cameras=turning)).static()[filmed.depth.z < 3].mean() > 0.9
+
+
+def test_moving_plain_roof_is_found_while_the_camera_pans() -> None:
+    filmed = cards.film((Card(4), ROOF), cards.path(turn_deg=(0, 1.6, 0)))
+
+    assert segment_motion(filmed).static()[filmed.depth.z < 3].mean() < 0.1
 
 
 def test_plain_road_beside_a_plain_roof_stays_static() -> None:
