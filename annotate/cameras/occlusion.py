@@ -34,10 +34,12 @@ def bridge_blocked_frames(pairs: PairFlows, problem: Problem, weight: Float[Tens
     keys = pairs.keyframes
     forward = problem.only(problem.edges[:, 1] == problem.edges[:, 0] + 1)
     is_blocked = (forward.weight > CONFIDENT).float().mean(1) < BLOCKED_SHARE
+    runs = np.zeros(len(is_blocked), np.int32)
+    ndimage.label(is_blocked.cpu().numpy(), output=runs)
 
     bridges: list[Pair] = []
     blocked_frames: set[int] = set()
-    for (steps,) in ndimage.find_objects(ndimage.label(is_blocked.cpu().numpy())[0]):
+    for (steps,) in ndimage.find_objects(runs):
         if weight[steps.start : steps.stop + 1].mean(1).min() > 0.5:  # no object is to blame
             continue
         spans = ((max(steps.start - n, 0), min(steps.stop + n, len(keys) - 1)) for n in range(MAX_WIDENING))
