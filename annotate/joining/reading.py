@@ -11,6 +11,7 @@ from ...shared.process import heartbeat
 from ...shared.shards import codecs
 from ..cameras.flags import UNRELIABLE
 from ..cameras.shutter import reads_columns
+from ..cameras.zoom import MIN_ZOOM
 from . import imported, seam_pose, seams
 from .chain import ChainLink
 from .seam_pose import Join
@@ -148,7 +149,7 @@ def _reason_to_keep_cameras(clip: AnnotatedClip, earlier: AnnotatedClip | None =
     assert clip.cameras is not None
     if origin := _describe_given_labels(clip):
         return origin
-    if np.ptp(np.log(clip.cameras.intrinsics[:, 0])) > 1e-3:
+    if np.ptp(np.log(clip.cameras.intrinsics[:, 0])) >= np.log(MIN_ZOOM):
         return "the camera zooms"
     if earlier is not None and not _show_same_region(earlier, clip):
         return "they were cropped or undistorted differently"

@@ -139,7 +139,7 @@ def test_a_zoom_after_an_ambiguous_clip_does_not_cost_the_earlier_clips_their_ad
     shot = replace(WALK, stage_from_cam=circle(45, 2.0))
     clips = shot.estimated_clips(focal_factor=1.1)
     clips[2] = as_ambiguous(clips[2])
-    clips[4] = with_cameras(clips[4], intrinsics=clips[4].cameras.intrinsics * np.linspace(1, 1.01, 9)[:, None])
+    clips[4] = with_cameras(clips[4], intrinsics=clips[4].cameras.intrinsics * np.linspace(1, 1.1, 9)[:, None])
 
     assert [piece.method for piece in solve(clips)] == ["bundle_adjustment", "single_clip", "chain"]
 
@@ -356,6 +356,17 @@ def test_joint_bundle_adjustment_is_rejected_if_it_worsens_held_out_feature_trac
 
     assert piece.method == "chain"
     assert "held-out features" in piece.method_reason
+
+
+def test_a_focal_length_that_wavers_too_little_for_a_zoom_does_not_prevent_the_adjustment(drifting_clips):
+    first, second = drifting_clips[:2]
+    wavering = second.cameras.intrinsics.copy()
+    wavering[3:6, :2] *= 1.06
+
+    (piece,) = solve([first, with_cameras(second, intrinsics=wavering)])
+
+    assert piece.placements[1].intrinsics[:, 0] == pytest.approx(100, rel=0.01)
+    assert rotation_errors_deg(piece, replace(WALK, stage_from_cam=WALK.stage_from_cam[:18])).max() < 0.3
 
 
 def test_joining_zooming_clips_keeps_their_per_frame_focal_lengths():
