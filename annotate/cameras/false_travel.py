@@ -58,7 +58,7 @@ def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal)
     # A zoom alone looks exactly like a step toward a real wall. Only a depth network can tell that there is no wall.
     prior = views.coarse.prior
     network_sees_relief = prior is not None and _measure_relief(views, travel, prior) >= MAX_WALL_RELIEF
-    return tripod if network_sees_relief or _mainly_pans(tripod.state, views.long_side) else None
+    return tripod if network_sees_relief or _mainly_pans(tripod.state, max(views.pairs.size)) else None
 
 
 def _measure_relief(views: Views, travel: Solution, inverse_depth: Float[Tensor, "K N"]) -> float:

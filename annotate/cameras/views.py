@@ -115,10 +115,6 @@ class Views:
         return world.measure_lead(*parts, nearness=nearness, immovable=immovable)
 
     @property
-    def long_side(self) -> int:
-        return max(self.pairs.size)
-
-    @property
     def keys(self) -> list[int]:
         """The frame numbers of the keyframes."""
         return self.pairs.keyframes

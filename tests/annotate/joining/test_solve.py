@@ -369,13 +369,14 @@ def test_a_focal_length_that_wavers_too_little_for_a_zoom_does_not_prevent_the_a
     assert rotation_errors_deg(piece, replace(WALK, stage_from_cam=WALK.stage_from_cam[:18])).max() < 0.3
 
 
-def test_joining_zooming_clips_keeps_their_per_frame_focal_lengths():
-    shot = replace(WALK, zoom_per_frame=1.02)
+@pytest.mark.parametrize("zoom_per_frame", [1.02, 1.007])
+def test_joining_zooming_clips_keeps_their_per_frame_focal_lengths(zoom_per_frame):
+    shot = replace(WALK, zoom_per_frame=zoom_per_frame)
 
     (piece,) = solve(shot.estimated_clips())
 
     assert piece.method_reason == "the camera zooms"
-    assert piece.placements[-1].intrinsics[-1, 0] == pytest.approx(100 * 1.02**26)
+    assert piece.placements[-1].intrinsics[-1, 0] == pytest.approx(100 * zoom_per_frame**26)
     assert path_error_percent(piece, shot) < 1
 
 
