@@ -77,7 +77,7 @@ class FindDynamic:
         is_measured = has_measured_geometry(clip)
         if is_measured:
             logits = np.where(measured.find_moving_pixels(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
-            plain_movers = np.zeros(logits.shape, bool)
+            plain_movers = np.zeros(nearness.shape, bool)
         else:
             logits = self.weigh(clip.rgb, clip.cameras, coarse_flow)
             logits = np.where(warping.resized_mask(excluded, logits.shape[1:]), np.float32(-MAX_LOGIT), logits)
