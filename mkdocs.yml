@@ -30,7 +30,7 @@ nav:
   - Concepts: concepts.md
   - Datasets: [annotate.md, import-labels.md, curate.md, maintain.md, use-labels.md, export.md]
   - Models: [train.md, wan.md, generate.md]
-  - Going further: [planning.md, clusters.md, buckets.md, licences.md, evaluate.md, paper.md, extend.md, external-models.md, troubleshooting.md]
+  - Going further: [planning.md, clusters.md, buckets.md, licences.md, evaluate.md, paper.md, extend.md, external-models.md, troubleshooting.md, upgrading.md]
   - Background: [results.md, methods.md, training-targets.md]
   - Reference:
       - reference/commands.md

@@ -29,25 +29,28 @@ davis:
       Easi3R: [0.707, null]  # based on MonST3R
       MonST3R: [0.643, null]
 
-davis-bear:
-  title: DAVIS 2016, motion masks of the training sequence bear (higher is better)
+davis-held-out:
+  title: DAVIS 2016, motion masks of twelve training videos (higher is better)
   description: >-
-    One sequence at 480p, without its first and last frame. The rows are the three best, the median and the worst of the
-    13 unsupervised methods for which DAVIS lists it. The newer methods of the validation set are not among them.
-  recognized_by: JPEGImages/480p/bear, in a copy of DAVIS without ImageSets
+    Videos that worldreel was not developed on, at 480p, without each video's first and last frame. The rows are the three
+    best, the median and the worst of the 13 unsupervised methods for which DAVIS lists them. All are from before 2020.
+  recognized_by: JPEGImages/480p/boat, in a copy of DAVIS without ImageSets
   nesting: 3
   protocol: davis
-  sequences: {bear: 82}
-  metrics: [J]
+  sequences: {
+    boat: 75, car-turn: 80, dog-agility: 25, flamingo: 80, hockey: 75, kite-walk: 80, mallard-fly: 70,
+    motocross-bumps: 60, rhino: 90, scooter-gray: 75, stroller: 91, swing: 60,
+  }
+  metrics: [J, J&F]
   published:
     # These are our means of the organizers' own figures for each frame, which are in json_data/raw_eval/2016 of
     # github.com/davisvideochallenge/davisvideochallenge.github.io.
     the leaderboard of DAVIS 2016:
-      ARP: [0.920]
-      FSEG: [0.907]
-      NLC: [0.907]
-      UOVOS: [0.881]
-      SAL: [0.657]
+      UOVOS: [0.779, 0.739]
+      FSEG: [0.730, 0.693]
+      ARP: [0.705, 0.676]
+      NLC: [0.655, 0.622]
+      SAL: [0.460, 0.434]
 
 7-scenes:
   title: 7-Scenes, ATE in meters (lower is better)
@@ -174,3 +177,21 @@ bonn:
       VGGT: [0.057]
       MonST3R: [0.072]
       CUT3R: [0.078]
+
+bonn-crowd:
+  title: Bonn crowd, cameras and depth among moving people (lower is better)
+  description: >-
+    The whole sequence, with one Sim(3) alignment of the cameras and one scale for the depth. We label and score every
+    third frame. DROID-W is given the calibration, whereas we estimate it. We found no published figure for the depth.
+  recognized_by: rgbd_bonn_crowd/rgb.txt
+  nesting: 1
+  protocol: pi3
+  step: 3
+  sequences: {rgbd_bonn_crowd: 928}
+  metrics: [ATE, AbsRel]
+  published:
+    DROID-W, arXiv 2603.19076, table 1:  # from a third party's copy
+      DROID-W: [0.013, null]
+      WildGS-SLAM: [0.016, null]
+      DynaMoN: [0.035, null]
+      DROID-SLAM: [0.052, null]
