@@ -144,19 +144,38 @@ def measure_agreement(problem: Problem, state: State, sigma_px: float) -> Agreem
 
 
 def loses_tracking(problem: Problem, state: State) -> bool:
-    """Returns whether camera tracking breaks between two consecutive keyframes, because too little flow links them.
+    """Returns whether camera tracking breaks at some keyframe, because too little flow links the keyframes around it.
 
     The poses before and after such a gap are unrelated. Averages over the clip miss it, because they give no weight to
     flow that is not confident.
     """
-    error_px = bundle.predict(problem, state).residual.norm(dim=1)
-    is_tracked = (problem.weight > bundle.CONFIDENT) & (error_px < MAX_TRACKED_ERROR_PX)
-    links = problem.edges[is_tracked.float().mean(1) >= MIN_TRACKED_SHARE]
-
+    links = problem.edges[_find_tracked(problem, state).float().mean(1) >= MIN_TRACKED_SHARE]
     first, last = links.sort(dim=1).values.T
-    steps = torch.arange(len(state.rotation) - 1, device=links.device)[:, None]
-    is_bridged = ((first <= steps) & (steps < last)).any(1)
-    return not is_bridged.all()
+    keys = torch.arange(len(state.rotation), device=links.device)[:, None]
+    is_step_linked = ((first <= keys) & (keys < last)).any(1)[:-1]
+    is_skipped = ((first < keys) & (keys < last)).any(1)
+    return bool((~is_step_linked).any() or (find_blocked_keyframes(problem, state) & ~is_skipped).any())
+
+
+def find_blocked_keyframes(problem: Problem, state: State) -> Bool[Tensor, " K"]:
+    """Marks the keyframes in which hardly any point is tracked both to an earlier and to a later keyframe.
+
+    This happens where an object takes over the view, even if no detector found it and the cameras follow it well.
+    """
+    is_tracked = _find_tracked(problem, state)
+    is_forward = (problem.edges[:, 1] > problem.edges[:, 0])[:, None]
+    later, earlier = (
+        problem.sum_by_source((is_tracked & direction).float(), len(state.rotation))
+        for direction in (is_forward, ~is_forward)
+    )
+    is_blocked = (later * earlier > 0).float().mean(1) < MIN_TRACKED_SHARE
+    is_blocked[[0, -1]] = False
+    return is_blocked
+
+
+def _find_tracked(problem: Problem, state: State) -> Bool[Tensor, "E N"]:
+    error_px = bundle.predict(problem, state).residual.norm(dim=1)
+    return (problem.weight > bundle.CONFIDENT) & (error_px < MAX_TRACKED_ERROR_PX)
 
 
 def is_static(problem: Problem) -> bool:

@@ -14,7 +14,7 @@ from jaxtyping import Float, Float64
 from torch import Tensor
 
 from ...shared.camera import world_from_cam
-from . import bundle, degenerate, epipolar, false_travel, initialization, keyframes, search, steady, zoom
+from . import bundle, degenerate, epipolar, false_travel, initialization, keyframes, occlusion, search, steady, zoom
 from .bundle import PosePrior, SolverSettings, State
 from .focal import Focal
 from .search import Solution
@@ -65,7 +65,11 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Camer
         solution = Solution.of(views.coarse, *steadied)
         return still if steady.is_still(solution.state) else _solve_rotating(views, solution, focal, is_steady=True)
 
-    solution = search.search(views, focal) if views.prior is None else _solve_with_prior(views, focal)
+    solve = search.search if views.prior is None else _solve_with_prior
+    solution = solve(views, focal)
+    if (bridged := occlusion.bridge_blocked_frames(views, solution.state)) is not views:
+        views = bridged
+        solution = solve(views, focal)
     solution, is_certain = search.choose_world(views, solution, focal)
     estimated = _complete(views, solution, focal, has_attached=has_attached)
 
@@ -143,12 +147,19 @@ def _solve_moving(views: Views, solution: Solution, focal: Focal, *, has_attache
 
     If the translation turns out to be a misread pan or zoom, the result is a camera that only rotates.
     """
-    coarse = views.coarse
-    fine = views.fine
     settings = SolverSettings(iterations=12, prior_sigma=choose_prior_sigma(views, solution))
     if (zooming := zoom.fit_while_moving(views, solution, focal, settings)) is not None:
-        solution = zooming
-        settings = replace(settings, zoom_frames=views.keys)
+        estimated = _refine(views, zooming, focal, replace(settings, zoom_frames=views.keys), has_attached=has_attached)
+        if estimated.zoom.max() >= zoom.MIN_ZOOM * estimated.zoom.min():  # a false zoom shrinks when it is refined
+            return estimated
+    return _refine(views, solution, focal, settings, has_attached=has_attached)
+
+
+def _refine(
+    views: Views, solution: Solution, focal: Focal, settings: SolverSettings, *, has_attached: bool
+) -> CameraEstimate:
+    coarse = views.coarse
+    fine = views.fine
     state, fit, final_focal = focal.solve(epipolar.reweight(coarse, solution.static), solution.state, settings)
 
     if not has_attached and (tripod := false_travel.find_tripod(views, solution, state, focal)) is not None:
@@ -214,7 +225,7 @@ def solve_all_frames(
         # A frame that shows almost nothing of its keyframes keeps its interpolated pose.
         support = torch.bincount(problem.edges[:, 1].cpu(), problem.weight.sum(1).cpu())
         free = support >= MIN_SUPPORT * support[len(keys) :].quantile(0.9)
-        free[: len(keys)] = False
+        free &= torch.tensor([t in between and t not in views.blocked_frames for t in (*keys, *between)])
         free[len(keys) :] |= pose_prior is not None
         num_interpolated = len(between) - int(free.sum())
         resect = SolverSettings(iterations=8, free=free, translations=settings.translations, depths=False)

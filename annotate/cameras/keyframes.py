@@ -197,13 +197,15 @@ def _choose_edges(pairs: PairFlows, keys: list[int], bridges: Sequence[Pair]) ->
     """
     count = len(keys)
     forward = [(a, a + gap) for gap in (1, 2, MAX_GAP) for a in range(count - gap)]
-    forward += sorted({(keys.index(first), keys.index(last)) for first, last in bridges}.difference(forward))
+    bridging = {(keys.index(first), keys.index(last)) for first, last in bridges}
+    forward += sorted(bridging.difference(forward))
     edges = np.array(forward, np.int64).reshape(-1, 2)
     edges = np.concatenate((edges, edges[:, ::-1]))
 
-    # An edge that skips keyframes is kept only if enough of its flow is confident.
+    # An edge that skips keyframes is kept only if it is a bridge, or enough of its flow is confident.
     _, points = point_grid(pairs.size, 20)
     _, confidence, _ = pairs.at_points(np.array(keys)[edges], points)
     share = (confidence > 0.5).double().mean(1).numpy()
     apart = np.abs(edges[:, 0] - edges[:, 1])
-    return edges[(apart == 1) | (share > 0.25)]
+    is_bridge = np.array([edge in bridging for edge in forward] * 2, bool)
+    return edges[(apart == 1) | is_bridge | (share > 0.25)]

@@ -4,60 +4,68 @@ Flow cannot be followed through such frames. So the keyframes on both sides are 
 are dropped, because the passing object would decide their poses and bias the focal length.
 """
 
+from dataclasses import replace
+
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Float
 from scipy import ndimage
-from torch import Tensor
 
 from ..flow.large_motion import match_features
 from ..flow.pairs import Pair, PairFlows
-from . import keyframes
-from .bundle import CONFIDENT, Problem
+from . import degenerate, keyframes
+from .bundle import CONFIDENT, State
+from .views import Views
 
-BLOCKED_SHARE = 0.15
-"""The view is blocked if a smaller share of the image is background that can be tracked to the next keyframe."""
-MIN_BRIDGE_SHARE = 0.3
-"""The share of the image that must be background which matches between the ends of a bridge."""
+MIN_BRIDGE_SHARE = 0.15
+"""The share of the image that must match between the ends of a bridge."""
 MIN_FEATURES, MAX_FEATURE_ERROR_PX = 20, 2.0
 """This many features must confirm a bridge within this error, because flow may match the wrong tile of a wall."""
+MIN_OBJECT_SHARE = 0.1
+"""A fast turn breaks the tracking too. So detected objects must cover this much more of some frame than is usual.
+
+It is small, because a detector finds a person who enters the view, but often not the body that then fills it.
+"""
 MAX_WIDENING = 6
 """The number of keyframes by which each end may move outward, until both show the same part of the background."""
 
 
-def bridge_blocked_frames(pairs: PairFlows, problem: Problem, weight: Float[Tensor, "K N"]) -> PairFlows:
-    """Returns flow whose keyframes skip the blocked frames, or `pairs` itself if there is nothing to bridge.
+def bridge_blocked_frames(views: Views, state: State) -> Views:
+    """Returns views whose keyframes skip the blocked frames, or `views` itself if there is nothing to bridge.
 
-    `problem` has the flow between the present keyframes, and `weight` is low on their objects that can move.
+    `state` is a solution for the present keyframes, which shows where the tracking breaks.
     """
-    keys = pairs.keyframes
-    forward = problem.only(problem.edges[:, 1] == problem.edges[:, 0] + 1)
-    is_blocked = (forward.weight > CONFIDENT).float().mean(1) < BLOCKED_SHARE
+    if views.weight is None:
+        return views
+    object_share = 1 - views.weight.mean((1, 2))
+    object_share -= np.median(object_share)
+    pairs, keys, problem = views.pairs, views.keys, views.coarse
+    is_blocked = degenerate.find_blocked_keyframes(problem, state)
     runs = np.zeros(len(is_blocked), np.int32)
     ndimage.label(is_blocked.cpu().numpy(), output=runs)
 
     bridges: list[Pair] = []
     blocked_frames: set[int] = set()
-    for (steps,) in ndimage.find_objects(runs):
-        if weight[steps.start : steps.stop + 1].mean(1).min() > 0.5:  # no object is to blame
-            continue
-        spans = ((max(steps.start - n, 0), min(steps.stop + n, len(keys) - 1)) for n in range(MAX_WIDENING))
+    for (run,) in ndimage.find_objects(runs):
+        spans = ((max(run.start - 1 - n, 0), min(run.stop + n, len(keys) - 1)) for n in range(MAX_WIDENING))
         for start, end in dict.fromkeys(spans):
             ends = keys[start], keys[end]
+            if object_share[ends[0] : ends[1] + 1].max() < MIN_OBJECT_SHARE:
+                continue
             bridged = pairs.with_direct_match(*ends)
             _, confidence, _ = bridged.at_points(np.array([ends]), problem.points)
-            matched_share = (confidence.cpu() * weight[start] > CONFIDENT).float().mean()
+            matched_share = (confidence.cpu() > CONFIDENT).float().mean()
             if matched_share >= MIN_BRIDGE_SHARE and _count_confirming_features(bridged, ends) >= MIN_FEATURES:
                 pairs = bridged
                 bridges.append(ends)
-                blocked_frames.update(keys[steps][1:])
+                blocked_frames.update(range(keys[run.start], keys[run.stop - 1] + 1))
                 break
 
-    if bridges:
-        dropped = blocked_frames.difference(*bridges)
-        keyframes.assign(pairs, [key for key in keys if key not in dropped], bridges)
-    return pairs
+    if not bridges:
+        return views
+    dropped = blocked_frames.difference(*bridges)
+    keyframes.assign(pairs, [key for key in keys if key not in dropped], bridges)
+    return replace(views, pairs=pairs, blocked_frames=frozenset(dropped))
 
 
 def _count_confirming_features(pairs: PairFlows, ends: Pair) -> int:

@@ -13,7 +13,7 @@ from ...shared.clip import AnnotatedClip
 from ..annotator import FlowModel
 from ..flow import warping
 from ..flow.pairs import PairFlows
-from . import degenerate, keyframes, occlusion, rough_depth, world
+from . import degenerate, keyframes, rough_depth, world
 from .bundle import Problem, SolverSettings, State
 from .shutter import MIN_SHAKE_PX, Shutter, fit_readout, measure_turn_rates, reads_columns
 
@@ -47,14 +47,15 @@ class Views:
     """Whether a rolling shutter would run along the frames' width."""
     shutter: tuple[Shutter, float] | None = None
     """A rolling shutter that is removed from the flow, and the focal length with which it was estimated."""
+    blocked_frames: frozenset[int] = frozenset()
+    """The frames that an object fills, whose poses can only be interpolated."""
     device: str = "cpu"
 
     @classmethod
     def of(cls, clip: AnnotatedClip, flow: FlowModel, long_side_px: int, device: str = "cpu") -> "Views":
         """Prepares a clip for camera estimation: chooses keyframes, weights the pixels, and interpolates network depth.
 
-        Overlays such as subtitles get no weight, and objects that may move get very little. Where they fill the view,
-        the keyframes skip those frames.
+        Overlays such as subtitles get no weight, and objects that may move get very little.
         """
         pairs = keyframes.with_keyframes(clip.rgb, flow, long_side_px)
         movable = None
@@ -78,13 +79,7 @@ class Views:
             prior = rough_depth.inverse_depth(
                 raw, warping.reduced(clip.flow), warping.size_within(pairs.size, (2 * FINE) ** 2)
             )
-        views = cls(pairs=pairs, weight=weight, prior=prior, reads_columns=reads_columns(clip), device=device)
-        if weight is None or len(views.keys) < 2:
-            return views
-        bridged = occlusion.bridge_blocked_frames(
-            pairs, views.coarse, views.at_points(weight, views.keys, views.coarse)
-        )
-        return views if bridged is pairs else replace(views, pairs=bridged)
+        return cls(pairs=pairs, weight=weight, prior=prior, reads_columns=reads_columns(clip), device=device)
 
     def without(self, region: Shaped[np.ndarray, "T rows columns"]) -> "Views":
         """Returns a copy with no weight on a region of each frame. The region's masks may be soft, and of any size."""

@@ -1,11 +1,14 @@
 """A person who passes close before the lens costs only the frames that they fill."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
 from tests.support import cards
 from tests.support.labeling import bare, label, rotation_deg
-from worldreel.annotate.cameras import keyframes
+from worldreel.annotate.cameras import degenerate, estimate, keyframes, occlusion, search
+from worldreel.annotate.cameras.focal import Focal
 from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.flow.pairs import PairFlows
@@ -13,14 +16,26 @@ from worldreel.shared.clip import Instances
 
 PATH = cards.path((0.02, 0.004, 0), (0.15, -0.5, 0.2), frames=25)
 
+CLIMB = cards.path((0, 0.02, 0), (0.15, -0.5, 0.2), frames=25)
+"""On this path, no depth can explain the sideways motion of an undetected person."""
 
-def film_passerby(width_m):
+
+def film_passerby(width_m, path=PATH):
     """The person passes 0.5 m before the camera, whose view is 0.6 m wide there."""
     person = cards.Card(0.5, x=(-1.2 - width_m / 2, -1.2 + width_m / 2), speed=0.115)
-    truth = cards.film((*cards.ROOM, person), PATH)
+    truth = cards.film((*cards.ROOM, person), path)
     return bare(
         truth, instances=Instances(ids=(truth.depth.z < 1).astype(np.int32), classes=("person",), source="true")
     )
+
+
+def solve(clip, flow=None):
+    views = Views.of(clip, flow or Dis().load(), LONG_SIDE_PX)
+    return views, search.search(views, Focal(px=cards.FOCAL, source="given", rel_sigma=None)).state
+
+
+def bridge(clip, flow=None):
+    return occlusion.bridge_blocked_frames(*solve(clip, flow))
 
 
 @pytest.mark.slow
@@ -40,7 +55,7 @@ def test_only_blocked_frames_between_two_views_of_one_place_are_bridged(width_m,
     if changes_place:
         clip.rgb[13:] = clip.rgb[13:, ::-1]
 
-    keys = Views.of(clip, Dis().load(), LONG_SIDE_PX).keys
+    keys = bridge(clip).keys
 
     assert (12 not in keys) == is_bridged
 
@@ -53,7 +68,7 @@ def test_bridging_does_not_change_the_flow_that_other_stages_share():
     _, points = keyframes.point_grid(shared.size, 8)
     before, _, _ = shared.at_points(first_to_last, points)
 
-    views = Views.of(clip, cache, LONG_SIDE_PX)
+    views = bridge(clip, cache)
 
     assert 12 not in views.keys
     assert 12 in shared.keyframes
@@ -68,4 +83,46 @@ def test_repeated_tiles_are_not_bridged():
     is_wall = clip.instances.ids == 0
     clip.rgb[is_wall] = wall[is_wall]
 
-    assert 12 in Views.of(clip, Dis().load(), LONG_SIDE_PX).keys
+    assert 12 in bridge(clip).keys
+
+
+@pytest.mark.slow
+def test_a_person_is_bridged_although_the_detector_misses_the_body_that_fills_the_view():
+    clip = film_passerby(0.8, CLIMB)
+    clip.instances.ids[clip.instances.ids.mean((1, 2)) > 0.5] = 0
+
+    cameras = label(clip, until="cameras").cameras
+
+    assert rotation_deg(cameras.world_from_cam, CLIMB).max() < 1
+
+
+def test_a_break_without_a_passing_object_is_not_bridged_but_counts_as_lost_tracking():
+    clip = film_passerby(0.8, CLIMB)
+    clip.instances.ids[:] = 0
+    clip.instances.ids[:, -8:] = 1  # always in view, like a gripper
+    views, state = solve(clip)
+
+    assert occlusion.bridge_blocked_frames(views, state) is views
+    assert degenerate.loses_tracking(views.coarse, state)
+
+
+def test_tracking_is_lost_where_no_point_continues_through_a_keyframe():
+    """Each step is well tracked, but the left half links one keyframe to the past, and the right half to the future."""
+    views, state = solve(bare(cards.film(cards.ROOM, PATH)))
+    problem = views.coarse.only((views.coarse.edges[:, 0] - views.coarse.edges[:, 1]).abs() == 1)
+    assert not degenerate.loses_tracking(problem, state)
+
+    is_left = problem.points[:, 0] < problem.size[1] / 2
+    is_hidden = (problem.edges[:, :1] == 2) & ((problem.edges[:, 1:] == 1) != is_left)
+    assert degenerate.loses_tracking(replace(problem, weight=problem.weight * ~is_hidden), state)
+
+
+@pytest.mark.slow
+def test_a_long_run_of_interpolated_poses_is_flagged():
+    views = Views.of(bare(cards.film(cards.ROOM, PATH)), Dis().load(), LONG_SIDE_PX)
+    between = [t for t in range(len(PATH)) if t not in views.keys]
+    focal = Focal(px=cards.FOCAL, source="given", rel_sigma=None)
+
+    flags = [estimate.estimate(replace(views, blocked_frames=frozenset(between[:n])), focal).flags for n in (6, 7)]
+
+    assert flags == [(), ("tracking_lost",)]

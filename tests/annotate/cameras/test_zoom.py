@@ -9,6 +9,7 @@ import pytest
 from tests.support import scene
 from tests.support.disturbances import panning
 from tests.support.labeling import bare, label
+from worldreel.annotate.cameras import zoom as zoom_test
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
 SIZE = {"frames": 13, "height": 180, "width": 240, "focal": 170.0}
@@ -58,3 +59,10 @@ def test_forward_motion_is_not_mistaken_for_a_zoom() -> None:
     cameras = cameras_of(ground_truth, ground_truth.rgb)
     assert (zoom_of(cameras) == 1).all()
     assert cameras.world_from_cam[-1, 2, 3] > 0
+
+
+@pytest.mark.slow
+def test_a_zoom_that_vanishes_in_the_refinement_leaves_one_focal_length(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(zoom_test, "fit_while_moving", lambda _, constant, *__: constant)  # a false alarm
+    ground_truth = scene.recorded("orbit", **SIZE)
+    assert (zoom_of(cameras_of(ground_truth, ground_truth.rgb)) == 1).all()
