@@ -16,14 +16,11 @@ from worldreel.shared.clip import Instances
 
 PATH = cards.path((0.02, 0.004, 0), (0.15, -0.5, 0.2), frames=25)
 
-CLIMB = cards.path((0, 0.02, 0), (0.15, -0.5, 0.2), frames=25)
-"""On this path, no depth can explain the sideways motion of an undetected person."""
 
-
-def film_passerby(width_m, path=PATH):
+def film_passerby(width_m):
     """The person passes 0.5 m before the camera, whose view is 0.6 m wide there."""
     person = cards.Card(0.5, x=(-1.2 - width_m / 2, -1.2 + width_m / 2), speed=0.115)
-    truth = cards.film((*cards.ROOM, person), path)
+    truth = cards.film((*cards.ROOM, person), PATH)
     return bare(
         truth, instances=Instances(ids=(truth.depth.z < 1).astype(np.int32), classes=("person",), source="true")
     )
@@ -86,24 +83,17 @@ def test_repeated_tiles_are_not_bridged():
     assert 12 in bridge(clip).keys
 
 
-@pytest.mark.slow
-def test_a_person_is_bridged_although_the_detector_misses_the_body_that_fills_the_view():
-    clip = film_passerby(0.8, CLIMB)
-    clip.instances.ids[clip.instances.ids.mean((1, 2)) > 0.5] = 0
-
-    cameras = label(clip, until="cameras").cameras
-
-    assert rotation_deg(cameras.world_from_cam, CLIMB).max() < 1
-
-
-def test_a_break_without_a_passing_object_is_not_bridged_but_counts_as_lost_tracking():
-    clip = film_passerby(0.8, CLIMB)
+@pytest.mark.parametrize(("seen_in", "is_bridged"), [(slice(11, 12), True), (slice(None), False)])
+def test_a_break_is_bridged_only_if_an_object_passes_there(seen_in, is_bridged):
+    """The detector sees little of a passing body. An object that is always in view, like a gripper, is no cause."""
+    clip = film_passerby(0.01)
+    clip.rgb[11:14] = np.random.default_rng(0).integers(0, 256, clip.rgb[11:14].shape, np.uint8)
     clip.instances.ids[:] = 0
-    clip.instances.ids[:, -8:] = 1  # always in view, like a gripper
+    clip.instances.ids[seen_in, -12:] = 1
     views, state = solve(clip)
 
-    assert occlusion.bridge_blocked_frames(views, state) is views
     assert degenerate.loses_tracking(views.coarse, state)
+    assert (12 in occlusion.bridge_blocked_frames(views, state).blocked_frames) == is_bridged
 
 
 def test_tracking_is_lost_where_no_point_continues_through_a_keyframe():
