@@ -160,7 +160,7 @@ def loses_tracking(problem: Problem, state: State) -> bool:
 def find_blocked_keyframes(problem: Problem, state: State) -> Bool[Tensor, " K"]:
     """Marks the keyframes in which hardly any point is tracked both to an earlier and to a later keyframe.
 
-    This happens where an object takes over the view, even if no detector found it and the cameras follow it well.
+    This happens where an object takes over the view, unless it is both undetected and as rigid as a near wall.
     """
     is_tracked = _find_tracked(problem, state)
     is_forward = (problem.edges[:, 1] > problem.edges[:, 0])[:, None]

@@ -18,7 +18,7 @@ from .bundle import CONFIDENT, State
 from .views import Views
 
 MIN_BRIDGE_SHARE = 0.15
-"""The share of the image that must match between the ends of a bridge."""
+"""The share of the image that must be background which matches between the ends of a bridge."""
 MIN_FEATURES, MAX_FEATURE_ERROR_PX = 20, 2.0
 """This many features must confirm a bridge within this error, because flow may match the wrong tile of a wall."""
 MIN_OBJECT_SHARE = 0.1
@@ -54,7 +54,8 @@ def bridge_blocked_frames(views: Views, state: State) -> Views:
                 continue
             bridged = pairs.with_direct_match(*ends)
             _, confidence, _ = bridged.at_points(np.array([ends]), problem.points)
-            matched_share = (confidence.cpu() > CONFIDENT).float().mean()
+            weight = views.at_points(views.weight, [ends[0]], problem)
+            matched_share = (confidence.cpu() * weight > CONFIDENT).float().mean()
             if matched_share >= MIN_BRIDGE_SHARE and _count_confirming_features(bridged, ends) >= MIN_FEATURES:
                 pairs = bridged
                 bridges.append(ends)

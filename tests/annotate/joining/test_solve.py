@@ -358,6 +358,27 @@ def test_joint_bundle_adjustment_is_rejected_if_it_worsens_held_out_feature_trac
     assert "held-out features" in piece.method_reason
 
 
+@pytest.mark.parametrize("zoom_per_frame", [1.02, 1.007])
+def test_joining_zooming_clips_keeps_their_per_frame_focal_lengths(zoom_per_frame):
+    shot = replace(WALK, zoom_per_frame=zoom_per_frame)
+
+    (piece,) = solve(shot.estimated_clips())
+
+    assert piece.method_reason == "the camera zooms"
+    assert piece.placements[-1].intrinsics[-1, 0] == pytest.approx(100 * zoom_per_frame**26)
+    assert path_error_percent(piece, shot) < 1
+
+
+@pytest.mark.parametrize("depth_factor", [1.0, 0.0], ids=["with depth", "without depth"])
+def test_joining_clips_of_a_fixed_camera_gives_identity_poses(depth_factor):
+    clips = LongShot(stage_from_cam=straight(27, 0.0)).estimated_clips()
+    noise = np.random.default_rng(0).integers(4, size=clips[0].rgb.shape, dtype=np.uint8)
+
+    (piece,) = solve([with_depth_times(clip, depth_factor).with_(rgb=clip.rgb ^ noise) for clip in clips])
+
+    assert (path_of(piece) == np.eye(4)).all()
+
+
 def test_a_pan_without_depth_is_joined_without_translation():
     shot = LongShot(stage_from_cam=circle(27, 2.0, radius_m=0.0))
 
