@@ -88,6 +88,8 @@ def label(
     """
     import cv2
 
+    from .. import recipes
+
     system.check_supported()
     if isinstance(options, str):
         raise InputError(f"options is the text {options!r}, expected a list such as [{options!r}]")
@@ -97,7 +99,8 @@ def label(
 
     threads = cv2.getNumThreads()
     try:
-        config = _load_recipe(recipe, options)
+        base = _choose_auto_recipe() if recipe == "auto" else recipe
+        config = recipes.annotate_recipe(base, [*recipes.cpu_fallback_overrides(recipe), *options])
         clips = array_clips if isinstance(source, np.ndarray) else _cut_video(os.fspath(source), fps, config)
         return [_with_scale_source(_load_labeler(config.model_dump_json())(clip, Clock())) for clip in clips]
     finally:
@@ -108,14 +111,6 @@ def _with_scale_source(clip: AnnotatedClip) -> AnnotatedClip:
     annotators = {"cameras": clip.cameras.source} if clip.cameras else {}
     # Frames alone bring no measured depth, so only the scores can vouch for the meters.
     return clip.with_scale_source(scale.source_of_meters(annotators, clip.scores, from_network=True))
-
-
-def _load_recipe(name: str, options: Sequence[str]) -> "AnnotateRecipe":
-    from .. import recipes
-
-    return recipes.annotate_recipe(
-        _choose_auto_recipe() if name == "auto" else name, [*recipes.cpu_fallback_overrides(name), *options]
-    )
 
 
 @functools.cache
