@@ -4,24 +4,28 @@ import os
 from collections.abc import Collection
 
 import pyarrow as pa
+import torch
 from torch.utils.data import Dataset
 
 from ...shared.shards.kept import sampling_weights
-from .items import Item, ItemReader, Split
+from .items import Item, ItemReader, Split, WindowChoice
+from .ranks import detect_rank
 
 
 class ClipDataset(Dataset[Item]):
     """A map-style PyTorch dataset of the clips that `worldreel curate` kept.
 
     Each item is a dict with the tensors `rgb`, `world_from_cam`, `intrinsics`, `depth`, `flow`, `dynamic`,
-    `unknown`, `scene_flow` and `scene_flow_valid`. It also has the plain values `id`, `caption`, `fps`, `metric` and
-    `scale_source`. All items have the same shapes, so a plain `DataLoader` can batch them. To train on several
-    ranks, use a `DistributedSampler`.
+    `unknown`, `scene_flow`, `scene_flow_valid` and `source_frames`, the number of each frame in the source video. It
+    also has the plain values `id`, `source`, `caption`, `fps`, `metric` and `scale_source`. All items have the same
+    shapes, so a plain `DataLoader` can batch them. To train on several ranks, use a `DistributedSampler`.
 
     * `out` is a curated dataset folder, on a disk or in a bucket.
     * `split` is `"train"`, `"validation"` or `"test"`. By default, the dataset holds the clips of all three splits.
-    * `frames` is the number of frames per item, by default that of the shortest clip. Longer clips give their first
-      frames, and shorter clips are left out.
+    * `frames` is the number of frames per item, by default that of the shortest clip. Shorter clips are left out.
+    * `window="first"` takes the first frames of a clip's longest usable frame range. With `"random"`, the epochs go
+      through all usable windows of `frames` frames in a random order. Windows start at every fourth frame.
+    * `seed` determines that order. By default, it is the seed of `torch.manual_seed`.
     * `size` is the height and width of an item, by default the most frequent size. Clips are resized, then cropped
       at the center.
     * `labels` lists the labels to read, out of `rgb`, `cameras`, `depth`, `flow`, `dynamic` and `scene_flow`. The
@@ -44,15 +48,31 @@ class ClipDataset(Dataset[Item]):
         size: tuple[int, int] | None = None,
         labels: Collection[str] | None = None,
         weights: bool = False,
+        window: WindowChoice = "first",
+        seed: int | None = None,
     ) -> None:
         """Loads the list of the curated dataset's usable clips. Their frames and labels are read on access."""
-        self._items = ItemReader(os.fspath(out), split, frames, size, labels, weights)
+        self._items = ItemReader(os.fspath(out), split, frames, size, labels, weights, window)
         batches = list(self._items.rows())
         self._rows = pa.Table.from_batches(batches)
         self.frames: int = self._items.frames
         self.size: tuple[int, int] = self._items.size
         self.weights: list[float] = [weight for batch in batches for weight in sampling_weights(batch).tolist()]
         """The sampling weight that `curate` gave each item."""
+
+        self._seed = torch.initial_seed() if seed is None else seed
+        self._epoch = torch.tensor(-1)
+        self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
+        if window == "random":  # loader workers must see the epoch, and their counts must outlive them
+            self._epoch.share_memory_()
+            self._num_reads.share_memory_()
+
+    def set_epoch(self, epoch: int) -> None:
+        """Selects the random windows of this epoch, so that they depend only on the seed, the clip and the epoch.
+
+        Call it before every epoch or never. Without it, each read of a clip gives the clip's next window.
+        """
+        self._epoch.fill_(epoch)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"
@@ -62,4 +82,7 @@ class ClipDataset(Dataset[Item]):
 
     def __getitem__(self, index: int) -> Item:
         (row,) = self._rows.slice(range(len(self))[index], 1).to_pylist()
-        return self._items.read(row)
+        # Each rank counts only its own reads, so the ranks start at different windows.
+        epoch = self._epoch if self._epoch >= 0 else self._num_reads[index] + detect_rank().rank
+        self._num_reads[index] += 1
+        return self._items.read(self._items.choose_window(row, self._seed, int(epoch)))

@@ -4,6 +4,7 @@ import json
 from typing import Any
 
 from ...shared.errors import InputError
+from ...shared.files import url_secrets
 from ...shared.shards import members
 
 
@@ -30,5 +31,7 @@ def decode(key: str, data: bytes) -> Any:
 
 def _decode_metadata(data: bytes) -> dict[str, Any] | None:
     metadata = json.loads(data)
-    is_ours = isinstance(metadata, dict) and "seal" in metadata
-    return metadata | {"scale_source": members.scale_source_of(metadata)} if is_ours else None
+    if not isinstance(metadata, dict) or "seal" not in metadata:
+        return None
+    source = url_secrets.public(metadata["source"])  # earlier releases stored its signature
+    return metadata | {"source": source, "scale_source": members.scale_source_of(metadata)}

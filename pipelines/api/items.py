@@ -1,5 +1,6 @@
 """Chooses the clips of `ClipDataset` and `stream_clips`, and reads each clip as a dictionary of tensors."""
 
+import random
 import warnings
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -13,24 +14,18 @@ import torch
 from ...shared import files
 from ...shared.clip import AnnotatedClip, Motion
 from ...shared.errors import InputError
+from ...shared.files import url_secrets
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import LabelWeights
+from ...shared.shards import kept
 from ...shared.shards.enlarged import UpscalingCounter
-from ...shared.shards.kept import (
-    EXCLUSION_COLUMNS,
-    NAMED_CLIPS,
-    WEIGHTING,
-    kept_lengths,
-    read_kept,
-    read_weighted,
-    sampling_weights,
-)
 from ...shared.shards.removals import removed_uri
-from ...shared.shards.row_types import ClipRow, with_columns
+from ...shared.shards.row_types import ClipRow, SelectionRow, with_columns
 from ...shared.shards.selection import check_current, in_shards, iter_row_groups, read_schema, selection_uri
 
 Split = Literal["train", "validation", "test"]
+WindowChoice = Literal["first", "random"]
 Item = dict[str, Any]
 
 _MEMBERS = {
@@ -44,7 +39,8 @@ _MEMBERS = {
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
 """The labels that a clip must have if they are asked for. Motion is optional: without it, all pixels are `unknown`."""
-_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", *EXCLUSION_COLUMNS, *WEIGHTING)
+_COLUMNS = ("clip_id", "split", "height", "width", "caption", "source", "shard", "parts", "jumps")
+_COLUMNS += (*kept.EXCLUSION_COLUMNS, *kept.WEIGHTING)
 
 
 class ItemReader:
@@ -65,6 +61,7 @@ class ItemReader:
         size: tuple[int, int] | None,
         labels: Collection[str] | None,
         weights: bool,
+        window: str,
     ) -> None:
         """Scans a curated dataset's selection to choose the sample length and size, and to count the usable clips.
 
@@ -72,6 +69,8 @@ class ItemReader:
         """
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
+        if window not in ("first", "random"):
+            raise InputError(f"window is {window!r}, expected 'first' or 'random'")
 
         self._labels = _parse_label_names(labels)
         out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
@@ -79,6 +78,7 @@ class ItemReader:
         self._dataset_folder = out
         self._split = split
         self._has_weights = weights
+        self._window = window
         self._pixels = PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = self._identify_selection()
@@ -108,8 +108,16 @@ class ItemReader:
                 f"{self._dataset_folder}: was curated again after this dataset object was created, or lost clips. "
                 "Create the object again."
             )
-        for kept in self._kept_rows(groups):
-            yield kept.filter((kept_lengths(kept) >= self.frames) & self._has_required_labels(kept))
+        for batch in self._kept_rows(groups):
+            yield batch.filter((kept.kept_lengths(batch) >= self.frames) & self._has_required_labels(batch))
+
+    def choose_window(self, row: SelectionRow, seed: int, epoch: int) -> SelectionRow:
+        """Returns the row from which `read` gets a clip's frames for this epoch, as if only those had been kept."""
+        if self._window == "first":
+            return row
+        windows = kept.windows(row, kept.GEOMETRY_IF_POSSIBLE, self.frames, partial_clips=False)
+        random.Random(f"{seed} {row['clip_id']}").shuffle(windows)
+        return with_columns(row, {"keep": False, "kept_frames": [windows[epoch % len(windows)]._asdict()]})
 
     def read(self, row: ClipRow) -> Item:
         """Loads the clip that `row` describes as a training sample: a dictionary of tensors and metadata.
@@ -119,22 +127,22 @@ class ItemReader:
         parts = [member for name in self._labels for member in _MEMBERS[name]]
         row = with_columns(row, {"pixels": self._pixels})
         try:
-            weights = read_weighted(self._dataset_folder, row, parts) if self._has_weights else None
-            clip = read_kept(self._dataset_folder, row, parts) if weights is None else weights.clip
+            weights = kept.read_weighted(self._dataset_folder, row, parts) if self._has_weights else None
+            clip = kept.read_kept(self._dataset_folder, row, parts) if weights is None else weights.clip
         except InputError:
             check_current(self._dataset_folder)  # the shard may have been replaced since the dataset was made
             raise
         clip = clip.cut(0, self.frames - 1)
 
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
+        item["source"] = url_secrets.public(clip.source)  # the selection of an earlier release may have a signed URL
         cameras = clip.cameras if "cameras" in self._labels else None
         depth = clip.depth if "depth" in self._labels else None
-        scaled_label = cameras or depth
-        if scaled_label:
+        if scaled_label := cameras or depth:
             item["metric"] = scaled_label.metric
             item["scale_source"] = scaled_label.scale_source
 
-        arrays = dict(self._resize_labels(clip))
+        arrays = dict(self._resize_labels(clip), source_frames=clip.frames)
         if weights is not None:
             arrays.update(self._resize_loss_weights(weights))
         return item | {name: torch.tensor(array) for name, array in arrays.items()}
@@ -150,9 +158,9 @@ class ItemReader:
         If all clips were trimmed to the frames that passed the checks, it is the shortest trimmed length.
         """
         lengths_by_is_whole = {True: set[int](), False: set[int]()}
-        for kept in self._kept_rows():
-            rows = kept.filter((kept_lengths(kept) >= 2) & self._has_required_labels(kept))
-            for is_whole, length in zip(rows["keep"].to_pylist(), kept_lengths(rows).tolist()):
+        for batch in self._kept_rows():
+            rows = batch.filter((kept.kept_lengths(batch) >= 2) & self._has_required_labels(batch))
+            for is_whole, length in zip(rows["keep"].to_pylist(), kept.kept_lengths(rows).tolist()):
                 lengths_by_is_whole[is_whole].add(length)
         return min(lengths_by_is_whole[True] or lengths_by_is_whole[False], default=2)
 
@@ -167,17 +175,18 @@ class ItemReader:
         sizes = Counter[tuple[int, int]]()
         example_ids = list[str]()
         longest = num_kept = num_short = num_unlabeled = 0
-        for kept in self._kept_rows():
-            is_long = kept_lengths(kept) >= self.frames
-            is_labeled = self._has_required_labels(kept)
-            num_kept += len(kept)
+        for batch in self._kept_rows():
+            is_long = kept.kept_lengths(batch) >= self.frames
+            is_labeled = self._has_required_labels(batch)
+            num_kept += len(batch)
             num_short += np.sum(~is_long)
             num_unlabeled += np.sum(~is_labeled)
-            example_ids += kept["clip_id"].filter(~(is_long & is_labeled))[: NAMED_CLIPS - len(example_ids)].to_pylist()
+            left_out_ids = batch["clip_id"].filter(~(is_long & is_labeled))
+            example_ids += left_out_ids[: kept.NAMED_CLIPS - len(example_ids)].to_pylist()
 
-            rows = kept.filter(is_long & is_labeled)
+            rows = batch.filter(is_long & is_labeled)
             self.counts.append(len(rows))
-            longest = int(kept_lengths(rows).max(initial=longest))
+            longest = int(kept.kept_lengths(rows).max(initial=longest))
             sizes.update(zip(rows["height"].to_pylist(), rows["width"].to_pylist()))
 
         in_split = f" in the split {self._split}" if self._split else ""
@@ -199,7 +208,7 @@ class ItemReader:
     def _kept_rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the rows of the split's clips that have kept frames, and whose tars are there."""
         for rows in iter_row_groups(self._dataset_folder, _COLUMNS, groups):
-            rows = rows.filter((sampling_weights(rows) > 0) & ~in_shards(rows, self._missing_shards))
+            rows = rows.filter((kept.sampling_weights(rows) > 0) & ~in_shards(rows, self._missing_shards))
             yield rows if self._split is None else rows.filter(pc.field("split") == self._split)
 
     def _has_required_labels(self, rows: pa.RecordBatch) -> np.ndarray:

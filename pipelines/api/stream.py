@@ -18,7 +18,7 @@ from webdataset.compat import FluidWrapper
 from webdataset.utils import pytorch_worker_info
 
 from ...shared.errors import InputError
-from .items import ItemReader, Split
+from .items import ItemReader, Split, WindowChoice
 from .ranks import RankInfo, detect_rank
 
 log = logging.getLogger(__name__)
@@ -39,6 +39,7 @@ def stream_clips(
     size: tuple[int, int] | None = None,
     labels: Collection[str] | None = None,
     weights: bool = False,
+    window: WindowChoice = "first",
     shuffle: bool = False,
     seed: int | None = None,
 ) -> Any:  # webdataset has no type annotations
@@ -48,14 +49,14 @@ def stream_clips(
     arguments of `ClipDataset` and yields the same items, but it ignores the clips' sampling weights.
 
     * `shuffle=True` gives a different order in each epoch.
-    * `seed` determines these orders, and must be the same on all ranks. By default, it is the seed of
-      `torch.manual_seed`, or 0 under Accelerate.
+    * `seed` determines these orders and the random windows, and must be the same on all ranks. By default, it is the
+      seed of `torch.manual_seed`, or 0 under Accelerate.
 
     The stream divides the clips among all ranks and loader workers. If the clips do not divide evenly among the
     ranks, a few are repeated, so that every rank takes the same number of steps. To resume training at epoch `n`,
     call `set_epoch(n)` on the stream, or on the loader that Accelerate prepared.
     """
-    items = ItemReader(os.fspath(out), split, frames, size, labels, weights)
+    items = ItemReader(os.fspath(out), split, frames, size, labels, weights, window)
     return _ClipPipeline(_DistributedRowSource(items, shuffle, seed)).map(items.read)
 
 
@@ -233,8 +234,9 @@ class _DistributedRowSource:
             self._iterate_pass(rank_info, reader, pass_number + later, length) for later in (0, 1)
         )
         for row in islice(rows, skipped, skipped + length):
+            chosen = self._items.choose_window(row, self._seed_of(rank_info), epoch=int(num_read) // length)
             num_read += 1
-            yield row | {"__key__": row["clip_id"]}  # webdataset copies it into the item
+            yield chosen | {"__key__": row["clip_id"]}  # webdataset copies it into the item
 
     def _assign_slice(self, rank_info: RankInfo, worker: int, num_workers: int, has_epochs: bool) -> _RoundRobinSlice:
         """Gives a data loader worker its round-robin share of the clips, among all workers of all ranks.

@@ -148,7 +148,7 @@ def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None
         (["motion"], {"dynamic", "unknown", "scene_flow", "scene_flow_valid"}),
     ):
         item = worldreel.ClipDataset(out, labels=labels)[3]
-        assert set(item) == {"id", "caption", "fps", *names}
+        assert set(item) == {"id", "source", "source_frames", "caption", "fps", *names}
         assert all(np.array_equal(item[name], full_item[name]) for name in item)
 
 
