@@ -94,7 +94,7 @@ docs-check: $(VENV)/dev.stamp  ## run the commands of the manual and compare the
 	$(BIN)/python tests/benchmarks/docs_check.py $(PAGES)
 
 # These benchmarks need arguments or a GPU.
-OWN_COMMAND := camera_control commands curation feeding filmed fleet input_rules joint networks public storage transitions verdicts
+OWN_COMMAND := camera_control commands curation feeding filmed fleet input_rules joint loaders networks public storage transitions verdicts
 
 bench: $(VENV)/dev.stamp  ## every benchmark that needs no GPU and no data of yours, one after the other; none fails by a clock
 	for file in $(filter-out $(OWN_COMMAND:%=tests/benchmarks/bench_%.py),$(sort $(wildcard tests/benchmarks/bench_*.py))); do \

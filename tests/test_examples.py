@@ -3,10 +3,12 @@
 import json
 import runpy
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
@@ -52,6 +54,20 @@ def test_example_scripts_train_on_mixed_datasets_and_load_batches(
     names = run("dataloader.py", monkeypatch, "own")
     assert names["rgb"].shape == (1, 9, 3, 96, 128)
     assert names["has_depth"].float().mean() > 0.5
+
+
+def test_robot_example_gives_each_frame_the_action_of_its_video_and_number(
+    annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    out = shutil.copytree(annotated / "data", tmp_path / "out")
+    worldreel("curate", out, "--set=report.previews=0")
+    np.save(tmp_path / "good.npy", np.arange(20)[:, None] * [1.0, -1.0])  # each action shows its frame's number
+
+    names = run("robot_actions.py", monkeypatch, out, tmp_path)
+
+    assert names["actions"].shape == (2, 5, 2)
+    for actions, clip in zip(names["actions"], read_clips(out, ["cameras"]), strict=True):
+        assert actions[:, 0].tolist() in (clip.frames[:5].tolist(), clip.frames[4:].tolist())
 
 
 def test_generation_example_writes_a_clip_and_an_html_page_for_each_prompt(
