@@ -18,6 +18,7 @@ from webdataset.compat import FluidWrapper
 from webdataset.utils import pytorch_worker_info
 
 from ...shared.errors import InputError
+from ...shared.shards.row_types import SelectionRow, with_columns
 from .items import ItemReader, Split, WindowChoice
 from .ranks import RankInfo, detect_rank
 
@@ -196,7 +197,7 @@ class _DistributedRowSource:
             self._pending_epoch[rank_info.rank % MAX_LOCAL_RANKS] = epoch
         self._epoch = epoch
 
-    def __call__(self, epoch_rows: int | None) -> Iterator[dict[str, Any]]:
+    def __call__(self, epoch_rows: int | None) -> Iterator[SelectionRow]:
         """Yields the metadata rows of the clips that this data loader worker gets in one pass over the dataset.
 
         `epoch_rows` is the epoch length from `with_epoch`. With it, the worker continues where it stopped, and without
@@ -236,7 +237,7 @@ class _DistributedRowSource:
         for row in islice(rows, skipped, skipped + length):
             chosen = self._items.choose_window(row, self._seed_of(rank_info), epoch=int(num_read) // length)
             num_read += 1
-            yield chosen | {"__key__": row["clip_id"]}  # webdataset copies it into the item
+            yield with_columns(chosen, {"__key__": row["clip_id"]})  # webdataset copies it into the item
 
     def _assign_slice(self, rank_info: RankInfo, worker: int, num_workers: int, has_epochs: bool) -> _RoundRobinSlice:
         """Gives a data loader worker its round-robin share of the clips, among all workers of all ranks.
@@ -274,7 +275,7 @@ class _DistributedRowSource:
 
     def _iterate_pass(
         self, rank_info: RankInfo, reader: _RoundRobinSlice, pass_number: int, length: int
-    ) -> Iterator[dict[str, Any]]:
+    ) -> Iterator[SelectionRow]:
         """Yields the metadata of the clips that one data loader worker reads in one pass over the dataset.
 
         With shuffling, each pass has its own order. If the worker's share has fewer than `length` clips, one clip is
@@ -294,7 +295,7 @@ class _DistributedRowSource:
         if length > reader.count(self._num_items):
             yield self._read_row((pass_number + rank_info.rank) % self._num_items)  # another clip in each pass
 
-    def _read_row(self, item: int) -> dict[str, Any]:
+    def _read_row(self, item: int) -> SelectionRow:
         group = int(np.searchsorted(self._first_items, item, "right")) - 1
         (rows,) = self._items.rows([group])
         return rows.slice(item - self._first_items[group], 1).to_pylist()[0]

@@ -154,7 +154,7 @@ def test_a_stream_with_a_fixed_epoch_length_changes_the_windows_after_each_pass(
     def list_starts(dataset: Any, epochs: int) -> list[int]:
         return [int(item["source_frames"][0]) for item in read_epochs(dataset, epochs)]
 
-    expected = list_starts(worldreel.stream_clips(out, **RANDOM), 2)
+    expected = list_starts(worldreel.ClipDataset(out, **RANDOM), 2)
     resumed = worldreel.stream_clips(out, **RANDOM).with_epoch(4)
     resumed.set_epoch(1)
     assert list_starts(resumed, 2) == expected[4:]
