@@ -15,6 +15,7 @@ import torch
 
 from ..shared.clip import AnnotatedClip
 from ..shared.errors import InputError
+from ..shared.process import heartbeat
 from ..shared.process.clock import Clock
 from . import labels, provenance, upgrade
 from .annotator import Annotate, FlowModel
@@ -169,6 +170,7 @@ class _ClipLabeling:
     def run(self, stage: Stage) -> None:
         """Runs one stage on the clip, and stores its labels for the later stages."""
         inputs = self._collect_inputs(stage)
+        heartbeat.report_stage(stage.name)
         outputs = self._runner.call(stage, Inputs.from_labels(self._clip, inputs), self._flow)
 
         # A stage never replaces a label that the dataset or an earlier stage has provided.

@@ -140,8 +140,7 @@ def _select(
             if not summary.found:
                 raise InputError(f"{dataset_folder}: holds no clips: run `worldreel annotate` first")
             raise InputError(
-                f"{dataset_folder}: annotated none of the {summary.found} clips that it found "
-                f"({summary.not_annotated}); there is nothing to curate. "
+                f"{dataset_folder}: has no labeled clip to curate ({summary.not_annotated}). "
                 "Fix that cause, and run `worldreel annotate` again"
             )
         unjudged.check_names(dataset_folder, summary.not_judged_by, summary.status["annotated"])
@@ -232,7 +231,7 @@ def _build_preliminary_rows(
     failed_ranges = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
     jumps = table["jumps"].to_pylist()
     jumping_row = np.array([row if frames else -1 for row, frames in enumerate(jumps)])
-    untested = evidence.find_untested(judged.table)
+    untested = evidence.find_untested_in_use(judged)
 
     def encode_kept(num_frames: int, failed: int, row: int) -> dict[str, Any]:
         lost = (*frame_ranges.lost_frames(failed, num_frames), *breaks_at(jumps[row] if row >= 0 else ()))

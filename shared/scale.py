@@ -26,11 +26,34 @@ _SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed", *_SCORES_
 
 COLUMNS = ("metric", "annotators", *(f"score.{name}" for name in _SCORES))
 """The columns of a shard's index that `source_of_row` reads."""
+EXPLAINING_COLUMNS = (*COLUMNS, "degenerate", "score.has_imported_cameras")
 
 
 def describe_unit(source: ScaleSource) -> str:
     """Returns the unit of depth and cameras as a phrase that can follow "in" or "Unit:"."""
     return _UNITS[source]
+
+
+def explain_unit(row: Mapping[str, Any], *, with_score: bool = False) -> str:
+    """Describes the unit of the clip with this index row, and says why if it is arbitrary.
+
+    The row needs `EXPLAINING_COLUMNS`. Without `with_score`, all clips with the same cause get the same text.
+    """
+    if row["metric"]:
+        return describe_unit(source_of_row(row))
+
+    if (ratio := row.get("score.depth_size_ratio")) is not None:
+        height = f"{ratio:.2f} times their usual height" if with_score else "an implausible height"
+        cause = f"the depth network's meters gave people or cars {height} (the score depth_size_ratio)"
+    elif row.get("score.has_imported_cameras"):
+        cause = "the imported labels do not state that they are in meters"
+    elif dict(row["annotators"] or ()).get("depth", "").startswith("multiview"):
+        cause = "the depth was triangulated without a depth network"
+    elif {"planar", "drawn"}.intersection((row["degenerate"] or "").split(",")):
+        cause = "the scene is flat or drawn, so it has no real size"
+    else:
+        cause = "neither the depth nor the cameras came in meters"
+    return f"an arbitrary unit, because {cause}"
 
 
 def least_reliable(sources: Iterable[ScaleSource]) -> ScaleSource:

@@ -38,6 +38,8 @@ class ListedClip:
     """The JSON file that describes the clip."""
     number: int
     """The clip's position among all clips of its video."""
+    shown_size: tuple[int, float]
+    """The height and width of the video's scene, without bars, and before it is cropped to the shape of the clip."""
 
 
 class ClipListWriter:
@@ -181,7 +183,14 @@ def _video_from_json(content: dict[str, Any], span: dict[str, Any]) -> Video:
 def _parse_clips(uri: str, content: dict[str, Any]) -> list[ListedClip]:
     return [
         ListedClip(
-            clip_id=span["id"], reason=span["reason"], row=_build_index_row(content, span), uri=uri, number=number
+            clip_id=span["id"],
+            reason=span["reason"],
+            row=_build_index_row(content, span),
+            uri=uri,
+            number=number,
+            shown_size=SourceMap.from_json(span["source_map"]).shown_size
+            if span.get("source_map")
+            else tuple(span["size"]),
         )
         for number, span in enumerate(content["spans"], content["first_clip"])
     ]

@@ -84,13 +84,15 @@ def load(model: str, device: str) -> Detect:
 
 def _load_default(device: str) -> tuple[Any, Any]:
     """Loads the default detector, DETR, and returns its image processor and network. A CPU gets smaller inputs."""
-    from transformers import DetrImageProcessor
+    import transformers
 
     from ..networks.loading import load_tuned
 
     net = load_tuned(_build, get(default_weights()), device)
     side = SHORT_SIDE_ON_CPU_PX if device == "cpu" else SHORT_SIDE_PX
-    return DetrImageProcessor(size={"shortest_edge": side, "longest_edge": 2 * side}), net.model
+    has_torchvision = transformers.utils.is_torchvision_available()
+    processor_class = transformers.DetrImageProcessor if has_torchvision else transformers.DetrImageProcessorPil
+    return processor_class(size={"shortest_edge": side, "longest_edge": 2 * side}), net.model
 
 
 def _build() -> "Detr":

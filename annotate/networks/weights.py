@@ -255,7 +255,16 @@ def get_pretrained(model: str, revision: str | None) -> str:
 
 def load_pretrained(auto_class: Any, folder: str, **options: Any) -> Any:
     """Loads a `transformers` model. Raises InputError for missing weights, which the library would leave random."""
-    net, report = auto_class.from_pretrained(folder, output_loading_info=True, **options)
+    from transformers.utils import logging as transformers_logging
+
+    has_bars = transformers_logging.is_progress_bar_enabled()
+    transformers_logging.disable_progress_bar()  # it would break the command's own
+    try:
+        net, report = auto_class.from_pretrained(folder, output_loading_info=True, **options)
+    finally:
+        if has_bars:
+            transformers_logging.enable_progress_bar()
+
     missing = sorted(name for name in report["missing_keys"] if not _NEVER_USED.search(name))
     if missing:
         problem = f"its checkpoint lacks weights of {type(net).__name__} ({len(missing)}, such as {missing[0]})"

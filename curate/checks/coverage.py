@@ -29,8 +29,8 @@ class Coverage(Check):
     advice: ClassVar = dict.fromkeys(
         ("is_without_parallax", "static_cover"),
         "Some clips lack depth, because triangulation needs a moving camera and a textured scene. "
-        "To use a depth network instead, annotate with `--recipe light`. "
-        "If you imported the sparse depth of a sensor, annotate with `--redo --set source.metric=true`.",
+        "If you used no depth network, repeat `annotate` with `--redo --recipe light`. "
+        "If you imported the sparse depth of a sensor, repeat it with `--redo --set source.metric=true`.",
     )
     depth_cover: Thresholds | None = Thresholds(fail_below=0.2, flag_below=0.5)
     """The fraction of pixels that have valid depth. Pixels under logos or subtitles are not counted. If the depth

@@ -28,11 +28,6 @@ class Degenerate(Check):
     }
     doubts: ClassVar = GEOMETRY
     doubts_by_score: ClassVar = {"is_dynamic_dominated": ("dynamic", *GEOMETRY), "is_flow_unreliable": FLOW}
-    advice: ClassVar = dict.fromkeys(
-        ("is_planar", "is_drawn"),
-        "Clips of flat scenes, screens or drawings have no usable depth or cameras. "
-        "To use their video and optical flow anyway, train with `--set partial_clips=true`.",
-    )
     is_drawn: Thresholds | None = _REJECT
     """1 if the clip shows a screen recording, a slide or a drawing, which has no real camera or depth."""
     is_planar: Thresholds | None = _REJECT

@@ -118,7 +118,7 @@ class UnseenMotion(Check):
     doubts: ClassVar = ALONG_RAY
     advice: ClassVar = {
         "unseen_share": "The depth network skipped frames, so some objects' motion in depth is unreliable. "
-        "To run the network on every frame, annotate with `--set depth.every=1`."
+        "To run the network on every frame, repeat `annotate` with `--redo --set depth.every=1`."
     }
     unseen_share: RegionThresholds | None = RegionThresholds(exclude_above=0.5)
     """The estimated fraction of an object's motion that is missed because the depth network skipped frames. Above

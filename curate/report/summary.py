@@ -13,7 +13,7 @@ from ...shared.shards.index import SCORE
 from ...shared.shards.kept import kept_lengths
 from ..check import OUTCOMES
 from ..checks.image import is_listed_score
-from ..verdicts.explain import complaint
+from ..verdicts.explain import DROPPED, KEPT, PARTLY_USABLE, complaint
 from ..verdicts.jitter import count_jittering
 from ..verdicts.rules import JudgedTable
 
@@ -50,6 +50,8 @@ class Summary:
     """The number of annotated clips that are not kept, by the check or filter that gave their first reason."""
     main_complaints: Counter[str] = field(default_factory=Counter)
     """The same clips as in `main_reasons`, counted by the plain explanation of their first reason."""
+    partial_complaints: Counter[str] = field(default_factory=Counter)
+    """The part of `main_complaints` that counts partly usable clips. The other clips are dropped."""
     flag_complaints: Counter[str] = field(default_factory=Counter)
     """The number of kept, flagged clips for each complaint. Only a clip's first reason counts."""
     exclusion_complaints: Counter[str] = field(default_factory=Counter)
@@ -81,9 +83,9 @@ class Summary:
     newly_kept: int | None = None
     """The number of kept clips that the previous selection did not keep; None if there was none."""
     newly_dropped: int | None = None
-    """The number of clips that are no longer kept, or no longer partly usable."""
+    """The number of clips that are dropped, and that the previous selection did not drop."""
     newly_partial: int = 0
-    """The number of clips that are partly usable, and that the previous selection dropped."""
+    """The number of clips that are partly usable, and that had another verdict in the previous selection."""
     sample: pa.Table | None = None
     """The scores, outcomes and reasons of a random sample of the clips; see `ScoreSample`."""
 
@@ -117,12 +119,15 @@ class Summary:
             self.outcome[OUTCOMES[level]] += int(number)
         kept = table.filter(table["keep"])
         self.kept += len(kept)
-        self.partial += int(np.count_nonzero(table["partial_weight"].to_numpy()))
+        is_partial = table["partial_weight"].to_numpy() > 0
+        self.partial += int(is_partial.sum())
+        for reason, number in _count_first_reasons(table.select(["reasons"]).filter(is_partial)).items():
+            self.partial_complaints[complaint(reason)] += number
 
-        is_dropped = table["annotated"].to_numpy() & ~table["keep"].to_numpy()
-        dropped = table.select(["keep", "num_frames", "kept_frames", "reasons"]).filter(is_dropped)
-        self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
-        for reason, number in _count_first_reasons(dropped).items():
+        is_not_kept = table["annotated"].to_numpy() & ~table["keep"].to_numpy()
+        not_kept = table.select(["keep", "num_frames", "kept_frames", "reasons"]).filter(is_not_kept)
+        self.with_kept_frames += int(np.count_nonzero(kept_lengths(not_kept)))
+        for reason, number in _count_first_reasons(not_kept).items():
             self.main_reasons[_extract_check_name(reason)] += number
             self.main_complaints[complaint(reason)] += number
 
@@ -144,18 +149,18 @@ class Summary:
         """Counts the clips that are newly kept, dropped or partly usable, compared with the previous selection."""
         is_kept = table["keep"].to_numpy()
         is_partial = table["partial_weight"].to_numpy() > 0
-        is_lost = ~is_kept & (was_kept | (was_partial & ~is_partial))
+        is_lost = ~is_kept & ~is_partial & (was_kept | was_partial)
         self.newly_kept = (self.newly_kept or 0) + int((is_kept & ~was_kept).sum())
         self.newly_dropped = (self.newly_dropped or 0) + int(is_lost.sum())
-        self.newly_partial += int((is_partial & ~was_kept & ~was_partial).sum())
+        self.newly_partial += int((is_partial & ~was_partial).sum())
 
     @property
     def change(self) -> str:
         """The differences from the previous selection; empty if there was none."""
         if self.newly_kept is None:
             return ""
-        in_part = f", {self.newly_partial} newly partly usable" if self.newly_partial else ""
-        return f"{self.newly_kept} newly kept, {self.newly_dropped} newly rejected{in_part}"
+        partial = f", {self.newly_partial} newly {PARTLY_USABLE}" if self.newly_partial else ""
+        return f"{self.newly_kept} newly {KEPT}{partial}, {self.newly_dropped} newly {DROPPED}"
 
     @property
     def kept_hours(self) -> float:

@@ -5,18 +5,18 @@ from collections.abc import Iterator
 
 from ...shared import scale
 from ...shared.process import messages
-from ...shared.process.terminal import number
+from ...shared.process.terminal import number, some_of
 from ..verdicts.evidence import UNTESTED
-from ..verdicts.explain import advice
+from ..verdicts.explain import DROPPED, FLAGGED, PARTLY_USABLE, advice
 from .summary import Summary
 
 MOST_REASONS = 4
-"""How many reasons are listed for the flagged clips, and for the clips that were not kept."""
+"""How many reasons are listed for each verdict."""
 
 
-def show(summary: Summary, out: str, *, verbose: bool = False) -> None:
-    """Prints the summary of the dataset folder `out`. `verbose` adds the counts for each threshold and each split."""
-    messages.result(*result_lines(summary, verbose=verbose))
+def show(summary: Summary, out: str) -> None:
+    """Prints the summary of the dataset folder `out`. `--verbose` adds the counts by threshold, split and unit."""
+    messages.result(*result_lines(summary, verbose=messages.is_verbose()))
     for text in warnings(summary, out):
         messages.warning(text)
     for text in notes(summary, out):
@@ -28,31 +28,33 @@ def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
     line = f"Kept {summary.kept} of {number(summary.status['annotated'], 'clip')}"
     if summary.kept:
         line += f" ({messages.duration(3600 * summary.kept_hours)} of video)"
-    states = {"flagged": summary.flag_complaints.total(), "partly usable": summary.partial}
+    states = {"flagged": summary.flag_complaints.total(), PARTLY_USABLE: summary.partial}
     for state, count in states.items():
         if count:
-            others = " more" if state == "partly usable" and summary.kept else ""
+            others = " more" if state == PARTLY_USABLE and summary.kept else ""
             line += f"; {count}{others} {'is' if count == 1 else 'are'} {state}"
     yield f"{line}."
 
-    yield from _reason_lines("flagged", summary.flag_complaints)
-    yield from _reason_lines("kept with an exclusion", summary.exclusion_complaints)
-    yield from _reason_lines("not kept", summary.main_complaints)
+    max_reasons = None if verbose else MOST_REASONS
+    yield from _reason_lines(FLAGGED, summary.flag_complaints, max_reasons)
+    yield from _reason_lines("kept with an exclusion", summary.exclusion_complaints, max_reasons)
+    yield from _reason_lines(PARTLY_USABLE, summary.partial_complaints, max_reasons)
+    yield from _reason_lines(DROPPED, summary.main_complaints - summary.partial_complaints, max_reasons)
     if verbose:
         yield from _detail_lines(summary)
     if summary.newly_kept or summary.newly_dropped or summary.newly_partial:
         yield f"Compared with the previous selection: {summary.change}."
 
 
-def _reason_lines(state: str, complaints: Counter[str]) -> Iterator[str]:
-    reasons = sorted(complaints.items(), key=lambda item: (-item[1], item[0]))
-    yield from (f"  {count} {state}: {words}" for words, count in reasons[:MOST_REASONS])
-    if rest := sum(count for _, count in reasons[MOST_REASONS:]):
+def _reason_lines(state: str, complaints: Counter[str], max_reasons: int | None) -> Iterator[str]:
+    reasons = sorted(complaints.items(), key=lambda item: (-item[1], item[0]))[:max_reasons]
+    yield from (f"  {count} {state}: {words}" for words, count in reasons)
+    if rest := complaints.total() - sum(count for _, count in reasons):
         yield f"  {rest} {state} for other reasons (add `--verbose` to see all)"
 
 
 def _detail_lines(summary: Summary) -> Iterator[str]:
-    """Yields the extra lines of `curate --verbose`, which count the clips by threshold, filter and split."""
+    """Yields the extra lines of `curate --verbose`, which count the clips by threshold, split and unit."""
     if summary.failed_by or summary.flagged_by:
         yield "Clips by threshold or filter (a clip can count several times):"
     yield from (f"  {count} rejected by {gate}" for gate, count in summary.failed_by.most_common())
@@ -61,13 +63,16 @@ def _detail_lines(summary: Summary) -> Iterator[str]:
         yield f"Partly usable clips in which some frames pass every check: {summary.with_kept_frames}"
     if summary.split:
         yield "Kept clips by split: " + ", ".join(f"{count} {name}" for name, count in sorted(summary.split.items()))
+    for source in scale.SCALE_SOURCES:
+        if count := summary.scale_sources[source]:
+            yield f"The depth of {_of_kept(summary, count)} is in {scale.describe_unit(source)}."
 
 
 def warnings(summary: Summary, out: str) -> Iterator[str]:
-    """Yields the warnings that `curate` prints, such as about missing captions or an empty training split."""
+    """Yields the warnings that `curate` prints, such as about an empty training split."""
     for gate, count in sorted(summary.not_judged_by.items()):
         yield (
-            f"Your threshold checks.{gate} could not judge {count} of {number(summary.status['annotated'], 'clip')}. "
+            f"Your threshold checks.{gate} could not judge {some_of(count, summary.status['annotated'], 'clip')}. "
             "Clips that lack this score always pass the threshold."
         )
 
@@ -89,19 +94,16 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
             f"Add the missing scores with {messages.command('tools', 'score', out)}, then curate again."
         )
 
-    if uncaptioned := summary.kept - summary.kept_captions:
-        yield (
-            f"There is no caption for {_of_kept(summary, uncaptioned)}. "
-            f"Add captions with {messages.command('tools', 'caption', out)}."
-        )
-
 
 def notes(summary: Summary, out: str) -> Iterator[str]:
-    """Yields the informational messages that are printed after a dataset was curated.
-
-    They count the clips that have no labels or are stored twice, give advice on the quality checks that flagged or
-    dropped clips, and state which labels are untested and in which unit the depth is.
-    """
+    """Yields the notes that `curate` prints, beginning with those that say how to get better labels."""
+    if summary.jittering:
+        yield (
+            f"The imported cameras of {number(summary.jittering, 'clip')} are excluded because they jitter from frame "
+            "to frame. To refine them, repeat `annotate` with `--redo --set source.refine_cameras=true`."
+        )
+    gates = [key.partition(" ")[2] for key in sorted(summary.complaints)]  # failures, then flags, then exclusions
+    yield from dict.fromkeys(filter(None, map(advice, gates)))
     if unlabeled := summary.found - summary.status["annotated"]:
         yield (
             f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "
@@ -112,21 +114,10 @@ def notes(summary: Summary, out: str) -> Iterator[str]:
             "Some clips are stored in several shards. "
             f"Each is used once, which leaves out {number(repeated, 'repeat')}."
         )
-    if summary.jittering:
-        yield (
-            f"The imported cameras of {number(summary.jittering, 'clip')} are excluded because they jitter from frame "
-            "to frame. To refine them, repeat `annotate` with `--redo --set source.refine_cameras=true`."
-        )
-    yield from dict.fromkeys(filter(None, map(advice, sorted(summary.failed_by | summary.flagged_by))))
     for label, explanation in UNTESTED.items():
         if count := summary.untested[label]:
             yield f"In {_of_kept(summary, count)}, {explanation}."
-    for source in scale.SCALE_SOURCES:
-        if count := summary.scale_sources[source]:
-            yield f"The depth of {_of_kept(summary, count)} is in {scale.describe_unit(source)}."
 
 
 def _of_kept(summary: Summary, count: int) -> str:
-    if count < summary.kept:
-        return f"{count} of the {summary.kept} kept clips"
-    return "the kept clip" if count == 1 else f"the {count} kept clips"
+    return some_of(count, summary.kept, "kept clip")

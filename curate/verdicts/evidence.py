@@ -5,7 +5,8 @@ import pyarrow as pa
 from jaxtyping import Bool
 
 from ...shared.shards.index import SCORE
-from .rules import column
+from .. import frame_ranges
+from .rules import JUDGED, JudgedTable, column
 
 UNTESTED = {
     "depth": "the camera travels too little to check the depth by parallax",
@@ -26,3 +27,14 @@ def find_untested(table: pa.Table) -> dict[str, Bool[np.ndarray, " N"]]:
     for score in _WITHOUT_PARALLAX:
         lacks_parallax |= column(table, score) > 0
     return {"depth": is_estimated & lacks_parallax, "focal_length": column(table, "is_focal_weak") > 0}
+
+
+def find_untested_in_use(judged: JudgedTable) -> dict[str, Bool[np.ndarray, " N"]]:
+    """Like `find_untested`, but leaves out the labels that a check has excluded from the whole clip."""
+    untested = find_untested(judged.table)
+    for name, label in (("depth", "depth"), ("focal_length", "cameras")):
+        range_masks = judged.excluded()[:, JUDGED.index(label)]
+        for row in np.flatnonzero(untested[name] & (range_masks > 0)).tolist():
+            num_frames = judged.table["num_frames"][row].as_py()
+            untested[name][row] = frame_ranges.lost_frames(int(range_masks[row]), num_frames) != ((0, num_frames - 1),)
+    return untested

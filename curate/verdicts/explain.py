@@ -1,4 +1,4 @@
-"""Explains why a clip was kept, flagged or dropped, for the terminal and for the clip's HTML page."""
+"""Explains a clip's verdict, for the terminal and for the clip's HTML page."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from ...shared import scale
 from ...shared.config import read_field_docstrings
 from ...shared.labels.exclusions import ACROSS, BEHIND_SCENE, LABELS, UNSURE_DEPTH, frames_with
 from ...shared.process import terminal
@@ -16,13 +17,19 @@ from ...shared.shards.index import SCORE
 from ...shared.shards.row_types import ColumnValues, SelectionRow
 from ...shared.shards.selection import find_selected, is_current
 from .. import frame_ranges
-from ..check import OUTCOMES, Check, Outcome, describe_failure, thresholds_of
+from ..check import INSTANCE_SEPARATOR, Check, RegionThresholds, describe_failure, thresholds_of
 from ..checks import Checks
 from ..config import CurateRecipe
 from ..find import find_row
 from ..upgrade import FORMER_CHECKS
 from . import clip_lists, rules
 from .evidence import UNTESTED
+from .licences import NO_LICENCE
+
+KEPT, FLAGGED, PARTLY_USABLE, DROPPED = "kept", "kept, flagged", "partly usable", "dropped"
+"""The four verdicts of `curate`. Every command and page takes them from here."""
+_OUTCOMES = ("pass", "exclude", "flag", "fail")
+"""The outcomes that are shown for a score, from best to worst. `exclude` keeps the clip without a part of a label."""
 
 _COMPLAINTS = {
     "duplicates": "duplicates another clip",
@@ -52,7 +59,7 @@ class ExplainedScore:
     name: str
     value: float | None = None
     """The value of the score; None if it was not measured."""
-    outcome: Outcome | None = None
+    outcome: str | None = None
     thresholds: str = ""
     about: str = ""
 
@@ -63,29 +70,36 @@ class ExplainedCheck:
 
     name: str
     about: str
-    outcome: Outcome | None
+    outcome: str | None
     """The worst outcome of the check's scores; None if the clip has no score that the check has thresholds for."""
     scores: tuple[ExplainedScore, ...]
 
 
-def explain(dataset_folder: str, clip_id: str, recipe: CurateRecipe) -> str:
-    """Returns the text of `curate --explain`: a clip's scores and thresholds, and why it is kept or not.
+def explain(dataset_folder: str, clip_id: str, recipe: CurateRecipe, *, verbose: bool = False) -> str:
+    """Returns the text of `curate --explain`: a clip's scores and thresholds, and its verdict.
 
-    Raises InputError if the dataset has no such clip.
+    `verbose` adds the scores that have no threshold or were not measured. Raises InputError if there is no such clip.
     """
     row = find_row(dataset_folder, clip_id)
     clip_id = row["clip_id"]  # the user may have given a prefix
     lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]
-    lines += [f"{row['status']}{': ' if row['reason'] else ''}{row['reason']}"]
+    if row["status"] != "annotated":
+        lines.append(f"{row['status']}: {row['reason']}")
 
     for check in explain_checks(row, recipe):
+        if check.outcome is None and not verbose:
+            continue
         is_measured = any(score.value is not None for score in check.scores)
         lines.append(f"{check.name}: {check.outcome or ('no thresholds' if is_measured else 'not measured')}")
         for score in check.scores:
+            if score.value is None and not verbose:
+                continue
             value = "not measured" if score.value is None else f"{score.value:.4g}"
             lines.append(f"  {score.name} {value}" + (f" ({score.thresholds})" if score.thresholds else ""))
-            if score.outcome in ("flag", "fail"):
+            if score.outcome not in (None, "pass"):
                 lines.append(f"    {' '.join((score.about or check.about).split())}")
+    if row["metric"] is not None:
+        lines.append(f"unit: {scale.explain_unit(row, with_score=True)}")
 
     selected = find_selected(dataset_folder, clip_id) if is_current(dataset_folder) else None
     if selected is None:
@@ -93,8 +107,9 @@ def explain(dataset_folder: str, clip_id: str, recipe: CurateRecipe) -> str:
             f"This clip has not been curated yet: run `{terminal.command('worldreel', 'curate', dataset_folder)}`"
         )
     else:
-        kept = f"kept, weight {selected['weight']:g}, split {selected['split']}" if selected["keep"] else "not kept"
-        lines += [f"selection: {selected['outcome']}, {kept}", *(f"  {reason}" for reason in selected["reasons"])]
+        weight = selected["weight"] or selected.get("partial_weight")
+        usage = f" (weight {weight:g}, split {selected['split']})" if weight else ""
+        lines += [f"verdict: {verdict_of(selected)}{usage}", *(f"  {reason}" for reason in selected["reasons"])]
         lines += [f"{name}: {value}" for name, value in usability_rows(selected)]
     return "\n".join(map(terminal.plain, lines))
 
@@ -114,7 +129,8 @@ def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[Exp
     checks = next(checks for checks, rows in rules.group_rows_by_thresholds(table, recipe) if len(rows))
     judged = rules.JudgedTable(table)
     judged.apply_checks(checks, np.arange(1))
-    outcomes: dict[str, Outcome] = {finding.gate: finding.outcome for finding in judged.findings}
+    # Only an exclusion has a finding that lets the clip pass.
+    outcomes = {finding.gate: finding.outcome.replace("pass", "exclude") for finding in judged.findings}
 
     not_judged = {name for name in scores if frame_ranges.SEPARATOR not in name}
     for name, check in checks:
@@ -134,11 +150,10 @@ def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[Exp
             )
             for score, thresholds in thresholds_of(check).items()
         ]
+        explained += _explain_excluded_instances(scores, check)
 
         not_judged -= {score.name for score in explained}
-        worst: Outcome | None = max(
-            filter(None, (score.outcome for score in explained)), key=OUTCOMES.index, default=None
-        )
+        worst = max(filter(None, (score.outcome for score in explained)), key=_OUTCOMES.index, default=None)
         yield ExplainedCheck(name=name, about=type(check).__doc__ or "", outcome=worst, scores=tuple(explained))
 
     if not_judged:
@@ -146,11 +161,29 @@ def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[Exp
         yield ExplainedCheck(name="not judged", about="These scores have no threshold.", outcome=None, scores=rest)
 
 
-def plain_verdict(selected: ColumnValues) -> str:
-    """Words a clip's verdict for the user, such as "Kept" or "Partly usable"."""
+def _explain_excluded_instances(scores: Mapping[str, float], check: Check) -> Iterator[ExplainedScore]:
+    """Yields the scores of single objects, such as `size_error#2`, that are above the check's `exclude_above`."""
+    for name, value in sorted(scores.items()):
+        score, _, instance = name.partition(INSTANCE_SEPARATOR)
+        thresholds = thresholds_of(check).get(score)
+        limit = thresholds.exclude_above if isinstance(thresholds, RegionThresholds) else None
+        if instance and limit is not None and value > limit:
+            about = f"The score of object {instance}, whose motion in depth is excluded."
+            yield ExplainedScore(
+                name=name, value=value, outcome="exclude", thresholds=f"exclude above {limit:g}", about=about
+            )
+
+
+def verdict_of(selected: ColumnValues) -> str:
+    """Returns the verdict of a clip, given its row of the selection."""
     if not selected["keep"]:
-        return "Partly usable" if selected.get("partial_weight") else "Dropped"
-    return "Kept" if selected["outcome"] == "pass" else "Kept, flagged"
+        return PARTLY_USABLE if selected.get("partial_weight") else DROPPED
+    return KEPT if selected["outcome"] == "pass" else FLAGGED
+
+
+def plain_verdict(selected: ColumnValues) -> str:
+    """Returns a clip's verdict as a heading, such as "Partly usable"."""
+    return verdict_of(selected).capitalize()
 
 
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
@@ -244,7 +277,9 @@ def complaint(reason: str) -> str:
     """
     name, _, text = reason.partition(": ")
     field = Checks.model_fields.get(FORMER_CHECKS.get(name, name))
-    if field is None:
+    if reason == NO_LICENCE:
+        words = "it has no licence"
+    elif field is None:
         words = _COMPLAINTS.get(name, name)
     elif score := text.rpartition(" is ")[0]:
         _, words = describe_failure(field.default, score, "below" if ", below " in text else "above")

@@ -30,6 +30,7 @@ COMMERCIAL = (
 """Globs for lower-case names. `own` is for the user's own footage."""
 _NON_COMMERCIAL = re.compile(r"\bnc\b|non[- ]?commercial")
 """Finds a restriction behind a name that matches a glob, as in `BSD-3-Clause, non-commercial use only`."""
+NO_LICENCE = "licences: no licence is given for the video"
 
 
 def refusal(config: Licences, video_licence: str | None, model_licences: Iterable[str]) -> str:
@@ -38,12 +39,14 @@ def refusal(config: Licences, video_licence: str | None, model_licences: Iterabl
     `model_licences` are those of the models that labeled the clip. They matter only for commercial use.
     """
     if config.allowed is not None and not _is_allowed(video_licence or "", config.allowed):
-        return f"licences: {video_licence or 'no licence'} of the pixels is not among those allowed"
+        return f"licences: {video_licence} of the pixels is not among those allowed" if video_licence else NO_LICENCE
     if not config.commercial_ok:
         return ""
 
-    if not _allows_commercial_use(video_licence or ""):
-        return f"licences: {video_licence or 'no licence'} of the pixels is not known to allow commercial use"
+    if not video_licence:
+        return NO_LICENCE
+    if not _allows_commercial_use(video_licence):
+        return f"licences: {video_licence} of the pixels is not known to allow commercial use"
     for licence in model_licences:
         if not _allows_commercial_use(licence):
             return f"licences: {licence} of an annotator is not known to allow commercial use"

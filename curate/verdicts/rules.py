@@ -17,6 +17,7 @@ from jaxtyping import Bool, Float32, Int8, Int32, Int64
 
 from ...shared.config import Config
 from ...shared.labels.exclusions import ACROSS, LABELS, Exclusion
+from ...shared.shards.clip_formats import SAME_RATE
 from ...shared.shards.index import SCORE, WORDS, distinct_texts
 from ...shared.shards.selection import DUPLICATE_OF_REMOVED
 from .. import frame_ranges
@@ -350,7 +351,7 @@ def _apply_metadata_filters(table: pa.Table, recipe: CurateRecipe, lists: Sequen
 
     if recipe.fps is not None:
         fps = table["fps"].to_numpy()
-        wrong_rate = np.flatnonzero(annotated & ~(np.abs(fps / recipe.fps - 1) <= 0.05))  # NaN is another rate
+        wrong_rate = np.flatnonzero(annotated & ~(np.abs(fps / recipe.fps - 1) <= SAME_RATE))  # NaN is another rate
         yield Finding(
             "fps", wrong_rate, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[wrong_rate].tolist()]
         )

@@ -28,6 +28,8 @@ def blocks() -> Iterator[str]:
         yield f"## {name}"
         yield f"```text\n{' '.join((name, *arguments, '[OPTIONS]'))}\n```"
         yield inspect.cleandoc(command.help).replace("\b\n", "")
+        if command.epilog:
+            yield f"Example: `{command.epilog.removeprefix('Example: ')}`"
         yield table(("Argument", "Description"), ((f"`{_usage(one)}`", _describe(one)) for one in parameters))
 
 

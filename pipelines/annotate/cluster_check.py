@@ -10,6 +10,7 @@ from ...annotate.flow.sea_raft import SeaRaft
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import device, messages
+from ...shared.process.terminal import number
 from ..engine import ray_pool
 from ..engine.cluster import machines
 from ..recipes import AnnotateRecipe
@@ -73,7 +74,7 @@ def report(answers: dict[str, machines.Answer], *, needs_gpus: bool) -> None:
 
     if num_unready := sum(bool(answer.lines) for answer in answers.values()):
         raise InputError(
-            f"{num_unready} of {len(answers)} machines are not ready; fix the problems above, then check again"
+            f"the check failed on {number(num_unready, 'machine')}; fix the problems above, then check again"
         )
     if not labeling_machines:
         raise InputError(

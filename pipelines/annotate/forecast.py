@@ -16,6 +16,7 @@ import numpy as np
 
 from ...annotate.datasets.dataset import Dataset
 from ...annotate.ingest import cut_list, sampling, video_options
+from ...annotate.ingest.options import Cut
 from ...shared import files, label_files, video
 from ...shared.errors import InputError
 from ...shared.process import messages
@@ -31,6 +32,7 @@ from ..recipes import AnnotateRecipe
 from ..sources import Entry
 from . import pools, redo
 from .overview import size
+from .scheduling.display import warn_of_crop
 from .worker import TaskRunner, assumed_fps
 
 _SAMPLE_VIDEOS = 20
@@ -187,7 +189,7 @@ def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frame
     worker = TaskRunner(**pools.worker(trial_recipe, annotates=True).arguments)
     for entry in entries:
         with contextlib.suppress(ValueError), tempfile.TemporaryDirectory() as folder:
-            frames, seconds, num_bytes = _label_first_clip(worker, entry, folder)
+            frames, seconds, num_bytes = _label_first_clip(worker, entry, folder, cut)
             basis = f"Time and disk space are scaled from one clip of {frames} frames that was labeled on this machine"
             basis += "." if is_complete else " without the recipe's networks."
             scale = mean_frames / frames
@@ -199,7 +201,7 @@ def _list_methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
     return [(stage.kind, stage.gpus) for stage in recipe.plan.stages]
 
 
-def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[int, float, int]:
+def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str, cut: Cut) -> tuple[int, float, int]:
     """Labels the first usable clip of a video, and returns its frame count, its labeling time and its size in bytes.
 
     Raises InputError if the first seconds of the video give no usable clip.
@@ -211,6 +213,7 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
     clip = next((clip for clip in cut_list.read(clip_list_uri) if not clip.reason), None)
     if clip is None:
         raise InputError(f"{entry.uri}: the clips at the start of this video are all unsuitable for labeling")
+    warn_of_crop(clip, cut)
 
     arguments = AnnotateArguments(
         entry=asdict(entry), cut_uri=clip.uri, number=clip.number, to=files.join(folder, "clip")

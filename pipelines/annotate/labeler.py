@@ -17,6 +17,7 @@ from ...annotate.runner import Runner
 from ...curate import measure
 from ...shared.clip import IMPORTED, AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError
+from ...shared.process import heartbeat
 from ...shared.process.clock import Clock
 from ..engine.tasks import StagesNotLoaded
 from ..recipes import AnnotateRecipe
@@ -66,6 +67,7 @@ class Labeler:
         if isinstance(self._recipe.depth, External):
             clip = calibrate(clip, self._recipe.horizontal_fov_deg)  # the model may use the intrinsics
         clip = self._runner(clip, clock, earlier)
+        heartbeat.report_stage("scores")
         clip = clip.with_(scores=measure.scores(clip))
         clock.lap("scores")
         return clip

@@ -26,11 +26,10 @@ from ..recipes import AnnotateRecipe
 from ..sources import left_out
 from . import given_labels, pools, preflight, resuming
 from .batches import OpenBatches
-from .formats import FormatReport
 from .options import complete_recipe
 from .scheduling.display import Display
 from .scheduling.scheduler import Scheduler
-from .summary import RETRY_ADVICE, Summary, describe_leftover
+from .summary import RETRY_ADVICE, Summary, describe_formats, describe_leftover
 
 
 def annotate(
@@ -101,12 +100,12 @@ def annotate(
         )
         stored = DatasetContents(target)
         batches = OpenBatches(stored, listing, source_changes, size=recipe.fleet.videos_per_shard, limit=limit)
-        new_clips = _label_batches(batches, recipe, folders, start_pool, Display(out), on_cluster)
+        new_clips = _label_batches(batches, recipe, folders, start_pool, Display(out, recipe.cut), on_cluster)
         _write_left_out(listing, target)
 
         # 4. Replace the clips that were labeled again, count the results, and clean up.
         progress, problems = _replace_earlier_clips(target, batches, source_changes)
-        summary = _summarize(target, progress, listing, recipe, out)
+        summary = _summarize(target, progress, listing, recipe, out, can_redo=not source_changes.missing)
         for written_folder in (dataset_folder, folders.shards, target.uri("manifest")):
             files.sweep(written_folder)  # partial files of killed workers and schedulers
 
@@ -222,11 +221,16 @@ def _replace_earlier_clips(
 
 
 def _summarize(
-    target: Output, progress: Progress, listing: sources.Listing, recipe: AnnotateRecipe, folder_as_given: str
+    target: Output,
+    progress: Progress,
+    listing: sources.Listing,
+    recipe: AnnotateRecipe,
+    folder_as_given: str,
+    *,
+    can_redo: bool,
 ) -> Summary:
     """Counts the videos, the clips and the leftover footage of the whole dataset."""
     source_time = shard_statistics.count_source_time(target.folder, target.results)
-    formats, is_sample = shard_statistics.count_formats(target.folder, target.results)
     return Summary(
         videos=progress.videos,
         annotated=progress.annotated,
@@ -235,8 +239,8 @@ def _summarize(
         videos_partly_used=progress.videos_partly_used,
         out=folder_as_given,
         bad_rows=listing.left_out.num_bad_rows,
-        leftover_note=describe_leftover(source_time, recipe.cut),
-        formats=FormatReport(formats=formats, is_sample=is_sample, cut=recipe.cut),
+        leftover_note=describe_leftover(source_time, recipe.cut, can_redo=can_redo),
+        formats=describe_formats(*shard_statistics.count_formats(target.folder, target.results)),
     )
 
 

@@ -5,8 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 
-from ...annotate.ingest.options import Cut
-from ...shared import config, files, output
+from ...shared import files, output
 from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import messages, terminal
@@ -16,8 +15,7 @@ from .. import upgrade
 from ..dataset import manifest, shard_statistics, source_time, tars
 from ..dataset.progress import Progress, describe_left_out
 from ..sources import left_out
-from .formats import FormatReport
-from .summary import RETRY_ADVICE
+from .summary import RETRY_ADVICE, describe_formats
 
 _SATURATED_SHARE = 0.8
 """Shared networks that are busy for this share of the time are the bottleneck."""
@@ -72,16 +70,16 @@ def show(dataset_folder: str, *, as_json: bool = False) -> None:
 
     rows = [
         *_format_counts(progress),
-        *formats.rows(),
+        *formats,
         *messages.titled_rows("Footage", _describe_footage(time)),
         *messages.titled_rows("Speed", describe_speed(progress)),
     ]
     messages.result(_describe_state(progress, is_running), *messages.table(rows))
     messages.result(*_list_problems(progress), *unread_paths, *filter(None, [absent_shards]))
-    _print_advice(dataset_folder, progress, time, formats, is_running)
+    _print_advice(dataset_folder, progress, time, is_running)
 
 
-def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, FormatReport]:
+def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, list[tuple[str, str]]]:
     """Adds up a dataset's used and unused video time, and counts the frame rates, lengths and sizes of its clips."""
     record = output.read(dataset_folder)
     if record is not None and tars.RUN in record.results:
@@ -90,16 +88,7 @@ def _sum_shards(dataset_folder: str) -> tuple[source_time.SourceTime, FormatRepo
     else:
         time, formats = upgrade.sum_indexes(dataset_folder)
         is_sample = False
-    return time, FormatReport(formats=formats, is_sample=is_sample, cut=_read_cut_options(dataset_folder))
-
-
-def _read_cut_options(dataset_folder: str) -> Cut | None:
-    """Reads the section `cut` of the saved recipe. Returns None if it is missing or unreadable."""
-    try:
-        options = manifest.saved_recipe(dataset_folder).get("cut")
-        return config.load(Cut, options) if isinstance(options, dict) else None
-    except InputError:
-        return None
+    return time, describe_formats(formats, is_sample)
 
 
 def _describe_state(progress: Progress, is_running: bool) -> str:
@@ -177,9 +166,7 @@ def _list_problems(progress: Progress) -> Iterator[str]:
         yield f"  For the other {num_unlisted}, see the column `unused` in shards/*.parquet."
 
 
-def _print_advice(
-    dataset_folder: str, progress: Progress, time: source_time.SourceTime, formats: FormatReport, is_running: bool
-) -> None:
+def _print_advice(dataset_folder: str, progress: Progress, time: source_time.SourceTime, is_running: bool) -> None:
     """Prints the end of `worldreel status`: how to fix failed or missing footage, and which command to run next."""
     if progress.failed:
         messages.warning(
@@ -190,7 +177,6 @@ def _print_advice(
         if any(re.search(pattern, cause) for cause in progress.unused.values()):
             messages.warning(advice)
 
-    formats.print_notes()
     if time.uneven_clips:
         messages.note(
             f"The frames of {number(time.uneven_clips, 'clip')} are unevenly spaced in time.",

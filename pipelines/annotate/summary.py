@@ -1,15 +1,16 @@
 """What `annotate` reports when it has finished."""
 
 import itertools
+from collections import Counter
 from dataclasses import dataclass, field
 
 from ...annotate.ingest.options import Cut
-from ...shared import shards
+from ...shared import scale, shards
 from ...shared.errors import InputError, StorageError
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from ...shared.shards.clip_formats import ClipFormats
 from ..dataset.source_time import SourceTime
-from .formats import FormatReport
 
 RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--retry failed`."
 _SEARCHED_SHARDS = 8
@@ -32,7 +33,8 @@ class Summary:
     """The rows of a list that could not be read. They have no row in the index."""
     leftover_note: str = ""
     """The text of `describe_leftover`."""
-    formats: FormatReport | None = field(default=None, compare=False)
+    formats: list[tuple[str, str]] = field(default_factory=list, compare=False)
+    """The table rows of `describe_formats`."""
     new_clips: int = field(default=0, compare=False)
     """The number of clips that this command labeled itself."""
     seconds: float = field(default=0.0, compare=False)
@@ -50,9 +52,8 @@ class Summary:
 
     def report(self) -> None:
         """Prints the final counts of `annotate`, followed by warnings about failed, skipped and unused footage."""
-        messages.result(str(self))
-        if self.formats is not None:
-            messages.result(*messages.table(self.formats.rows()))
+        units = messages.titled_rows("Unit", self._describe_units() if self.new_clips else [])
+        messages.result(str(self), *messages.table([*self.formats, *units]))
 
         status_command = messages.command("status", self.out)
         if self.failed:
@@ -73,10 +74,20 @@ class Summary:
         if self.screened:
             skipped = number(self.screened, "clip")
             messages.note(f"Skipped {skipped} as unsuitable for labeling. Run {status_command} to see why.")
-        if self.formats is not None:
-            self.formats.print_notes()
         if self.leftover_note:
-            messages.note(*self.leftover_note.splitlines())
+            messages.note(self.leftover_note)
+
+    def _describe_units(self) -> list[str]:
+        """Says in which units the depth and cameras are, and why. To stay quick, it reads only the first shards."""
+        tables = itertools.islice(shards.iter_index(self.out, scale.EXPLAINING_COLUMNS), _SEARCHED_SHARDS)
+        try:
+            rows = [row for table in tables for row in table.to_pylist() if row["metric"] is not None]
+        except (InputError, StorageError):  # the work is done, and must not fail because of its description
+            return []
+
+        counts = Counter(map(scale.explain_unit, rows))
+        sample = f" of {len(rows):,} sampled" if len(rows) < self.annotated else ""
+        return [f"{number(count, 'clip')}{sample} in {unit}" for unit, count in counts.most_common()]
 
     def suggest_next_step(self) -> None:
         """Prints the commands with which users usually continue."""
@@ -116,26 +127,22 @@ def find_long_videos(dataset_folder: str) -> dict[str, str]:
     return long_videos
 
 
-def describe_leftover(time: SourceTime, cut: Cut) -> str:
+def describe_formats(formats: ClipFormats, is_sample: bool) -> list[tuple[str, str]]:
+    """Returns the frame rates, lengths and sizes of a dataset's clips as rows for `messages.table`."""
+    lines = formats.describe()
+    if is_sample:
+        lines.append(f"these formats come from a sample of {number(formats.num_clips, 'clip')}")
+    return messages.titled_rows("Format", lines)
+
+
+def describe_leftover(time: SourceTime, cut: Cut, *, can_redo: bool) -> str:
     """Returns a note on how much footage was too short for another clip and how to use it, or "" if it is little."""
     if time.leftover <= _NOTABLE_LEFTOVER * time.total:
         return ""
     finding = f"{time.leftover / time.total:.0%} of the footage was left over after cutting {cut.frames}-frame clips."
-    option = suggest_rest_option(cut)
-    if option is None:
-        return f"{finding}\nTo use more of it, lower `cut.frames` or `cut.min_frames`, and add `--redo`."
-    shorter = f"shorter clips of at least {cut.min_frames} frames"
-    return f"{finding}\nTo make {shorter} from it, add `--redo --set {option}`."
 
-
-def suggest_rest_option(cut: Cut) -> str | None:
-    """Suggests a setting of `cut.keep_rest` that wastes less footage, or returns None if no value of it would help.
-
-    Cutting a shot into clips of a fixed length leaves frames over at its end. The option turns more of them into clips.
-    """
-    if not cut.rest_mode:
-        return "cut.keep_rest=true" if cut.min_frames < cut.frames else None
-    # `all` divides the last clip and the leftover frames into two clips, and each needs `min_frames`.
-    if cut.rest_mode != "all" and 2 * cut.min_frames <= cut.frames + 1:
-        return "cut.keep_rest=all"
-    return None
+    # Only `all` helps however few frames are left. It divides them and the last clip into two clips of `min_frames`.
+    would_help = cut.rest_mode != "all" and not cut.max_clips_per_shot and 2 * cut.min_frames <= cut.frames + 1
+    if not (would_help and can_redo):
+        return finding
+    return f"{finding} To use it, add `--redo --set cut.keep_rest=all`, which can shorten a shot's last full clip."

@@ -23,6 +23,7 @@ from ...shared import files, shards, video
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError, UnreadInput
 from ...shared.files import url_secrets
+from ...shared.process import heartbeat
 from ...shared.process.clock import Clock
 from ...shared.shards import sketch
 from ..dataset import packing
@@ -270,6 +271,7 @@ class TaskRunner:
 
     def _run(self, task: Task) -> dict[str, Any]:
         """Runs the function for a task's kind. A ValueError becomes a StorageError if the whole source has vanished."""
+        heartbeat.report_stage("")
         run = {"cut": self._cut, "annotate": self._annotate, "pack": packing.pack}[task.kind]
         try:
             return run(**task.arguments)

@@ -5,18 +5,10 @@ from typing import Annotated
 import typer
 
 from ...shared.process import messages
-from .common import (
-    Address,
-    Inline,
-    Out,
-    SetAnnotate,
-    Source,
-    Verbose,
-    app,
-)
+from .common import Address, Inline, Out, SetAnnotate, Source, app
 
 
-@app.command()
+@app.command(example="annotate videos out --recipe light")
 def annotate(
     source: Source,
     out: Out,
@@ -65,7 +57,6 @@ def annotate(
             "--dry-run", help="Write nothing. List the labeling stages, and estimate time, disk space and downloads."
         ),
     ] = False,
-    verbose: Verbose = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
     from ...shared import output

@@ -4,14 +4,13 @@ from typing import Annotated
 
 import typer
 
-from .common import LOCAL, RESULTS, Clip, Kept, Out, Verbose, app
+from .common import LOCAL, RESULTS, Clip, Kept, Out, app
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="status out")
 def status(
     out: Annotated[str, typer.Argument(help="A dataset folder or a run folder.")],
     json_: Annotated[bool, typer.Option("--json", help="Print the status as JSON.")] = False,
-    verbose: Verbose = False,
 ) -> None:
     """Show the progress of `annotate` or `train`, while the command runs or afterwards."""
     from ...shared import output
@@ -25,7 +24,7 @@ def status(
     show(out, as_json=json_)
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="clips out --reason depth")
 def clips(
     out: Out,
     kept: Kept = False,
@@ -56,7 +55,7 @@ def clips(
         show_similar(out, text=search, like=like, top=top, kept=kept, reason=reason, as_json=json_)
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="look out --shot")
 def look(
     out: Out,
     clip: Clip = None,

@@ -8,12 +8,12 @@ from typing import Annotated, Any, get_args
 import typer
 
 from ...shared.errors import InputError
-from ...shared.process import messages
 from ...shared.version import version
-from .help import Command, Group
+from .command_classes import Command, Group
 
 LOCAL = "local"
 """Marks a path argument that must be on a disk, not in a bucket: `Annotated[str, LOCAL, typer.Option()]`."""
+_Verbose = Annotated[bool, typer.Option("--verbose", help="Print all notes, and more details.")]
 
 
 class Commands(typer.Typer):
@@ -22,9 +22,10 @@ class Commands(typer.Typer):
     def __init__(self, **options: Any) -> None:
         super().__init__(cls=Group, **options)
 
-    def command(self, *args: Any, **options: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-        """Returns a decorator that registers a function as a command with validated arguments."""
-        register = super().command(*args, cls=Command, **options)
+    def command(self, *args: Any, example: str = "", **options: Any) -> Callable[[Callable], Callable]:
+        """Returns a decorator that registers a function as a command. `--help` ends with the `example`."""
+        epilog = f"Example: worldreel {example}" if example else None
+        register = super().command(*args, cls=Command, epilog=epilog, **options)
 
         def add(function: Callable[..., Any]) -> Callable[..., Any]:
             register(_with_validated_arguments(function))
@@ -34,13 +35,15 @@ class Commands(typer.Typer):
 
 
 def _with_validated_arguments(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wraps a command's function, so that each argument is validated and its path expanded before the call."""
+    """Wraps a command's function, so that it accepts `--verbose`, and gets its arguments validated and expanded."""
     parameters = inspect.signature(function).parameters
 
     @functools.wraps(function)
-    def checked(**arguments: Any) -> Any:
+    def checked(*, verbose: bool, **arguments: Any) -> Any:
         return function(**{name: _validate_argument(value, parameters[name]) for name, value in arguments.items()})
 
+    verbose = inspect.Parameter("verbose", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=_Verbose)
+    checked.__signature__ = inspect.Signature([*parameters.values(), verbose])  # pyright: ignore[reportAttributeAccessIssue]
     return checked
 
 
@@ -126,15 +129,6 @@ Inline = Annotated[
     ),
 ]
 Json = Annotated[str | None, typer.Option("--json", metavar="FILE", help="Also write all numbers to this JSON file.")]
-
-
-def _show_details(asked: bool) -> bool:
-    if asked:
-        messages.show_details()
-    return asked
-
-
-Verbose = Annotated[bool, typer.Option("--verbose", callback=_show_details, help="Print more details.")]
 
 
 def _print_version(asked: bool) -> bool:

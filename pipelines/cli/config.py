@@ -18,10 +18,10 @@ SHORT_FORM = {
 """The options that people change most, by command."""
 
 
-@app.command(rich_help_panel=MORE)
+@app.command(rich_help_panel=MORE, example="config annotate --recipe open")
 def config(
     command: Annotated[
-        Literal["annotate", "curate", "train"] | None, typer.Argument(help="The command whose options you want to see.")
+        Literal["annotate", "curate", "train"] | None, typer.Argument(help="`annotate`, `curate` or `train`.")
     ] = None,
     recipe: Annotated[str | None, typer.Option(help="Show the values of this built-in recipe or .yaml file.")] = None,
     set_: Annotated[list[str], set_option("cut.fps=12")] = [],  # noqa: B006

@@ -8,7 +8,7 @@ from ...shared.process import messages
 from .common import Out, SetCurate, app
 
 
-@app.command()
+@app.command(example="curate out --set best.clips=1000")
 def curate(
     out: Out,
     recipe: Annotated[
@@ -22,7 +22,7 @@ def curate(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would change and write nothing.")] = False,
     explain: Annotated[
         str | None,
-        typer.Option(metavar="CLIP_ID", help="Print every score and threshold of one clip, and write nothing."),
+        typer.Option(metavar="CLIP_ID", help="Print the scores and thresholds of one clip, and write nothing."),
     ] = None,
     reviews: Annotated[
         str | None,
@@ -32,12 +32,6 @@ def curate(
         ),
     ] = None,
     fresh: Annotated[bool, typer.Option("--fresh", help="Forget the options and reviews of previous runs.")] = False,
-    verbose: Annotated[
-        bool,
-        typer.Option(
-            "--verbose", help="Also print how many clips each threshold affects, and how much data each loss gets."
-        ),
-    ] = False,
     materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # a released option; now `publish`
 ) -> None:
     """Check the labels, and select the clips to train on.
@@ -49,13 +43,7 @@ def curate(
 
     settings = decisions.resolve(out, recipe, set_, reviews, fresh=fresh, writes=not dry_run and explain is None)
     summary = run.curate(
-        out,
-        settings.recipe,
-        marks=settings.marks,
-        dry_run=dry_run,
-        explain=explain,
-        verbose=verbose,
-        notes=settings.notes,
+        out, settings.recipe, marks=settings.marks, dry_run=dry_run, explain=explain, notes=settings.notes
     )
 
     if materialize and summary and not dry_run:
@@ -67,4 +55,4 @@ def curate(
     elif summary and dry_run:
         messages.next_step("repeat the command without `--dry-run` to save this selection.")
     elif summary:
-        messages.next_step(messages.command("train", out, "run", "--dry-run"))
+        run.suggest_next_step(out, summary)

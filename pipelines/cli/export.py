@@ -7,7 +7,7 @@ import typer
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from .common import RESULTS, Address, Kept, Out, Verbose, Workers, app
+from .common import RESULTS, Address, Kept, Out, Workers, app
 
 Commercial = Annotated[
     bool,
@@ -23,7 +23,7 @@ Shot = Annotated[
 ]
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="export out --format colmap --kept --to scenes")
 def export(
     out: Out,
     clip: Annotated[
@@ -77,7 +77,6 @@ def export(
     ] = False,
     workers: Workers = None,
     address: Address = None,
-    verbose: Verbose = False,
 ) -> None:
     """Write clips in the format of another tool. Run it again to resume.
 
@@ -105,7 +104,7 @@ def export(
         )
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="publish out hf://datasets/USER/NAME --kept")
 def publish(
     out: Annotated[str, typer.Argument(help="What to publish: a dataset folder, a run folder, or a model's folder.")],
     dest: Annotated[

@@ -6,10 +6,10 @@ from typing import Annotated, Literal
 import typer
 
 from ...shared.process import heap, messages, terminal
-from .common import LOCAL, RESULTS, Verbose, app
+from .common import LOCAL, RESULTS, app
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="generate run new --image room.png --prompt 'the camera pans right'")
 def generate(
     run_and_out: Annotated[
         list[str],
@@ -136,7 +136,6 @@ def generate(
         bool,
         typer.Option("--redo", help="Replace the videos of a list that another model or other options have made."),
     ] = False,
-    verbose: Verbose = False,
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from an image and a prompt."""
     from ...shared.video import photo
@@ -209,7 +208,7 @@ def generate(
             messages.next_step(f"{messages.command('look', out)} to view a clip in 3-D")
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="demo")
 def demo(folder: Annotated[str, LOCAL, typer.Argument(help="The folder for the demo's results.")] = "demo") -> None:
     """Try every step on a few short videos, and show the results on a web page. Needs no GPU."""
     from ..demo.run import run_demo

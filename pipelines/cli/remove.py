@@ -7,7 +7,7 @@ import typer
 from .common import RESULTS, Out, app
 
 
-@app.command(rich_help_panel=RESULTS)
+@app.command(rich_help_panel=RESULTS, example="remove out videos/walk.mp4 --dry-run")
 def remove(
     out: Out,
     names: Annotated[

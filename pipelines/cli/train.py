@@ -5,10 +5,10 @@ from typing import Annotated
 import typer
 
 from ...shared.process import heap, messages
-from .common import SetTrain, UsageError, Verbose, app
+from .common import SetTrain, UsageError, app
 
 
-@app.command()
+@app.command(example="train out run --recipe small --dry-run")
 def train(
     outs_and_run: Annotated[
         list[str],
@@ -51,7 +51,6 @@ def train(
     dry_run: Annotated[
         bool, typer.Option(help="Do not train. Show the data, and estimate memory, disk space and time.")
     ] = False,
-    verbose: Verbose = False,
 ) -> None:
     """Train the video generator and the geometry decoder on the clips that `curate` selected.
 

@@ -14,6 +14,8 @@ from ...curate.verdicts import clip_lists, reviews
 from ...shared import files
 from ...shared.config import differences, load, precedence
 from ...shared.errors import InputError
+from ...shared.process import messages
+from ...shared.process.terminal import number
 from ...shared.shards import selection
 from .. import recipes
 
@@ -62,7 +64,7 @@ def resolve(
                 "To apply the edit, save the table under another name and add `--set keep_list=FILE`. "
                 "To discard the edit, add `--set keep_list=null`."
             )
-        notes.append(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
+        messages.warning(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
 
     if saved is not None and recipe_name is None:
         recipe = _with_absolute_files(load(CurateRecipe, saved, overrides, advise=True))
@@ -82,12 +84,12 @@ def resolve(
 
     # Reviews are stored with the dataset, so the file that they came from may be gone by now.
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
-    earlier_marks = {} if fresh or revokes_all else _read_previous_reviews(dataset_folder, saved, notes)
+    earlier_marks = {} if fresh or revokes_all else _read_previous_reviews(dataset_folder, saved)
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
     is_gone = not reviews_file and saved is not None and file and file == saved.reviews and _is_unavailable(file)
     marks = reviews.update(earlier_marks, None if is_gone else file)
     if num_reused := sum(marks.get(clip) == mark for clip, mark in earlier_marks.items()):
-        clips = "1 clip" if num_reused == 1 else f"{num_reused} clips"
+        clips = number(num_reused, "clip")
         notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
     return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
 
@@ -159,11 +161,11 @@ def read_options(dataset_folder: str) -> CurateRecipe | None:
         ) from None
 
 
-def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
+def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> dict[str, str]:
     """Reads the manual reviews of the previous `curate` run, by clip ID.
 
     Earlier releases stored only the path of the reviews file. If that file is missing, only the rejections can be
-    recovered from the selection, and a line that says so is appended to `notes`.
+    recovered from the selection, and a warning says so.
     """
     if (stored := reviews.read_stored(dataset_folder)) is not None:
         return stored
@@ -173,7 +175,7 @@ def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None, note
     marks = upgrade.recover_reviews(dataset_folder)
     if files.exists(saved.reviews):
         return reviews.update(marks, saved.reviews)
-    notes.append(
+    messages.warning(
         f"The reviews file {saved.reviews} is missing. The clips that you rejected in it stay rejected, but any `keep` "
         "marks must be given again."
     )

@@ -1,6 +1,8 @@
 """`worldreel curate`: the selection and the report that explains it."""
 
+import itertools
 import json
+import os
 from collections.abc import Mapping, Sequence
 
 from ...curate import select
@@ -13,6 +15,7 @@ from ...shared.errors import InputError
 from ...shared.output import Output
 from ...shared.process import messages, terminal
 from ...shared.shards import selection
+from .. import recipes
 
 
 def curate(
@@ -22,7 +25,6 @@ def curate(
     marks: Mapping[str, str] | None = None,
     dry_run: bool = False,
     explain: str | None = None,
-    verbose: bool = False,
     notes: Sequence[str] = (),
 ) -> Summary | None:
     """Runs `worldreel curate`: selects the clips to train on, writes the report, and prints and returns the summary.
@@ -35,34 +37,42 @@ def curate(
         for note in notes:
             messages.note(note)
         if explain is not None:
-            messages.result(*explain_clip(out, explain, recipe).split("\n"))
+            messages.result(*explain_clip(out, explain, recipe, verbose=messages.is_verbose()).split("\n"))
             return None
 
         summary = select.curate(out, recipe, dry_run=dry_run, marks=marks)
-        terminal_summary.show(summary, out, verbose=verbose)
+        terminal_summary.show(summary, out)
         if dry_run:
             return summary
-        page = report(out, summary, recipe, verbose=verbose)
+        with messages.ProgressBar() as bar:
+            bar.update("Writing the report", 0, None)
+            page = report(out, summary, recipe)
 
     messages.result(f"Report: {page}")
     if not (summary.kept or summary.with_kept_frames):
-        raise InputError(
-            f"{out}: none of {summary.status['annotated']} annotated clips is kept. "
-            f"Open {page} to see why, then loosen a threshold or filter with `--set`."
-        )
+        raise InputError(f"{out}: no clip is kept. Open {page} to see why.")
     return summary
 
 
-def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = False) -> str:
+def suggest_next_step(out: str, summary: Summary) -> None:
+    """Suggests a dry run of the default training in a new run folder, if that would find clips to train on."""
+    sample_frames = min(size.frames for size in recipes.TRAIN["tiny"].sizes)
+    if summary.split["train"] and summary.kept_frames.total() >= sample_frames * summary.kept:
+        names = (f"run{number if number > 1 else ''}" for number in itertools.count(1))
+        run_folder = next(itertools.filterfalse(os.path.lexists, names))
+        messages.next_step(messages.command("train", out, run_folder, "--dry-run"))
+
+
+def report(out: str, summary: Summary, recipe: CurateRecipe) -> str:
     """Writes the HTML report of a curated dataset, and returns its path.
 
-    `verbose` also prints how much of the data each training loss would use.
+    With `--verbose`, it also prints how much of the data each training loss would use.
     """
     from . import supervision  # it imports torch, which a dry run does not need
 
     with selection.write(out) as target:
         losses = supervision.describe(target, reads_shards=recipe.report.previews > 0)
-        if verbose and losses:
+        if messages.is_verbose() and losses:
             messages.result("How much of the data each loss of the training recipe `paper` would use:")
             messages.result(*(f"  {line}" for line in losses))
         _write_report(target, out, summary, recipe, losses)

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from ...curate.find import find_row
 from ...curate.upgrade import FORMER_COMPLAINTS
-from ...curate.verdicts.explain import plain_reasons, plain_verdict
+from ...curate.verdicts.explain import FLAGGED, KEPT, plain_reasons, verdict_of
 from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.process import messages, terminal
@@ -33,16 +33,15 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
         elif sys.stdout.isatty():
             messages.result(*_format_for_terminal(clip))
         else:
-            verdict = "in part" if clip["verdict"] == "dropped" and clip.get("kept_frames") else clip["verdict"]
             reasons = "; ".join(_format_reasons(clip["reasons"], as_stored=True))
-            messages.result("  ".join((clip["clip_id"], f"{verdict:<9}", clip["source"] or "-", reasons)))
+            messages.result("  ".join((clip["clip_id"], f"{clip['verdict']:<9}", clip["source"] or "-", reasons)))
 
 
 def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
     """Formats a clip as a line with its ID, verdict and source, and an indented line for each reason against it."""
     state = {"annotated": "labeled", "screened": "skipped"}.get(clip["verdict"], clip["verdict"])
-    if state in ("kept", "dropped"):
-        state = plain_verdict(clip | {"keep": state == "kept"}).lower()
+    if state == KEPT and clip["outcome"] != "pass":
+        state = FLAGGED
     source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
     return [
         f"{clip['clip_id']}  {state:<13}  {source}",
@@ -128,7 +127,7 @@ def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = 
     """
     clips = _read_selection(dataset_folder) if kept or is_current(dataset_folder) else _read_indexes(dataset_folder)
     for clip in clips:
-        if kept and clip["verdict"] != "kept" and not clip.get("kept_frames"):
+        if kept and clip["verdict"] != KEPT and not clip.get("kept_frames"):
             continue
         if reason is None or _has_reason(clip["reasons"], reason):
             yield clip
@@ -154,7 +153,9 @@ def _read_selection(dataset_folder: str) -> Iterator[dict[str, Any]]:
     for rows in iter_selection(dataset_folder, columns):
         for row in rows:
             if row.pop("shard") not in absent:
-                yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
+                verdict = verdict_of(row)
+                # Scripts find all kept clips by the verdict "kept", and tell the flagged ones by `outcome`.
+                yield {"verdict": KEPT if row.pop("keep") else verdict, **row}
 
 
 def _read_indexes(dataset_folder: str) -> Iterator[dict[str, Any]]:

@@ -141,7 +141,7 @@ class Progress:
         """Estimates the remaining labeling time from the throughput, as a phrase such as "about 5 min left"."""
         clips_left = self.clips_expected - self.clips_settled
         if self.is_cut and clips_left <= 0:
-            return "no clip left"
+            return "almost done"
         if self.clips_per_second <= 0 or self.cut_clips == 0:
             return "time left unknown"
         share_kept = 1 - self.screened.total() / max(self.clips_found, 1)

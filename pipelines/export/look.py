@@ -14,7 +14,7 @@ from ...curate.config import CurateRecipe
 from ...curate.find import find_row
 from ...curate.report import clip_page
 from ...curate.report.scene import build_scene
-from ...shared import files, output, scale, shards
+from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import load, read_yaml
 from ...shared.errors import InputError
@@ -112,8 +112,6 @@ def look(
     messages.result(str(page))
     if len(pieces) > 1:
         messages.note(f"The video is in {len(pieces)} pieces, each with its own world. The page links to all of them.")
-    if geometry := clip.depth or clip.cameras:
-        messages.note(f"Lengths are in {scale.describe_unit(geometry.scale_source)}.")
     messages.next_step("open that file in a browser.")
     return page
 

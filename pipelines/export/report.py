@@ -110,7 +110,7 @@ class ExportReport:
             messages.note(*_format_reasons(self.method_notes))
         show_units(self.scale_sources)
         if self.held_out:
-            messages.note(
+            messages.warning(
                 f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or "
                 "testing. Do not train on those clips."
             )

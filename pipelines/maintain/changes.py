@@ -100,7 +100,7 @@ class SourceChanges:
 
     def show(self, source: str, dataset_folder: str) -> None:
         """Tells the user how the source videos have changed since the last run, with warnings where they must act."""
-        self._show_notes(source)
+        self._show_updates(source)
 
         if self.overwritten:
             videos = _describe_videos(list(self.overwritten), "whose file now holds other footage")
@@ -133,13 +133,13 @@ class SourceChanges:
         if (self.changed or self.overwritten or self.corrected) and has_selection(dataset_folder):
             messages.warning(
                 f"{dataset_folder}: clips have changed, so the training selection is out of date; "
-                "run `worldreel curate` again."
+                f"run {messages.command('curate', dataset_folder)} again."
             )
 
-    def _show_notes(self, source: str) -> None:
+    def _show_updates(self, source: str) -> None:
         """Prints the changes that need no action: new, changed, skipped and moved videos, and updated metadata."""
         if self.num_new:
-            messages.note(f"{source}: {number(self.num_new, 'new video')}")
+            messages.status(f"{source}: {number(self.num_new, 'new video')}")
 
         duplicates = [entry.uri for entry in self.duplicates]
         removed = [entry.uri for entry in self.removed]
@@ -150,16 +150,18 @@ class SourceChanges:
             (removed, "skipped", "A video stays out of the dataset after `worldreel remove`."),
         ):
             if uris:
-                messages.note(f"{source}: {_describe_videos(uris, what)}. {effect}")
+                messages.status(f"{source}: {_describe_videos(uris, what)}. {effect}")
 
         for (old_folder, new_folder), count in self.moved.most_common(_MAX_NAMED):
-            messages.note(f"{new_folder}: {number(count, 'video')} moved here from {old_folder}; their clips are kept")
+            messages.status(
+                f"{new_folder}: {number(count, 'video')} moved here from {old_folder}; their clips are kept"
+            )
         if more := sum(count for _, count in self.moved.most_common()[_MAX_NAMED:]):
-            messages.note(f"{source}: {number(more, 'more video')} moved; their clips are kept")
+            messages.status(f"{source}: {number(more, 'more video')} moved; their clips are kept")
 
         if self.corrected:
             count = number(len(self.corrected), "video")
-            messages.note(f"{source}: updated the captions, licences, datasets, splits or scores of {count}")
+            messages.status(f"{source}: updated the captions, licences, datasets, splits or scores of {count}")
 
 
 def sync_with_source(listing: Listing, target: Output) -> SourceChanges:

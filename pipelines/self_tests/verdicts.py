@@ -144,8 +144,7 @@ def why_unusable(subject: NetworkUnderTest, *, dry_run: bool) -> str | None:
     if verdict is None and not dry_run:
         log.info(f"Testing {subject.name} on a synthetic scene before its first use")
         try:
-            with _quiet_transformers():
-                verdict = run_self_test(subject)
+            verdict = run_self_test(subject)
         except InputError as error:
             return f"it does not run ({error})"
         finally:
@@ -153,23 +152,6 @@ def why_unusable(subject: NetworkUnderTest, *, dry_run: bool) -> str | None:
             heap.release()  # this process continues as the scheduler, and needs no network
 
     return None if verdict is None or verdict.is_right else f"it {_describe_failure(subject, verdict)}"
-
-
-@contextlib.contextmanager
-def _quiet_transformers() -> Iterator[None]:
-    """Hides the warnings and progress bars of the `transformers` library within the `with` block."""
-    from transformers.utils import logging
-
-    verbosity = logging.get_verbosity()
-    has_bars = logging.is_progress_bar_enabled()
-    logging.set_verbosity_error()
-    logging.disable_progress_bar()
-    try:
-        yield
-    finally:
-        logging.set_verbosity(verbosity)
-        if has_bars:
-            logging.enable_progress_bar()
 
 
 def _describe_failure(subject: NetworkUnderTest, verdict: Verdict) -> str:

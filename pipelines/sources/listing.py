@@ -40,13 +40,9 @@ SourceOptions = datasets.NamedSource | VideosWithPoses | None
 
 NUM_CHECKED_VIDEOS = 1000
 """This many videos of a folder are checked for captions before annotation starts."""
-_NO_CAPTION = (
-    "No video has a caption. Training uses captions as prompts; you can add them later with `worldreel tools caption`."
-)
 _STILL = "a still image, which cannot be labeled; a list names videos or folders of frames"
 _LISTED_STILLS = "still images, because the folder's metadata has a separate row for each of them"
 _NOT_LISTED = "not named in videos.txt; to use it, add it there, and add its caption to prompts.txt"
-_IF_STILLS = "if they are unrelated photos, move their folder out of the source, or name only the videos in a list"
 _RANGE_WORDS = frozenset(("start", "end", "begin", "stop", "from", "to", "in", "out", "offset", "trim", "cut", "range"))
 """An unread column with one of these words in its name may select a part of a video."""
 _EXAMINED_AT_ONCE = 64
@@ -269,12 +265,12 @@ def _announce_frame_folders(uris: list[str], captioned: set[str]) -> None:
 
     def announce(level: int, folder_uris: list[str], remark: str = "") -> None:
         if folder_uris:
-            names = ", ".join(map(files.printable, folder_uris[:3])) + (", ..." if len(folder_uris) > 3 else "")
-            summary = f"{number(len(folder_uris), 'folder')} of numbered images, each read as one video: {names}"
-            log.log(level, terminal.plain(f"{summary}{remark}; {_IF_STILLS}"))
+            names = ", ".join(map(files.printable, folder_uris[:3]))
+            more = f" and {number(len(folder_uris) - 3, 'more folder')}" if len(folder_uris) > 3 else ""
+            log.log(level, terminal.plain(f"The numbered images in {names}{more} are read as video frames.{remark}"))
 
     announce(logging.INFO, [uri for uri in uris if uri not in captioned])
-    remark = "; their images have a caption each, as photos do, and those captions are not read"
+    remark = " Each has a caption, which is not read. If they are unrelated photos, leave them out of the source."
     announce(logging.WARNING, [uri for uri in uris if uri in captioned], remark)
 
 
@@ -415,8 +411,6 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
         log.info(terminal.plain(f"{source}: found {number(num_captions, 'caption')} for {videos}"))
     elif writes_captions:
         log.info(terminal.plain(f"{source}: the recipe writes the captions of {videos}"))
-    else:
-        messages.note(_NO_CAPTION)
 
     if list_uri:
         _report_unread_columns(list_uri, listing.left_out.unread_columns)

@@ -52,3 +52,10 @@ def _quote(word: str) -> str:
 def number(count: int, noun: str) -> str:
     """Formats a count with its noun, such as `1 video` or `2 videos`."""
     return f"{count} {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def some_of(count: int, total: int, noun: str) -> str:
+    """Formats a part of a total, such as `1 of the 3 clips`, `the 3 clips` or `the clip`."""
+    if total == 1:
+        return f"the {noun}"
+    return f"{count:,} of the {number(total, noun)}" if count < total else f"the {number(total, noun)}"

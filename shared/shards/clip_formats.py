@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 
 from ..process.terminal import number
 
+SAME_RATE = 0.05
+"""The filter `fps` of `curate` keeps the clips whose frame rate differs from its value by at most this share."""
 _MAX_LISTED_VALUES = 4
 
 

@@ -4,6 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from ..geometry.resize import Size
+from ..process.terminal import number
 
 
 @dataclass
@@ -32,6 +33,8 @@ class UpscalingCounter:
         case = f"{'for example ' if others else ''}from {stored[0]}x{stored[1]} to {size[0]}x{size[1]}"
         advice = f"choose a smaller `{option}`"
         if is_annotated:
-            advice += ", or annotate their videos into a new dataset folder "
+            advice += ", or annotate the videos into a new dataset folder "
             advice += f"with --set cut.height={size[0]} --set cut.width={size[1]}"
-        return f"{self.by_sizes.total()} of {self.num_clips} clips are enlarged ({case}), which blurs them: {advice}"
+        count = self.by_sizes.total()
+        clips = f"{count} of {number(self.num_clips, 'clip')} {'is' if count == 1 else 'are'}"
+        return f"{clips} enlarged ({case}), which blurs the frames: {advice}"

@@ -122,7 +122,12 @@ def answer(task: Task) -> dict[str, Any]:
         rows = [row for video in task.arguments["videos"] for row in video["rows"]]
         return {"missing": [], "sha256": "0" * 64, "sums": shard_statistics.summarize_rows(rows)}
     rows = enumerate(rows_of(task.key, task.arguments["entry"]["uri"]))
-    return {"clips": [ListedClip(clip_id=row["clip_id"], reason="", row=row, uri="", number=n) for n, row in rows]}
+    return {
+        "clips": [
+            ListedClip(clip_id=row["clip_id"], reason="", row=row, uri="", number=n, shown_size=(480, 720))
+            for n, row in rows
+        ]
+    }
 
 
 def rows_of(key: str, uri: str) -> list[dict[str, Any]]:

@@ -197,25 +197,16 @@ def test_deduplication_prefers_a_caption_then_no_flags_then_higher_resolution(
     assert {clip_id for clip_id, clip in selected(out).items() if clip["keep"]} == {f"{name}-better" for name in names}
 
 
-def test_missing_captions_are_reported_once(tmp_path: Path) -> None:
-    out = write(tmp_path, [row("a"), row("b", caption=None)])
-    assert sum("no caption for the 2 kept clips" in line for line in printed(select.curate(out, ALL))) == 1
-    out = write(tmp_path, [row("a"), row("b", caption="a street")])
-    (line,) = (line for line in printed(select.curate(out, ALL), "data") if "caption" in line)
-    assert line == "There is no caption for 1 of the 2 kept clips. Add captions with `worldreel tools caption data`."
-
-
 def test_printed_summary_explains_the_main_rejection_reason_and_gives_its_advice_once(tmp_path: Path) -> None:
     sparse = row("sparse", score_static_cover=0.1, score_scale_drift=1.0)
     out = write(tmp_path, [row("good", caption="a street"), sparse, row("still", score_is_without_parallax=1.0)])
 
     summary = select.curate(out, ALL)
-    first, reason, advice, unit = printed(summary)
+    first, reason, advice = printed(summary)
 
     assert first == "Kept 1 of 3 clips (6.1 s of video); 2 more are partly usable."
-    assert reason == "  2 not kept: Too few pixels have a depth"
-    assert "arbitrary unit" in unit
-    assert "--recipe light" in advice
+    assert reason == "  2 partly usable: Too few pixels have a depth"
+    assert "`--redo --recipe light`" in advice
     assert "  1 rejected by scale_drift.scale_drift" in result_lines(summary, verbose=True)
 
 
@@ -234,7 +225,7 @@ def test_summary_counts_kept_clips_by_origin_of_metric_scale_and_excluded_scene_
     summary = select.curate(write(tmp_path, rows), recipe)
 
     assert summary.scale_sources == {"measured": 2, "checked": 1, "network": 2}
-    text = "\n".join(printed(summary))
+    text = "\n".join([*result_lines(summary, verbose=True), *printed(summary)])
     assert "The depth of 2 of the 6 kept clips is in meters as guessed by a network" in text
     assert "In 1 of the 6 kept clips, the scene flow of all moving objects is excluded" in text
 
@@ -417,7 +408,7 @@ def test_curate_dry_run_reports_the_changes_without_writing_the_selection(tmp_pa
 
     assert (summary.newly_kept, summary.newly_dropped) == (1, 0)
     assert (tmp_path / "selection.parquet").read_bytes() == before
-    assert "1 newly kept, 0 newly rejected" in list(result_lines(summary))[-1]
+    assert "1 newly kept, 0 newly dropped" in list(result_lines(summary))[-1]
 
 
 def test_clip_stored_in_two_shards_is_selected_only_once(tmp_path: Path) -> None:
@@ -434,7 +425,7 @@ def test_clip_stored_in_two_shards_is_selected_only_once(tmp_path: Path) -> None
 
 def test_curate_rejects_a_dataset_without_annotated_clips(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a", status="failed", reason="no video")])
-    with pytest.raises(InputError, match="annotated none of the 1 clips that it found"):
+    with pytest.raises(InputError, match=r"has no labeled clip to curate \(no video\)"):
         select.curate(out, ALL)
     assert read_selection(out) is None
 

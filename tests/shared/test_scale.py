@@ -84,3 +84,19 @@ def test_metric_scale_from_an_external_model_is_reported_as_a_network_guess(tmp_
 
 def test_joined_clips_get_the_least_reliable_scale_source() -> None:
     assert scale.least_reliable(["measured", "network", "checked"]) == "network"
+
+
+@pytest.mark.parametrize(
+    ("facts", "cause"),
+    [
+        ({"score.depth_size_ratio": 0.22}, "0.22 times their usual height (the score depth_size_ratio)"),
+        ({"score.has_imported_cameras": 1.0}, "imported labels"),
+        ({"annotators": {"depth": "multiview(dis)"}}, "without a depth network"),
+        ({"degenerate": "low_parallax,planar"}, "flat"),
+        ({}, "neither the depth nor the cameras"),
+    ],
+)
+def test_an_arbitrary_unit_is_explained_by_its_cause(facts: dict, cause: str) -> None:
+    row = {"metric": False, "annotators": {"depth": "moge2-S"}, "degenerate": None} | facts
+    assert cause in scale.explain_unit(row, with_score=True)
+    assert scale.explain_unit(row | {"metric": True}).startswith("meters")

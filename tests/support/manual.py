@@ -43,7 +43,11 @@ def find_examples(page: Path) -> Iterator[Example]:
 
 
 def matches(shown: str, real: str) -> bool:
-    """Returns whether two outputs agree, apart from numbers, IDs, paths and line breaks. `...` matches any text."""
+    """Returns whether two outputs agree, apart from numbers, IDs, paths and line breaks. `...` matches any text.
+
+    The manual leaves out the line with which every command starts.
+    """
+    real = re.sub(r"^Starting worldreel [a-z -]+\.\.\.\n", "", real, flags=re.MULTILINE)
     parts = (re.escape(_normalize(part)) for part in shown.split("..."))
     return re.fullmatch(".*".join(parts), _normalize(real)) is not None
 

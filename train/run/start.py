@@ -287,9 +287,6 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
     base = models.config.base if bases.is_published(models.config.base) else "random weights"
     log.info("\n".join([f"Resuming at step {step}:" if step else f"Training from {base}:", *messages.table(rows)]))
     log.debug(models.describe_origin())
-    for finding in findings:
-        report = state.log.warn if finding.is_warning else state.log.note
-        report(finding.event, finding.text)
 
     if state.start.goes_back:
         state.log.note("went_back", f"The run went back to step {step}, and all later steps were discarded.", step=step)
@@ -297,6 +294,9 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
         state.log.note("repeated_command", request.describe_repetition(), step=step)
     if state.start.changes:
         state.log.note("options_changed", f"These options have changed: {state.start.changes}.", step=step)
+    for finding in findings:
+        report = state.log.warn if finding.is_warning else state.log.note
+        report(finding.event, finding.text)
 
 
 def _save_or_end(stop: threading.Event) -> None:

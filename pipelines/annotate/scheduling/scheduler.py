@@ -24,6 +24,7 @@ from typing import Any
 
 from ....shared import files
 from ....shared.errors import InputError
+from ....shared.process import heartbeat
 from ...dataset.batch import FindRows, FirstClips, Folders, OpenBatch, SavedBatchState
 from ...dataset.journal import Journal
 from ...dataset.manifest import VideoBatch
@@ -31,7 +32,7 @@ from ...dataset.progress import Progress, describe_left_out
 from ...dataset.tars import Tars
 from ...engine.config import Fleet
 from ...engine.tasks import RULES, Device, Done, Failure, FailureKind, Outcome, PendingTask, TaskKind, wait_before
-from ...engine.workers.pool import WorkerPool
+from ...engine.workers.pool import InlinePool, LocalPool, WorkerPool
 from .background import RESUME, Background
 from .commits import Commits
 from .display import Display
@@ -148,6 +149,7 @@ class Scheduler:
             close_timeout_s = _INTERRUPTED_S
             raise
         finally:
+            heartbeat.on_stage = None
             if self._pool is not None:
                 self._pool.close()
             self.background.close(close_timeout_s)
@@ -169,7 +171,7 @@ class Scheduler:
 
         self.background.poll(_POLL_S)
         if self._pool is not None or self._display.trouble:
-            self._display.update(self._progress, self._doing.values(), len(self._placement.workers))
+            self._show_progress()
 
     def _is_idle(self) -> bool:
         return not (self._doing or self._num_paused or self._placement.is_starting or self.background.is_busy)
@@ -360,6 +362,7 @@ class Scheduler:
 
         if task.kind == "cut":
             self._refused_videos = 0
+            self._display.report_crop(value["clips"])
             self._add_tasks(batch, batch.add_clips(task.key, value["clips"]))
             if unused := value.get("unused"):
                 self._progress.add_unused(pending.uri, unused)
@@ -490,6 +493,8 @@ class Scheduler:
 
     def _start_workers(self) -> None:
         self._pool = self._start_pool()
+        if isinstance(self._pool, InlinePool):  # its tasks block the event loop
+            heartbeat.on_stage = self._show_progress
         self._placement.set_workers(self._pool.workers)
         for worker in range(len(self._pool.workers)):
             self._start_worker(worker)
@@ -579,6 +584,11 @@ class Scheduler:
                 raise InputError(RESUME.format(f"no working machine remains for {_ACTIVITY[kind]}. {sentence}"))
 
     # Reports
+
+    def _show_progress(self) -> None:
+        """Updates the progress bar. It names the stages of the workers, unless those run on a cluster."""
+        stage_of = self._pool.read_stage if isinstance(self._pool, InlinePool | LocalPool) else lambda worker: ""
+        self._display.update(self._progress, self._doing, len(self._placement.workers), stage_of)
 
     def _report_storage_trouble(self, message: str) -> None:
         self._journal.write("storage unavailable", message=message)

@@ -114,9 +114,9 @@ class Guard:
         self._log_start = 0
         """Where the output of the current task begins."""
         self._shared_file = tempfile.TemporaryFile()  # noqa: SIM115
-        self._shared_file.truncate(2)
-        self._signs = mmap.mmap(self._shared_file.fileno(), 2)
-        """Two shared bytes, by which the process signals progress and that it is waiting for storage."""
+        self._shared_file.truncate(heartbeat.NUM_BYTES)
+        self._signs = mmap.mmap(self._shared_file.fileno(), heartbeat.NUM_BYTES)
+        """Shared bytes, by which the process signals its progress, its stage, and that it is waiting for storage."""
         self.closing = False
         """Any thread may set this to interrupt the current task."""
 
@@ -157,6 +157,9 @@ class Guard:
             return self.run(task)
         seconds = time.monotonic() - began
         return dataclasses.replace(outcome, seconds=seconds) if isinstance(outcome, Done) else outcome
+
+    def read_stage(self) -> str:
+        return heartbeat.read_stage(self._signs)
 
     def _add_stages(self, names: tuple[str, ...]) -> None:
         """Enables labeling stages that were not loaded at start-up, when a clip turns out to need them.

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any, Protocol, runtime_checkable
 
 from ....shared.errors import InputError
-from ....shared.process import device, limits
+from ....shared.process import device, heartbeat, limits
 from ..tasks import Done, Outcome, Task, Worker
 from . import worker_process
 from .guard import Guard, describe_machine
@@ -70,6 +70,9 @@ class InlinePool:
         started = self.start(number)
         return self.submit(number, task) if isinstance(started.result(), Done) else started
 
+    def read_stage(self, number: int) -> str:
+        return heartbeat.read_stage(heartbeat.signs)
+
     def close(self) -> None:
         self._loaded = None
 
@@ -121,6 +124,9 @@ class LocalPool:
             return outcome if isinstance(outcome, Done) else _with_gpu(outcome, self._gpus[number])
 
         return guard.thread.submit(run)
+
+    def read_stage(self, number: int) -> str:
+        return self._guards[number].read_stage()
 
     def close(self) -> None:
         """Interrupts the running tasks, and ends all worker processes and then those that host shared networks."""

@@ -84,7 +84,7 @@ def start(arguments: list[str]) -> None:
     # this process has read its own path; an external model that inherited it would import worldreel's torch
     os.environ["PYTHONPATH"] = users_python_path
     buckets.patience_seconds = buckets.BRIEF_SECONDS  # the scheduler waits, and gives others their turn
-    heartbeat.signs = mmap.mmap(int(heartbeat_file), 2)
+    heartbeat.signs = mmap.mmap(int(heartbeat_file), heartbeat.NUM_BYTES)
     to_guard = connection.Connection(int(pipe))
     if mailbox:
         calls.caller = calls.Caller(to_guard, mailbox=int(mailbox))

@@ -118,7 +118,7 @@ def _report_missing_measures(results: Results) -> None:
     clips = (clip for result in results.values() for clip in result["clips"].values())
     causes = Counter((kind, why.partition(": ")[2] or why) for clip in clips for kind, why in clip["refused"].items())
     for (kind, why), count in causes.most_common():
-        messages.note(f"The {kind} of {number(count, 'clip')} could not be measured: {why}.")
+        messages.warning(f"The {kind} of {number(count, 'clip')} could not be measured: {why}.")
 
 
 def print_setup(options: MetricNetworkPaths, recipe: AnnotateRecipe) -> None:

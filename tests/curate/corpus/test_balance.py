@@ -56,7 +56,7 @@ def test_balancing_raises_weights_by_at_most_max_factor(out: str) -> None:
 def test_caps_drop_clips_with_a_reason(out: str) -> None:
     assert totals(curate_weights(out, "balance.max_clips.object_motion=6"), 1) == {"dog": 6, "None": 5}
     said = worldreel("curate", out, "--fresh", "--set=balance.max_clips.source=2", "--dry-run")
-    assert "10 not kept: Its group already has the maximum number of clips" in said
+    assert "10 dropped: Its group already has the maximum number of clips" in said
 
 
 def test_cap_per_video_prefers_unflagged_clips_regardless_of_index_order(tmp_path: Path) -> None:

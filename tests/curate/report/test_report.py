@@ -168,9 +168,9 @@ def test_explain_prints_the_outcome_of_every_check_for_one_clip(out: str, capsys
     assert "scale_drift: fail" in text
     assert "flow_cycle: pass" in text
     assert "    The standard deviation of the depth's log scale" in text
-    assert "not judged: not measured" not in text
-    assert "image: not measured" in text
-    assert "selection: fail, not kept" in text
+    assert "not measured" not in text
+    assert "image: not measured" in explain(out, "drifting", ALL, verbose=True)
+    assert "verdict: partly usable" in text
 
     # Per-source thresholds apply too.
     loose = curate_recipe(
@@ -185,7 +185,7 @@ def test_explain_prints_the_outcome_of_every_check_for_one_clip(out: str, capsys
 
 @pytest.mark.slow
 def test_curate_fails_but_still_writes_the_report_if_no_clip_is_kept(out: str) -> None:
-    with pytest.raises(InputError, match=r"none of \d+ annotated clips is kept. Open .*index\.html to see why"):
+    with pytest.raises(InputError, match=r"no clip is kept. Open .*index\.html to see why"):
         curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))
     assert "min_frames" in Path(out, "report", "index.html").read_text()
     assert curation.curate(out, curate_recipe(ALL, ["min_frames=1000"]), dry_run=True).kept == 0

@@ -125,7 +125,7 @@ def test_explain_and_clip_listing_read_an_older_selection_without_the_newer_colu
     file = tmp_path / "selection.parquet"
     parquet.write_table(parquet.read_table(file, columns=SELECTION.names), file)
 
-    assert "selection: pass, kept" in explain(out, "a", ALL)
+    assert "verdict: kept (weight 1" in explain(out, "a", ALL)
     assert [clip["verdict"] for clip in list_clips(out)] == ["kept"]
 
 
@@ -165,7 +165,7 @@ def test_exclusion_is_reported_but_flags_a_clip_only_together_with_a_flag_thresh
     ]
     assert clips["excluded"]["doubted_depth"]
     assert lines[1:3] == [
-        "  1 flagged: The depth of one frame does not predict that of another",
+        "  1 kept, flagged: The depth of one frame does not predict that of another",
         "  1 kept with an exclusion: The depth of some regions is unreliable",
     ]
     assert not curated(out, "keep=pass")["excluded"]["keep"]

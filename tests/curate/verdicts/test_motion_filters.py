@@ -65,7 +65,7 @@ def test_filter_drops_all_other_clips_entirely(out: str, options: list[str], use
 @pytest.mark.parametrize("off", ["null", "[]"])
 def test_filter_is_remembered_until_it_is_switched_off(out: str, off: str):
     curate(out, "camera_motion=[static]")
-    assert "4 not kept: It lacks the requested camera motion" in curate(out)
+    assert "4 dropped: It lacks the requested camera motion" in curate(out)
     curate(out, f"camera_motion={off}")
     assert read_used_ids(out) == set("abcde")
 

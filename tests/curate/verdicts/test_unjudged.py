@@ -21,7 +21,7 @@ def out(tmp_path: Path) -> str:
 def test_threshold_on_a_custom_score_rejects_clips_and_names_the_score(out: str) -> None:
     summary = select.curate(out, curate_recipe(ALL, [NSFW]))
     assert {name for name, clip in selected(out).items() if clip["keep"]} == {"safe", "unknown"}
-    assert "  1 not kept: The score nsfw is above its threshold" in printed(summary)
+    assert "  1 dropped: The score nsfw is above its threshold" in printed(summary)
 
 
 def test_threshold_on_a_custom_score_is_saved_for_the_next_run(out: str) -> None:
@@ -33,9 +33,9 @@ def test_threshold_on_a_custom_score_is_saved_for_the_next_run(out: str) -> None
     ("option", "expected"),
     [
         ("keep=flag", []),
-        (NSFW, ["checks.image.nsfw could not judge 1 of 3 clips"]),
-        ("checks.image.aesthetic.fail_below=5", ["checks.image.aesthetic could not judge 3 of 3 clips"]),
-        ("checks.motion.dyn_ratio.fail_below=0.1", ["checks.motion.dyn_ratio could not judge 3 of 3 clips"]),
+        (NSFW, ["checks.image.nsfw could not judge 1 of the 3 clips"]),
+        ("checks.image.aesthetic.fail_below=5", ["checks.image.aesthetic could not judge the 3 clips"]),
+        ("checks.motion.dyn_ratio.fail_below=0.1", ["checks.motion.dyn_ratio could not judge the 3 clips"]),
         ("per_source=[{dataset: video, set: {image.nsfw.fail_above: 0.5}}]", []),
     ],
 )

@@ -1,13 +1,10 @@
 """`annotate` and `status` report the frame rates, lengths and sizes that the clips really have."""
 
 import json
-import re
 from pathlib import Path
 
-import numpy as np
 import pytest
 
-from tests.support import videos
 from tests.support.command import terminal_output
 from tests.support.workers import quick
 from worldreel.pipelines.annotate import run as annotation
@@ -19,7 +16,7 @@ from worldreel.shared import config, shards
 pytestmark = pytest.mark.slow
 
 
-def annotate(folder: Path, *options: str, redo: bool = False) -> Summary:
+def annotate(folder: Path, *options: str) -> Summary:
     """Labels the videos in `folder/videos`, which have 8 fps, with one shard for each video."""
     defaults = quick.recipe(videos_per_shard=1)
     recipe = config.load(type(defaults), defaults.model_dump(mode="json"), ["cut.layout.crop=false", *options])
@@ -27,7 +24,6 @@ def annotate(folder: Path, *options: str, redo: bool = False) -> Summary:
         str(folder / "videos"),
         str(folder / "out"),
         recipe,
-        redo=redo,
         start_pool=lambda: InlinePool(quick.quick_worker(recipe)),
     )
 
@@ -50,45 +46,10 @@ def forget_formats(dataset_folder: Path) -> None:
     path.write_text(json.dumps(record))
 
 
-def test_annotate_counts_the_clips_with_a_higher_rate(folder, capsys, caplog):
-    caplog.set_level("INFO", "worldreel")
-
+def test_annotate_counts_the_clips_with_a_higher_rate(folder, capsys):
     annotate(folder, "cut.fps=4").report()
 
     assert "4 fps (1 clip), 8 fps (1 clip)" in capsys.readouterr().out
-    assert "1 of 2 clips got a higher frame rate than cut.fps=4" in caplog.text
-
-
-@pytest.mark.parametrize("options", [["cut.fps=4"], ["cut.frames=9", "cut.min_frames=5"]])
-def test_option_suggested_by_status_gives_all_clips_the_same_frame_rate_and_length(folder, options):
-    annotate(folder, *options)
-    (advised_option,) = re.findall(r"`--redo --set (\S+)`", terminal_output("status", folder / "out"))
-
-    annotate(folder, *options, advised_option, redo=True)
-
-    assert len({(clip.fps, clip.shape) for clip in shards.read_clips(folder / "out")}) == 1
-    assert "note:" not in terminal_output("status", folder / "out")
-
-
-def test_status_counts_the_clips_with_a_lower_rate(folder):
-    annotate(folder, "cut.fps=15")
-
-    assert "2 of 2 clips got a lower frame rate than cut.fps=15" in terminal_output("status", folder / "out")
-
-
-def test_a_video_with_dropped_frames_is_not_called_too_slow(tmp_path):
-    texture = np.random.default_rng(0).integers(0, 256, (6, 16, 3), dtype=np.uint8).repeat(8, 0).repeat(8, 1)
-    ticks = [*range(6), *range(13, 20)]
-    (tmp_path / "videos").mkdir()
-    frames = [texture[:, tick : tick + 64].copy() for tick in ticks]
-    videos.write(tmp_path / "videos" / "a.mkv", frames, fps=30, times_ms=[round(tick / 0.03) for tick in ticks])
-    annotate(tmp_path, "cut.fps=30", "cut.frames=13")
-
-    printed = " ".join(terminal_output("status", tmp_path / "out").split())
-
-    assert "1 of 1 clip got a lower frame rate" in printed
-    assert "dropped frames" in printed
-    assert "too slow" not in printed
 
 
 def test_status_counts_clips_whose_resolution_differs_from_the_requested_one(folder):
@@ -98,7 +59,6 @@ def test_status_counts_clips_whose_resolution_differs_from_the_requested_one(fol
     printed = terminal_output("status", folder / "out")
 
     assert "48x64 pixels (2 clips), 64x48 pixels (1 clip)" in printed
-    assert "1 of 3 clips got another size than 48x64" in printed
 
 
 def test_status_reads_no_index_to_report_the_formats(folder, monkeypatch):

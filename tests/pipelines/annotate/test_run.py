@@ -395,12 +395,12 @@ def test_new_stage_version_warns_on_resume_and_is_applied_by_redo(
 
 
 @pytest.mark.parametrize("kind", ["none", "transformers"])
-def test_missing_captions_are_reported_unless_the_recipe_writes_them(
+def test_annotate_mentions_missing_captions_only_if_the_recipe_writes_them(
     film: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str
 ) -> None:
     run_annotate(film, tmp_path / "out", quick.recipe().changed(caption={"kind": kind}))
     said = capsys.readouterr().err
-    assert ("No video has a caption" in said) == ("`worldreel tools caption`" in said) == (kind == "none")
+    assert ("captions" in said.replace(str(tmp_path), "")) == (kind != "none")
 
 
 @pytest.mark.parametrize(

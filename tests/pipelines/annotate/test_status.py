@@ -12,6 +12,7 @@ import pytest
 from tests.support.command import terminal_output, worldreel
 from tests.support.workers import quick
 from worldreel.annotate.datasets import reading
+from worldreel.annotate.ingest.options import Cut
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
@@ -177,7 +178,7 @@ def test_remaining_labeling_time_is_estimated_from_expected_clips_and_throughput
 
     half.clips_per_second = 0.1
     assert half.time_left() == "about 5 min left"
-    assert Progress(videos=2, videos_cut=2, clips_found=4, annotated=4).time_left() == "no clip left"
+    assert Progress(videos=2, videos_cut=2, clips_found=4, annotated=4).time_left() == "almost done"
 
 
 def test_progress_display_logs_a_line_only_when_the_progress_changes(
@@ -186,21 +187,21 @@ def test_progress_display_logs_a_line_only_when_the_progress_changes(
     monkeypatch.setattr("worldreel.shared.process.messages._SECONDS_BETWEEN_LOG_LINES", 0.0)
     monkeypatch.setattr("worldreel.pipelines.annotate.scheduling.display._UPDATE_S", 0.0)
     monkeypatch.setattr("worldreel.pipelines.annotate.scheduling.display._LONG_JOB_S", -1.0)
-    display = Display("out")
+    display = Display("out", Cut())
 
     for progress, doing in (
-        (Progress(videos=2, clips_found=1), []),
-        (Progress(videos=2, clips_found=2, listed_clips=2, cut_clips=4), ["cutting film.mp4"]),
-        (Progress(videos=2, videos_cut=2, clips_found=4, annotated=1), ["labeling film.mp4"] * 3),
+        (Progress(videos=2, clips_found=1), {}),
+        (Progress(videos=2, clips_found=2, listed_clips=2, cut_clips=4), {0: "cutting film.mp4"}),
+        (Progress(videos=2, videos_cut=2, clips_found=4, annotated=1), dict.fromkeys(range(3), "labeling film.mp4")),
     ):
-        display.update(progress, doing, 3)
-        display.update(progress, doing, 3)
+        for _ in range(2):
+            display.update(progress, doing, 3, ["", "flow", "flow"].__getitem__)
 
     assert capsys.readouterr().err.splitlines() == [
         "Labeling 2 videos (starting workers)",
         "Labeling 2 videos: 0 of about 4 clips done (cutting film.mp4)",
-        "note: The first clip is ready. To view it now, run `worldreel look out` in another terminal.",
-        "Labeling 2 videos: 1 of 4 clips done (3 of 3 workers busy)",
+        "The first clip is ready. To view it now, run `worldreel look out` in another terminal.",
+        "Labeling 2 videos: 1 of 4 clips done (3 of 3 workers busy, 2 in stage flow)",
     ]
 
 

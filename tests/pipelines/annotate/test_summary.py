@@ -1,14 +1,18 @@
 """What `annotate` reports when it has finished."""
 
+import re
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from tests.support.command import KNOWN_FOCAL, terminal_output
+from tests.support.command import KNOWN_FOCAL, TINY, terminal_output
 from tests.support.miniatures import drawing
+from tests.support.workers import quick
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.shared import shards
+
+OPTIONS = ("--recipe=embedded", *TINY, KNOWN_FOCAL, "--set=cut.layout.crop=false")
 
 
 @pytest.mark.parametrize("failed", [0, 1])
@@ -28,15 +32,38 @@ def test_annotate_reports_leftover_frames_and_its_suggested_option_turns_them_in
     command.append("--set=cut.keep_rest=false")
 
     printed = terminal_output(*command)
-    result, _, note, advice, next_step = printed.splitlines()[-5:]
+    result, _, unit, note, next_step = printed.splitlines()[-5:]
     assert result.startswith("Labeled 1 clip from 1 video in ")
-    assert note == "note: 40% of the footage was left over after cutting 9-frame clips."
-    assert "`--redo --set cut.keep_rest=true`" in advice
+    assert unit.endswith("1 clip in an arbitrary unit, because the depth was triangulated without a depth network")
+    assert note.startswith("note: 40% of the footage was left over after cutting 9-frame clips.")
+    assert "`--redo --set cut.keep_rest=all`" in note
     assert next_step.startswith("Next: `worldreel look ")
     assert "No clip is new" in terminal_output(*command)
     (first,) = shards.read_clips(tmp_path / "out")
 
-    assert "left over" not in terminal_output(*command, "--redo", "--set=cut.keep_rest=true")
+    assert "left over" not in terminal_output(*command, "--redo", "--set=cut.keep_rest=all")
     clips = {(clip.frames[0], clip.frames[-1]): clip.id for clip in shards.read_clips(tmp_path / "out")}
-    assert clips.keys() == {(0, 8), (9, 13)}
+    assert clips.keys() == {(0, 8), (9, 14)}
     assert clips[0, 8] == first.id
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--inline", "--set=fleet.workers=1"])
+def test_the_progress_names_the_running_stage(option: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("worldreel.shared.process.messages._SECONDS_BETWEEN_LOG_LINES", 0.0)
+    monkeypatch.setattr("worldreel.pipelines.annotate.scheduling.scheduler._POLL_S", 0.01)
+    quick.video(tmp_path / "a.mp4", 0, frames=9)
+
+    printed = terminal_output("annotate", tmp_path / "a.mp4", tmp_path / "out", *OPTIONS, option)
+
+    stages = set(re.findall(r"labeling a.mp4, stage (\w+)", printed))
+    assert stages >= {"flow", "cameras", "scores"} if option == "--inline" else stages
+    assert not re.search("packing a shard, stage", printed)
+    assert "crop" not in printed.replace(str(tmp_path), "")
+
+
+@pytest.mark.slow
+def test_a_dry_run_reports_the_crop(tmp_path: Path) -> None:
+    video = quick.video(tmp_path / "a.mp4", 0, frames=9, height=72, width=128)
+    printed = terminal_output("annotate", video, tmp_path / "out", *OPTIONS, "--dry-run")
+    assert "warning: Clips of 48x64 pixels crop 25% of each frame" in printed

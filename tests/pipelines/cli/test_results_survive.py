@@ -233,7 +233,7 @@ def vary_options(case: Case) -> Iterator[list[str]]:
 
     for option in command.params:
         name = option.opts[0]
-        if not name.startswith("--") or name in PLACEMENT or name in case.replacing.split():
+        if not name.startswith("--") or name in (*PLACEMENT, "--verbose") or name in case.replacing.split():
             continue
         without = [word for word in words if word.partition("=")[0] != name]
         if without != words and name not in COSTLY_DEFAULTS:

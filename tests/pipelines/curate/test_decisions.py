@@ -78,11 +78,14 @@ def test_manual_reviews_can_be_revoked_singly_or_all_at_once(out: str, revoke: s
     assert curate_and_list_kept(out, revoke) == curate_and_list_kept(out) == {"a", "b", "private"}
 
 
-def test_reviews_of_an_earlier_release_are_recovered_from_its_selection(out: str) -> None:
+def test_reviews_of_an_earlier_release_are_recovered_from_its_selection(
+    out: str, caplog: pytest.LogCaptureFixture
+) -> None:
     curate_and_list_kept(out, review(a="wrong mask"))
     Path(out, reviews.STORED).unlink()
     Path("reviews.json").unlink()
-    assert "must be given again" in " ".join(decisions.resolve(out, None, [], None).notes)
+    decisions.resolve(out, None, [], None)
+    assert "must be given again" in caplog.text
     assert curate_and_list_kept(out) == {"b", "private"}
 
 

@@ -50,7 +50,8 @@ def read_used_clip_ids(out: str) -> set[str]:
 def test_content_filter_drops_a_clip_while_a_label_error_leaves_it_partly_usable(
     out: str, bound: str, words: str, left: str
 ) -> None:
-    assert f"not kept: {words}" in curate(out, f"checks.camera_path.{bound}=1.5")
+    verdict = "partly usable" if left == "abc" else "dropped"
+    assert f"{verdict}: {words}" in curate(out, f"checks.camera_path.{bound}=1.5")
     assert read_used_clip_ids(out) == set(left)
 
 
@@ -146,8 +147,8 @@ def test_using_a_copy_of_the_selection_as_keep_list_changes_nothing(
 
 def test_comparison_with_the_previous_selection_counts_partly_usable_clips(out: str) -> None:
     curate(out)
-    assert "0 newly kept, 1 newly rejected." in curate(out, "partial_weight=0")
-    assert "0 newly rejected, 1 newly partly usable." in curate(out, "partial_weight=0.5")
+    assert "0 newly kept, 1 newly dropped." in curate(out, "partial_weight=0")
+    assert "1 newly partly usable, 0 newly dropped." in curate(out, "partial_weight=0.5")
 
 
 def test_unknown_ids_are_reported(out: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -93,7 +93,7 @@ def test_check_cluster_passes_a_ready_machine_and_reports_missing_videos_and_wei
     printed = capsys.readouterr()
     assert "/not/there: does not exist on this machine" in printed.out
     assert "SEA-RAFT M" in printed.out
-    assert "1 of 1 machines are not ready" in printed.err
+    assert "the check failed on 1 machine" in printed.err
     assert not list(tmp_path.iterdir())
 
 

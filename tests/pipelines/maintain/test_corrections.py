@@ -50,7 +50,6 @@ def test_editing_the_video_list_updates_captions_licences_and_scores_without_rew
     run_annotate(listed, dataset_folder)
     assert read_metadata(dataset_folder) == [("a", "", "CC0-1.0", 5.5)] * 2 + [("b", "", "MIT", None)] * 2
     stderr = capsys.readouterr().err
-    assert "No video has a caption" in stderr
     assert "columns are not read: says" in stderr
     tars = {path.name: path.read_bytes() for path in (dataset_folder / "shards").glob("*.tar")}
 

@@ -94,7 +94,7 @@ def test_frame_folder_is_read_as_an_uncaptioned_video_despite_annotation_files_o
     texts: dict[str, str], root: Path, caplog
 ) -> None:
     assert listed(root, texts)["images"] == ""
-    assert f"1 folder of numbered images, each read as one video: {root}/images" in caplog.text
+    assert f"The numbered images in {root}/images are read as video frames." in caplog.text
 
 
 def test_four_images_of_four_sizes_are_stills(root: Path) -> None:

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from ....shared.process.terminal import number
-from ....shared.shards.clip_formats import ClipFormats
+from ....shared.process.terminal import some_of
+from ....shared.shards.clip_formats import SAME_RATE, ClipFormats
 from ...config import TrainRecipe
 from ...data import stream
 from ...data.clips import load_clips
@@ -46,17 +46,18 @@ class StoredFormats:
     def describe_mixed_rates(self) -> str:
         """Returns a note that the training clips differ in frame rate, with advice on how to avoid that.
 
-        Returns "" if they all have the same rate, or if the run trains on unlabeled videos.
+        Returns "" if they all have about the same rate, or if the run trains on unlabeled videos.
         """
         rates = self._formats.rates
         if len(rates) < 2 or not self._is_annotated:
             return ""
-
         ((usual_rate, _),) = rates.most_common(1)
+        if all(abs(float(rate) / float(usual_rate) - 1) <= SAME_RATE for rate in rates):
+            return ""
+
         return (
             f"The clips have frame rates from {min(rates, key=float)} to {max(rates, key=float)} fps. "
-            f"To train at one rate, curate with `--set fps={usual_rate}`, which drops the other clips, "
-            "or annotate with `cut.max_fps` equal to `cut.fps`."
+            f"To train only on the clips of about {usual_rate} fps, curate with `--set fps={usual_rate}`."
         )
 
     def describe_shortened(self) -> str:
@@ -66,8 +67,9 @@ class StoredFormats:
 
         (clip_frames, sample_frames), _ = self._shortened.most_common(1)[0]
         qualifier = "most often " if len(self._shortened) > 1 else ""
+        clips = some_of(self._shortened.total(), self._formats.num_clips, "clip")
         return (
-            f"Samples are shorter than {self._shortened.total():,} of {number(self._formats.num_clips, 'clip')}: "
+            f"A sample covers only a part of {clips}: "
             f"training {qualifier}takes {sample_frames} consecutive frames from a clip of {clip_frames}. "
             "To train on longer videos, raise `frames` in the option `sizes`."
         )

@@ -16,7 +16,7 @@ def dry_run(folder, sample_frames, *options, **columns):
 
 
 def test_the_overview_says_that_samples_are_shorter_than_the_clips(tmp_path):
-    assert "6 of 6 clips: training takes 9 consecutive frames from a clip of 17" in dry_run(tmp_path, 9)
+    assert "a part of the 6 clips: training takes 9 consecutive frames from a clip of 17" in dry_run(tmp_path, 9)
 
 
 def test_the_overview_counts_mixed_frame_rates(tmp_path):
@@ -36,5 +36,9 @@ def test_dry_run_reports_frame_rates_only_of_the_clips_used_for_training(tmp_pat
     )
 
     assert "17 frames of 16x32 pixels at 30 fps" in printed
-    assert "Samples are shorter" not in printed
-    assert "To train at one rate" not in printed
+    assert "A sample covers only" not in printed
+    assert "--set fps" not in printed
+
+
+def test_dry_run_suggests_no_filter_for_rates_that_the_filter_cannot_tell_apart(tmp_path):
+    assert "--set fps" not in dry_run(tmp_path, 17, fps=lambda row: 25 if row else 24)

@@ -1,0 +1,81 @@
+"""Every command gives a clip the same verdict, and `curate --explain` shows what decided it."""
+
+import json
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.command import worldreel
+from tests.support.curation import ALL, curate_recipe, row, write
+from worldreel.curate import select
+from worldreel.curate.verdicts.explain import explain
+from worldreel.pipelines.curate import search
+
+VERDICTS = {"good": "kept", "drifting": "kept, flagged", "wrong": "partly usable", "fading": "dropped"}
+LABELS = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
+
+
+def curated(folder: Path, **scores: float) -> str:
+    """Curates one clip with these scores, and returns what `--explain` says about it."""
+    out = write(folder, [row("clip", annotators=LABELS) | {f"score.{name}": value for name, value in scores.items()}])
+    select.curate(out, ALL)
+    return explain(out, "clip", ALL)
+
+
+def test_all_commands_use_the_same_four_verdicts(tmp_path, monkeypatch, capsys) -> None:
+    faults = [{}, {"score_scale_drift": 0.025}, {"score_is_poor_fit": 1.0}, {"score_transition_share": 1.0}]
+    out = write(tmp_path, [row(name, annotators=LABELS, **fault) for name, fault in zip(VERDICTS, faults)])
+    select.curate(out, ALL)
+
+    summary = worldreel("curate", out, "--dry-run")
+    assert re.findall(r"^  1 (.*?): ", summary, re.MULTILINE) == ["kept, flagged", "partly usable", "dropped"]
+    for name, verdict in VERDICTS.items():
+        assert re.search(rf"^verdict: {verdict}( \(|$)", explain(out, name, ALL), re.MULTILINE)
+
+    # Scripts of earlier releases find the flagged clips among the "kept" ones.
+    for_scripts = VERDICTS | {"drifting": "kept"}
+    assert dict(re.split("  +", line)[:2] for line in worldreel("clips", out).splitlines()) == for_scripts
+    clips = map(json.loads, worldreel("clips", out, "--json").splitlines())
+    assert {clip["clip_id"]: clip["verdict"] for clip in clips} == for_scripts
+
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    search.show(out)
+    assert dict(re.findall(r"^(\w+)  (.*?)  ", capsys.readouterr().out, re.MULTILINE)) == VERDICTS
+
+
+def test_a_clip_that_becomes_partly_usable_is_not_counted_as_dropped(tmp_path) -> None:
+    curated(tmp_path, scale_drift=0.01)
+    summary = select.curate(str(tmp_path), curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=0.001"]))
+    assert summary.change == "0 newly kept, 1 newly partly usable, 0 newly dropped"
+
+
+@pytest.mark.parametrize(
+    ("licence", "words"), [("", "It has no licence"), ("CC-BY-NC-4.0", "Its licence is not allowed")]
+)
+def test_a_missing_licence_is_not_called_forbidden(licence: str, words: str, tmp_path) -> None:
+    out = write(tmp_path, [row("clip", licence=licence)])
+    assert f"1 dropped: {words}" in worldreel("curate", out, "--dry-run", "--set=licences.commercial_ok=true")
+
+
+@pytest.mark.parametrize(
+    ("scores", "line"),
+    [
+        ({"doubted_cover": 0.2}, "coverage: exclude"),
+        ({"doubted_cover": 0.01}, "coverage: pass"),
+        ({"size_error": 0.1, "size_error#2": 3.0}, "body_size: exclude"),
+        ({"size_error": 0.1, "size_error#2": 0.3}, "body_size: pass"),
+        ({"static_cover": 1.0, "parallax": 0.0, "depth_error": 0.01}, "untested labels: depth"),
+        ({"static_cover": 1.0, "parallax": 0.0, "depth_error": 0.9}, "untested labels: none"),
+        ({"is_focal_weak": 1.0, "is_poor_fit": 1.0}, "untested labels: none"),
+        ({"depth_size_ratio": 0.22}, "unit: an arbitrary unit, because the depth network's meters gave people"),
+    ],
+)
+def test_explanation_says_what_is_excluded_or_untested(scores: dict[str, float], line: str, tmp_path) -> None:
+    assert f"\n{line}" in curated(tmp_path, **scores)
+
+
+def test_explanation_lists_scores_without_a_threshold_only_on_request(tmp_path) -> None:
+    assert "motion2" not in curated(tmp_path, motion2=1.0)
+    assert "motion2" in worldreel("curate", tmp_path, "--explain=clip", "--verbose")
