@@ -87,7 +87,7 @@ def estimate(
         all_clip_lengths = [length for clip_lengths in lengths.values() for length in clip_lengths]
         usable_videos = [entry for entry in sample if lengths[entry.key]]
         if not usable_videos:
-            raise InputError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
+            raise InputError(f"{source}: no sampled video is readable and long enough")
         num_clips = num_videos * len(all_clip_lengths) / len(sample)
         if progress.timed_clips:
             cost = _average_earlier_cost(progress, dataset_folder)

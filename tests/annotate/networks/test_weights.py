@@ -255,3 +255,19 @@ def test_annotator_configs_can_be_imported_without_torch_or_hugging_face_librari
     root = Path(__file__).resolve().parents[3]
 
     subprocess.run([sys.executable, "-c", program], check=True, cwd=root, env={**os.environ, "PYTHONPATH": str(root)})
+
+
+@pytest.mark.slow
+def test_loading_a_model_of_transformers_shows_no_progress_bar_and_keeps_the_setting(tmp_path, capsys) -> None:
+    import transformers
+
+    from tests.support.networks.text_models import save_embedder
+
+    save_embedder(tmp_path)
+    transformers.logging.enable_progress_bar()
+    capsys.readouterr()
+
+    weights.load_pretrained(transformers.AutoModel, str(tmp_path))
+
+    assert "Loading weights" not in capsys.readouterr().err
+    assert transformers.logging.is_progress_bar_enabled()

@@ -116,6 +116,7 @@ def test_frame_folder_with_a_caption_for_each_image_is_read_as_a_video_with_a_wa
     text: str, is_warned: bool, root: Path, caplog
 ) -> None:
     assert "images" in listed(root, {f"images/{number}.txt": text.format(number) for number in NUMBERS})
-    (announcement,) = (record for record in caplog.records if "read as one video" in record.message)
-    assert "move their folder out of the source" in announcement.message
-    assert ("captions are not read" in announcement.message) == (announcement.levelname == "WARNING") == is_warned
+    (announcement,) = (record for record in caplog.records if "read as video frames" in record.message)
+    assert (
+        ("leave them out of the source" in announcement.message) == (announcement.levelname == "WARNING") == is_warned
+    )
