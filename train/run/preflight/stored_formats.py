@@ -69,7 +69,7 @@ class StoredFormats:
         qualifier = "most often " if len(self._shortened) > 1 else ""
         clips = some_of(self._shortened.total(), self._formats.num_clips, "clip")
         return (
-            f"A sample covers only a part of {clips}: "
+            f"Samples are shorter than {clips}: "
             f"training {qualifier}takes {sample_frames} consecutive frames from a clip of {clip_frames}. "
             "To train on longer videos, raise `frames` in the option `sizes`."
         )
