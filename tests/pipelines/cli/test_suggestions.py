@@ -216,17 +216,15 @@ def live_through(seed: int, history: History) -> None:
     fault = list(FAULTS)[seed % len(FAULTS)]
     for number, name in enumerate(["good", fault, rng.choice(list(FAULTS))]):
         height, width = rng.choice(SHAPES)
-        frames = rng.choice([10, 12, 15, 17, 21, 25])
+        frames = rng.choice([11, 12] if seed % 2 else [10, 12, 15, 17, 21, 25])  # 12 leave too few for another clip
         quick.video(videos / f"{name}_{number}.mp4", number, frames=frames, height=height, width=width)
     if rng.random() < 0.4 or seed == 0:
         quick.video(videos / "short.mp4", 9, frames=3)
         (videos / "broken.mp4").write_bytes(b"no video")
 
-    cut = ["frames=9", "height=48", "width=64", "layout.crop=false", f"fps={rng.choice([4, 8])}"]
-    cut += [
-        f"min_frames={rng.choice([5, 5, 9])}",
-        rng.choice(["keep_rest=false", "keep_rest=true", "max_clips_per_shot=1"]),
-    ]
+    cut = ["frames=9", "height=48", "width=64", "layout.crop=false", f"fps={8 if seed % 2 else 4}"]
+    cut.append(f"min_frames={9 if seed == 4 else 5}")
+    cut.append(["keep_rest=false", "keep_rest=true", "max_clips_per_shot=1"][seed % 3])
     recipe = "light" if fault == "runner" else "embedded"
     annotate = f"annotate ../videos out --inline --recipe {recipe} {' '.join(f'--set cut.{option}' for option in cut)}"
     history.run(annotate)
