@@ -94,7 +94,7 @@ def test_frame_folder_is_read_as_an_uncaptioned_video_despite_annotation_files_o
     texts: dict[str, str], root: Path, caplog
 ) -> None:
     assert listed(root, texts)["images"] == ""
-    assert f"1 folder of numbered images, each read as one video: {root}/images" in caplog.text
+    assert f"The numbered images in {root}/images are read as video frames." in caplog.text
 
 
 def test_four_images_of_four_sizes_are_stills(root: Path) -> None:
@@ -116,6 +116,7 @@ def test_frame_folder_with_a_caption_for_each_image_is_read_as_a_video_with_a_wa
     text: str, is_warned: bool, root: Path, caplog
 ) -> None:
     assert "images" in listed(root, {f"images/{number}.txt": text.format(number) for number in NUMBERS})
-    (announcement,) = (record for record in caplog.records if "read as one video" in record.message)
-    assert "move their folder out of the source" in announcement.message
-    assert ("captions are not read" in announcement.message) == (announcement.levelname == "WARNING") == is_warned
+    (announcement,) = (record for record in caplog.records if "read as video frames" in record.message)
+    assert (
+        ("leave them out of the source" in announcement.message) == (announcement.levelname == "WARNING") == is_warned
+    )
