@@ -19,7 +19,7 @@ const LAYERS = {
 };
 const LINE_WIDTHS = { paths: 2.5, few_tracks: 1.8, tracks: 1, flow: 1, camera: 1.2 };  // in CSS pixels
 
-const MODES = ["surfaces", "hatched", "sky", "lines", "image"];
+const MODES = ["surfaces", "hatched", "sky", "lines"];
 const MODE_NUMBERS = MODES.map((mode, number) => `const int ${mode.toUpperCase()} = ${number};`).join(" ");
 
 const VERTICES = `#version 300 es
@@ -27,7 +27,7 @@ precision highp float; ${MODE_NUMBERS}
 in vec3 p; in vec4 color; in vec3 p2;
 uniform mat3 rotation; uniform vec3 eye, low; uniform float unit; uniform vec2 focal, range, pixel; uniform int mode;
 uniform float fading;  // the number of segments, oldest first, over which lines fade in
-out vec4 tint; out vec2 uv;
+out vec4 tint; out float side;
 vec4 project(vec3 fromEye) {
   vec3 q = rotation * fromEye;
   return vec4(focal.x * q.x, -focal.y * q.y, range.x * q.z + range.y, q.z);
@@ -35,7 +35,7 @@ vec4 project(vec3 fromEye) {
 void main() {
   gl_Position = project(p * unit + low - eye);
   tint = color;
-  uv = vec2(gl_VertexID & 1, (gl_VertexID >> 1) & 1) * 0.5;
+  side = float(gl_VertexID & 1);
   if (mode == SKY) gl_Position = project((p - 32767.5) * unit);  // a sphere around the cube's center, carried along by the eye
   if (mode == LINES) {  // a segment from p to p2 as a strip of constant width
     vec4 a = gl_Position, b = project(p2 * unit + low - eye);
@@ -48,12 +48,11 @@ void main() {
 }`;
 const COLORS = `#version 300 es
 precision highp float; precision highp int; ${MODE_NUMBERS}
-in vec4 tint; in vec2 uv; uniform int mode; uniform float lineWidth; uniform sampler2D image; out vec4 color;
+in vec4 tint; in float side; uniform int mode; uniform float lineWidth; out vec4 color;
 void main() {
   color = tint;
   if (mode == HATCHED && mod(gl_FragCoord.x + gl_FragCoord.y, 7.0) < 1.5) color.rgb *= 0.45;
-  if (mode == LINES) color.a *= min(1.0, lineWidth * (0.5 - abs(2.0 * uv.x - 0.5)));  // smooths the edges
-  if (mode == IMAGE) color = vec4(texture(image, uv).rgb, 1);
+  if (mode == LINES) color.a *= min(1.0, lineWidth * (0.5 - abs(side - 0.5)));  // smooths the edges
 }`;
 const SCREEN = `#version 300 es
 out vec2 place;
@@ -140,15 +139,13 @@ class Stage {
     this.video = root.querySelector("video");
     const bytes = Uint8Array.from(atob(clip.video), (letter) => letter.charCodeAt(0));
     this.video.src = URL.createObjectURL(new Blob([bytes], { type: "video/mp4" }));
-    const labels = root.querySelector(".labels");
-    labels.style.setProperty("--shape", clip.width / clip.height);
+    const labels = root.querySelector(".labels"), { columns } = clip, rows = clip.panels.length / columns;
+    labels.style.cssText = `--panel: ${clip.width / clip.height}; --columns: ${columns}; --rows: ${rows}`;
     clip.panels.forEach((name, i) => {
       const button = labels.appendChild(document.createElement("button"));
       button.appendChild(document.createElement("span")).textContent = name;
-      button.onclick = () => {
-        const large = button.classList.toggle("large");
-        this.video.style.transform = large ? `translate(${i % 2 ? -50 : 50}%, ${i > 1 ? -50 : 50}%) scale(2)` : "";
-      };
+      const enlarged = `translate(${-100 * (i % columns)}%, ${-100 * Math.floor(i / columns)}%) scale(${columns}, ${rows})`;
+      button.onclick = () => { this.video.style.transform = button.classList.toggle("large") ? enlarged : ""; };
     });
     if (!clip.scene) this.flat(clip.note); else root.querySelector(".space p").textContent = clip.note;
   }
@@ -173,8 +170,6 @@ class Stage {
       gl.bindBuffer(kind, gl.createBuffer());
       gl.bufferData(kind, await unpack(packed), gl.STATIC_DRAW);
     }
-    this.videoTexture = bindTexture(gl, gl.LINEAR);
-    gl.texImage2D(gl.TEXTURE_2D, 0, gl.RGBA, 1, 1, 0, gl.RGBA, gl.UNSIGNED_BYTE, new Uint8Array([30, 32, 38, 255]));
     this.gl = gl;
     listen(this.canvas);
     new ResizeObserver(redraw).observe(this.canvas);
@@ -235,14 +230,12 @@ class Stage {
     this.drawBackdrop();  // before anything that moves, whose colors would make the haze flicker
 
     use();
-    gl.bindTexture(gl.TEXTURE_2D, this.videoTexture);
     gl.enable(gl.DEPTH_TEST);
-    drawLayers(({ name, mode }) => name !== "sky" && name !== "world" && mode !== "lines");
     gl.enable(gl.BLEND);
     gl.blendFuncSeparate(gl.SRC_ALPHA, gl.ONE_MINUS_SRC_ALPHA, gl.ZERO, gl.ONE);
-    gl.depthMask(false);
-    drawLayers(({ mode }) => mode === "lines");
-    gl.depthMask(true);
+    drawLayers(({ name }) => name === "camera");  // before the moving objects, so that it never covers them
+    drawLayers(({ name }) => name === "dynamic" || name === "guess");
+    drawLayers(({ name, mode }) => name !== "camera" && mode === "lines");
     gl.disable(gl.BLEND);
     gl.disable(gl.DEPTH_TEST);
     if (!whole && !this.timing) this.time();
@@ -301,33 +294,25 @@ class Stage {
     const frame = instances.frozen.get(instance) ?? this.frame;
     const { gl, canvas } = this, [first, count] = coarse && this.share < 1 ? coarse : ranges[Math.min(frame, ranges.length - 1)];
     if (!count) return;
-    const perLine = mode === "lines", indexed = !perLine && mode !== "image";
+    const perLine = mode === "lines";
     gl.uniform1i(at.mode, MODES.indexOf(mode));
     const attribute = (input, size, type, offset) => {
       const place = this.geometry.in[input];
       gl.enableVertexAttribArray(place);
-      gl.vertexAttribPointer(place, size, type, type === gl.UNSIGNED_BYTE, perLine ? 24 : 12, (indexed ? 0 : first * 12) + offset);
+      gl.vertexAttribPointer(place, size, type, type === gl.UNSIGNED_BYTE, perLine ? 24 : 12, (perLine ? first * 12 : 0) + offset);
       gl.vertexAttribDivisor(place, perLine ? 1 : 0);
     };
     attribute("p", 3, gl.UNSIGNED_SHORT, 0);
     attribute("color", 4, gl.UNSIGNED_BYTE, 8);
     attribute("p2", 3, gl.UNSIGNED_SHORT, perLine ? 12 : 0);
-    if (indexed) return gl.drawElements(gl.TRIANGLES, 3 * count, gl.UNSIGNED_INT, 12 * first);
-    if (perLine) {
-      const width = 1 + (LINE_WIDTHS[name] * canvas.width) / canvas.clientWidth;  // one more pixel for the smooth edges
-      gl.uniform1f(at.lineWidth, width);
-      gl.uniform1f(at.fading, name.endsWith("tracks") ? count / 2 : 1);
-      gl.uniform2f(at.pixel, width / canvas.width, width / canvas.height);
-      return gl.drawArraysInstanced(gl.TRIANGLE_STRIP, 0, 4, count / 2);
-    }
-    this.upload();
-    gl.drawArrays(gl.TRIANGLE_STRIP, 0, 4);
-  }
-
-  upload() {
-    const { gl, video } = this;
-    if (this.fresh) gl.texImage2D(gl.TEXTURE_2D, 0, gl.RGBA, gl.RGBA, gl.UNSIGNED_BYTE, video);
-    this.fresh = false;
+    if (!perLine) return gl.drawElements(gl.TRIANGLES, 3 * count, gl.UNSIGNED_INT, 12 * first);
+    const width = 1 + (LINE_WIDTHS[name] * canvas.width) / canvas.clientWidth;  // one more pixel for the smooth edges
+    gl.uniform1f(at.lineWidth, width);
+    gl.uniform1f(at.fading, name.endsWith("tracks") ? count / 2 : 1);
+    gl.uniform2f(at.pixel, width / canvas.width, width / canvas.height);
+    gl.depthMask(false);
+    gl.drawArraysInstanced(gl.TRIANGLE_STRIP, 0, 4, count / 2);
+    gl.depthMask(true);
   }
 }
 
@@ -335,16 +320,11 @@ class Stage {
 const isShown = ({ name, instance }) =>
   !hidden.has(name) && !instances.hidden.has(instance) && (!instances.isolated || instance === instances.isolated || name === "camera");
 
-function bindTexture(gl, minFilter) {
-  const texture = gl.createTexture();
+function renderTarget(gl, minFilter) {
+  const texture = gl.createTexture(), framebuffer = gl.createFramebuffer();
   gl.bindTexture(gl.TEXTURE_2D, texture);
   for (const side of [gl.TEXTURE_WRAP_S, gl.TEXTURE_WRAP_T]) gl.texParameteri(gl.TEXTURE_2D, side, gl.CLAMP_TO_EDGE);
   gl.texParameteri(gl.TEXTURE_2D, gl.TEXTURE_MIN_FILTER, minFilter);
-  return texture;
-}
-
-function renderTarget(gl, minFilter) {
-  const texture = bindTexture(gl, minFilter), framebuffer = gl.createFramebuffer();
   gl.texStorage2D(gl.TEXTURE_2D, 1 + Math.log2(HAZE_SIZE), gl.RGBA8, HAZE_SIZE, HAZE_SIZE);
   gl.bindFramebuffer(gl.FRAMEBUFFER, framebuffer);
   gl.framebufferTexture2D(gl.FRAMEBUFFER, gl.COLOR_ATTACHMENT0, gl.TEXTURE_2D, texture, 0);
@@ -446,15 +426,13 @@ function play() {
 const stages = [...document.querySelectorAll(".stage")].map((root, i) => new Stage(root, CLIPS[i]));
 const [{ video, clip }] = stages;
 
-function follow(stage) {  // the first video is the clock
-  stage.video.requestVideoFrameCallback((_, { mediaTime }) => {
-    stage.fresh = true;
-    if (stage === stages[0] && !video.paused) {
+function follow() {  // the first video is the clock
+  video.requestVideoFrameCallback((_, { mediaTime }) => {
+    if (!video.paused) {
       for (const { video: other } of stages.slice(1)) if (Math.abs(other.currentTime - mediaTime) > 0.15) other.currentTime = mediaTime;
       show(Math.min(frames - 1, Math.round(mediaTime * clip.fps)));
     }
-    redraw();
-    follow(stage);
+    follow();
   });
 }
 
@@ -519,7 +497,7 @@ addEventListener("keydown", (event) => {
 
 Promise.all(stages.map((stage) => stage.open())).then(() => {
   document.body.dataset.ready = "yes";
-  stages.forEach(follow);
+  follow();
   if (location.hash) seek(Number(location.hash.slice(1)) || 0);  // page.html#24: paused there, for links and screenshots
   else { show(0); play(); }
 });

@@ -5,15 +5,12 @@ import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-import cv2
 import jinja2
 import numpy as np
-from jaxtyping import UInt8
 from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import Markup
 
 from ...shared.clip import AnnotatedClip
-from ...shared.labels import visualize
 from ...shared.process import terminal
 from ...shared.scale import ScaleSource, describe_unit, source_of_row
 from ...shared.shards import codecs
@@ -28,6 +25,7 @@ from ..verdicts.explain import (
     plain_verdict,
     usability_rows,
 )
+from .panels import Video, mosaic
 from .scene import Scene, build_scene
 
 LARGEST_PANEL = 640
@@ -125,16 +123,19 @@ def page(
     )
 
 
-def encode_for_viewer(clip: AnnotatedClip) -> str:
-    """Encodes a clip's label videos and 3-D scene for the HTML viewer, as JavaScript that is safe in a script tag."""
-    video, names = mosaic(clip, LARGEST_PANEL)
+def encode_for_viewer(clip: AnnotatedClip, panels: Mapping[str, Video], *, is_alone: bool = True) -> str:
+    """Encodes a clip's panels and 3-D scene for the HTML viewer, as JavaScript that is safe in a script tag."""
+    _, height, width = clip.shape
+    columns = 2 if is_alone and width > height else 3  # beside the 3-D view, the panels should form about a square
+    video = mosaic(list(panels.values()), columns, LARGEST_PANEL)
     scene = build_scene(clip)
     data = {
         "frames": len(clip.rgb),
         "fps": clip.fps,
-        "width": clip.shape[2],
-        "height": clip.shape[1],
-        "panels": names,
+        "width": width,
+        "height": height,
+        "panels": list(panels),
+        "columns": columns,
         "note": _describe_missing_geometry(clip, scene),
         "video": base64.b64encode(codecs.encode_rgb(video, clip.fps, crf=24)).decode(),
         "scene": _serialize_scene(clip, scene) if scene else None,
@@ -187,46 +188,6 @@ def _describe_missing_geometry(clip: AnnotatedClip, scene: Scene | None) -> str:
     if any(layer.name == "guess" for layer in scene.layers):
         note += " Hatched objects have no depth. They are drawn on the ground below them, so their distance is a guess."
     return note
-
-
-def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 3"], list[str]]:
-    """Tiles a clip's frames, depth, flow and masks into one 2x2 video, and returns it with the four panel titles.
-
-    One video keeps the panels in sync. `largest` limits the longer side of a panel, in pixels.
-    """
-    panels = {"Video": clip.rgb}
-    blank = np.broadcast_to(visualize.UNKNOWN, clip.rgb.shape)
-    if clip.depth is not None and clip.depth.valid.any():
-        panels["Depth: red is near"] = visualize.depth(clip.depth.z, clip.depth.valid)
-    else:
-        panels["No depth"] = blank
-
-    if clip.flow is not None and len(clip.flow.forward):
-        flow = visualize.flow(clip.flow.forward)
-        panels["Flow: color is direction"] = np.concatenate((flow, flow[-1:]))  # the last frame has none
-    else:
-        panels["No flow"] = blank
-
-    if clip.motion is not None:
-        masks = clip.motion
-        panels["Motion masks"] = (
-            visualize.marked(clip.rgb, masks.dynamic)
-            if masks.instances is None
-            else visualize.instances(clip.rgb, masks.instances, masks.dynamic)
-        )
-    else:
-        panels["No masks"] = blank
-
-    scale = min(1.0, largest / max(clip.shape[1:]))
-    width, height = (2 * round(scale * side / 2) for side in (clip.shape[2], clip.shape[1]))
-    video = np.empty((len(clip.rgb), 2 * height, 2 * width, 3), np.uint8)
-    for index, panel in enumerate(panels.values()):
-        top, left = index // 2 * height, index % 2 * width
-        for frame, image in zip(video, panel):
-            if image.shape[:2] != (height, width):
-                image = cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA)
-            frame[top : top + height, left : left + width] = image
-    return video, list(panels)
 
 
 def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:

@@ -20,12 +20,13 @@ from ..config import CurateRecipe
 from ..find import read_index_rows
 from ..verdicts.explain import describe_usable_labels, label_words, object_words, plain_reasons, plain_verdict
 from . import clip_page
+from .panels import draw_panels, find_frames_with_depth, mosaic, weigh_depth
 
 MOST_ROWS = 20_000
 """The number of rows after which sampling stops. Rows are in hash order, so the first ones are a fair sample."""
 THUMBNAIL_PX = 224
 """Pixels of the longer side of one label's panel."""
-PAGE_VERSION = 6
+PAGE_VERSION = 7
 """The version of the data format of clip pages. Raising it writes all their files anew."""
 THREADS = 2
 """The number of threads that make previews. Each holds one clip in memory."""
@@ -50,7 +51,7 @@ class Card:
     usable_labels: str
     """The labels that may be trained on, if the clip is partly usable or kept with exclusions; otherwise empty."""
     untested_labels: str
-    """The labels that nothing could test; empty if there are none."""
+    """The labels that nothing could test; empty if there are none, or if the clip is dropped."""
     caption: str
     camera_motion: list[str]
     object_motion: list[str]
@@ -88,6 +89,7 @@ def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
 def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
     """Builds a clip's card for the report's gallery. `damage` is the error that prevented its preview, if any."""
     instances = row["object_motion"] or ()
+    untested = row.get("untested") if row["keep"] or row.get("partial_weight") else None
     has_exclusions = row.get("partial_weight") or (row["keep"] and exclusion_columns.decode(row))
     return Card(
         clip_id=row["clip_id"],
@@ -99,7 +101,7 @@ def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
         reasons=plain_reasons(row["reasons"]),
         quality=row.get("quality"),
         usable_labels=describe_usable_labels(row) if has_exclusions else "",
-        untested_labels=label_words(untested) if (untested := row.get("untested")) else "",
+        untested_labels=label_words(untested) if untested else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
         object_motion=object_words(instances),
@@ -172,13 +174,14 @@ def _write_pages(
         except InputError as error:
             errors[row["clip_id"]] = str(error)
             return
-        video = clip_page.mosaic(clip, THUMBNAIL_PX)[0]
-        path = _FOLDER + _file_name(row)
+        panels = draw_panels(clip, weigh_depth(clip, row, recipe.pixels))
+        video = mosaic(list(panels.values())[:4], 2, THUMBNAIL_PX)
+        path = _FOLDER + _file_name(row, recipe)
         contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
-        contents[f"{path}.js"] = target.stage(clip_page.encode_for_viewer(clip).encode())
+        contents[f"{path}.js"] = target.stage(clip_page.encode_for_viewer(clip, panels).encode())
 
     def has_preview(row: SelectionRow) -> bool:
-        return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row)}.{suffix}", "") for suffix in ("mp4", "js"))
+        return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row, recipe)}.{suffix}", "") for suffix in ("mp4", "js"))
 
     index = read_index_rows(target.folder, selected)
     names = {}
@@ -187,7 +190,7 @@ def _write_pages(
 
     for row in selected:  # not in threads: a page parses the source of the checks, which Python 3.11 cannot do there
         if row["clip_id"] not in errors:
-            name = names[row["clip_id"]] = _file_name(row)
+            name = names[row["clip_id"]] = _file_name(row, recipe)
             script = f'<script src="{name}.js"></script>'
             html = clip_page.page(index[row["clip_id"]], row, recipe, [script], back="../index.html")
             contents[f"{_FOLDER}{name}.html"] = html.encode()
@@ -195,11 +198,12 @@ def _write_pages(
     return names, errors
 
 
-def _file_name(row: SelectionRow) -> str:
-    """Returns the stem of a clip's preview files. It ends in a hash that changes with the labels or the page format."""
+def _file_name(row: SelectionRow, recipe: CurateRecipe) -> str:
+    """Returns the stem of a clip's preview files. It ends in a hash of the labels, their weights and the format."""
+    regions = exclusion_columns.for_index_row(row, all_instances=False)
     key = (
         f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} "
-        f"{row.get(VERSION) or ''}"
+        f"{row.get(VERSION) or ''} {find_frames_with_depth(row)} {regions} {recipe.pixels}"
     )
     return f"{_stem(row['clip_id'])}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
 

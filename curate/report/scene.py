@@ -18,8 +18,8 @@ from .mesh import MAX_DEPTH_IN_MEDIANS, Mesh, View, triangulate
 VERTEX = np.dtype([("p", "<u2", 3), ("padding", "<u2"), ("color", "u1", 4)])
 """The layout of a vertex in the page's buffer. Positions are in units of `Scene.step`."""
 Range = tuple[int, int]
-"""The first index and the count: of vertices in the modes `lines` and `image`, and of triangles in the others."""
-Mode = Literal["surfaces", "hatched", "sky", "lines", "image"]
+"""The first index and the count: of vertices in the mode `lines`, and of triangles in the others."""
+Mode = Literal["surfaces", "hatched", "sky", "lines"]
 
 LARGEST_CARD = 0.3
 """The largest share of the frame that is drawn as a billboard. Larger regions are taken for fog or water."""
@@ -32,7 +32,6 @@ FEW_TRACKS = 8
 MAX_INSTANCES = 12
 """The number of instances, largest first, that get a trajectory and switches of their own."""
 PATH = (255, 176, 64)
-FRUSTUM = (240, 240, 245)
 FLOW = (90, 225, 255)
 TRACK = (157, 255, 168)
 
@@ -72,7 +71,7 @@ class Scene:
     def layer_vertices(self, layer: Layer, t: int) -> np.ndarray:
         """Returns the vertices that a layer draws in frame `t`."""
         first, count = layer.ranges[t]
-        if layer.mode in ("lines", "image"):
+        if layer.mode == "lines":
             return self.vertices[first : first + count]
         return self.vertices[np.unique(self.triangles[first : first + count])]
 
@@ -263,24 +262,21 @@ def _flow_lines(clip: AnnotatedClip, t: int, view: View) -> Float32[np.ndarray, 
 
 
 def _build_camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Iterator[Layer]:
-    """Yields the 3-D viewer's layers for the camera: its trajectory, and each frame's frustum and image plane."""
+    """Yields the 3-D viewer's layers for the camera: its trajectory, and each frame's frustum."""
     assert clip.cameras is not None
     num_frames, height, width = clip.shape
     centers = clip.cameras.world_from_cam[:, :3, 3]
     path = buffers.add_vertices(np.repeat(centers, 2, axis=0)[1:-1], np.array(PATH))
 
     frustums = []
-    images = []
     for pose, center, (fx, fy, cx, cy) in zip(clip.cameras.world_from_cam, centers, clip.cameras.intrinsics):
         rays = np.array([((u - cx) / fx, (v - cy) / fy, 1) for v in (0, height) for u in (0, width)])
         p = size * rays @ pose[:3, :3].T + center
         ends = [*((center, corner) for corner in p), *((p[a], p[b]) for a, b in ((0, 1), (1, 3), (3, 2), (2, 0)))]
-        frustums.append(buffers.add_vertices(np.concatenate(ends), np.array(FRUSTUM)))
-        images.append(buffers.add_vertices(p, np.array(FRUSTUM)))
+        frustums.append(buffers.add_vertices(np.concatenate(ends), np.array(PATH)))
 
     yield Layer(name="camera", mode="lines", ranges=[path] * num_frames)
     yield Layer(name="camera", mode="lines", ranges=frustums)
-    yield Layer(name="camera", mode="image", ranges=images)
 
 
 def _build_track_layers(tracks: Tracks, buffers: _Buffers) -> Iterator[Layer]:

@@ -5,10 +5,12 @@ from typing import Any
 
 from ...curate.config import CurateRecipe
 from ...curate.report import clip_page
+from ...curate.report.panels import WeightedClip, draw_panels
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
 from ...shared.files import paths
+from ...shared.labels.weights import LabelWeights
 from ...shared.output import kinds
 from ...shared.shards.row_types import SelectionRow
 from . import upgrade
@@ -19,7 +21,8 @@ MAIN_PAGE = "index.html"
 def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> paths.AnyPath:
     """Writes the 3-D viewer page of a clip in memory, optionally beside its ground truth, and returns its path."""
     clips = {"": clip} if truth is None else {"generated": clip, "ground truth": truth}
-    return write_pages({MAIN_PAGE: render_page(clips, shards.index_row(clip), None, CurateRecipe())}, to)
+    weighted = {title: WeightedClip(shown, LabelWeights(shown).depth()) for title, shown in clips.items()}
+    return write_pages({MAIN_PAGE: render_page(weighted, shards.index_row(clip), None, CurateRecipe())}, to)
 
 
 def check_page(to: str) -> None:
@@ -32,7 +35,7 @@ def check_page(to: str) -> None:
 
 
 def render_page(
-    clips: Mapping[str, AnnotatedClip],
+    clips: Mapping[str, WeightedClip],
     row: Mapping[str, Any],
     selected: SelectionRow | None,
     recipe: CurateRecipe,
@@ -42,8 +45,11 @@ def render_page(
 
     `clips` are given by title. `row` is the clip's index row, and `selected` its curation result, if it has one.
     """
-    scripts = [f"<script>{clip_page.encode_for_viewer(clip)}</script>" for clip in clips.values()]
-    first = next(iter(clips.values()))
+    scripts = [
+        f"<script>{clip_page.encode_for_viewer(clip, draw_panels(clip, weight), is_alone=len(clips) == 1)}</script>"
+        for clip, weight in clips.values()
+    ]
+    first = next(iter(clips.values())).clip
     geometry = first.depth or first.cameras
     scale_source = geometry and geometry.scale_source
     return clip_page.page(row, selected, recipe, scripts, list(clips), scale_source=scale_source, **page_options)

@@ -13,6 +13,7 @@ from jaxtyping import Float32, UInt8
 from ...curate.config import CurateRecipe
 from ...curate.find import find_row
 from ...curate.report import clip_page
+from ...curate.report.panels import WeightedClip, weigh_depth
 from ...curate.report.scene import build_scene
 from ...shared import files, output, scale, shards
 from ...shared.clip import AnnotatedClip
@@ -94,13 +95,14 @@ def look(
     pages = {}
     for piece, link in zip(pieces, links):
         if piece is not main_piece:
-            pages[link.file] = _render_shot_page(dataset_folder, piece, {"": _as_clip(piece)}, links)
+            pages[link.file] = _render_shot_page(dataset_folder, piece, {"": _as_clip(dataset_folder, piece)}, links)
 
-    clip = _as_clip(main_piece)
-    clips = {"": clip}
+    shown = _as_clip(dataset_folder, main_piece)
+    clip = shown.clip
+    clips = {"": shown}
     if beside is not None:
         counterpart = find_shot(beside, main_piece.rows[0]["clip_id"], join=shot)
-        clips = {Path(dataset_folder).name: clip, Path(beside).name: _as_clip(counterpart)}
+        clips = {Path(dataset_folder).name: shown, Path(beside).name: _as_clip(beside, counterpart)}
     pages[MAIN_PAGE] = _render_shot_page(dataset_folder, main_piece, clips, links)
     page = write_pages(pages, to)
 
@@ -184,8 +186,23 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
     return joined_shots
 
 
-def _as_clip(shot: shots.Shot) -> AnnotatedClip:
-    return make_overview(shot, MAX_SHOT_FRAMES) if len(shot.rows) > 1 else next(shot.clips())
+def _as_clip(dataset_folder: str, shot: shots.Shot) -> WeightedClip:
+    """Reads a shot as one clip, with the weights that training would give it after the dataset's curation."""
+    pixels = _read_recipe(dataset_folder).pixels
+    is_curated = is_current(dataset_folder, warn=False)
+
+    def weigh(clip: AnnotatedClip) -> np.ndarray:
+        return weigh_depth(clip, find_selected(dataset_folder, clip.id) if is_curated else None, pixels)
+
+    if len(shot.rows) > 1:
+        return make_overview(shot, MAX_SHOT_FRAMES, weigh)
+    clip = next(shot.clips())
+    return WeightedClip(clip, weigh(clip))
+
+
+def _read_recipe(dataset_folder: str) -> CurateRecipe:
+    uri = files.join(dataset_folder, "selection.yaml")
+    return load(CurateRecipe, read_yaml(uri)) if files.exists(uri) else CurateRecipe()
 
 
 def _link_to(piece: shots.Shot, file: str) -> clip_page.PieceLink:
@@ -193,7 +210,7 @@ def _link_to(piece: shots.Shot, file: str) -> clip_page.PieceLink:
 
 
 def _render_shot_page(
-    dataset_folder: str, shot: shots.Shot, clips: Mapping[str, AnnotatedClip], links: Sequence[clip_page.PieceLink]
+    dataset_folder: str, shot: shots.Shot, clips: Mapping[str, WeightedClip], links: Sequence[clip_page.PieceLink]
 ) -> str:
     """Renders the HTML page of a shot, which is one clip or several joined clips.
 
@@ -203,16 +220,13 @@ def _render_shot_page(
     row = shot.rows[0]
     notes = [shot.break_note, *shot.warnings, shot.world.method_note]
     if len(shot.rows) > 1:  # scores and verdicts belong to single clips
-        clip = next(iter(clips.values()))
+        clip = next(iter(clips.values())).clip
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
         row["last_frame"] = shot.rows[-1]["last_frame"]
         num_shown = "all" if len(clip.rgb) == shot.num_frames else len(clip.rgb)
         notes.append(f"{len(shot.rows)} clips are joined, and {num_shown} of their {shot.num_frames} frames are shown")
 
-    recipe = CurateRecipe()
-    recipe_uri = files.join(dataset_folder, "selection.yaml")
-    if files.exists(recipe_uri):
-        recipe = load(CurateRecipe, read_yaml(recipe_uri))
+    recipe = _read_recipe(dataset_folder)
     selection_row = find_selected(dataset_folder, row["clip_id"]) if is_current(dataset_folder, warn=True) else None
     return render_page(clips, row, selection_row, recipe, pieces=links, notes=list(filter(None, notes)))
 

@@ -4,6 +4,8 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
+from ..clip import Motion
+
 UNKNOWN = np.array((38, 38, 42), np.uint8)
 """Gray, for pixels without a valid label."""
 
@@ -30,6 +32,29 @@ def flow(pixels: Float32[np.ndarray, "P H W 2"], largest: float | None = None) -
     return np.stack([cv2.cvtColor(frame, cv2.COLOR_HSV2RGB) for frame in hsv]) if len(hsv) else hsv
 
 
+def scene_flow(motion: Motion) -> UInt8[np.ndarray, "P H W 3"]:
+    """Colors motion along world x, y and z green, blue and red, and the paler the slower. Unknown motion is gray."""
+    image = np.where(motion.scene_flow_valid[..., None], np.uint8(255), UNKNOWN)
+    moves = motion.scene_flow_valid & motion.dynamic[:-1]
+    if moves.any():
+        vectors = motion.scene_flow[moves][:, (2, 0, 1)]
+        speed = np.linalg.norm(vectors, axis=-1, keepdims=True).clip(min=1e-12)
+        strength = np.clip(speed / np.percentile(speed, 75), 0, 1)
+        image[moves] = 255 - strength * (140 - 115 * vectors / speed)
+    return image
+
+
+def weights(
+    rgb: UInt8[np.ndarray, "T H W 3"], weight: Float32[np.ndarray, "T H W"], valid: Bool[np.ndarray, "T H W"]
+) -> UInt8[np.ndarray, "T H W 3"]:
+    """Renders the frames pale, and the redder the lower a label's loss weight is. Pixels without the label are gray."""
+    pale = 170 + rgb.sum(axis=-1, dtype=np.uint16) // 9
+    faded = pale * (0.15 + 0.85 * weight)
+    return np.where(
+        valid[..., None], np.stack((pale, faded, faded), axis=-1, dtype=np.uint8, casting="unsafe"), UNKNOWN
+    )
+
+
 def points(p_world: Float32[np.ndarray, "T H W 3"], valid: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
     """Colors world x, y and z as red, green and blue, each from its 2nd to its 98th percentile over the clip."""
     if not valid.any():
@@ -47,9 +72,11 @@ def marked(rgb: UInt8[np.ndarray, "T H W 3"], where: Bool[np.ndarray, "T H W"]) 
 
 
 def instances(
-    rgb: UInt8[np.ndarray, "T H W 3"], ids: Int32[np.ndarray, "T H W"], dynamic: Bool[np.ndarray, "T H W"]
+    rgb: UInt8[np.ndarray, "T H W 3"], ids: Int32[np.ndarray, "T H W"] | None, dynamic: Bool[np.ndarray, "T H W"]
 ) -> UInt8[np.ndarray, "T H W 3"]:
     """Renders the frames in gray, and tints each moving object with the color of its instance ID."""
+    if ids is None:
+        return marked(rgb, dynamic)
     gray = marked(rgb, np.zeros_like(dynamic))
     colors = np.stack([(255, 40, 180), *(instance_color(number) for number in range(1, int(ids.max(initial=0)) + 1))])
     gray[dynamic] = 0.45 * gray[dynamic] + 0.55 * colors[ids[dynamic]]

@@ -1,11 +1,12 @@
 """Condenses a shot to one clip that the 3-D view can show."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import numpy as np
 
+from ....curate.report.panels import WeightedClip
 from ....shared.clip import AnnotatedClip, Flow, Motion, Tracks
 from ....shared.labels.tracks import tracker
 from .shot import Shot
@@ -33,11 +34,11 @@ def join_tracks(parts: Sequence[tuple[int, Tracks]], num_frames: int, stride: in
     return Tracks(p_world=p_world, visible=visible, valid=valid, source=tracker.SOURCE)
 
 
-def make_overview(shot: Shot, max_frames: int) -> AnnotatedClip:
+def make_overview(shot: Shot, max_frames: int, weigh: Callable[[AnnotatedClip], np.ndarray]) -> WeightedClip:
     """Concatenates a shot's clips into one clip for the 3-D viewer, subsampled to at most `max_frames` frames.
 
     Optical flow still leads to the next frame of the full shot, and is 0 between clips. Scene flow is scaled to the
-    lower frame rate.
+    lower frame rate. `weigh` returns the loss weights of one clip.
     """
     stride = math.ceil(shot.num_frames / max_frames)
     start = 0
@@ -47,13 +48,14 @@ def make_overview(shot: Shot, max_frames: int) -> AnnotatedClip:
         if (tracks := tracker.find_trails(clip)) is not None:
             trails.append((start, tracks))
         kept_frames = np.arange(-start % stride, len(clip.rgb), stride)
-        samples.append({name: array[kept_frames] for name, array in _collect_frame_arrays(clip).items()})
+        frame_arrays = _collect_frame_arrays(clip) | {"weight": weigh(clip)}
+        samples.append({name: array[kept_frames] for name, array in frame_arrays.items()})
         start += len(clip.rgb)
 
     arrays = {name: np.concatenate([sample.pop(name) for sample in samples]) for name in list(samples[0])}
     assert clip.cameras and clip.depth  # noqa: PT018
     no_flow = np.broadcast_to(np.float32(0), arrays["flow"][1:].shape)
-    return AnnotatedClip(
+    overview = AnnotatedClip(
         id=shot.name,
         rgb=arrays["rgb"],
         fps=shot.fps / stride,
@@ -76,6 +78,7 @@ def make_overview(shot: Shot, max_frames: int) -> AnnotatedClip:
             source=clip.motion.source,
         ),
     )
+    return WeightedClip(overview, arrays["weight"])
 
 
 def _collect_frame_arrays(clip: AnnotatedClip) -> dict[str, np.ndarray]:

@@ -14,7 +14,6 @@ import pytest
 from tests.support import scene
 from worldreel.curate import measure
 from worldreel.curate.config import CurateRecipe
-from worldreel.curate.report import clip_page
 from worldreel.curate.report.summary import Summary
 from worldreel.curate.select import curate as select
 from worldreel.curate.verdicts.explain import explain
@@ -195,9 +194,3 @@ def test_curate_fails_but_still_writes_the_report_if_no_clip_is_kept(out: str) -
 def test_kept_duration_has_no_exponent(hours: float, text: str) -> None:
     summary = Summary(kept_frames=Counter({8.0: round(hours * 3600 * 8)}))
     assert summary.kept_duration == (text, "hours")
-
-
-@pytest.mark.parametrize(("label", "title"), [("depth", "No depth"), ("flow", "No flow"), ("motion", "No masks")])
-def test_preview_has_a_blank_panel_only_for_the_missing_label(label: str, title: str) -> None:
-    _, titles = clip_page.mosaic(scene.tiny("orbit").with_(**{label: None}), 32)
-    assert [shown for shown in titles if shown.startswith("No ")] == [title]

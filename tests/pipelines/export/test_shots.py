@@ -27,10 +27,15 @@ def joined(clips: list[AnnotatedClip]) -> list[shots.Shot]:
     return list(shots.join_clips([shards.index_row(clip) for clip in clips], lambda row, parts: by_id[row["clip_id"]]))
 
 
+def frame_numbers(clip: AnnotatedClip) -> np.ndarray:
+    """Returns weights that tell which frame they belong to."""
+    return np.broadcast_to(clip.frames[:, None, None], clip.shape).astype(np.float32)
+
+
 def test_joining_three_clips_recovers_the_true_cameras_depth_and_scene_flow(clips: list[AnnotatedClip]) -> None:
     (whole,) = joined(clips)
     truth = shot.ground_truth()
-    clip = make_overview(whole, 100)
+    clip, _ = make_overview(whole, 100, frame_numbers)
 
     poses = clip.cameras.world_from_cam
     true_poses = truth.cameras.world_from_cam
@@ -41,7 +46,8 @@ def test_joining_three_clips_recovers_the_true_cameras_depth_and_scene_flow(clip
     moved, true_moved = (version.motion.scene_flow[12][version.motion.dynamic[12]].mean(0) for version in (clip, truth))
     assert moved == pytest.approx(true_moved, abs=0.002)
     assert np.unique(clip.motion.instances[::5]).tolist() == [0, 1]
-    assert make_overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
+    subsampled, weight = make_overview(whole, 4, frame_numbers)
+    assert subsampled.frames.tolist() == weight[:, 0, 0].tolist() == [0, 4, 8, 12]
 
 
 @pytest.mark.parametrize(("depth_ratio", "is_valid"), [(1.0, True), (1.1, False)])

@@ -20,7 +20,7 @@ from worldreel.pipelines.common import viewer
 from worldreel.pipelines.curate import run as curation
 from worldreel.pipelines.curate import search
 from worldreel.pipelines.export import look
-from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.clip import AnnotatedClip, Motion
 
 pytestmark = pytest.mark.slow
 
@@ -54,9 +54,14 @@ PIXELS = """new Promise((done) => requestAnimationFrame(() => requestAnimationFr
 
 
 def draw_through_the_camera(browser: Browser) -> np.ndarray:
-    address = browser.run("""
-        Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths').add('few_tracks');
-        stages[0].draw(true); stages[0].canvas.toDataURL()""")
+    return draw(
+        browser, "Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths').add('few_tracks')"
+    )
+
+
+def draw(browser: Browser, script: str = "") -> np.ndarray:
+    """Runs the script, and returns the pixels of the 3-D view."""
+    address = browser.run(f"{script}; stages[0].draw(true); stages[0].canvas.toDataURL()")
     return cv2.imdecode(np.frombuffer(base64.b64decode(address.partition(",")[2]), np.uint8), cv2.IMREAD_COLOR_RGB)
 
 
@@ -96,12 +101,52 @@ def test_viewer_rendering_from_the_clips_camera_reproduces_the_video_frame(
     browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
     drawn = draw_through_the_camera(browser)
 
-    border = (drawn.shape[1] - drawn.shape[0] * 64 // 48) // 2
-    frame = cv2.resize(drawn[:, border:-border], (64, 48), interpolation=cv2.INTER_AREA)
+    border = (drawn.shape[0] - drawn.shape[1] * 48 // 64) // 2
+    frame = cv2.resize(drawn[border:-border], (64, 48), interpolation=cv2.INTER_AREA)
     error = np.abs(frame.astype(int) - clip.rgb[4]).mean(-1)[1:-1, 1:-1]
     assert error[:7].mean() < 6, "the sky"
     assert error[11:].mean() < 8, "interpolating the noisy texture costs 6; the next frame differs by 12"
     assert browser.errors == []
+
+
+def test_camera_never_covers_a_moving_object(truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
+    """The upper half of the frames moves, and the view looks at it from just behind the camera."""
+    dynamic = np.zeros(truth.shape, bool)
+    dynamic[:, :24] = True
+    wall = replace(truth.depth, z=np.full(truth.shape, 3, np.float32), valid=np.ones(truth.shape, bool))
+    clip = truth.with_(depth=wall, motion=Motion.of_masks(dynamic, "test"))
+    browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
+    browser.run("Object.assign(view, { yaw: 0, pitch: 0 }); hidden.add('haze').add('paths')")
+
+    whole = draw(browser)
+    without_camera = draw(browser, "hidden.add('camera')")
+    is_object = (without_camera != draw(browser, "hidden.add('dynamic')")).any(-1)
+
+    is_camera = (whole != without_camera).any(-1)
+    assert is_camera.any()
+    assert not (is_camera & is_object).any()
+
+
+@pytest.mark.parametrize("is_portrait", [False, True])
+def test_panels_are_as_tall_as_the_3d_view_and_one_enlarges_without_distortion(
+    browser: Browser, tmp_path: Path, is_portrait: bool
+) -> None:
+    height, width = (64, 48) if is_portrait else (48, 64)
+    clip = scene.clip("lateral", frames=5, height=height, width=width, focal=60.0)
+    browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
+
+    def box(selector: str) -> dict[str, float]:
+        return browser.run(f"document.querySelector('{selector}').getBoundingClientRect().toJSON()")
+
+    panel = box(".labels button")
+    assert panel["width"] / panel["height"] == pytest.approx(width / height, rel=0.02)
+    assert box(".labels")["height"] == pytest.approx(box("canvas")["height"], abs=1)
+
+    browser.run("document.querySelector('.labels button:last-of-type').click()")
+    enlarged = box(".labels")
+    assert enlarged["width"] / enlarged["height"] == pytest.approx(width / height, rel=0.02)
+    for side in ("right", "bottom"):
+        assert box("video")[side] == pytest.approx(enlarged[side], abs=1)
 
 
 def test_a_hole_has_the_color_around_it_and_dots_that_no_surface_has(browser: Browser, tmp_path: Path) -> None:

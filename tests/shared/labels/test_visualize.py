@@ -2,6 +2,7 @@
 
 import numpy as np
 
+from worldreel.shared.clip import Motion
 from worldreel.shared.labels import visualize
 
 
@@ -51,3 +52,26 @@ def test_heatmap_saturates_at_its_maximum():
     cold, hot, beyond = visualize.heat(value, 1.0)[0, 0].astype(int)
     assert (hot == beyond).all()
     assert (cold != hot).any()
+
+
+def test_scene_flow_is_white_at_rest_gray_where_unknown_and_has_the_colors_of_the_viewers_legend():
+    motion = Motion.of_masks(np.ones((2, 1, 6), bool), "test")
+    motion.scene_flow[0, 0, :4] = [(1, 0, 0), (-1, 0, 0), (0, 1, 0), (0, 0, 1)]
+    motion.scene_flow_valid[0, 0, :5] = True
+
+    right, left, down, forward, resting, unknown = visualize.scene_flow(motion)[0, 0]
+
+    assert [right.argmax(), left.argmin(), down.argmax(), forward.argmax()] == [1, 1, 2, 0]
+    assert resting.min() >= 254
+    assert (unknown == visualize.UNKNOWN).all()
+
+
+def test_a_lower_weight_is_redder_and_a_pixel_without_a_label_is_gray():
+    weight = np.array([[[1, 0.5, 0, 0]]], np.float32)
+    valid = np.array([[[True, True, True, False]]])
+
+    image = visualize.weights(np.full((1, 1, 4, 3), 255, np.uint8), weight, valid)[0, 0].astype(int)
+
+    full, half, none = image[:3, 0] - image[:3, 1]
+    assert full <= 1 < half < none
+    assert (image[3] == visualize.UNKNOWN).all()
