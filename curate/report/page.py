@@ -45,7 +45,6 @@ def page(
     histograms: Sequence[Histogram],
     cards: Sequence[Card],
     facts: Sequence[tuple[str, str]] = (),
-    losses: Sequence[str] = (),
 ) -> str:
     """Renders the main HTML page of the curation report.
 
@@ -56,7 +55,6 @@ def page(
         histograms: The distributions of the scores.
         cards: The clips of the gallery.
         facts: Further figures for the top of the page, as pairs of value and caption.
-        losses: The lines of the table that shows how much data each training loss would use.
     """
     annotated = summary.status["annotated"]
     duration, unit = summary.kept_duration
@@ -93,7 +91,6 @@ def page(
         change=summary.change,
         sample=len(summary.sample) if summary.sample is not None else 0,
         histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
-        losses=losses,
         recipe=dump(recipe),
         command=terminal.command,
     )

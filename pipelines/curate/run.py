@@ -58,20 +58,18 @@ def report(out: str, summary: Summary, recipe: CurateRecipe, *, verbose: bool = 
 
     `verbose` also prints how much of the data each training loss would use.
     """
-    from . import supervision  # it imports torch, which a dry run does not need
-
     with selection.write(out) as target:
-        losses = supervision.describe(target, reads_shards=recipe.report.previews > 0)
-        if verbose and losses:
-            messages.result("How much of the data each loss of the training recipe `paper` would use:")
-            messages.result(*(f"  {line}" for line in losses))
-        _write_report(target, out, summary, recipe, losses)
+        if verbose:
+            from . import supervision  # it imports torch, which the report does not need
+
+            if losses := supervision.describe(target, reads_shards=recipe.report.previews > 0):
+                messages.result("How much of the data each loss of the training recipe `paper` would use:")
+                messages.result(*(f"  {line}" for line in losses))
+        _write_report(target, out, summary, recipe)
     return files.join(out, "report", "index.html")
 
 
-def _write_report(
-    target: Output, dataset_folder: str, summary: Summary, recipe: CurateRecipe, losses: list[str]
-) -> None:
+def _write_report(target: Output, dataset_folder: str, summary: Summary, recipe: CurateRecipe) -> None:
     """Writes report/index.html with its histograms and clip previews, and the statistics in report/summary.json."""
     from ...curate.report import gallery, histograms, page
 
@@ -84,6 +82,6 @@ def _write_report(
         )
 
     numbers = json.dumps(summary.to_dict(), indent=1) + "\n"
-    html = page.page(dataset_folder, summary, recipe, scores, cards, losses=losses)
+    html = page.page(dataset_folder, summary, recipe, scores, cards)
     for name, text in (("summary.json", numbers), ("index.html", html)):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

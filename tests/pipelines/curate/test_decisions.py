@@ -19,12 +19,6 @@ from worldreel.shared.files import url_secrets, web
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(autouse=True)
-def few_samples(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Drawing samples for the report's table of losses takes a third of `curate`. `test_supervision` covers it."""
-    monkeypatch.setattr("worldreel.train.data.supervision.NUM_SAMPLES", 8)
-
-
 @pytest.fixture
 def out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.chdir(tmp_path)

@@ -134,10 +134,10 @@ def test_verbose_output_lists_the_share_of_samples_and_moving_pixels_that_each_l
 
 
 @pytest.mark.slow
-def test_curate_writes_the_loss_table_to_the_html_report_and_not_to_the_terminal(out):
+def test_curate_shows_no_loss_table_unless_it_is_asked_for(out):
     output = worldreel("curate", out, "--set=report.previews=1")
     assert "diffusion_rgb" not in output
-    assert "diffusion_rgb" in Path(out, "report", "index.html").read_text()
+    assert "diffusion_rgb" not in Path(out, "report", "index.html").read_text()
 
 
 @pytest.mark.slow
