@@ -17,7 +17,6 @@ from . import footage
 
 INDEX = "index.html"
 ROOM = "generated"
-MOTION = "motion.png"
 PATHS = "paths.png"
 UPDATE = "update.js"
 """The page's newest content, as a script, because a page that was opened from disk cannot fetch other data."""
@@ -39,21 +38,11 @@ class TrainingSummary:
     has_predictions: bool
 
 
-@dataclass(frozen=True, kw_only=True)
-class MotionErrors:
-    """The errors of the included decoder on a real clip, measured against the clip's labels."""
-
-    rotation: float | None
-    """The error as a share of the camera's rotation; None if the camera hardly turns."""
-    scene_flow: float | None
-    """The error as a share of the objects' motion; None if nothing moves."""
-
-
 def describe_clip(card: Card) -> str:
     """Says what a clip shows."""
     if Path(card.source).name == footage.DUPLICATE:
         return "A compressed excerpt of the lawn video, which the demo adds to show a duplicate"
-    return card.caption or card.clip_id
+    return card.caption or Path(card.source).name
 
 
 @dataclass(kw_only=True)
@@ -64,7 +53,6 @@ class Page:
     has_depth_network: bool
     cards: Sequence[Card] = ()
     training: TrainingSummary | None = None
-    motion: MotionErrors | None = None
     is_finished: bool = False
 
     @property
@@ -74,13 +62,13 @@ class Page:
     def write(self) -> None:
         """Renders the demo's results so far to index.html, and to the script that updates an open browser tab."""
         has_room = (self.root / ROOM / INDEX).exists()
-        traveling = next((card for card in self.cards if card.caption == footage.TRAVELING.caption), None)
+        cards_by_caption = {card.caption: card for card in self.cards if card.preview}
         html = _pages.get_template(INDEX).render(
             vars(self),
             has_room=has_room,
-            traveling=traveling,
+            traveling=cards_by_caption.get(footage.TRAVELING.caption),
+            misleading=cards_by_caption.get(footage.MISLEADING.caption),
             describe_clip=describe_clip,
-            motion_image=MOTION,
             paths_image=PATHS,
             update=UPDATE,
         )

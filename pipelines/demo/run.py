@@ -22,10 +22,12 @@ from ..common import viewer
 from ..curate.run import report
 from ..export import look
 from . import footage, training
-from .page import INDEX, MOTION, PATHS, UPDATE, Page, TrainingSummary, describe_clip
+from .page import INDEX, PATHS, UPDATE, Page, TrainingSummary, describe_clip
 
 POLL_S = 1.0
 """How often the demo looks for its first labeled clip."""
+CUT = ("cut.keep_rest=false", "cut.max_fps=10")
+"""One clip of each shot, with few frames, keeps the demo short. An existing folder keeps the options that it has."""
 
 
 def run_demo(folder: str) -> None:
@@ -38,9 +40,7 @@ def run_demo(folder: str) -> None:
     run_folder = demo_folder / training.FOLDER
     log = demo_folder / "log.txt"
     with (
-        output.write(
-            folder, kinds.DEMO, working=(footage.LIST, footage.DUPLICATE, log.name, INDEX, MOTION, PATHS, UPDATE)
-        ),
+        output.write(folder, kinds.DEMO, working=(footage.LIST, footage.DUPLICATE, log.name, INDEX, PATHS, UPDATE)),
         training.start_process(demo_folder / "data", run_folder, log) as trainer,
     ):
         page = _annotate(demo_folder, log)
@@ -48,7 +48,6 @@ def run_demo(folder: str) -> None:
         page.write()
 
         messages.result("Step 3 of 4, train: fitting a small geometry decoder to the labels, in the background")
-        _show_motion(page)
         _generate_room(demo_folder, log)
         page.write()
 
@@ -73,7 +72,7 @@ def _annotate(demo_folder: Path, log: Path) -> Page:
     footage.write_video_list(video_list)
 
     auto_recipe, warning = recipes.choose_auto_recipe(dataset_folder)
-    recipe = recipes.annotate_recipe(auto_recipe, ["cut.keep_rest=false"])  # one clip of each shot keeps the demo short
+    recipe = recipes.annotate_recipe(auto_recipe, () if recipes.saved_recipe(dataset_folder) else CUT)
     overview.announce(recipe, "auto", dataset_folder)
     if warning:
         messages.warning(warning)
@@ -146,13 +145,6 @@ def _showing_order(card: gallery.Card) -> tuple[bool, bool, int]:
     """Returns a clip's sort key on the results page: kept clips first, unlabeled ones last, and else in shot order."""
     captions = [*(shot.caption for shot in footage.SHOTS), card.caption]
     return not card.keep, not card.labels, captions.index(card.caption)
-
-
-def _show_motion(page: Page) -> None:
-    from . import motion  # a slow import, which must not delay the first clip
-
-    page.motion = motion.evaluate_included_decoder(page.root, page.cards[0].clip_id)
-    page.write()
 
 
 def _generate_room(demo_folder: Path, log: Path) -> None:

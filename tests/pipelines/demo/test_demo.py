@@ -18,8 +18,9 @@ from worldreel.curate.config import CurateRecipe
 from worldreel.curate.select import curate
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate.run import annotate
-from worldreel.pipelines.demo import footage, motion, room, run, training
+from worldreel.pipelines.demo import footage, room, run, training
 from worldreel.pipelines.demo.page import Page, TrainingSummary
+from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
 
@@ -45,18 +46,6 @@ def test_demo_video_list_includes_a_duplicate_and_skips_a_missing_video_with_a_w
     videos = [tmp_path / line.partition(",")[0] for line in (tmp_path / "videos.csv").read_text().splitlines()[1:]]
     assert [path.name for path in videos if path.is_file()] == ["demo.mp4", "reupload.mp4"]
     assert "pip install --no-deps not-installed==1" in caplog.text
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("turns", [False, True])
-def test_demo_page_shows_the_static_camera_baseline_only_if_the_camera_rotates(tmp_path: Path, turns: bool) -> None:
-    clip = scene.tiny("orbit")
-    if not turns:
-        clip = clip.with_(cameras=replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (len(clip.rgb), 1, 1))))
-    shot.store([clip], tmp_path / "data")
-
-    html = read(Page(root=tmp_path, has_depth_network=True, motion=motion.evaluate_included_decoder(tmp_path, clip.id)))
-    assert ("a fixed" in html) == turns
 
 
 def read(page: Page) -> str:
@@ -86,16 +75,19 @@ def test_demo_page_links_to_each_clip_preview_and_escapes_captions(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_demo_page_shows_the_predictions_and_error_of_the_included_decoder(tmp_path: Path) -> None:
-    clip = scene.tiny()
-    shot.store([clip], tmp_path / "data")
+@pytest.mark.parametrize(("agreement", "is_shown"), [(-0.4, True), (0.8, False)])
+def test_demo_page_presents_a_wrong_depth_only_if_curate_found_it(
+    tmp_path: Path, agreement: float, is_shown: bool
+) -> None:
+    clip = replace(scene.tiny(), caption=footage.MISLEADING.caption)
+    clip = clip.with_(scores={"network_agreement": agreement})
+    data = tmp_path / "data"
+    shards.write_shard(data / "shards", "a", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))])
+    curate(str(data), CurateRecipe())
 
-    errors = motion.evaluate_included_decoder(tmp_path, clip.id)
-    html = read(Page(root=tmp_path, has_depth_network=True, motion=errors))
+    html = read(Page(root=tmp_path, has_depth_network=True, cards=living.cards(data, CurateRecipe())))
 
-    assert f"scene flow error is {errors.scene_flow:.2f}" in html
-    assert 'src="motion.png"' in html
-    assert (tmp_path / "motion.png").is_file()
+    assert ("A wrong label that was caught" in html) == is_shown
 
 
 @pytest.mark.slow

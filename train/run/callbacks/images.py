@@ -63,5 +63,5 @@ class PredictionsImage(Callback):
             batch = self.data.read(stream, [position]).batch
             with torch.no_grad(), self.networks.autocast():
                 predicted = models.dpt(stages.encode_clean_latent(models, batch.to(self.state.world.device))).cpu()
-            title = f"clip {batch.ids[0]}, {origin}: labels above the decoder's predictions"
+            title = f"clip {batch.ids[0][:8]}, {origin}: labels above the decoder's predictions"
             yield sheet.row(title, predictions.draw(batch, predicted, models.config.latent))
