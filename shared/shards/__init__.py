@@ -11,7 +11,7 @@ from .current import folder_of
 from .index import FORMAT, INDEX, SCORE
 from .index_updates import IndexUpdates
 from .members import Members, decode, encode, seal, unseal
-from .reading import iter_index, read_clip, read_clips, read_index, read_members, read_stored_index, tar_sha256, verify
+from .reading import iter_index, read_clip, read_clips, read_index, read_members, read_stored_index, tar_sha256
 from .rows import index_row, motion_columns
 from .tars import index_plain_tar
 from .writing import add_shard, amend, edit_index, write_shard
@@ -43,7 +43,6 @@ __all__ = [
     "seal",
     "tar_sha256",
     "unseal",
-    "verify",
     "write_artifact",
     "write_shard",
 ]

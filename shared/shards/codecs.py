@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from fractions import Fraction
 from itertools import pairwise, product
-from typing import Any, BinaryIO
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -337,48 +337,41 @@ They give the same result on every processor. Without full chroma interpolation,
 """
 
 
-def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) -> UInt8[np.ndarray, "T H W 3"]:
-    """Decodes `count` frames of an mp4 video, starting at frame `first`. With `count=None`, it decodes to the end.
-
-    It seeks to the preceding keyframe. Raises InputError if the video is damaged or too short.
-    """
+def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
+    """Decodes an mp4 video. Raises InputError if it is damaged or has no frames."""
     import av
     from av.video.reformatter import VideoReformatter
 
     from ..video.decoding import ANY_METADATA
 
-    frames: list[np.ndarray] = []
     converter = VideoReformatter()  # a forked process inherits PyAV's own without its threads, and would hang
     try:
-        with av.open(io.BytesIO(mp4) if isinstance(mp4, bytes) else mp4, "r", **ANY_METADATA) as container:
-            for number, frame in _decode_from(container, first):
-                if number >= first:
-                    frames.append(converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray())
-                if count is not None and len(frames) == count:
-                    break
+        with av.open(io.BytesIO(mp4), "r", **ANY_METADATA) as container:
+            frames = [
+                converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray()
+                for frame in _decode_frames(container)
+            ]
     except (av.FFmpegError, IndexError, OverflowError) as error:
         raise InputError(f"no video ({error})") from None
 
-    if not frames or (count is not None and len(frames) < count):
-        raise InputError(f"the video ends before frame {first + (count or 1) - 1}")
+    if not frames:
+        raise InputError("the video ends before frame 0")
     return np.stack(frames)
 
 
-def _decode_from(container: Any, first: int) -> Iterator[tuple[int, Any]]:
-    """Seeks a PyAV container to a keyframe at or before frame `first`, and yields (frame number, frame) from there."""
+def _decode_frames(container: Any) -> Iterator[Any]:
+    """Yields the frames of a PyAV container, apart from any that lie before the time 0."""
     stream = container.streams.video[0]
     if stream.codec_context is None or not stream.average_rate:
         raise InputError("the stored video has an unknown codec or frame rate")
     stream.codec_context.thread_count = 1
     stream.codec_context.options = {"err_detect": "explode"}
 
-    ticks_per_frame = 1 / (stream.average_rate * stream.time_base)
-    if first >= _GOP:
-        container.seek(int(first * ticks_per_frame), stream=stream)
     for frame in container.decode(stream):
         if frame.pts is None:
             raise InputError("a frame of the stored video has no timestamp")
-        yield round(frame.pts / ticks_per_frame), frame
+        if round(frame.pts * stream.time_base * stream.average_rate) >= 0:
+            yield frame
 
 
 def _rate(fps: float) -> Fraction:

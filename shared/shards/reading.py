@@ -175,13 +175,6 @@ def read_members(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | Non
     return members
 
 
-def verify(folder: files.Uri, name: str) -> None:
-    """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
-    tar_uri, index_uri = uris_of(folder, name)
-    if files.hash_content(tar_uri) != read_index_metadata(index_uri)[SHA256_KEY].decode():
-        raise InputError(f"{tar_uri}: its sha256 is not the one in its index. The file is damaged; copy it again.")
-
-
 def tar_sha256(folder: files.Uri, name: str) -> str:
     """Returns the sha256 of a shard's tar from its index, or hashes the tar if the index is missing."""
     tar_uri, index_uri = uris_of(folder, name)

@@ -12,6 +12,7 @@ import yaml
 from tests.support import living, scene
 from tests.support.command import KNOWN_FOCAL, SMALL, refusal, terminal_output, worldreel
 from tests.support.networks.text_models import ChatServer, chat_server, completion, save_embedder
+from tests.support.tars import matches_its_index
 from worldreel.annotate.text.base import Describer
 from worldreel.annotate.text.embedding import Embedding, Encoder
 from worldreel.annotate.text.transformers import TransformersCaptioner
@@ -72,7 +73,7 @@ def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
     assert stored_captions["red"] == ("mine", "")
     assert stored_captions["blue"] == ("3 images of brightness 40.", "seer (licence: CC-BY-NC-4.0)")
     assert [name for name, terms in read_column(out, "annotator_licences").items() if not terms] == ["red"]
-    shards.verify(out / "shards", "a")
+    assert matches_its_index(out / "shards", "a")
 
     # The API key is stored nowhere.
     assert not any(b"sesame" in path.read_bytes() for path in out.rglob("*") if path.is_file())

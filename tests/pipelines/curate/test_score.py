@@ -14,6 +14,7 @@ import pytest
 
 from tests.support import living, scene
 from tests.support.command import terminal_output, worldreel
+from tests.support.tars import matches_its_index
 from worldreel.curate import measure, missing_scores
 from worldreel.curate.check import Check, Thresholds
 from worldreel.curate.checks import Checks
@@ -70,7 +71,7 @@ def test_scoring_adds_missing_scores_to_the_index_without_changing_the_tar(tmp_p
         assert {name: stored[name] for name in expected} == pytest.approx(expected, rel=1e-5, abs=1e-6)
     assert rows[clips[0].id]["score.luminance"] == 99.0
     assert rows["broken"]["score.fb_ok"] is None
-    shards.verify(tmp_path / "shards", "a-000000")
+    assert matches_its_index(tmp_path / "shards", "a-000000")
 
 
 def test_a_complete_clip_is_not_read(tmp_path: Path, read_ids: list[str]) -> None:

@@ -19,6 +19,7 @@ import pytest
 
 from tests.support.servers import minio
 from tests.support.servers.http_handler import Handler
+from tests.support.tars import matches_its_index
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
@@ -471,7 +472,7 @@ def test_shards_are_written_and_read_in_a_bucket_as_on_a_disk(
     assert [row["parts"] for row in shards.index_plain_tar(f"{bucket}/run/shards/s-000000.tar")] == [
         row["parts"] for row in rows
     ]
-    shards.verify(f"{bucket}/run/shards", "s-000000")
+    assert matches_its_index(f"{bucket}/run/shards", "s-000000")
 
     shards.write_artifact(f"{bucket}/artifacts/a0.tar", *items[0])
     assert shards.read_artifact(f"{bucket}/artifacts/a0.tar") == items[0]

@@ -328,17 +328,6 @@ def test_opencv_decodes_the_encoded_video_to_nearly_the_same_frames(
     assert np.abs(np.stack(frames).astype(int) - codecs.decode_rgb(mp4)).mean() < 2
 
 
-@pytest.mark.parametrize("fps", [8.0, 29.97])
-def test_decoding_a_frame_range_equals_slicing_the_fully_decoded_video(fps: float) -> None:
-    mp4 = codecs.encode_rgb(RANDOM.integers(0, 255, (40, 32, 32, 3), np.uint8), fps)
-    whole = codecs.decode_rgb(mp4)
-    for first, count in ((0, 5), (11, 3), (12, 1), (25, 15), (39, 1)):
-        assert (codecs.decode_rgb(mp4, first, count) == whole[first : first + count]).all()
-    assert (codecs.decode_rgb(mp4, 30) == whole[30:]).all()
-    with pytest.raises(InputError, match="ends before frame 40"):
-        codecs.decode_rgb(mp4, 38, 3)
-
-
 @pytest.mark.slow
 def test_encoding_is_byte_identical_across_processes() -> None:
     code = (

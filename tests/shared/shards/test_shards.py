@@ -17,6 +17,7 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
+from tests.support.tars import matches_its_index
 from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip, Points
@@ -325,7 +326,7 @@ def test_reading_a_damaged_shard_names_the_corrupt_truncated_or_missing_file(
     tar = tmp_path / "s-000000.tar"
     (row,) = shards.read_index(tmp_path).to_pylist()
     whole = tar.read_bytes()
-    shards.verify(tmp_path, "s-000000")
+    assert matches_its_index(tmp_path, "s-000000")
 
     for part in row["parts"]:
         damaged = bytearray(whole)
@@ -333,8 +334,7 @@ def test_reading_a_damaged_shard_names_the_corrupt_truncated_or_missing_file(
         tar.write_bytes(damaged)
         with pytest.raises(InputError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is .*corrupt"):
             shards.read_clip(tmp_path, row)
-        with pytest.raises(InputError, match="its sha256 is not the one in its index"):
-            shards.verify(tmp_path, "s-000000")
+        assert not matches_its_index(tmp_path, "s-000000")
 
         tar.write_bytes(whole[: part["offset"] + part["size"] // 2])
         with pytest.raises(InputError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is truncated"):
@@ -496,7 +496,7 @@ def test_checked_in_golden_shard_still_decodes_to_its_original_clips(golden: dic
     assert_equal(dataclasses.replace(compact, points=None), expected, exact=False)
     assert_equal(plain, exact.with_(key_flow=None), exact=True)
 
-    shards.verify(GOLDEN, golden["NAME"])
+    assert matches_its_index(GOLDEN, golden["NAME"])
     rows = shards.read_index(GOLDEN).to_pylist()
     assert [(row["clip_id"], row["status"], row["reason"]) for row in rows][1] == ("c9d0", "screened", "too dark")
     assert sum(path.stat().st_size for path in GOLDEN.glob("golden-*")) < 62_000
