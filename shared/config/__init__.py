@@ -1,18 +1,14 @@
 """Options of recipes. A recipe is a pydantic model, written in Python or YAML, and changed with `--set a.b=value`."""
 
-from .base import FREE, RECORDED, Config, Tuning, differences, digest, without_secrets
+from .base import FREE, RECORDED, Config, differences, digest, without_secrets
 from .help_text import dump_with_help, read_field_docstrings, summarize
 from .loading import load
-from .yaml_text import MAX_BYTES, MAX_DEPTH, MAX_VALUES, dump, is_file_name, read_yaml, save, to_inline_yaml
+from .yaml_text import dump, is_file_name, read_yaml, save, to_inline_yaml
 
 __all__ = [
     "FREE",
-    "MAX_BYTES",
-    "MAX_DEPTH",
-    "MAX_VALUES",
     "RECORDED",
     "Config",
-    "Tuning",
     "differences",
     "digest",
     "dump",

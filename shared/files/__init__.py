@@ -7,11 +7,10 @@ Errors are one sentence that begins with the URI: `NotFound`, an InputError, if 
 """
 
 from ..errors import NotFound, StorageError
-from .buckets import Uri, connect, explain_errors, is_web, resolve, settings, split
+from .buckets import Uri, explain_errors, is_web, resolve, settings, split
 from .concurrency import for_each
-from .listing import NO_TARGET, Choose, OnSkip, list_files, list_folder, list_stamped, list_stamps, sizes
+from .listing import NO_TARGET, OnSkip, list_files, list_folder, list_stamped, list_stamps, sizes
 from .reading import (
-    OPEN_HANDLES,
     READ_AHEAD_BYTES,
     exists,
     hash_content,
@@ -23,7 +22,7 @@ from .reading import (
     read_up_to,
     size,
 )
-from .temporary import STALE_SECONDS, scratch_folder, sweep, sweep_scratch
+from .temporary import scratch_folder, sweep, sweep_scratch
 from .uris import absolute, has_path, is_remote, join, member, printable, split_member
 from .writing import (
     check_writable,
@@ -40,17 +39,13 @@ from .writing import (
 
 __all__ = [
     "NO_TARGET",
-    "OPEN_HANDLES",
     "READ_AHEAD_BYTES",
-    "STALE_SECONDS",
-    "Choose",
     "NotFound",
     "OnSkip",
     "StorageError",
     "Uri",
     "absolute",
     "check_writable",
-    "connect",
     "exists",
     "explain_errors",
     "for_each",

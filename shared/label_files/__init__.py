@@ -7,22 +7,18 @@ formats.
 Bad data raises an InputError that names the file. Trouble with storage raises StorageError.
 """
 
-from .label_file import LabelFile, LabelFormat
+from .label_file import LabelFile
 from .matching import FrameMatch, match_frames
 from .opening import files_of, npz_format, open_labels
-from .text_formats import is_pose_text, is_realestate10k_text, text_format
-from .vipe import VipeFiles
+from .text_formats import is_pose_text, is_realestate10k_text
 
 __all__ = [
     "FrameMatch",
     "LabelFile",
-    "LabelFormat",
-    "VipeFiles",
     "files_of",
     "is_pose_text",
     "is_realestate10k_text",
     "match_frames",
     "npz_format",
     "open_labels",
-    "text_format",
 ]

@@ -8,20 +8,15 @@ says which shards of a folder are read. The same clips give the same bytes.
 from ..config.store import Store
 from .artifacts import read_artifact, read_artifact_row, write_artifact
 from .current import folder_of
-from .index import FORMAT, INDEX, SCORE
 from .index_updates import IndexUpdates
-from .members import Members, decode, encode, seal, unseal
+from .members import decode, encode
 from .reading import iter_index, read_clip, read_clips, read_index, read_members, read_stored_index, tar_sha256
 from .rows import index_row, motion_columns
 from .tars import index_plain_tar
 from .writing import add_shard, amend, edit_index, write_shard
 
 __all__ = [
-    "FORMAT",
-    "INDEX",
-    "SCORE",
     "IndexUpdates",
-    "Members",
     "Store",
     "add_shard",
     "amend",
@@ -40,9 +35,7 @@ __all__ = [
     "read_index",
     "read_members",
     "read_stored_index",
-    "seal",
     "tar_sha256",
-    "unseal",
     "write_artifact",
     "write_shard",
 ]

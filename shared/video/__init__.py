@@ -6,7 +6,7 @@ and also checks whether single windows of the file can be read exactly. Function
 `Decoder`, but not PyAV.
 """
 
-from .metadata import Decoder, Video, even_times
+from .metadata import Decoder, Video
 from .probing import FOLDER_FPS, SUFFIXES, hash_content, is_frame_folder, probe
 from .reading import Fit, frames, read
 from .scanning import SCAN_PIXELS, Thumbnail, sample_thumbnails, scan, scan_range
@@ -19,7 +19,6 @@ __all__ = [
     "Fit",
     "Thumbnail",
     "Video",
-    "even_times",
     "frames",
     "hash_content",
     "is_frame_folder",

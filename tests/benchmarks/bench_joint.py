@@ -21,7 +21,8 @@ from worldreel.pipelines.evaluate.experiments import arms
 from worldreel.pipelines.evaluate.model import measures
 from worldreel.pipelines.train import rooms
 from worldreel.shared.geometry import metrics
-from worldreel.train.config import L2_OVER_L1, LABELS, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
+from worldreel.train.config import LABELS, DepthConsistencyTerm, Joint, Regularizing
+from worldreel.train.config.losses import L2_OVER_L1, SmoothFlowTerm
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.data import reader
 from worldreel.train.data.noise import Noise

@@ -4,7 +4,6 @@
 
 from .inputs import Augmentations, Conditions
 from .losses import (
-    L2_OVER_L1,
     BranchFlowTerm,
     CamerasTerm,
     Decoding,
@@ -15,7 +14,6 @@ from .losses import (
     SceneFlowTerm,
     SceneTerm,
     SelfSupervision,
-    SmoothFlowTerm,
 )
 from .model import (
     PAPER_MODEL,
@@ -32,7 +30,6 @@ from .stages import (
     ARMS,
     LABELS,
     LATENT,
-    Arm,
     Autoencoder,
     Decoder,
     Generator,

@@ -127,7 +127,7 @@ def project(annotated, trained, tmp_path, monkeypatch):
         raise Reached
 
     monkeypatch.setattr(files.buckets, "_S3", reach)
-    files.connect.cache_clear()
+    files.buckets.connect.cache_clear()
 
 
 @pytest.mark.slow

@@ -24,6 +24,8 @@ from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import buckets
+from worldreel.shared.files.reading import OPEN_HANDLES
+from worldreel.shared.files.temporary import STALE_SECONDS
 
 TREE = ("a/1.mp4", "a/2.MP4", "a/b/c/3.mp4", "a.mp4", "a0/4.mp4", "é è+%20#?.mp4", "notes.txt", "z/5.mkv")
 
@@ -209,7 +211,7 @@ def test_killed_writer_leaves_only_a_hidden_temporary_file_that_cleanup_removes(
 
 def test_cleanup_removes_only_stale_temporary_files(tmp_path: Path) -> None:
     ages = {
-        ".x.tar.tmp-elsewhere-1-1": files.STALE_SECONDS + 60,  # another machine's, long ago
+        ".x.tar.tmp-elsewhere-1-1": STALE_SECONDS + 60,  # another machine's, long ago
         ".y.tar.tmp-elsewhere-1-1": 0.0,  # another machine's, just now
         f".z.tar.tmp-{files.temporary._host()}-{os.getpid()}-1": 0.0,  # ours
         ".bashrc": 1e6,
@@ -246,10 +248,10 @@ def test_range_reads_from_several_threads_return_the_right_bytes(root: str) -> N
 
 def test_range_reads_keep_a_bounded_number_of_files_open(tmp_path: Path) -> None:
     before = len(os.listdir("/proc/self/fd"))
-    for n in range(files.OPEN_HANDLES + 50):
+    for n in range(OPEN_HANDLES + 50):
         files.write_whole(tmp_path / str(n), b"12345")
         assert files.read_range(tmp_path / str(n), 1, 2) == b"23"
-    assert len(os.listdir("/proc/self/fd")) <= before + files.OPEN_HANDLES
+    assert len(os.listdir("/proc/self/fd")) <= before + OPEN_HANDLES
 
 
 def test_check_writable_leaves_no_file_behind(root: str) -> None:

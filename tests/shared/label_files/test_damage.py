@@ -24,6 +24,7 @@ from tests.support.label_samples import (
 )
 from worldreel.shared import label_files
 from worldreel.shared.errors import InputError
+from worldreel.shared.label_files import text_formats
 
 NPZ_FILES = [
     ("megasam", "a.npz"),
@@ -164,5 +165,5 @@ def test_damaged_text_gives_the_right_values_or_a_refusal(tmp_path, label_format
         damaged = damage_text(text, rng)
         path.write_text(damaged, "utf-8")
 
-        assert label_files.text_format(damaged) == label_format
+        assert text_formats.text_format(damaged) == label_format
         assert_right_or_refused(label_format, path, path)

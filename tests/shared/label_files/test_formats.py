@@ -284,14 +284,14 @@ def test_pose_text_parser_accepts_other_delimiters_line_endings_and_headers(tmp_
     text = TEXT_VARIANTS[variant](path.read_text())
     path.write_bytes(text.encode())
 
-    assert label_files.text_format(text) == label_format
+    assert text_formats.text_format(text) == label_format
     assert_allclose(open_labels(path).world_from_cam, POSES, atol=1e-6)
 
 
 @pytest.mark.parametrize("text", ["1 0 0 0 0 1 0 0 0 0 1 0 0 0 0 1\n", "1 0 0 0\n0 1 0 0\n0 0 1 0\n0 0 0 1\n"])
 def test_poses_in_unsupported_text_formats_are_still_recognized_as_poses(text):
     assert label_files.is_pose_text(text)
-    assert label_files.text_format(text) is None
+    assert text_formats.text_format(text) is None
 
 
 @pytest.mark.parametrize(

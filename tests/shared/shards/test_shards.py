@@ -24,6 +24,7 @@ from worldreel.shared.clip import AnnotatedClip, Points
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import lone_tars
 from worldreel.shared.shards.index import INDEX
+from worldreel.shared.shards.members import seal, unseal
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 COMPACT = shards.Store()
@@ -306,9 +307,9 @@ def test_shard_index_with_a_newer_format_version_is_rejected(make_clip: MakeClip
 def test_clip_with_a_newer_format_version_is_rejected(make_clip: MakeClip) -> None:
     clip = make_clip()
     members = shards.encode(clip, COMPACT)
-    metadata = shards.unseal(members["json"]) | {"format": 7}
+    metadata = unseal(members["json"]) | {"format": 7}
     with pytest.raises(InputError, match="clip a1b2c3d4: written in format 7, this worldreel reads up to 1: update it"):
-        shards.decode(clip.id, members | {"json": shards.seal(metadata)})
+        shards.decode(clip.id, members | {"json": seal(metadata)})
 
 
 def test_decoding_rejects_a_video_from_another_clip(make_clip: MakeClip) -> None:
