@@ -18,9 +18,9 @@ MAX_STILL_PATH = 1e-3
 """A camera whose path is at most this fraction of the scene's depth counts as static. A Sim(3) would fit only noise."""
 
 
-def psnr(predicted: UInt8[Tensor, "T H W 3"], ground_truth: UInt8[Tensor, "T H W 3"]) -> float:
+def psnr(predicted: UInt8[np.ndarray, "T H W 3"], ground_truth: UInt8[np.ndarray, "T H W 3"]) -> float:
     """Returns the mean PSNR over frames in decibels. Identical frames count as an error of a tenth of a gray level."""
-    errors = (predicted.double() - ground_truth).square().mean((1, 2, 3))
+    errors = (torch.tensor(predicted).double() - torch.tensor(ground_truth)).square().mean((1, 2, 3))
     return float((10 * (255**2 / errors.clamp_min(1e-2)).log10()).mean())
 
 

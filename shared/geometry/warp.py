@@ -51,9 +51,9 @@ def in_bounds(uv: Float[Tensor, "*points 2"], height: int, width: int) -> Bool[T
     return (u >= 0) & (u <= width) & (v >= 0) & (v <= height)
 
 
-def targets(flow: Float[Tensor, "P H W 2"]) -> Float[Tensor, "P H W 2"]:
+def targets(flow: Float[Tensor, "*batch H W 2"]) -> Float[Tensor, "*batch H W 2"]:
     """Returns the position in the other frame at which each pixel's flow ends."""
-    return camera.pixel_centers(flow.shape[1], flow.shape[2], like=flow) + flow
+    return camera.pixel_centers(flow.shape[-3], flow.shape[-2], like=flow) + flow
 
 
 def cycle_error(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H W 2"]) -> Float[Tensor, "P H W"]:

@@ -199,7 +199,7 @@ def generate(windows: Sequence[Window], folder: Path, run: str | None) -> Iterat
 
 def score(window: Window, frames: np.ndarray) -> tuple[float, float]:
     """Returns the mean PSNR and SSIM of the four scored frames."""
-    psnr = metrics.psnr(torch.tensor(frames), torch.tensor(window.later_frames))
+    psnr = metrics.psnr(frames, window.later_frames)
     return psnr, float(np.mean(list(map(_ssim, frames, window.later_frames))))
 
 

@@ -12,6 +12,7 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from ...shared import camera
+from ...shared.geometry import warp
 from ..data.sample import Batch, Predicted
 from ..models import pose
 from . import regularizers
@@ -35,7 +36,7 @@ def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: floa
     p_next = camera.transform(next_from_world[:, :, None, None], regularizers.select(moved, pairs[..., 0]))
     uv = camera.project(p_next, regularizers.select(intrinsics, target)[:, :, None, None], near=NEAR_PLANE)
 
-    error = (uv - _flow_target(batch)) / math.hypot(*batch.key_flow.shape[2:4])
+    error = (uv - warp.targets(batch.key_flow)) / math.hypot(*batch.key_flow.shape[2:4])
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta_diagonals).sum(-1)
 
     # A point that is too near, or behind the camera, was projected as if on the near plane. Pull it forward.
@@ -50,7 +51,7 @@ def static_depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     """
     pairs, world_from_cam, intrinsics = _pairs_and_cameras(predicted, batch)
     _, z, _ = regularizers.reproject(predicted.depth, world_from_cam, intrinsics, pairs)
-    z_next = regularizers.sample_frames(predicted.depth, pairs[..., 1], _flow_target(batch))
+    z_next = regularizers.sample_frames(predicted.depth, pairs[..., 1], warp.targets(batch.key_flow))
     gap = (z_next.clamp_min(1e-6).log() - z.clamp_min(1e-6).log()).abs()
     return weighted_mean(gap, batch.key_flow_weight * batch.static_weight[:, :-1])
 
@@ -89,9 +90,3 @@ def _pairs_and_cameras(
     intrinsics = torch.where(batch.has_cameras[:, None, None], batch.intrinsics.to(intrinsics.dtype), intrinsics)
     pairs = regularizers.neighbors(predicted.depth.shape[1], len(intrinsics), intrinsics.device)
     return pairs, world_from_cam, intrinsics
-
-
-def _flow_target(batch: Batch) -> Float[Tensor, "B Q H W 2"]:
-    """Returns u + F2d, the position in the next latent frame to which each pixel's optical flow leads."""
-    height, width = batch.key_flow.shape[2:4]
-    return camera.pixel_centers(height, width, like=batch.key_flow) + batch.key_flow

@@ -99,8 +99,8 @@ def measure_baseline(batch: Batch) -> dict[str, float]:
     It has constant depth, a static camera and a static scene, and repeats the first frame.
     """
     errors = measure_prediction(predict_constant(batch), batch)
-    rgb = batch.rgb[0]
-    psnr = metrics.psnr(rgb[:1].expand_as(rgb[1:]), rgb[1:])
+    rgb = batch.rgb[0].cpu()
+    psnr = metrics.psnr(rgb[:1].expand_as(rgb[1:]).numpy(), rgb[1:].numpy())
     return metrics.prefixed(CLEAN, errors) | metrics.prefixed(NOISY, errors) | {"made PSNR": psnr}
 
 
@@ -130,7 +130,7 @@ def measure_generated(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> di
     Returns the PSNR and, with `decoder`, the errors of depth, camera rotation and motion masks at the latent frames.
     These are meaningful only if the caption says what happens after the first frame.
     """
-    errors = {"PSNR": metrics.psnr(torch.tensor(clip.rgb[1:]), batch.rgb[0, 1:])}
+    errors = {"PSNR": metrics.psnr(clip.rgb[1:], batch.rgb[0, 1:].numpy())}
     if not decoder or clip.depth is None or clip.cameras is None or clip.motion is None:
         return errors
 

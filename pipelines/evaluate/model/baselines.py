@@ -7,7 +7,6 @@ model, which includes the errors of the annotators that judge it.
 from collections.abc import Mapping, Sequence
 
 import numpy as np
-import torch
 from jaxtyping import UInt8
 
 from ....shared.clip import AnnotatedClip
@@ -25,7 +24,7 @@ _PSNR_TOLERANCE_DB = 0.05
 
 def repeat_frame(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> AnnotatedClip:
     """Returns a clip of the same size and frame rate that shows the image in every frame, and has no labels."""
-    rgb = _resize(image[None], clip).repeat(len(clip.rgb), 1, 1, 1).numpy()
+    rgb = _resize(image[None], clip).repeat(len(clip.rgb), axis=0)
     return AnnotatedClip(id="repeated", rgb=rgb, fps=clip.fps, source="repeated", frames=np.arange(len(rgb)))
 
 
@@ -36,7 +35,7 @@ def measure_psnr(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
     if not is_compared.any():
         return {}
     expected = _resize(true.rgb[true_frames[is_compared]], clip)
-    return {"PSNR": metrics.psnr(torch.tensor(clip.rgb[is_compared]), expected)}
+    return {"PSNR": metrics.psnr(clip.rgb[is_compared], expected)}
 
 
 def describe_worse_metrics(model: Mapping[str, float], repeated: Mapping[str, float]) -> list[str]:
@@ -62,5 +61,5 @@ def warn_if_worse_than_baseline(model: str, worse_metrics: Sequence[str]) -> Non
         )
 
 
-def _resize(rgb: UInt8[np.ndarray, "T H W 3"], like: AnnotatedClip) -> torch.Tensor:
-    return resize_rgb(rgb, Resize.covering((rgb.shape[1], rgb.shape[2]), like.shape[1:]))
+def _resize(rgb: UInt8[np.ndarray, "T H W 3"], like: AnnotatedClip) -> UInt8[np.ndarray, "T h w 3"]:
+    return resize_rgb(rgb, Resize.covering((rgb.shape[1], rgb.shape[2]), like.shape[1:])).numpy()

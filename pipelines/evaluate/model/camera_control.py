@@ -45,8 +45,8 @@ def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float
         true_last_pose = true.cameras.world_from_cam[-1]
         scores.append(
             {
-                "path_psnr": _psnr(generated, true),
-                "other_path_psnr": _psnr(control, true),
+                "path_psnr": metrics.psnr(generated.rgb[1:], true.rgb[1:]),
+                "other_path_psnr": metrics.psnr(control.rgb[1:], true.rgb[1:]),
                 "path_rotation_deg": _angle(np.eye(4), true_last_pose),
                 "path_error_deg": _angle(locate_last_camera(generated.rgb, true), true_last_pose),
                 "path_decoder_error_deg": _angle(generated.cameras.world_from_cam[-1], true_last_pose),
@@ -58,10 +58,6 @@ def evaluate(generate: ClipGenerator, size: Size, count: int) -> dict[str, float
 
 def _make_camera_condition(true: AnnotatedClip) -> dict[str, np.ndarray]:
     return {"camera": paths.fit(paths.CameraPath.from_clip(true), *true.shape)}
-
-
-def _psnr(generated: AnnotatedClip, true: AnnotatedClip) -> float:
-    return metrics.psnr(torch.tensor(generated.rgb[1:]), torch.tensor(true.rgb[1:]))
 
 
 def _angle(pose: Float64[np.ndarray, "4 4"], other_pose: Float64[np.ndarray, "4 4"]) -> float:

@@ -95,13 +95,13 @@ def score(
     obeys = float("nan")
     if opposite is not None:
         frames, true_opposite = opposite
-        obeys = float(_psnr(frames[1:], true_opposite.rgb[1:]) > _psnr(frames[1:], true.rgb[1:]))
+        obeys = float(metrics.psnr(frames[1:], true_opposite.rgb[1:]) > metrics.psnr(frames[1:], true.rgb[1:]))
 
     return RoomScores(
-        first_half=_psnr(generated.rgb[1:half], true.rgb[1:half]),
-        second_half=_psnr(generated.rgb[half:], true.rgb[half:]),
-        copied_first_half=_psnr(copied[1:half], true.rgb[1:half]),
-        copied_second_half=_psnr(copied[half:], true.rgb[half:]),
+        first_half=metrics.psnr(generated.rgb[1:half], true.rgb[1:half]),
+        second_half=metrics.psnr(generated.rgb[half:], true.rgb[half:]),
+        copied_first_half=metrics.psnr(copied[1:half], true.rgb[1:half]),
+        copied_second_half=metrics.psnr(copied[half:], true.rgb[half:]),
         edges=_measure_sharpness(generated.rgb[1:]) / _measure_sharpness(true.rgb[1:]),
         mask_iou=_iou(generated.motion.dynamic[latent_frames], true.motion.dynamic[latent_frames]),
         mask_iou_of_all=_iou(generated.motion.dynamic, true.motion.dynamic),
@@ -154,10 +154,6 @@ def _scene_flow_error(
     return metrics.scene_flow_error(
         scale * generated.motion.key_scene_flow[starts], true.motion.key_scene_flow[starts]
     ).relative
-
-
-def _psnr(generated: UInt8[np.ndarray, "T H W 3"], true: UInt8[np.ndarray, "T H W 3"]) -> float:
-    return metrics.psnr(torch.tensor(generated), torch.tensor(true))
 
 
 def _measure_sharpness(video: UInt8[np.ndarray, "T H W 3"]) -> float:

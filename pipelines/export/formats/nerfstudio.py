@@ -5,10 +5,10 @@ from pathlib import Path
 
 import numpy as np
 
+from ....shared.geometry import poses
 from ..sequence import ExportSequence, Format, Frame
 from . import colmap, ply, points, writers
 
-OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
 _INTRINSICS = ("fl_x", "fl_y", "cx", "cy")
 DEPTH_PNG_SCALE = 1000.0
 """The factor from depth to 16-bit PNG values that nerfstudio expects. Depth that does not fit is written as 0."""
@@ -39,7 +39,7 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
             writers.new_file(folder / "depth" / name).write_bytes(writers.encode_png(depth))
             entry["depth_file_path"] = f"depth/{name}"
         if has_cameras:
-            entry["transform_matrix"] = (frame.world_from_cam @ OPENCV_FROM_OPENGL).tolist()
+            entry["transform_matrix"] = (frame.world_from_cam @ poses.BLENDER_FROM_OPENCV).tolist()
             entries.append(entry | dict(zip(_INTRINSICS, frame.intrinsics.tolist())))
             lenses.add(tuple(frame.intrinsics.tolist()))
 

@@ -51,7 +51,7 @@ def upscale(room: int, video: AnnotatedClip, *, follow_flow: bool = False) -> An
 
 
 def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:
-    return metrics.psnr(torch.from_numpy(clip.rgb[1:]), torch.from_numpy(true.rgb[1:]))
+    return metrics.psnr(clip.rgb[1:], true.rgb[1:])
 
 
 @pytest.mark.slow

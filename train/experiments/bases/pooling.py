@@ -9,13 +9,16 @@ single group of the last norm also contains constants much larger than any signa
 the same number.
 """
 
+from itertools import product
 from typing import Any
 
 import torch
 from torch import Tensor
 
 COLORS = 3
-SIGNALS = 4 * COLORS
+QUARTERS = list(product(range(COLORS), range(2), range(2)))
+"""The color, row and column of the quarter of a cell that each latent channel holds."""
+SIGNALS = len(QUARTERS)
 LATENT_GAIN = 2.0
 """The factor that gives the latents of usual images and depth maps a standard deviation near 1."""
 NORM_CONSTANT = 20.0
@@ -62,10 +65,7 @@ def _init_encoder(encoder: Any) -> None:
         for color in range(COLORS):
             conv.weight[color, color, :2, :2] = 0.25
     _zero(quarter)
-    for signal in range(SIGNALS):
-        color = signal // 4
-        row = signal // 2 % 2
-        column = signal % 2
+    for signal, (color, row, column) in enumerate(QUARTERS):
         quarter.weight[signal, color, row, column] = 1
 
     # Cancel the last norm and activation: silu(x) - silu(-x) = x, and large constants fix the norm's divisor.
@@ -89,10 +89,7 @@ def _init_decoder(decoder: Any) -> None:
     # The first upsampler puts the quarters back in their places, smoothed. The others only repeat pixels.
     place, spread, last = (block.upsamplers[0].conv for block in decoder.up_blocks[:3])
     _zero(place)
-    for signal in range(SIGNALS):
-        color = signal // 4
-        row = signal // 2 % 2
-        column = signal % 2
+    for signal, (color, row, column) in enumerate(QUARTERS):
         rows, columns = (torch.tensor(RIGHT if side else LEFT) for side in (row, column))
         place.weight[color, signal] = rows[:, None] * columns
     _set_to_identity(spread)
