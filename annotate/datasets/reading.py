@@ -200,13 +200,6 @@ def read_npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndar
         return np.stack(list(frames))[indices]
 
 
-def read_exactly(stream: Any, num_bytes: int) -> bytes:
-    data = stream.read(num_bytes)
-    if len(data) != num_bytes:
-        raise EOFError
-    return data
-
-
 def stream_gzipped_json_list(uri: str) -> Iterator[dict[str, Any]]:
     """Yields the objects of a gzipped JSON list one by one, so that the whole list is never in memory."""
     decoder = json.JSONDecoder()

@@ -114,7 +114,7 @@ def find(
     elif _is_stereo(scene, side_by_side=False):
         bottom = (top + bottom) // 2
         stretch = 0.5 if aspect > 1.2 else 1.0
-    elif splits and is_split_screen(nonblank_frames):
+    elif splits and any(find_seams(nonblank_frames, confirm=False).values()):
         reason = SPLIT_SCREEN
     if _is_equirectangular(lumas[:, top:bottom, left:right]):
         reason = f"360° video: its left and right borders meet, {_EXPECTED}"
@@ -133,11 +133,6 @@ def find(
         math.floor(bottom * scale_y + 1e-6),
     )
     return Layout(crop=crop, stretch=stretch)
-
-
-def is_split_screen(frames: Frames) -> bool:
-    """Whether several videos lie side by side, or above each other, in these frames."""
-    return any(find_seams(frames, confirm=False).values())
 
 
 def find_seams(frames: Frames, *, confirm: bool) -> dict[Seam, bool]:

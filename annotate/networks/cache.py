@@ -4,7 +4,6 @@ It is off unless the environment variable WORLDREEL_NETWORK_CACHE names a folder
 """
 
 import hashlib
-import io
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -39,7 +38,5 @@ def cached(network: str, inputs: Arrays, compute: Callable[[], Arrays]) -> Array
             return list(stored.values())
 
     outputs = compute()
-    file = io.BytesIO()
-    np.savez(file, *outputs)
-    files.write_whole(path, file.getvalue())
+    files.write_whole(path, lambda file: np.savez(file, *outputs))
     return outputs

@@ -101,7 +101,8 @@ class Exporter:
             answer["label_hashes"] = self._origin.hash_labels_by_id(arguments["solved_rows"])
             description, answer["cropping"] = self._export(arguments, stager)
             source = arguments["rows"][0]["source"]
-            answer["is_source_missing"] = "source_stamp" in description and _is_missing_from_disk(source)
+            is_local_source = "source_stamp" in description and source.startswith("/")
+            answer["is_source_missing"] = is_local_source and not files.exists(source)
 
         if description["sequences"]:
             with stager.scratch_folder() as scratch:
@@ -192,10 +193,6 @@ def _describe_world(sequence: ExportSequence) -> dict[str, Any]:
         "readout_frames": world.piece.readout_frames,
         "undistorted": sequence.k1 != world.piece.k1,
     }
-
-
-def _is_missing_from_disk(source: str) -> bool:
-    return source.startswith("/") and not files.exists(source)
 
 
 def load_format(name: str, *, motion: bool) -> Format:

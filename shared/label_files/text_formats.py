@@ -104,7 +104,8 @@ def open_rows(uri: str, rows: Float64[np.ndarray, "N C"]) -> LabelFile:
     if label_format == "tum":
         return _open_tum(uri, rows)
     if label_format == "kitti":
-        return LabelFile(uri=uri, format="kitti", world_from_cam=_parse_kitti(uri, rows), numbers=np.arange(len(rows)))
+        world_from_cam = poses.validate(uri, rows.reshape(-1, 3, 4))
+        return LabelFile(uri=uri, format="kitti", world_from_cam=world_from_cam, numbers=np.arange(len(rows)))
 
     microseconds, intrinsics, world_from_cam = parse_realestate10k(uri, rows)
     check_fractions(uri, intrinsics)
@@ -144,11 +145,6 @@ def _open_tum(uri: str, rows: Float64[np.ndarray, "N 8"]) -> LabelFile:
 def _has_real_part_first(uri: str) -> bool:
     """Tells whether the header of a trajectory names the parts of its quaternions in the order qw qx qy qz."""
     return any(map(_REAL_PART_FIRST.search, itertools.islice(tables.lines(uri), _SAMPLED_LINES)))
-
-
-def _parse_kitti(uri: str, rows: Float64[np.ndarray, "N 12"]) -> Float64[np.ndarray, "N 4 4"]:
-    """Converts lines of a KITTI trajectory to camera-to-world matrices, which must be rigid."""
-    return poses.validate(uri, rows.reshape(-1, 3, 4))
 
 
 def read_realestate10k_rows(uri: str) -> Float64[np.ndarray, "N 19"]:

@@ -65,7 +65,7 @@ def find_contradictions(clip: AnnotatedClip) -> Contradictions:
             continue
 
         # Masks and depth edges rarely agree to the pixel, so an object's outline is not judged.
-        is_interior = _erode(is_moving)
+        is_interior = cv2.erode(is_moving.view(np.uint8), _NEIGHBORS) > 0
         hidden_points = scene.find_hidden_points(frame, is_interior)
 
         for is_object in _split_objects(clip.motion, frame, is_moving, min_pixels):
@@ -295,7 +295,3 @@ def _fill_holes(mask: Mask, z: Float32[np.ndarray, "H W"]) -> Mask:
 
 def _instance_ids(motion: Motion, frame: int) -> Int[np.ndarray, "H W"]:
     return np.zeros(motion.dynamic.shape[1:], np.int32) if motion.instances is None else motion.instances[frame]
-
-
-def _erode(mask: Mask) -> Mask:
-    return cv2.erode(mask.view(np.uint8), _NEIGHBORS) > 0

@@ -164,7 +164,7 @@ def encode_tracks(p_world: Float32[np.ndarray, "T N 3"]) -> bytes:
 
 def decode_tracks(data: bytes) -> Float32[np.ndarray, "T N 3"]:
     planes, header = _unpack(data, "track", ndim=3)
-    codes = _join_bytes(planes, _I4).reshape(header.shape)
+    codes = np.ascontiguousarray(planes.T).view(_I4).reshape(header.shape)  # joins the four bytes of each number
     change = (codes >> 1) ^ -(codes & 1)
     return (np.cumsum(change, axis=0, dtype=np.int32) * header.step).astype(np.float32)
 
@@ -514,10 +514,6 @@ def _unpack(data: bytes, kind: str, ndim: int | None = None) -> tuple[UInt8[np.n
     if len(raw) != num_bytes:
         raise InputError(f"the stored array is truncated: it has {len(raw)} bytes, expected {num_bytes}")
     return np.frombuffer(raw, np.uint8).reshape(dtype.itemsize, -1), header
-
-
-def _join_bytes(planes: UInt8[np.ndarray, "bytes n"], dtype: np.dtype) -> np.ndarray:
-    return np.ascontiguousarray(planes.T).view(dtype)[:, 0]
 
 
 def _decode_images(

@@ -58,14 +58,14 @@ def find_sequences(names: Iterable[str]) -> dict[str, Numbered]:
     by_template = _group(names, template)
 
     # A group with fewer images than this consists of stray files.
-    min_frames = max([3, *(len(similar_names) / 2 for similar_names in by_template.values())])
-    for name_template, similar_names in by_template.items():
+    min_frames = max([3, *(len(similar) / 2 for similar in by_template.values())])
+    for name_template, similar in by_template.items():
         # Usually the last number counts the frames. If it splits the names into fragments, another one may.
-        by_pattern = _group(similar_names, _last_number_pattern)
+        by_pattern = _group(similar, _last_number_pattern)
         sizes = sorted(map(len, by_pattern.values()))
-        is_fragmented = 2 * sizes[-1] <= len(similar_names) or max(sizes[:-1], default=0) > 1
-        if is_fragmented and len(similar_names) >= min_frames:
-            numbered = _number_by_clock_or_counter(similar_names)
+        is_fragmented = 2 * sizes[-1] <= len(similar) or max(sizes[:-1], default=0) > 1
+        if is_fragmented and len(similar) >= min_frames:
+            numbered = _number_by_clock(similar) or _number_by_other_date(similar) or _number_by_counter(similar)
             if numbered:
                 sequences[name_template] = numbered
                 continue
@@ -96,10 +96,6 @@ def _last_number(name: str) -> float:
             return _whole_seconds(clock) + float(f"0.{(clock['fraction'] or '').lstrip('.')}")
     parts = _NUMBERED.fullmatch(name)
     return 0.0 if parts is None else float(parts["number"])
-
-
-def _number_by_clock_or_counter(names: list[str]) -> Numbered | None:
-    return _number_by_clock(names) or _number_by_other_date(names) or _number_by_counter(names)
 
 
 def _number_by_other_date(names: list[str]) -> Numbered | None:

@@ -157,17 +157,14 @@ class PreEncoder:
         except reader.DATA_ERRORS:
             return []  # the step that samples this clip will report it
 
+        dtype = parallel.computes_in(self.networks.config, self.state.world.device)
         missing = []
         for use in uses:
             name = self.writer.cache.name(identifying_files, use.sample.window)
             if not self.writer.cache.has(name):
-                num_bytes = encoders.cache_entry_bytes(self.models.base, use.sample.size, self._latent_dtype)
+                num_bytes = encoders.cache_entry_bytes(self.models.base, use.sample.size, dtype)
                 missing.append((num_bytes, use.range_index, use.sample.position, name))
         return missing
-
-    @property
-    def _latent_dtype(self) -> torch.dtype:
-        return parallel.computes_in(self.networks.config, self.state.world.device)
 
     def _encode(self, ranges: Sequence[StreamRange], missing: np.ndarray) -> int:
         """Runs the VAE on the `missing` training samples and caches their latents, one sample per rank at a time.

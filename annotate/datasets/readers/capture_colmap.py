@@ -226,4 +226,8 @@ def _read_binary_images(uri: str) -> Iterator[_Image]:
 
 
 def _unpack(file: Any, layout: str) -> tuple[Any, ...]:
-    return struct.unpack(f"<{layout}", reading.read_exactly(file, struct.calcsize(f"<{layout}")))
+    num_bytes = struct.calcsize(f"<{layout}")
+    data = file.read(num_bytes)
+    if len(data) != num_bytes:
+        raise EOFError
+    return struct.unpack(f"<{layout}", data)

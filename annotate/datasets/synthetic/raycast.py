@@ -99,6 +99,8 @@ def build_annotated_clip(
     frames, height, width = rgb.shape[:3]
     latent_frames = range(0, frames, KEY_STRIDE)
     world_from_cam = np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_cam
+    world_from_cam[:, 3] = (0, 0, 0, 1)  # exactly, without rounding errors
+    world_from_cam[0] = np.eye(4)
     z = np.stack([frame_hits.z for frame_hits in hits]).astype(np.float32)
     instances = np.stack([world.instances[frame_hits.body] for frame_hits in hits])
     sky = (z > (sky_m or np.inf)) & (instances == 0)
@@ -118,7 +120,7 @@ def build_annotated_clip(
         licence="CC0-1.0",
         depth=Depth(z=z * ~sky, valid=~sky, metric=True, source=dataset),
         cameras=Cameras(
-            world_from_cam=_without_rounding(world_from_cam),
+            world_from_cam=world_from_cam,
             intrinsics=np.tile(np.array(world.intrinsics), (frames, 1)),
             metric=True,
             source=dataset,
@@ -356,11 +358,3 @@ def flow_to(world: World, hits: RayHits, t: int) -> tuple[np.ndarray, np.ndarray
 
 def _stack(arrays: list[np.ndarray], empty: tuple[int, ...]) -> np.ndarray:
     return np.stack(arrays) if arrays else np.zeros(empty, np.float32)
-
-
-def _without_rounding(world_from_cam: np.ndarray) -> np.ndarray:
-    """Makes the last rows exactly (0, 0, 0, 1) and the first pose exactly the identity."""
-    world_from_cam = world_from_cam.copy()
-    world_from_cam[:, 3] = (0, 0, 0, 1)
-    world_from_cam[0] = np.eye(4)
-    return world_from_cam

@@ -8,6 +8,7 @@ import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from importlib.util import find_spec
+from itertools import accumulate, repeat
 from pathlib import Path
 from typing import Any
 
@@ -249,14 +250,9 @@ def _smooth(values: tuple[float, ...]) -> list[float]:
     Its window is at most a tenth of the curve, so that a short curve does not stay near its large first value.
     """
     decay = min(SMOOTHING, 1 - min(1.0, 10 / len(values)))
-    smooth = list[float]()
-    weight = 0.0
-    total = 0.0
-    for value in values:
-        total = decay * total + value
-        weight = decay * weight + 1
-        smooth.append(total / weight)
-    return smooth
+    totals = accumulate(values, lambda total, value: decay * total + value)
+    weights = accumulate(repeat(1.0), lambda weight, one: decay * weight + one)
+    return [total / weight for total, weight in zip(totals, weights)]
 
 
 def _parse_line(line: str) -> Record | None:
