@@ -7,18 +7,9 @@ formats.
 Bad data raises an InputError that names the file. Trouble with storage raises StorageError.
 """
 
+# ruff: noqa: F401
+
 from .label_file import LabelFile
 from .matching import FrameMatch, match_frames
 from .opening import files_of, npz_format, open_labels
 from .text_formats import is_pose_text, is_realestate10k_text
-
-__all__ = [
-    "FrameMatch",
-    "LabelFile",
-    "files_of",
-    "is_pose_text",
-    "is_realestate10k_text",
-    "match_frames",
-    "npz_format",
-    "open_labels",
-]

@@ -8,26 +8,10 @@ step, and then deletes what they supersede. A file that worldreel did not write 
             target.put(key, fingerprint, {"a.mp4": video})
 """
 
+# ruff: noqa: F401
+
 from .commits import Content, Output, staged_files
 from .folders import check, check_file, is_busy, is_settled, read, write
 from .kinds import kind_of
 from .record import PackedFacts, RecordEntry
 from .staging import StagedFile, move_into_place, stage_file
-
-__all__ = [
-    "Content",
-    "Output",
-    "PackedFacts",
-    "RecordEntry",
-    "StagedFile",
-    "check",
-    "check_file",
-    "is_busy",
-    "is_settled",
-    "kind_of",
-    "move_into_place",
-    "read",
-    "stage_file",
-    "staged_files",
-    "write",
-]

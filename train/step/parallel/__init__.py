@@ -1,5 +1,7 @@
 """Runs a model on one or many ranks."""
 
+# ruff: noqa: F401
+
 from .dtypes import (
     FLOAT32_PARTS,
     attention,
@@ -26,34 +28,3 @@ from .sharding import (
     uses_fsdp,
 )
 from .world import World, check, join, with_sequence_parallel
-
-__all__ = [
-    "ATTENTION",
-    "FLOAT32_PARTS",
-    "World",
-    "attention",
-    "blocks",
-    "broadcast_weights",
-    "check",
-    "check_float8",
-    "checkpoint_activations",
-    "clip",
-    "computes_in",
-    "copy_unsharded",
-    "for_inference",
-    "freeze",
-    "gather_full_tensor",
-    "inference",
-    "is_old_gpu",
-    "join",
-    "local",
-    "num_shards",
-    "precision",
-    "prepare_for_training",
-    "reduces_in",
-    "reduces_once",
-    "reshard",
-    "set_gradient_sync",
-    "uses_fsdp",
-    "with_sequence_parallel",
-]
