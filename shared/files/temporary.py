@@ -24,19 +24,18 @@ def name_for(name: str) -> str:
     return f".{name}.tmp-{_host()}-{os.getpid()}-{threading.get_ident()}"
 
 
-def sweep(folder: Uri) -> int:
-    """Removes the temporary files of unfinished atomic writes from a local folder, and returns how many.
+def sweep(folder: Uri) -> None:
+    """Removes the temporary files of unfinished atomic writes from a local folder.
 
     A file is removed only if its writer has died, or has not touched it for `STALE_SECONDS`.
     """
     scheme, path = split(folder)
     if scheme != "file" or not os.path.isdir(path):
-        return 0
+        return
     abandoned = [entry.path for entry in os.scandir(path) if _is_abandoned(entry)]
     for temporary in abandoned:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temporary)
-    return len(abandoned)
 
 
 def scratch_folder() -> "tempfile.TemporaryDirectory[str]":

@@ -197,7 +197,7 @@ def test_killed_writer_leaves_only_a_hidden_temporary_file_that_cleanup_removes(
     with subprocess.Popen([sys.executable, "-c", KILLED, uri], stdout=subprocess.PIPE) as writer:
         assert writer.stdout is not None
         assert writer.stdout.readline() == b"writing\n"
-        assert files.sweep(root) == 0  # it lives
+        files.sweep(root)  # must keep the temporary file, because its writer lives
         writer.kill()
 
     assert not files.exists(uri)
@@ -205,7 +205,7 @@ def test_killed_writer_leaves_only_a_hidden_temporary_file_that_cleanup_removes(
         folder = Path(files.split(root)[1])
         assert len(list(folder.iterdir())) == 1
         assert list(files.list_files(root)) == []
-        assert files.sweep(root) == 1
+        files.sweep(root)
         assert list(folder.iterdir()) == []
 
 
@@ -221,7 +221,7 @@ def test_cleanup_removes_only_stale_temporary_files(tmp_path: Path) -> None:
         (tmp_path / name).write_bytes(b"")
         os.utime(tmp_path / name, (time.time() - age,) * 2)
 
-    assert files.sweep(tmp_path) == 1
+    files.sweep(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == set(ages) - {".x.tar.tmp-elsewhere-1-1"}
 
 
