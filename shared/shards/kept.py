@@ -1,9 +1,9 @@
 """Applies the results of curation: decides which clips, frames and labels a reader of a curated dataset gets.
 
 A reader gets all frames of a kept clip, and the `kept_frames` of a clip that is partly usable. The trainer samples
-windows from these frames. Other readers need one sequence of each clip, and take the longest frame range. The pixel
-filter applies to every reader. With `partial_clips`, the trainer takes all frames with the labels that its stage needs.
-No frame range spans a jump in time.
+windows from these frames. Other readers need one sequence of each clip, and by default take the longest frame range.
+The pixel filter applies to every reader. With `partial_clips`, the trainer takes all frames with the labels that its
+stage needs. No frame range spans a jump in time.
 """
 
 from collections.abc import Collection, Sequence
