@@ -65,7 +65,7 @@ def _detail_lines(summary: Summary) -> Iterator[str]:
         yield "Kept clips by split: " + ", ".join(f"{count} {name}" for name, count in sorted(summary.split.items()))
     for source in scale.SCALE_SOURCES:
         if count := summary.scale_sources[source]:
-            yield f"The depth of {_of_kept(summary, count)} is in {scale.describe_unit(source)}."
+            yield f"The depth of {some_of(count, summary.kept, 'kept clip')} is in {scale.describe_unit(source)}."
 
 
 def warnings(summary: Summary, out: str) -> Iterator[str]:
@@ -83,8 +83,9 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
         )
 
     if summary.without_object_motion:
+        clips = some_of(summary.without_object_motion, summary.kept, "kept clip")
         yield (
-            f"In {_of_kept(summary, summary.without_object_motion)}, the scene flow of all moving objects is excluded "
+            f"In {clips}, the scene flow of all moving objects is excluded "
             "from training because it looks wrong. Inspect the objects in the report."
         )
 
@@ -116,8 +117,4 @@ def notes(summary: Summary, out: str) -> Iterator[str]:
         )
     for label, explanation in UNTESTED.items():
         if count := summary.untested[label]:
-            yield f"In {_of_kept(summary, count)}, {explanation}."
-
-
-def _of_kept(summary: Summary, count: int) -> str:
-    return some_of(count, summary.kept, "kept clip")
+            yield f"In {some_of(count, summary.kept, 'kept clip')}, {explanation}."

@@ -35,7 +35,7 @@ def curate(
     """
     with messages.warnings_last():
         for note in notes:
-            messages.note(note)
+            messages.status(note)
         if explain is not None:
             messages.result(*explain_clip(out, explain, recipe, verbose=messages.is_verbose()).split("\n"))
             return None

@@ -34,7 +34,7 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
             messages.result(*_format_for_terminal(clip))
         else:
             reasons = "; ".join(_format_reasons(clip["reasons"], as_stored=True))
-            messages.result("  ".join((clip["clip_id"], f"{clip['verdict']:<9}", clip["source"] or "-", reasons)))
+            messages.result("  ".join((clip["clip_id"], f"{clip['verdict']:<13}", clip["source"] or "-", reasons)))
 
 
 def _format_for_terminal(clip: dict[str, Any]) -> list[str]:

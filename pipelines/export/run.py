@@ -96,7 +96,7 @@ def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> It
         removed_ids = {clip for clip in existing.clip_ids if rule.is_removed(clip, VideoHashes(*existing.video))}
         if removed_ids == existing.clip_ids:
             target.commit({key: None})
-            messages.note(f"Deleted the files of the removed clip {key} from {target.folder}.")
+            messages.status(f"Deleted the files of the removed clip {key} from {target.folder}.")
         else:
             shown_removed_ids |= removed_ids
     if target.spared_files:

@@ -122,7 +122,7 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], generator: ClipGe
         ("Keeping", len(other_names) - len(outdated), "that earlier commands wrote to this folder."),
     ):
         if count:
-            messages.note(f"{verb} {number(count, 'clip')} {explanation}")
+            messages.status(f"{verb} {number(count, 'clip')} {explanation}")
     return missing
 
 

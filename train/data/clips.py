@@ -324,10 +324,10 @@ def load_clips(
         num_kept += int((keep & (weight > 0)).sum())
 
     if not any(len(rows) for rows, *_ in columns):
-        problem = f"{num_kept} of {num_rows} clips are kept, and none of them is in the split {' or '.join(splits)}."
+        problem = f"No kept clip is in the split {' or '.join(splits)}."
         remedy = "To train on held-out clips too, add `--set 'splits=[train, validation, test]'`."
         if not num_kept:
-            problem = f"`curate` kept 0 of {num_rows} clips."
+            problem = f"`curate` kept 0 of {terminal.number(num_rows, 'clip')}."
             remedy = "Run `worldreel clips` on the dataset folder to see why."
         if has_long_partial:
             remedy = f"You can set partial_clips=true to use {terminal.number(num_partial, 'partly usable clip')}."

@@ -98,7 +98,7 @@ def warn_of_crop(clip: ListedClip, cut: Cut, reported_share: float = 0.0) -> flo
     fitting_height = 2 * round(cut.width * min(clip.shown_size) / max(clip.shown_size) / 2)
     messages.warning(
         f"Clips of {height}x{width} pixels crop {share:.0%} of each frame of {clip.row['source']}. "
-        f"To keep the whole frames of videos of this shape, add `--redo --set cut.height={fitting_height}`."
+        f"In a new dataset folder, `--set cut.height={fitting_height}` fits this shape, but can crop other shapes more."
     )
     return share
 

@@ -6,11 +6,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from tests.support import disturbances
 from tests.support.command import KNOWN_FOCAL, TINY, terminal_output
 from tests.support.miniatures import drawing
 from tests.support.workers import quick
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.shared import shards
+from worldreel.shared.shards import codecs
 
 OPTIONS = ("--recipe=embedded", *TINY, KNOWN_FOCAL, "--set=cut.layout.crop=false")
 
@@ -34,7 +36,7 @@ def test_annotate_reports_leftover_frames_and_its_suggested_option_turns_them_in
     printed = terminal_output(*command)
     result, _, unit, note, next_step = printed.splitlines()[-5:]
     assert result.startswith("Labeled 1 clip from 1 video in ")
-    assert unit.endswith("1 clip in an arbitrary unit, because the depth was triangulated without a depth network")
+    assert "1 clip in an arbitrary unit, because the depth was triangulated without a depth network" in unit
     assert note.startswith("note: 40% of the footage was left over after cutting 9-frame clips.")
     assert "`--redo --set cut.keep_rest=all`" in note
     assert next_step.startswith("Next: `worldreel look ")
@@ -67,3 +69,17 @@ def test_a_dry_run_reports_the_crop(tmp_path: Path) -> None:
     video = quick.video(tmp_path / "a.mp4", 0, frames=9, height=72, width=128)
     printed = terminal_output("annotate", video, tmp_path / "out", *OPTIONS, "--dry-run")
     assert "warning: Clips of 48x64 pixels crop 25% of each frame" in printed
+
+
+@pytest.mark.slow
+def test_the_crop_is_reported_once_and_does_not_count_black_bars(tmp_path: Path) -> None:
+    (tmp_path / "videos").mkdir()
+    for seed in range(2):
+        frames = np.pad(disturbances.panning(9, 72, 128, seed=seed), ((0, 0), (12, 12), (0, 0), (0, 0)))
+        (tmp_path / "videos" / f"{seed}.mp4").write_bytes(codecs.encode_rgb(frames, 8.0))
+
+    printed = terminal_output(
+        "annotate", tmp_path / "videos", tmp_path / "out", *OPTIONS, "--set=cut.layout.crop=true", "--inline"
+    )
+
+    assert len(re.findall(r"pixels crop 2\d% of each frame", printed)) == 1

@@ -121,7 +121,7 @@ def exports_frames_of(shapes: list[tuple[int, int]]) -> Callable[[Outcome], bool
 
 
 PROMISES: dict[str, tuple[str, Callable[[Outcome], Any]]] = {
-    r"whole frames.*`--redo --set cut.height": ("annotate", shows_whole_frames),
+    r"In a new dataset folder.*`--set cut.height": ("annotate", shows_whole_frames),
     r"To use it.*`--redo --set cut.keep_rest": ("annotate", lambda o: o.after.count_frames() > o.before.count_frames()),
     r"`--retry failed": ("annotate", lambda o: " 0 failed" in o.printed),
     r"Run `worldreel status": ("", lists_unlabeled_clips),
@@ -144,7 +144,7 @@ PROMISES: dict[str, tuple[str, Callable[[Outcome], Any]]] = {
         lambda o: "duplicates: null" not in Path("out/selection.yaml").read_text(),
     ),
     r"only on the clips of about.*`--set fps": ("curate", lambda o: len(set(o.after.kept("fps"))) == 1),
-    r"`worldreel train": ("", lambda o: "Next: repeat the command without" in o.printed),
+    r"`worldreel train": ("", lambda o: " run2 " in o.message and "Next: repeat the command without" in o.printed),
     r"remaining labels.*`--set partial_clips": ("same", lambda o: "Training skips" not in o.printed),
     r"add captions.*`worldreel tools caption": ("", lambda o: all(c["caption"] for c in o.after.clips if c["parts"])),
     r"without `--dry-run": ("same", lambda o: Path("forecast/model").exists()),
@@ -152,7 +152,13 @@ PROMISES: dict[str, tuple[str, Callable[[Outcome], Any]]] = {
     r"To keep it.*new folder with `--size": ("export", exports_frames_of(SHAPES)),
 }
 """For the text up to a suggestion's first words: the command to which its options are added, and its promise."""
-MOST_TESTS = {"without `--dry-run": 1, "missing scores": 1, "add captions": 1, "whole frames": 9, "To use it": 9}
+MOST_TESTS = {
+    "without `--dry-run": 1,
+    "missing scores": 1,
+    "add captions": 1,
+    "In a new dataset folder": 9,
+    "To use it": 9,
+}
 """How often a promise is tested, by its first words. The others are tested twice."""
 
 
@@ -186,6 +192,8 @@ class History:
             words = [word for word in self._commands[base] if word != "--dry-run"]
         else:
             words = [*self._commands[base], *words, *["--to=new"] * (base == "export")]
+        if "In a new dataset folder" in message:
+            shutil.rmtree("out")
         if "--retry" in words:
             quick.video(Path("../videos/broken.mp4"), 99)  # the message asks to fix the cause first
 
@@ -213,6 +221,7 @@ def live_through(seed: int, history: History) -> None:
     """Makes a random dataset in the working directory, and uses it."""
     rng = random.Random(seed)
     videos = Path("../videos")
+    Path("run").mkdir()  # a suggestion must not send a new training there
     fault = list(FAULTS)[seed % len(FAULTS)]
     for number, name in enumerate(["good", fault, rng.choice(list(FAULTS))]):
         height, width = rng.choice(SHAPES)
