@@ -11,6 +11,7 @@ from ...shared.process import heartbeat
 from ...shared.shards import codecs
 from ..cameras.flags import UNRELIABLE
 from ..cameras.shutter import reads_columns
+from ..cameras.zoom import MIN_ZOOM
 from . import imported, seam_pose, seams
 from .chain import ChainLink
 from .seam_pose import Join
@@ -21,6 +22,8 @@ PARTS = ("rgb", "overlay", "cameras", "depth.z", "flow", "key_flow", "motion.dyn
 """The fields of a clip that are read."""
 MAX_KEYFRAMES = 3000
 """The limit on the keyframes of one bundle adjustment, which bounds its memory. Longer shots are only chained."""
+MAX_WAVER = 0.03
+"""A focal length that ends this near to its start only wavers, unless it varies by `MIN_ZOOM` on the way."""
 AMBIGUOUS = "depth_ambiguous"
 """The flag of a clip whose depth may be reversed. Only a joint bundle adjustment can connect it with its neighbors."""
 
@@ -148,7 +151,9 @@ def _reason_to_keep_cameras(clip: AnnotatedClip, earlier: AnnotatedClip | None =
     assert clip.cameras is not None
     if origin := _describe_given_labels(clip):
         return origin
-    if np.ptp(np.log(clip.cameras.intrinsics[:, 0])) > 1e-3:
+    focals = clip.cameras.intrinsics[:, 0]
+    wavers = abs(focals[-1] / focals[0] - 1) < MAX_WAVER
+    if focals.max() / focals.min() >= (MIN_ZOOM if wavers else 1.001):
         return "the camera zooms"
     if earlier is not None and not _show_same_region(earlier, clip):
         return "they were cropped or undistorted differently"

@@ -22,8 +22,8 @@ from ..verdicts.explain import (
     name_instance,
     object_words,
     plain_reasons,
-    plain_verdict,
     usability_rows,
+    verdict_of,
 )
 from .panels import Video, mosaic
 from .scene import Scene, build_scene
@@ -103,7 +103,7 @@ def page(
     if selected:
         verdict = {
             "outcome": selected["outcome"],
-            "text": plain_verdict(selected),
+            "text": verdict_of(selected).capitalize(),
             "reasons": plain_reasons(selected["reasons"]),
         }
 

@@ -18,7 +18,7 @@ from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import USABILITY, iter_selection
 from ..config import CurateRecipe
 from ..find import read_index_rows
-from ..verdicts.explain import describe_usable_labels, label_words, object_words, plain_reasons, plain_verdict
+from ..verdicts.explain import describe_usable_labels, label_words, object_words, plain_reasons, verdict_of
 from . import clip_page
 from .panels import draw_panels, find_frames_with_depth, mosaic, weigh_depth
 
@@ -96,7 +96,7 @@ def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
         source=row["source"] or "",
         outcome=row["outcome"],
         keep=row["keep"],
-        verdict=plain_verdict(row),
+        verdict=verdict_of(row).capitalize(),
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
         quality=row.get("quality"),

@@ -181,11 +181,6 @@ def verdict_of(selected: ColumnValues) -> str:
     return KEPT if selected["outcome"] == "pass" else FLAGGED
 
 
-def plain_verdict(selected: ColumnValues) -> str:
-    """Returns a clip's verdict as a heading, such as "Partly usable"."""
-    return verdict_of(selected).capitalize()
-
-
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
     """Returns a clip's quality, usable labels and untested labels as rows of name and text, if it has them."""
     quality = selected.get("quality")

@@ -358,6 +358,27 @@ def test_joint_bundle_adjustment_is_rejected_if_it_worsens_held_out_feature_trac
     assert "held-out features" in piece.method_reason
 
 
+def test_a_zoom_in_and_out_again_keeps_its_focal_lengths(drifting_clips):
+    first, second = drifting_clips[:2]
+    zooming = second.cameras.intrinsics.copy()
+    zooming[3:6, :2] *= 1.1
+
+    (piece,) = solve([first, with_cameras(second, intrinsics=zooming)])
+
+    assert piece.method_reason == "the camera zooms"
+
+
+def test_a_focal_length_that_wavers_too_little_for_a_zoom_does_not_prevent_the_adjustment(drifting_clips):
+    first, second = drifting_clips[:2]
+    wavering = second.cameras.intrinsics.copy()
+    wavering[3:6, :2] *= 1.06
+
+    (piece,) = solve([first, with_cameras(second, intrinsics=wavering)])
+
+    assert piece.placements[1].intrinsics[:, 0] == pytest.approx(100, rel=0.01)
+    assert rotation_errors_deg(piece, replace(WALK, stage_from_cam=WALK.stage_from_cam[:18])).max() < 0.3
+
+
 @pytest.mark.parametrize("zoom_per_frame", [1.02, 1.007])
 def test_joining_zooming_clips_keeps_their_per_frame_focal_lengths(zoom_per_frame):
     shot = replace(WALK, zoom_per_frame=zoom_per_frame)
