@@ -104,7 +104,7 @@ class Scored:
     @property
     def verdict(self) -> str:
         judged = "" if self.wrong is None else f", WRONG {'+'.join(self.wrong)}" if self.wrong else ", right"
-        return ("kept" if self.kept else "dropped") + judged
+        return ("kept" if self.kept else "not kept") + judged
 
 
 def write(run: Path, sequences: Mapping[str, RealSequence], out: Path, static: Collection[str] = ()) -> str:
