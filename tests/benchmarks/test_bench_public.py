@@ -30,11 +30,11 @@ DESK = "rgbd_dataset_freiburg1_desk"
 
 
 def test_every_published_row_fills_its_table_and_means_cover_the_protocols_sequences() -> None:
-    for benchmark in BENCHMARKS.values():
+    for key, benchmark in BENCHMARKS.items():
         columns = benchmark.sequences if benchmark.by_sequence else benchmark.metrics
         for methods in benchmark.published.values():
             assert {len(row) for row in methods.values()} == {len(columns)}
-        if not benchmark.by_sequence:
+        if not benchmark.by_sequence and key != "davis-held-out":  # we chose those videos, so no protocol lists them
             protocol = for_benchmark(benchmark.protocol, set(benchmark.sequences))
             assert protocol.list_expected([min(benchmark.sequences)]) == set(benchmark.sequences)
 

@@ -90,7 +90,8 @@ def command_lines(group: Any, parent_name: str = "") -> Iterator[str]:
         words = COMMANDS.get(name, "").split()
         positions = [number for number, argument in enumerate(words) if not argument.startswith("--")]
         for number, parameter in enumerate(command.params):
-            is_text = get_type_hints(command.callback)[parameter.name] in (str, str | None, list[str], list[str] | None)
+            hint = bool if parameter.name == "verbose" else get_type_hints(command.callback)[parameter.name]
+            is_text = hint in (str, str | None, list[str], list[str] | None)
             if not is_text or parameter.name in (*NO_PATHS.split(), *NOT_OPENED_HERE.get(name, ())):
                 continue
             if parameter.opts[0].startswith("--"):
