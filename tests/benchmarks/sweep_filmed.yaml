@@ -1,4 +1,4 @@
-# Do filmed labels, and does their curation, improve the shipped decoder? docs/results.md has the command and the result.
+# Do filmed labels, and does their curation, improve the shipped decoder? Run it with `worldreel evaluate sweep`.
 worlds: 40
 strictness: [null, 1]
 seeds: [0, 1, 2]
