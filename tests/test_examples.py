@@ -66,8 +66,9 @@ def test_robot_example_gives_each_frame_the_action_of_its_video_and_number(
     names = run("robot_actions.py", monkeypatch, out, tmp_path)
 
     assert names["actions"].shape == (2, 5, 2)
-    for actions, clip in zip(names["actions"], read_clips(out, ["cameras"]), strict=True):
-        assert actions[:, 0].tolist() in (clip.frames[:5].tolist(), clip.frames[4:].tolist())
+    frames_by_id = {clip.id: clip.frames.tolist() for clip in read_clips(out, ["cameras"])}
+    for actions, clip_id in zip(names["actions"], names["batch"]["id"], strict=True):
+        assert actions[:, 0].tolist() in (frames_by_id[clip_id][:5], frames_by_id[clip_id][4:])
 
 
 def test_generation_example_writes_a_clip_and_an_html_page_for_each_prompt(
