@@ -302,7 +302,7 @@ class Listing:
 
         self._cache_file = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
-        weakref.finalize(self, self._cache_file.close)
+        weakref.finalize(self, self._cache_file.raw.close)  # the buffer would seek, also in a forked process
         self._num_cached = 0
         self._unlisted_entries: Iterator[Entry] | None = None
         self.left_out = LeftOut()

@@ -1,6 +1,8 @@
 """Listing the videos of each kind of source, and recording them in the manifest."""
 
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pyarrow as pa
@@ -237,3 +239,21 @@ def test_listing_yields_a_capture_once_and_skips_a_plain_depth_folder(
     listed = [(entry.uri, entry.dataset) for entry in sources.entries(str(tmp_path))]
     assert listed == [(f"{tmp_path}/room", "capture"), (f"{tmp_path}/walk/rgb", "video")]
     assert f"1 path left out ({tmp_path}/walk/depth): depth or mask images" in capsys.readouterr().err
+
+
+def test_a_listing_closes_quietly_after_a_forked_loader_worker_has_closed_its_copy(folder: Path) -> None:
+    """Both processes share the position of the listing's temporary file, which was read only in part."""
+    program = f"""
+import gc, os
+from worldreel.pipelines.sources import Listing
+
+listing = Listing({str(folder)!r})
+list(listing)
+next(iter(listing))
+if pid := os.fork():
+    os.waitpid(pid, 0)
+del listing
+gc.collect()
+"""
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert "Exception ignored" not in ended.stderr
