@@ -9,6 +9,7 @@ from dataclasses import replace
 import cv2
 import numpy as np
 import torch
+from jaxtyping import Float32
 from scipy import ndimage
 
 from ..flow.large_motion import match_features
@@ -17,8 +18,6 @@ from . import degenerate, keyframes
 from .bundle import CONFIDENT, State
 from .views import Views
 
-MIN_BRIDGE_SHARE = 0.15
-"""The share of the image that must be background which matches between the ends of a bridge."""
 MIN_FEATURES, MAX_FEATURE_ERROR_PX = 20, 2.0
 """This many features must confirm a bridge within this error, because flow may match the wrong tile of a wall."""
 MIN_OBJECT_SHARE = 0.1
@@ -27,7 +26,7 @@ MIN_OBJECT_SHARE = 0.1
 It is small, because a detector finds a person who enters the view, but often not the body that then fills it.
 """
 MAX_WIDENING = 6
-"""The number of keyframes by which each end may move outward, until both show the same part of the background."""
+"""The number of keyframes by which both ends may move outward. The ends that share the most features are bridged."""
 
 
 def bridge_blocked_frames(views: Views, state: State) -> Views:
@@ -39,8 +38,8 @@ def bridge_blocked_frames(views: Views, state: State) -> Views:
         return views
     object_share = 1 - views.weight.mean((1, 2))
     object_share -= np.median(object_share)
-    pairs, keys, problem = views.pairs, views.keys, views.coarse
-    is_blocked = degenerate.find_blocked_keyframes(problem, state)
+    pairs, keys = views.pairs, views.keys
+    is_blocked = degenerate.find_blocked_keyframes(views.coarse, state)
     runs = np.zeros(len(is_blocked), np.int32)
     ndimage.label(is_blocked.cpu().numpy(), output=runs)
 
@@ -48,19 +47,15 @@ def bridge_blocked_frames(views: Views, state: State) -> Views:
     blocked_frames: set[int] = set()
     for (run,) in ndimage.find_objects(runs):
         spans = ((max(run.start - 1 - n, 0), min(run.stop + n, len(keys) - 1)) for n in range(MAX_WIDENING))
-        for start, end in dict.fromkeys(spans):
-            ends = keys[start], keys[end]
-            if object_share[ends[0] : ends[1] + 1].max() < MIN_OBJECT_SHARE:
-                continue
-            bridged = pairs.with_direct_match(*ends)
-            _, confidence, _ = bridged.at_points(np.array([ends]), problem.points)
-            weight = views.at_points(views.weight, [ends[0]], problem)
-            matched_share = (confidence.cpu() * weight > CONFIDENT).float().mean()
-            if matched_share >= MIN_BRIDGE_SHARE and _count_confirming_features(bridged, ends) >= MIN_FEATURES:
-                pairs = bridged
-                bridges.append(ends)
-                blocked_frames.update(range(keys[run.start], keys[run.stop - 1] + 1))
-                break
+        confirmations = {
+            ends: _count_confirming_features(pairs.with_direct_match(*ends), ends, views.weight)
+            for ends in dict.fromkeys((keys[start], keys[end]) for start, end in spans)
+            if object_share[ends[0] : ends[1] + 1].max() >= MIN_OBJECT_SHARE
+        }
+        if max(confirmations.values(), default=0) >= MIN_FEATURES:
+            bridges.append(max(confirmations, key=confirmations.__getitem__))
+            pairs = pairs.with_direct_match(*bridges[-1])
+            blocked_frames.update(range(keys[run.start], keys[run.stop - 1] + 1))
 
     if not bridges:
         return views
@@ -69,9 +64,14 @@ def bridge_blocked_frames(views: Views, state: State) -> Views:
     return replace(views, pairs=pairs, blocked_frames=frozenset(dropped))
 
 
-def _count_confirming_features(pairs: PairFlows, ends: Pair) -> int:
-    grays = (np.asarray(cv2.cvtColor(pairs.rgb[t], cv2.COLOR_RGB2GRAY), np.uint8) for t in ends)
-    start, end = torch.from_numpy(match_features(*grays)).float().unbind(1)
+def _count_confirming_features(pairs: PairFlows, ends: Pair, weight: Float32[np.ndarray, "T h w"]) -> int:
+    """Counts the features of the background that agree with the flow between two frames.
+
+    A subtitle or a gripper matches whatever the camera did. It is blacked out, so that no feature can see it.
+    """
+    is_background = weight[list(ends)] > CONFIDENT
+    first, last = is_background * np.stack([cv2.cvtColor(pairs.rgb[t], cv2.COLOR_RGB2GRAY) for t in ends])
+    start, end = torch.from_numpy(match_features(first, last)).float().unbind(1)
     if not len(start):
         return 0
     flow, _, _ = pairs.at_points(np.array([ends]), start)

@@ -57,6 +57,23 @@ def test_only_blocked_frames_between_two_views_of_one_place_are_bridged(width_m,
     assert (12 not in keys) == is_bridged
 
 
+def test_the_bridge_joins_the_frames_that_share_the_most_background():
+    """The person hides a part of the room in all keyframes but the first and the last."""
+    views = bridge(film_passerby(0.8))
+
+    assert [0, len(views.keys) - 1] in views.edges.tolist()
+
+
+@pytest.mark.parametrize("bridges", [[], [(0, 2)]])
+def test_only_a_bridge_keeps_its_edge_although_little_of_its_flow_is_confident(bridges):
+    noise = np.random.default_rng(0).integers(0, 256, (3, 48, 64, 3), np.uint8)
+    pairs = PairFlows(noise, Dis().load())
+
+    keyframes.assign(pairs, [0, 1, 2], bridges)
+
+    assert ([0, 2] in pairs.keyframe_edges.tolist()) == bool(bridges)
+
+
 def test_bridging_does_not_change_the_flow_that_other_stages_share():
     clip = film_passerby(0.8)
     cache = PairFlows(clip.rgb, Dis().load())
@@ -72,13 +89,23 @@ def test_bridging_does_not_change_the_flow_that_other_stages_share():
     assert shared.at_points(first_to_last, points)[0].equal(before)
 
 
-def test_repeated_tiles_are_not_bridged():
-    """Flow would match a tile with any of its neighbors."""
+@pytest.mark.parametrize("still_part", [None, "overlay", "object"])
+def test_repeated_tiles_are_not_bridged(still_part):
+    """Flow would match a tile with any of its neighbors. The features of a subtitle or a gripper prove nothing."""
     clip = film_passerby(0.8)
-    tile = np.random.default_rng(0).integers(0, 256, (4, 4, 1), np.uint8).repeat(4, 0).repeat(4, 1)
-    wall = np.stack([np.roll(np.tile(tile, (6, 9, 3)), 2 * t, axis=1) for t in range(len(PATH))])
+    rng = np.random.default_rng(0)
+    tile = rng.integers(0, 250, (4, 4, 1), np.uint8).repeat(4, 0).repeat(4, 1)
+    wall = np.stack([np.roll(np.tile(tile, (6, 9, 3)), 3 * t, axis=1) for t in range(len(PATH))])
+    wall += rng.integers(0, 6, wall.shape, np.uint8)  # sensor noise
     is_wall = clip.instances.ids == 0
     clip.rgb[is_wall] = wall[is_wall]
+    is_still = np.zeros_like(is_wall)
+    is_still[:, -32:] = still_part is not None
+    clip.rgb[is_still] = np.broadcast_to(cards.film(cards.ROOM, PATH[:1]).rgb, clip.rgb.shape)[is_still]
+    if still_part == "object":
+        clip.instances.ids[is_still] = 1
+    else:
+        clip = replace(clip, overlay=is_still)
 
     assert 12 in bridge(clip).keys
 
