@@ -241,6 +241,7 @@ def test_listing_yields_a_capture_once_and_skips_a_plain_depth_folder(
     assert f"1 path left out ({tmp_path}/walk/depth): depth or mask images" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_listing_closes_quietly_after_a_forked_loader_worker_has_closed_its_copy(folder: Path) -> None:
     """Both processes share the position of the listing's temporary file, which was read only in part."""
     program = f"""
