@@ -48,7 +48,7 @@ def explain_unit(row: Mapping[str, Any], *, with_score: bool = False) -> str:
     elif row.get("score.has_imported_cameras"):
         cause = "the imported labels do not state that they are in meters"
     elif dict(row["annotators"] or ()).get("depth", "").startswith("multiview"):
-        cause = "the depth was triangulated without a depth network, so moving objects have none"
+        cause = "the depth was triangulated without a depth network, so moving objects have no depth"
     elif {"planar", "drawn"}.intersection((row["degenerate"] or "").split(",")):
         cause = "the scene is flat or drawn, so it has no real size"
     else:

@@ -29,7 +29,7 @@ def curate(
 ) -> Summary | None:
     """Runs `worldreel curate`: selects the clips to train on, writes the report, and prints and returns the summary.
 
-    `marks` are manual reviews by clip ID, and `notes` are printed after the summary. A `dry_run` writes nothing. With
+    `marks` are manual reviews by clip ID, and `notes` are printed first. A `dry_run` writes nothing. With
     `explain`, it only prints why the clip with this ID is kept or not, and returns None. If no frame is kept, it raises
     InputError after writing the report.
     """

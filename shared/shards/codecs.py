@@ -355,7 +355,7 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
         raise InputError(f"no video ({error})") from None
 
     if not frames:
-        raise InputError("the video ends before frame 0")
+        raise InputError("the video has no frames")
     return np.stack(frames)
 
 

@@ -68,10 +68,7 @@ def describe_with_warning(
     """
     outcomes, table = _tabulate(recipe, selection, stream, counts)
     starved_losses = {name: pixels for name, pixels in outcomes.items() if pixels[REACHED] < LOW_SHARE * pixels.total()}
-    warning = _describe_least_supervised_loss(starved_losses)
-    if not warning:
-        return "", table
-    return f"{warning}. Add `--verbose` to see every loss.", table
+    return _describe_least_supervised_loss(starved_losses), table
 
 
 def _tabulate(

@@ -97,7 +97,8 @@ def report(
     counts = supervision.count_pixels(recipe, dataset_folders[0], data.selection) if has_shards else {}
     warning, losses = supervision.describe_with_warning(recipe, data.selection, data.stream, counts)
     if warning:
-        findings.insert(0, overview.Finding("few_moving_pixels", warning))
+        advice = "" if messages.is_verbose() else " Add `--verbose` to see every loss."
+        findings.insert(0, overview.Finding("few_moving_pixels", f"{warning}.{advice}"))
     details = ["How much of the data each loss uses:", *(f"  {line}" for line in losses)]
 
     uses_gpus = _uses_gpus(recipe, models, typed)
