@@ -64,6 +64,21 @@ def test_the_bridge_joins_the_frames_that_share_the_most_background():
     assert [0, len(views.keys) - 1] in views.edges.tolist()
 
 
+@pytest.mark.slow
+def test_each_of_two_passing_people_gets_a_bridge():
+    people = (cards.Card(0.5, x=(x - 0.4, x + 0.4), speed=0.3) for x in (-1.7, -5))
+    truth = cards.film((*cards.ROOM, *people), PATH)
+    instances = Instances(ids=(truth.depth.z < 1).astype(np.int32), classes=("person",), source="true")
+
+    views = bridge(bare(truth, instances=instances))
+
+    first, last = np.array(views.keys)[views.edges].T
+    is_matched = views.coarse.weight.mean(1).numpy() > 0.25
+    for blocked in (6, 18):
+        assert blocked in views.blocked_frames
+        assert is_matched[(first < blocked) & (blocked < last)].any()
+
+
 @pytest.mark.parametrize("bridges", [[], [(0, 2)]])
 def test_only_a_bridge_keeps_its_edge_although_little_of_its_flow_is_confident(bridges):
     noise = np.random.default_rng(0).integers(0, 256, (3, 48, 64, 3), np.uint8)
