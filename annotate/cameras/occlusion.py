@@ -47,6 +47,8 @@ def bridge_blocked_frames(views: Views, state: State) -> Views:
     blocked_frames: set[int] = set()
     for (run,) in ndimage.find_objects(runs):
         spans = ((max(run.start - 1 - n, 0), min(run.stop + n, len(keys) - 1)) for n in range(MAX_WIDENING))
+        # A bridge that spanned another run too would leave the frames between the two runs without a link.
+        spans = [(start, end) for start, end in spans if is_blocked[start + 1 : end].sum() == run.stop - run.start]
         confirmations = {
             ends: _count_confirming_features(pairs.with_direct_match(*ends), ends, views.weight)
             for ends in dict.fromkeys((keys[start], keys[end]) for start, end in spans)
@@ -67,10 +69,12 @@ def bridge_blocked_frames(views: Views, state: State) -> Views:
 def _count_confirming_features(pairs: PairFlows, ends: Pair, weight: Float32[np.ndarray, "T h w"]) -> int:
     """Counts the features of the background that agree with the flow between two frames.
 
-    A subtitle or a gripper matches whatever the camera did. It is blacked out, so that no feature can see it.
+    A subtitle or a gripper matches whatever the camera did, and so would its outline. So it is painted black in one
+    frame, and white in the other.
     """
-    is_background = weight[list(ends)] > CONFIDENT
-    first, last = is_background * np.stack([cv2.cvtColor(pairs.rgb[t], cv2.COLOR_RGB2GRAY) for t in ends])
+    first, last = (np.asarray(cv2.cvtColor(pairs.rgb[t], cv2.COLOR_RGB2GRAY), np.uint8) for t in ends)
+    first[weight[ends[0]] <= CONFIDENT] = 0
+    last[weight[ends[1]] <= CONFIDENT] = 255
     start, end = torch.from_numpy(match_features(first, last)).float().unbind(1)
     if not len(start):
         return 0

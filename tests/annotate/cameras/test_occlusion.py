@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from scipy.spatial.transform import Rotation
 
 from tests.support import cards
 from tests.support.labeling import bare, label, rotation_deg
@@ -19,8 +20,11 @@ PATH = cards.path((0.02, 0.004, 0), (0.15, -0.5, 0.2), frames=25)
 
 def film_passerby(width_m):
     """The person passes 0.5 m before the camera, whose view is 0.6 m wide there."""
-    person = cards.Card(0.5, x=(-1.2 - width_m / 2, -1.2 + width_m / 2), speed=0.115)
-    truth = cards.film((*cards.ROOM, person), PATH)
+    return film_people([cards.Card(0.5, x=(-1.2 - width_m / 2, -1.2 + width_m / 2), speed=0.115)])
+
+
+def film_people(people, path=PATH):
+    truth = cards.film((*cards.ROOM, *people), path)
     return bare(
         truth, instances=Instances(ids=(truth.depth.z < 1).astype(np.int32), classes=("person",), source="true")
     )
@@ -65,12 +69,23 @@ def test_the_bridge_joins_the_frames_that_share_the_most_background():
 
 
 @pytest.mark.slow
-def test_each_of_two_passing_people_gets_a_bridge():
-    people = (cards.Card(0.5, x=(x - 0.4, x + 0.4), speed=0.3) for x in (-1.7, -5))
-    truth = cards.film((*cards.ROOM, *people), PATH)
-    instances = Instances(ids=(truth.depth.z < 1).astype(np.int32), classes=("person",), source="true")
+def test_the_frames_between_two_passing_people_are_linked_although_the_camera_looks_aside():
+    """The frames before the first person share more with those after the second one, but that link is not enough."""
+    path = cards.path((0.02, 0.004, 0), (0.15, -0.2, 0.2), frames=25)
+    glance_deg = np.interp(np.arange(25), (8, 10, 14, 16), (0, 12, 12, 0))
+    path[:, :3, :3] @= Rotation.from_euler("x", glance_deg[:, None], degrees=True).as_matrix()
+    people = [cards.Card(0.5, x=(x - 0.35, x + 0.35), speed=0.35) for x in (-2.97, -4.95)]
 
-    views = bridge(bare(truth, instances=instances))
+    cameras = label(film_people(people, path), until="camera_flags").cameras
+
+    assert rotation_deg(cameras.world_from_cam, path).max() < 5
+
+
+@pytest.mark.slow
+def test_each_of_two_passing_people_gets_a_bridge():
+    people = [cards.Card(0.5, x=(x - 0.4, x + 0.4), speed=0.3) for x in (-1.7, -5)]
+
+    views = bridge(film_people(people))
 
     first, last = np.array(views.keys)[views.edges].T
     is_matched = views.coarse.weight.mean(1).numpy() > 0.25
@@ -104,9 +119,9 @@ def test_bridging_does_not_change_the_flow_that_other_stages_share():
     assert shared.at_points(first_to_last, points)[0].equal(before)
 
 
-@pytest.mark.parametrize("still_part", [None, "overlay", "object"])
+@pytest.mark.parametrize("still_part", [None, "subtitle", "gripper", "icons"])
 def test_repeated_tiles_are_not_bridged(still_part):
-    """Flow would match a tile with any of its neighbors. The features of a subtitle or a gripper prove nothing."""
+    """Flow would match a tile with any of its neighbors. What is fixed in the image does not make a tile unique."""
     clip = film_passerby(0.8)
     rng = np.random.default_rng(0)
     tile = rng.integers(0, 250, (4, 4, 1), np.uint8).repeat(4, 0).repeat(4, 1)
@@ -115,9 +130,13 @@ def test_repeated_tiles_are_not_bridged(still_part):
     is_wall = clip.instances.ids == 0
     clip.rgb[is_wall] = wall[is_wall]
     is_still = np.zeros_like(is_wall)
-    is_still[:, -32:] = still_part is not None
+    if still_part == "icons":
+        for row, column in rng.integers((4, 4), (92, 140), (12, 2)):
+            is_still[:, row : row + 3, column : column + 4] = True
+    elif still_part:
+        is_still[:, -32:] = True
     clip.rgb[is_still] = np.broadcast_to(cards.film(cards.ROOM, PATH[:1]).rgb, clip.rgb.shape)[is_still]
-    if still_part == "object":
+    if still_part == "gripper":
         clip.instances.ids[is_still] = 1
     else:
         clip = replace(clip, overlay=is_still)
