@@ -360,18 +360,13 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
 
 
 def _decode_frames(container: Any) -> Iterator[Any]:
-    """Yields the frames of a PyAV container, apart from any that lie before the time 0."""
+    """Yields the frames of a PyAV container. Raises an error at damage, instead of concealing it."""
     stream = container.streams.video[0]
-    if stream.codec_context is None or not stream.average_rate:
-        raise InputError("the stored video has an unknown codec or frame rate")
+    if stream.codec_context is None:
+        raise InputError("the stored video has an unknown codec")
     stream.codec_context.thread_count = 1
     stream.codec_context.options = {"err_detect": "explode"}
-
-    for frame in container.decode(stream):
-        if frame.pts is None:
-            raise InputError("a frame of the stored video has no timestamp")
-        if round(frame.pts * stream.time_base * stream.average_rate) >= 0:
-            yield frame
+    yield from container.decode(stream)
 
 
 def _rate(fps: float) -> Fraction:
