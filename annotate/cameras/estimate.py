@@ -18,6 +18,7 @@ from . import bundle, degenerate, epipolar, false_travel, initialization, keyfra
 from .bundle import PosePrior, SolverSettings, State
 from .focal import Focal
 from .search import Solution
+from .shutter import measure_turn_rates
 from .views import COARSE, FINE, Views
 
 PRIOR_SIGMA = 0.1
@@ -31,6 +32,8 @@ MIN_SUPPORT = 0.03
 """The least weight of a frame's matches with its keyframes, relative to that of the clip's well tracked frames."""
 MAX_INTERPOLATED = 6
 """Tracking counts as lost if more frames than this lack that support."""
+MAX_BLOCKED_TURN = np.radians(2)
+"""Tracking also counts as lost if the camera turns by more than this in one frame while its view is blocked."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -80,6 +83,10 @@ def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Camer
             views = views.with_shutter(readout, estimated.world_from_cam, estimated.focal.px)
             solution = search.refit_on_inliers(views.coarse, solution, focal)
             estimated = _complete(views, solution, focal, has_attached=has_attached)
+
+    blocked_turns = measure_turn_rates(estimated.world_from_cam)[list(views.blocked_frames)]
+    if (blocked_turns.norm(dim=1) > MAX_BLOCKED_TURN).any():
+        estimated = estimated.with_flag("tracking_lost")
     return estimated if is_certain else estimated.with_flag("dynamic_dominated")
 
 

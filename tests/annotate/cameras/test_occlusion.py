@@ -79,6 +79,7 @@ def test_the_frames_between_two_passing_people_are_linked_although_the_camera_lo
     cameras = label(film_people(people, path), until="camera_flags").cameras
 
     assert rotation_deg(cameras.world_from_cam, path).max() < 5
+    assert "tracking_lost" in cameras.flags, "only six poses are interpolated, but the camera turns fast in them"
 
 
 @pytest.mark.slow
