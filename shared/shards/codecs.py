@@ -347,9 +347,14 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
     converter = VideoReformatter()  # a forked process inherits PyAV's own without its threads, and would hang
     try:
         with av.open(io.BytesIO(mp4), "r", **ANY_METADATA) as container:
+            stream = container.streams.video[0]
+            if stream.codec_context is None:
+                raise InputError("the stored video has an unknown codec")
+            stream.codec_context.thread_count = 1
+            stream.codec_context.options = {"err_detect": "explode"}
             frames = [
                 converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray()
-                for frame in _decode_frames(container)
+                for frame in container.decode(stream)
             ]
     except (av.FFmpegError, IndexError, OverflowError) as error:
         raise InputError(f"no video ({error})") from None
@@ -357,16 +362,6 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
     if not frames:
         raise InputError("the video has no frames")
     return np.stack(frames)
-
-
-def _decode_frames(container: Any) -> Iterator[Any]:
-    """Yields the frames of a PyAV container. Raises an error at damage, instead of concealing it."""
-    stream = container.streams.video[0]
-    if stream.codec_context is None:
-        raise InputError("the stored video has an unknown codec")
-    stream.codec_context.thread_count = 1
-    stream.codec_context.options = {"err_detect": "explode"}
-    yield from container.decode(stream)
 
 
 def _rate(fps: float) -> Fraction:
