@@ -33,7 +33,7 @@ MIN_SUPPORT = 0.03
 MAX_INTERPOLATED = 6
 """Tracking counts as lost if more frames than this lack that support."""
 MAX_BLOCKED_TURN = np.radians(2)
-"""Tracking also counts as lost if the camera turns by more than this in one frame while its view is blocked."""
+"""Tracking also counts as lost if the interpolated poses of blocked frames turn by more than this per frame."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

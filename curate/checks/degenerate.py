@@ -44,9 +44,9 @@ class Degenerate(Check):
     is_depth_ambiguous: Thresholds | None = _REJECT
     """1 if swapping near and far explains the optical flow equally well, so the depth may be inverted."""
     is_tracking_lost: Thresholds | None = Thresholds(flag_above=0)
-    """1 if no optical flow links two parts of the clip, as after a very fast turn or a long occlusion. Each part may be
-    right, but the camera's motion from one to the other is a guess. A flagged clip is still trained on; set
-    `fail_above` to 0 to exclude its geometry."""
+    """1 if no optical flow links two parts of the clip, or the poses between them are interpolated and uncertain, as
+    after a very fast turn or a long occlusion. Each part may be right, but the path from one to the other is a guess. A
+    flagged clip is still trained on; set `fail_above` to 0 to exclude its geometry."""
     is_static_camera: Thresholds | None = None
     """1 if the camera does not move. This is not an error, but you can set `fail_above` to 0 to drop such clips."""
     is_rotation_only: Thresholds | None = None
