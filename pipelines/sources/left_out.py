@@ -49,8 +49,9 @@ class LeftOut:
         self.num_bad_rows = 0
         self.main_problem = ""
         """The command's error if no row can be used: the first bad row, or the absent videos if they are more."""
-        self._rows = tempfile.TemporaryFile("w+", encoding="utf-8", errors="surrogateescape", newline="")  # noqa: SIM115
-        weakref.finalize(self, self._rows.buffer.raw.close)  # the buffer would seek, also in a forked process
+        file = tempfile.TemporaryFile()  # noqa: SIM115
+        self._rows = io.TextIOWrapper(file, encoding="utf-8", errors="surrogateescape", newline="")
+        weakref.finalize(self, file.raw.close)  # the buffer would seek, also in a forked process
 
     def add(self, uri: str, reason: str) -> None:
         csv.writer(self._rows).writerow((uri, self.better_reasons.get(uri, reason)))
