@@ -14,8 +14,8 @@ from ...shared.geometry import poses
 from ..flow.dis import Dis
 from ..flow.pairs import PairFlows
 from ..labels import Inputs, Labels
-from .attached import find_attached
 from .flow_ba import FlowBA
+from .inputs.attached import find_attached
 
 
 def solve_between_keyframes(clip: Clip, cameras: Cameras, keys: Int64[np.ndarray, " K"]) -> Cameras:

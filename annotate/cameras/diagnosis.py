@@ -10,11 +10,14 @@ from ...shared import camera
 from ...shared.clip import IMPORTED, Cameras
 from ..annotator import FlowModel
 from ..labels import Inputs, Labels
-from . import attached, bundle, degenerate, epipolar, flat, initialization, triangulate
-from .bundle import Fit, SolverSettings, State
-from .search import COMMON_NOISE_PX
-from .views import LONG_SIDE_PX, Views
-from .zoom import MIN_ZOOM
+from . import drawings
+from .geometry import bundle, epipolar, planar, residuals, triangulate
+from .geometry.bundle import Fit, SolverSettings, State
+from .inputs import attached
+from .inputs.views import LONG_SIDE_PX, Views
+from .solver import initialization
+from .solver.search import COMMON_NOISE_PX
+from .solver.zoom import MIN_ZOOM
 
 WEAK_FOCAL = 0.15
 """The relative standard deviation above which a focal length is little more than a guess."""
@@ -35,7 +38,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     cameras = clip.cameras
     assert cameras is not None
     assert clip.attached is not None
-    flags = ["static_camera"]
+    applies = {"static_camera": True}  # all that a single frame can show
     scores = {}
     depth_is_estimated = clip.raw_depth is None or clip.raw_depth.from_network
 
@@ -45,31 +48,25 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
         intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
         views = replace(views, known_intrinsics=intrinsics)
         focal_px = float(np.median(intrinsics[:, 0]))
-        flags, scores = _diagnose(views, cameras, focal_px, has_attached=clip.attached.region is not None)
-        if IMPORTED in clip.scores and _misses_camera_motion(views, cameras, focal_px):
-            flags.append("poor_fit")
+        applies, scores = _diagnose(views, cameras, focal_px, is_imported=IMPORTED in clip.scores)
         given_px = focal_px if cameras.focal_source == "given" else None
-        if depth_is_estimated and "static_camera" not in flags and flat.is_planar(views.far, given_px):
-            flags.append("planar")
+        may_be_planar = depth_is_estimated and not applies["static_camera"]
+        applies["planar"] = may_be_planar and planar.is_planar(views.far, given_px)
 
-    if depth_is_estimated and flat.is_graphic(clip.rgb):
-        flags.append("drawn")
-    if (cameras.focal_rel_ci or 0) > WEAK_FOCAL:
-        flags.append("focal_weak")
-    if cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min():
-        flags.append("zoom")
+    applies["drawn"] = depth_is_estimated and drawings.is_graphic(clip.rgb)
+    applies["focal_weak"] = (cameras.focal_rel_ci or 0) > WEAK_FOCAL
+    applies["zoom"] = cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min()
 
+    flags = [flag for flag in applies if applies[flag]]
     scores = {f"cameras_{name}": value for name, value in scores.items()}
     return Labels(camera_flags=tuple(dict.fromkeys([*flags, *cameras.flags])), scores=scores)
 
 
 def _diagnose(
-    views: Views, cameras: Cameras, focal_px: float, *, has_attached: bool
-) -> tuple[list[str], dict[str, float]]:
-    """Scores how well camera poses explain the flow between keyframes, and returns the warning flags and the scores.
-
-    `has_attached` says that part of the image seems fixed to the camera, like a car's hood, so the camera should move.
-    """
+    views: Views, cameras: Cameras, focal_px: float, *, is_imported: bool
+) -> tuple[dict[str, bool], dict[str, float]]:
+    """Scores how well camera poses explain the flow between keyframes. Returns which flags apply, and the scores."""
+    misses_motion = is_imported and _misses_camera_motion(views, cameras, focal_px)
     state, fit = _solve_depth(views, cameras, focal_px)
     fixed_poses = SolverSettings(iterations=3, free=torch.zeros(len(views.keys), dtype=torch.bool))
     if readout := views.find_readout(cameras.world_from_cam, state, fixed_poses):
@@ -77,39 +74,49 @@ def _diagnose(
         state, fit = _solve_depth(views, cameras, focal_px)
 
     far = views.far
-    scores = {"flow_px": degenerate.median_flow(far), "keyframes": float(len(views.keys))}
-    if (cameras.world_from_cam == np.eye(4)).all() or (not has_attached and degenerate.is_static(far)):
-        return ["static_camera", "dynamic_dominated"] if has_attached else ["static_camera"], scores
+    is_identity = bool((cameras.world_from_cam == np.eye(4)).all())
+    is_static = is_identity or (not views.has_attached and residuals.is_static(far))
+    scores = {"flow_px": residuals.median_flow(far), "keyframes": float(len(views.keys))}
+    if not is_static:
+        scores |= _score_fit(views, state, fit)
 
-    agreement = degenerate.measure_agreement(far, state, fit.sigma_px)
+    travels = not is_static and bool(cameras.world_from_cam[:, :3, 3].any())
+    if travels:
+        rotating, _ = initialization.fit_rotation_only(views.coarse, len(views.keys), state.focal)
+        only_rotates = residuals.only_rotates(far, rotating, state, fit.sigma_px)
+    else:
+        only_rotates = not is_static
+
+    # Something that travels with the camera shows that it moves, so cameras that stay in place must explain the rest.
+    agreement = residuals.measure_agreement(far, state, fit.sigma_px if travels else COMMON_NOISE_PX)
+    misses_scene = is_static or agreement.is_unreliable(MIN_EXPLAINED)
+    is_noisy = travels and fit.sigma_px > max(POOR_FIT_PX, POOR_FIT_CYCLES * scores["cycle_px"])
+    applies = {
+        "static_camera": is_static,
+        "rotation_only": only_rotates,
+        "low_parallax": travels and not only_rotates and scores["spread_px"] < residuals.LOW_PARALLAX_PX,
+        "poor_fit": is_noisy or misses_motion,
+        "dynamic_dominated": (travels or views.has_attached) and misses_scene,
+        "flow_unreliable": travels and scores["confident"] < MIN_CONFIDENT,
+    }
+    return applies, scores
+
+
+def _score_fit(views: Views, state: State, fit: Fit) -> dict[str, float]:
+    """Measures how much of the flow a moving camera explains, how much parallax it has, and how good the flow is."""
+    far = views.far
+    agreement = residuals.measure_agreement(far, state, fit.sigma_px)
     _, confidence, cycle_px = views.pairs.at_points(np.array(views.keys)[far.edges.numpy()], far.points)
-    scores |= {
+    return {
         "agreeing": agreement.agreeing,
         "agreeing_border": agreement.agreeing_border,
         "parted": agreement.inlier_separation,  # its name in stored indexes
         "sigma_px": fit.sigma_px,
-        "spread_px": degenerate.parallax_spread(far, state),
+        "spread_px": residuals.parallax_spread(far, state),
         "confident": float((confidence > 0.5).double().mean()),
         "cycle_px": float(cycle_px.median()),
-        "ground": degenerate.ground_cue(far, state, epipolar.static_by_residual(far, state, fit.sigma_px)),
+        "ground": residuals.ground_cue(far, state, epipolar.static_by_residual(far, state, fit.sigma_px)),
     }
-
-    if not cameras.world_from_cam[:, :3, 3].any():
-        misses_scene = has_attached and degenerate.measure_agreement(far, state, COMMON_NOISE_PX).is_unreliable(
-            MIN_EXPLAINED
-        )
-        return ["rotation_only", "dynamic_dominated"] if misses_scene else ["rotation_only"], scores
-
-    rotating, _ = initialization.fit_rotation_only(views.coarse, len(views.keys), state.focal)
-    only_rotates = degenerate.only_rotates(far, rotating, state, fit.sigma_px)
-    tests = {
-        "rotation_only": only_rotates,
-        "low_parallax": not only_rotates and scores["spread_px"] < degenerate.LOW_PARALLAX_PX,
-        "poor_fit": fit.sigma_px > max(POOR_FIT_PX, POOR_FIT_CYCLES * scores["cycle_px"]),
-        "dynamic_dominated": agreement.is_unreliable(MIN_EXPLAINED),
-        "flow_unreliable": scores["confident"] < MIN_CONFIDENT,
-    }
-    return [flag for flag, fires in tests.items() if fires], scores
 
 
 def _misses_camera_motion(views: Views, cameras: Cameras, focal_px: float) -> bool:
@@ -117,10 +124,10 @@ def _misses_camera_motion(views: Views, cameras: Cameras, focal_px: float) -> bo
 
     An external tool may write such poses when its tracking fails.
     """
-    if not np.allclose(cameras.world_from_cam[:, :3, 3], 0, atol=1e-12) or degenerate.is_static(views.far):
+    if not np.allclose(cameras.world_from_cam[:, :3, 3], 0, atol=1e-12) or residuals.is_static(views.far):
         return False
     state, _ = _solve_depth(views, cameras, focal_px)
-    return degenerate.median_residual(views.far, state) > MAX_TRIPOD_ERROR_PX
+    return residuals.median_residual(views.far, state) > MAX_TRIPOD_ERROR_PX
 
 
 def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State, Fit]:

@@ -50,11 +50,11 @@ class _LoadedFlowBA:
         Regions that clearly travel with the camera, such as a car's hood, are left out of the bundle adjustment.
         """
         from ...shared import camera
-        from . import attached
-        from .estimate import estimate
-        from .focal import Focal, calibrate, warn_if_tag_is_refuted
-        from .given import adopt_cameras
-        from .views import Views
+        from .given.adopt import adopt_cameras
+        from .inputs import attached
+        from .inputs.focal import Focal, calibrate, warn_if_tag_is_refuted
+        from .inputs.views import Views
+        from .solver.estimate import estimate
 
         device = device_of(self.config.gpus)
         clip = calibrate(clip, self.config.horizontal_fov_deg)
@@ -65,15 +65,14 @@ class _LoadedFlowBA:
         views = Views.of(clip, flow, self.config.long_side_px, device)
         size = views.pairs.size
         assert clip.attached is not None
-        has_attached = clip.attached.is_certain
-        if has_attached:
+        if clip.attached.is_certain:
             views = attached.without_attached(views, clip.attached)
         if known_intrinsics is not None:
             views = replace(views, known_intrinsics=camera.resized(known_intrinsics, clip.shape[1:], size))
 
         # The solver works on downscaled frames.
         prior = Focal.choose_prior(clip, scale=size[1] / clip.shape[2])
-        estimated = estimate(views, prior, has_attached=has_attached)
+        estimated = estimate(views, prior)
 
         if known_intrinsics is None:
             centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in estimated.focal.px * estimated.zoom])

@@ -5,7 +5,7 @@ from ..stage import Stage, lazy_loader
 ATTACHED = Stage(
     name="attached",
     kind="streaming",
-    load=lazy_loader("worldreel.annotate.cameras.attached:find_attached"),
+    load=lazy_loader("worldreel.annotate.cameras.inputs.attached:find_attached"),
     provides=("attached",),
     requires=("flow",),
     uses=("raw_depth", "instances", "dynamic"),
@@ -17,7 +17,7 @@ ATTACHED = Stage(
 GIVEN_CAMERAS = Stage(
     name="given_cameras",
     kind="flow_ba",
-    load=lazy_loader("worldreel.annotate.cameras.given:adopt_cameras"),
+    load=lazy_loader("worldreel.annotate.cameras.given.adopt:adopt_cameras"),
     provides=("cameras",),
     requires=("flow", "attached", "raw_cameras"),
     uses=("raw_depth", "instances", "dynamic"),

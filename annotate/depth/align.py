@@ -12,9 +12,9 @@ from ...shared.geometry.align import lad_scale_shift
 from ...shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 from ..annotator import FlowModel
 from ..cameras import flags
-from ..cameras.keyframes import with_keyframes
-from ..cameras.triangulate import Triangulation, triangulate
-from ..cameras.views import LONG_SIDE_PX
+from ..cameras.geometry.keyframes import with_keyframes
+from ..cameras.geometry.triangulate import Triangulation, triangulate
+from ..cameras.inputs.views import LONG_SIDE_PX
 from ..flow import warping
 from ..labels import Inputs, Labels, Unit
 from . import meters, scale_origin, sky, uncertainty

@@ -41,8 +41,8 @@ def _triangulate_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) 
     """
     import cv2
 
-    from ..cameras import triangulate
-    from ..cameras.keyframes import with_keyframes
+    from ..cameras.geometry import triangulate
+    from ..cameras.geometry.keyframes import with_keyframes
     from ..flow import warping
     from . import align
 

@@ -9,7 +9,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
 from ...shared.clip import RawDepth
-from ..cameras.triangulate import Triangulation
+from ..cameras.geometry.triangulate import Triangulation
 from ..flow import warping
 from .scene_layers import static
 from .views import Map, PosedFrames

@@ -9,8 +9,8 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from ...shared.clip import AnnotatedClip, Depth
-from ..cameras.rough_depth import to_log
-from ..cameras.triangulate import Triangulation
+from ..cameras.geometry.triangulate import Triangulation
+from ..cameras.inputs.rough_depth import to_log
 from ..flow import warping
 from . import scores as depth_scores
 from .scene_layers import correction

@@ -12,7 +12,7 @@ from jaxtyping import Float32, Float64, UInt8
 
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
-from ..cameras.rough_depth import to_log
+from ..cameras.inputs.rough_depth import to_log
 from ..flow import warping
 from ..flow.fields import read
 

@@ -10,8 +10,8 @@ from jaxtyping import Float
 from torch import Tensor
 
 from ...shared.clip import Cameras
-from ..cameras import bundle, epipolar
-from ..cameras.bundle import Problem
+from ..cameras.geometry import bundle, epipolar
+from ..cameras.geometry.bundle import Problem
 from . import chain, held_out, seam_pose, sparse_bundle
 from .chain import ChainLink
 from .features import FeatureMatcher

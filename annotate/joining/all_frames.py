@@ -9,9 +9,9 @@ from jaxtyping import Float
 
 from ...shared import camera
 from ...shared.process import heartbeat
-from ..cameras import bundle, epipolar
-from ..cameras.bundle import SolverSettings, State
-from ..cameras.shutter import measure_turn_rates
+from ..cameras.geometry import bundle, epipolar
+from ..cameras.geometry.bundle import SolverSettings, State
+from ..cameras.geometry.shutter import measure_turn_rates
 from . import chain, depth_fields
 from .adjustment import Adjustment
 from .graph import make_problem

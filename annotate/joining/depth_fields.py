@@ -12,7 +12,7 @@ from scipy.ndimage import gaussian_filter
 
 from ...shared import camera
 from ...shared.geometry import distortion
-from ..cameras.keyframes import point_grid
+from ..cameras.geometry.keyframes import point_grid
 from .graph import KeyframeGraph, ShotEstimate
 from .result import Placement
 from .seams import SeamMatches, sample_nearest

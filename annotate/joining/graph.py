@@ -11,10 +11,10 @@ from scipy.cluster.hierarchy import DisjointSet
 from torch import Tensor
 
 from ...shared import camera
-from ..cameras import bundle
-from ..cameras.bundle import Problem, State
-from ..cameras.keyframes import point_grid
-from ..cameras.shutter import Shutter, measure_turn_rates
+from ..cameras.geometry import bundle
+from ..cameras.geometry.bundle import Problem, State
+from ..cameras.geometry.keyframes import point_grid
+from ..cameras.geometry.shutter import Shutter, measure_turn_rates
 from .chain import ChainLink
 from .lens import Lens
 from .result import Placement

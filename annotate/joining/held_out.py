@@ -12,9 +12,9 @@ import torch
 from jaxtyping import Float
 
 from ...shared import camera
-from ..cameras import bundle
-from ..cameras.bundle import Problem
-from ..cameras.keyframes import pick_evenly
+from ..cameras.geometry import bundle
+from ..cameras.geometry.bundle import Problem
+from ..cameras.geometry.keyframes import pick_evenly
 from .features import FeatureMatcher
 from .graph import KeyframeGraph, ShotEstimate
 

@@ -11,7 +11,7 @@ from jaxtyping import Float, UInt8
 
 from ...shared import camera
 from ...shared.geometry import metrics, warp
-from ..cameras.keyframes import pick_evenly
+from ..cameras.geometry.keyframes import pick_evenly
 from ..flow import fields
 from .features import FeatureMatcher
 from .graph import KeyframeGraph, ShotEstimate

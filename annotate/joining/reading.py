@@ -10,8 +10,8 @@ from ...shared.errors import InputError
 from ...shared.process import heartbeat
 from ...shared.shards import codecs
 from ..cameras.flags import UNRELIABLE
-from ..cameras.shutter import reads_columns
-from ..cameras.zoom import MIN_ZOOM
+from ..cameras.geometry.shutter import reads_columns
+from ..cameras.solver.zoom import MIN_ZOOM
 from . import imported, seam_pose, seams
 from .chain import ChainLink
 from .seam_pose import Join

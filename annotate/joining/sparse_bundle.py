@@ -1,6 +1,6 @@
 """Bundle adjustment of a whole shot, in time and memory that grow linearly with the number of keyframes.
 
-Residuals and Jacobians are those of `cameras/bundle.py`. Here, depths are eliminated for a batch of keyframes at a
+Residuals and Jacobians are those of the camera solver. Here, depths are eliminated for a batch of keyframes at a
 time, and the reduced system is sparse. A keyframe has seven unknowns: translation, rotation, and the scale of its
 stored depth. That depth is a prior, which carries the scale through frames without parallax. The readout time, ln f
 and the distortion come last.
@@ -18,9 +18,9 @@ from torch import Tensor
 
 from ...shared.geometry.solver import cauchy_weight
 from ...shared.process import heartbeat
-from ..cameras import bundle
-from ..cameras.bundle import Problem, State
-from ..cameras.focal import SIGMA_INFLATION
+from ..cameras.geometry import bundle
+from ..cameras.geometry.bundle import Problem, State
+from ..cameras.inputs.focal import SIGMA_INFLATION
 from .graph import KeyframeGraph, ShotEstimate
 from .lens import MAX_DISTORTION
 

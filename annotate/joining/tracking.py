@@ -15,8 +15,8 @@ from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
-from ..cameras.keyframes import point_grid
-from ..cameras.views import LONG_SIDE_PX, MOVABLE_WEIGHT, SMEAR_PX
+from ..cameras.geometry.keyframes import point_grid
+from ..cameras.inputs.views import LONG_SIDE_PX, MOVABLE_WEIGHT, SMEAR_PX
 from ..flow import warping
 from ..flow.dis import Dis
 from ..flow.pairs import PairFlows

@@ -16,8 +16,9 @@ from scipy import ndimage
 
 from ...shared.clip import AnnotatedClip, Flow, Instances
 from ..annotator import FlowModel
-from ..cameras import flags, rough_depth
-from ..cameras.keyframes import with_keyframes
+from ..cameras import flags
+from ..cameras.geometry.keyframes import with_keyframes
+from ..cameras.inputs import rough_depth
 from ..depth.sky import find_sky
 from ..flow import warping
 from ..flow.stage import refined_flow

@@ -8,7 +8,7 @@ from jaxtyping import Bool
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
 from ...shared.geometry import warp
-from ..cameras.triangulate import find_outliers
+from ..cameras.geometry.triangulate import find_outliers
 from ..flow import warping
 from ..flow.pairs import PairFlows
 

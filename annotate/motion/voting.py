@@ -9,7 +9,7 @@ from scipy import ndimage
 
 from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow
-from ..cameras.triangulate import median_depth
+from ..cameras.geometry.triangulate import median_depth
 from ..depth.views import NEAR_Z
 from ..flow import warping
 from ..flow.pairs import PairFlows

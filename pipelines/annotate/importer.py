@@ -168,7 +168,7 @@ class LabelImporter:
 
     def check_video(self, entry: Entry, matched: MatchedLabels, clips: Sequence[tuple[np.ndarray, LoadFrames]]) -> None:
         """Raises InputError if some clips of a video, given by their frames, show that its poses are misread."""
-        from ...annotate.cameras.pose_fit import TrackedClip, check_poses  # not at the top: it imports torch
+        from ...annotate.cameras.given.pose_fit import TrackedClip, check_poses  # not at the top: it imports torch
 
         labels = self._open(entry)
         tracked_clips = []
@@ -229,7 +229,7 @@ class LabelImporter:
         """Reads a clip's cameras, tests them against its frames, and solves those that lie between keyframes."""
         # not at the top: they import torch
         from ...annotate.cameras.between_keyframes import solve_between_keyframes
-        from ...annotate.cameras.pose_fit import TrackedClip, check_poses
+        from ...annotate.cameras.given.pose_fit import TrackedClip, check_poses
 
         labels = self._open(entry)
         frames, keys = matched.extend_to_keyframes(clip.frames)

@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from ...annotate.annotator import Annotator
-from ...annotate.cameras.focal import calibrate
+from ...annotate.cameras.inputs.focal import calibrate
 from ...annotate.external.annotators import External
 from ...annotate.plan import Plan
 from ...annotate.provenance import ReadEarlier

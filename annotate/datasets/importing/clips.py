@@ -14,7 +14,7 @@ from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.label_files.captions import clean_caption
 from ....shared.video import Video
-from ...cameras.pose_fit import TrackedClip, check_poses
+from ...cameras.given.pose_fit import TrackedClip, check_poses
 from ...ingest import sampling
 from ...ingest.cut import Cut, Span, build_spans, clip_size
 from ...ingest.screen import phash

@@ -97,7 +97,7 @@ class SpatialVID(Choice):
         left to be estimated. If the option `labels` is false, nothing is added.
         """
         # imported late: listing the dataset needs no torch
-        from ...cameras.pose_fit import TrackedClip, check_poses
+        from ...cameras.given.pose_fit import TrackedClip, check_poses
         from ..importing import estimates
 
         paths = _AnnotationPaths.for_video(clip.source)

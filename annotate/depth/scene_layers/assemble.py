@@ -9,8 +9,8 @@ from jaxtyping import Bool, Float32
 
 from ....shared.clip import AnnotatedClip
 from ....shared.geometry.nearest import nearest
-from ...cameras.rough_depth import to_log
-from ...cameras.triangulate import Triangulation
+from ...cameras.geometry.triangulate import Triangulation
+from ...cameras.inputs.rough_depth import to_log
 from ...flow import warping
 from .. import scores as depth_scores
 from ..views import Map, PosedFrames

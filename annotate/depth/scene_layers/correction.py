@@ -14,7 +14,7 @@ import numpy as np
 from jaxtyping import Float32
 
 from ....shared.geometry.solver import cauchy_weight, weighted_median
-from ...cameras.triangulate import ERROR_SHARE, Triangulation
+from ...cameras.geometry.triangulate import ERROR_SHARE, Triangulation
 from ...flow import warping
 from ..views import Map, PosedFrames
 from . import static

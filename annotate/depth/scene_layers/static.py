@@ -14,7 +14,7 @@ from jaxtyping import Bool, Float32
 
 from ....shared.geometry.nearest import nearest
 from ....shared.geometry.solver import cauchy_weight
-from ...cameras.keyframes import pick_evenly
+from ...cameras.geometry.keyframes import pick_evenly
 from ...flow import warping
 from ..views import Map, PosedFrames, resize_depth
 from .trust import MAX_FLICKER, estimate_noise_sigma

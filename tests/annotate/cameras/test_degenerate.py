@@ -7,10 +7,11 @@ import torch
 
 from tests.support import cards
 from tests.support.labeling import bare, label
-from worldreel.annotate.cameras import degenerate, keyframes, steady
-from worldreel.annotate.cameras.bundle import Problem, State
-from worldreel.annotate.cameras.degenerate import Agreement
-from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
+from worldreel.annotate.cameras.geometry import keyframes, residuals
+from worldreel.annotate.cameras.geometry.bundle import Problem, State
+from worldreel.annotate.cameras.geometry.residuals import Agreement
+from worldreel.annotate.cameras.inputs.views import LONG_SIDE_PX, Views
+from worldreel.annotate.cameras.solver import fixed_camera
 from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import AnnotatedClip
 
@@ -47,15 +48,15 @@ def test_camera_counts_as_static_if_enough_of_the_image_border_has_no_flow(
     flow[moves] = 5
     problem = problem_with_flow(flow)
 
-    assert degenerate.is_static(problem) is static
+    assert residuals.is_static(problem) is static
 
 
 def test_object_that_keeps_pace_with_the_camera_does_not_make_it_look_static() -> None:
     flow = np.full(GRID, 5.0)
     flow[4:13, 3:17] = 0
     problem = problem_with_flow(flow)
-    assert degenerate.median_flow(problem) == pytest.approx(5)
-    assert degenerate.measure_still_border(problem) == 0
+    assert residuals.median_flow(problem) == pytest.approx(5)
+    assert residuals.measure_still_border(problem) == 0
 
 
 @pytest.mark.parametrize(
@@ -80,7 +81,7 @@ def test_inlier_statistics_match_the_planted_small_and_large_flow_errors() -> No
     flow[4:, 10:17] = 9.0
     still = State.start(problem_with_flow(flow), 3, 300.0, inverse_depth=0.0)
 
-    agreement = degenerate.measure_agreement(problem_with_flow(flow), still, 0.15)
+    agreement = residuals.measure_agreement(problem_with_flow(flow), still, 0.15)
 
     points = len(POINTS)
     moving = (GRID[0] - 4) * 7
@@ -132,8 +133,8 @@ def test_camera_stays_static_when_a_moving_person_fills_the_frame() -> None:
 @pytest.mark.parametrize(("travel_px", "steady_camera"), [(0.0, True), (2.0, False)])
 def test_a_background_is_steady_if_its_border_stays_in_place(travel_px: float, steady_camera: bool) -> None:
     frames = restless_person(25, travel_px)[::3]
-    unchanged_rate, border_share = steady.find_still_background(frames, POINTS, GRID)
-    assert (border_share > steady.MIN_BORDER_SHARE) is steady_camera
+    unchanged_rate, border_share = fixed_camera.find_still_background(frames, POINTS, GRID)
+    assert (border_share > fixed_camera.MIN_BORDER_SHARE) is steady_camera
     assert unchanged_rate.reshape(GRID)[4:, 6:14].mean() < 0.2
 
 
@@ -142,4 +143,4 @@ def test_slow_walk_is_not_taken_for_a_steady_hand(step_m: float, turn_deg: float
     clip = cards.film(cards.ROOM, cards.path((0, 0, step_m), (0, turn_deg, 0), frames=17))
     views = Views.of(bare(clip), Dis().load(), LONG_SIDE_PX)
 
-    assert (steady.fit_steady_camera(views, cards.FOCAL) is not None) == is_steady
+    assert (fixed_camera.fit_steady_camera(views, cards.FOCAL) is not None) == is_steady

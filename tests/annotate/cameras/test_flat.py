@@ -11,7 +11,7 @@ from scipy.spatial.transform import Rotation
 from tests.support import cards, jointed
 from tests.support.curation import judge
 from tests.support.labeling import bare, label
-from worldreel.annotate.cameras import flat
+from worldreel.annotate.cameras import drawings
 from worldreel.curate import measure
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 
@@ -91,7 +91,7 @@ def test_room_is_not_flagged_as_flat_and_keeps_its_metric_scale(camera: str) -> 
 
 def test_a_dark_or_overexposed_frame_is_no_drawing() -> None:
     for change in (-150, 150):
-        assert not flat.is_graphic((texture().astype(int) + change).clip(0, 255).astype(np.uint8)[None])
+        assert not drawings.is_graphic((texture().astype(int) + change).clip(0, 255).astype(np.uint8)[None])
 
 
 def record(shifts_px: list[int], bars: slice | None, zoom: int = 1) -> np.ndarray:
@@ -120,7 +120,7 @@ DRAGGED, STEADY = [0, 0, 0, 0, 20, 40, 40, 40, 40], list(range(0, 45, 5))
 def test_photograph_is_a_screen_recording_only_if_it_is_held_and_has_a_toolbar(
     shifts_px: list[int], bars: slice | None, zoom: int, is_graphic: bool
 ) -> None:
-    assert flat.is_graphic(record(shifts_px, bars, zoom)) == is_graphic
+    assert drawings.is_graphic(record(shifts_px, bars, zoom)) == is_graphic
 
 
 @pytest.mark.parametrize(("levels", "is_graphic"), [((60, 160), True), ((0, 30), False)], ids=["slide", "night"])
@@ -130,29 +130,29 @@ def test_bright_details_on_a_gradient_are_a_drawing_unless_the_gradient_is_dark(
     image = np.tile(np.linspace(*levels, 368).astype(np.uint8)[:, None], (240, 1, 3))
     for row in (60, 120, 180):
         cv2.putText(image, "A line of text", (30, row), 0, 1.2, (255, 255, 255), 2, 16)
-    assert flat.is_graphic(image[None]) == is_graphic
+    assert drawings.is_graphic(image[None]) == is_graphic
 
 
 def test_subject_before_a_plain_backdrop_or_a_clear_sky_is_no_drawing() -> None:
     sky = np.tile(np.linspace(160, 220, 240).astype(np.uint8)[:, None, None], (1, 368, 3))
     cv2.ellipse(sky, (180, 100), (20, 5), 15, 0, 360, (30, 30, 30), -1)
 
-    assert not flat.is_graphic(sky[None])
-    assert not flat.is_graphic(cards.studio().rgb)
+    assert not drawings.is_graphic(sky[None])
+    assert not drawings.is_graphic(cards.studio().rgb)
 
 
 def test_held_photograph_beside_a_side_panel_is_a_screen_recording() -> None:
     frames = record(DRAGGED, None)
     frames[:, :, :30] = np.repeat([200, 250, 150], 10)[:, None]
 
-    assert flat.is_graphic(frames)
+    assert drawings.is_graphic(frames)
 
 
 def test_label_on_a_fixed_camera_is_no_toolbar() -> None:
     frames = record([0] * 9, None)
     frames[:, 16:32, 16:144] = 20
 
-    assert not flat.is_graphic(frames)
+    assert not drawings.is_graphic(frames)
 
 
 def test_level_ledge_of_a_textured_building_is_no_toolbar() -> None:
@@ -160,4 +160,4 @@ def test_level_ledge_of_a_textured_building_is_no_toolbar() -> None:
     frames = record([0] * 9, None) // 2
     frames[:, 40:70] += 120
 
-    assert not flat.is_graphic(frames)
+    assert not drawings.is_graphic(frames)

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
-from worldreel.annotate.cameras import keyframes
-from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
+from worldreel.annotate.cameras.geometry import keyframes
+from worldreel.annotate.cameras.inputs.views import LONG_SIDE_PX, Views
 from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
 
@@ -83,7 +83,7 @@ def test_network_depth_recovers_a_translation_too_small_for_flow_alone(monkeypat
     assert not labeled(ground_truth).world_from_cam[:, :3, 3].any()
 
     # With network depth, the flow-only search must not even run.
-    monkeypatch.delattr("worldreel.annotate.cameras.search.search")
+    monkeypatch.delattr("worldreel.annotate.cameras.solver.search.search")
     estimated = labeled(ground_truth, raw_depth=network(ground_truth, focal_px=150.0)).world_from_cam[-1, :3, 3]
     expected = poses[0, :3, :3].T @ (poses[-1, :3, 3] - poses[0, :3, 3])
     assert estimated @ expected > 0.8 * np.linalg.norm(estimated) * np.linalg.norm(expected) > 0

@@ -3,12 +3,13 @@
 import numpy as np
 import pytest
 
-from tests.annotate.cameras.test_given import adopt, render
+from tests.annotate.cameras.given.test_adopt import adopt, render
 from tests.support import cards, labeling
 from tests.support.labeling import jittered, step_errors
-from worldreel.annotate.cameras import drift, world
-from worldreel.annotate.cameras.refine import refine
-from worldreel.annotate.cameras.views import LONG_SIDE_PX, Views
+from worldreel.annotate.cameras.given import drift
+from worldreel.annotate.cameras.given.refine import refine
+from worldreel.annotate.cameras.inputs import world
+from worldreel.annotate.cameras.inputs.views import LONG_SIDE_PX, Views
 from worldreel.annotate.datasets.synthetic.raycast import poses
 from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import RawDepth

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from tests.support import curation, labeling, scene
-from worldreel.annotate.cameras.pose_fit import TrackedClip, check_poses
+from worldreel.annotate.cameras.given.pose_fit import TrackedClip, check_poses
 from worldreel.annotate.datasets.importing import estimates
 from worldreel.curate import measure
 from worldreel.shared import shards

@@ -8,8 +8,8 @@ import pytest
 
 from tests.support import scene
 from tests.support.labeling import bare, label
-from worldreel.annotate.cameras.rough_depth import to_log
-from worldreel.annotate.cameras.triangulate import Triangulation
+from worldreel.annotate.cameras.geometry.triangulate import Triangulation
+from worldreel.annotate.cameras.inputs.rough_depth import to_log
 from worldreel.annotate.datasets.importing import estimates
 from worldreel.annotate.depth import sky
 from worldreel.annotate.depth.scene_layers import bodies, correction, distance

@@ -12,8 +12,8 @@ from tests.support import jointed
 from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import telling
 from worldreel.annotate.annotator import PairFlow
-from worldreel.annotate.cameras import keyframes
-from worldreel.annotate.cameras.bundle import Problem
+from worldreel.annotate.cameras.geometry import keyframes
+from worldreel.annotate.cameras.geometry.bundle import Problem
 from worldreel.annotate.datasets.importing.flows import UNKNOWN_FLOW_PX
 from worldreel.annotate.flow import stage as flow_stage
 from worldreel.annotate.flow import warping

@@ -12,7 +12,7 @@ from tests.support import scene
 from tests.support.networks import filling
 from tests.support.networks.stand_in import StandIn
 from worldreel.annotate.annotator import PairFlow
-from worldreel.annotate.cameras import rough_depth
+from worldreel.annotate.cameras.inputs import rough_depth
 from worldreel.annotate.depth import frame_selection
 from worldreel.annotate.depth import moge2 as annotator
 from worldreel.annotate.depth.moge2 import LoadedMoGe

@@ -13,7 +13,7 @@ import pytest
 from tests.support import scene
 from tests.support.curation import judge
 from tests.support.labeling import bare, label
-from worldreel.annotate.cameras import estimate
+from worldreel.annotate.cameras.solver import search
 from worldreel.curate import measure
 from worldreel.shared.clip import AnnotatedClip, Motion, RawDepth
 
@@ -31,7 +31,7 @@ def solved(start: str) -> AnnotatedClip:
     masks = Motion.of_masks(TRUTH.motion.dynamic, "truth")
     clip = bare(TRUTH, flow=TRUTH.flow, key_flow=TRUTH.key_flow, motion=masks, raw_depth=of_network(DEPTHS[start]))
     # the other starts would find the right solution
-    with patch.object(estimate, "_solve_with_prior", estimate._solve_from_prior):
+    with patch.object(search, "solve_keyframes", search._solve_from_prior):
         return label(clip, "depth.kind=moge2", depth=None, until="cameras")
 
 

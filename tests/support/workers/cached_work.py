@@ -19,7 +19,7 @@ import pytest
 import torch
 
 PURE = (
-    "annotate.cameras.bundle.solve",
+    "annotate.cameras.geometry.bundle.solve",
     "curate.measure.scores",
     "pipelines.evaluate.audit.evidence.measure_flow",
     "pipelines.evaluate.audit.worker.examine",

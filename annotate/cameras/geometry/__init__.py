@@ -1,0 +1,1 @@
+"""Fits cameras and depths to optical flow, and measures how well they fit."""

@@ -1,0 +1,1 @@
+"""Tests the cameras of other tools against the video, and refines them."""

@@ -1,0 +1,1 @@
+"""Gathers what is known before the cameras are solved: flow, pixel weights, a rough depth and the lens."""

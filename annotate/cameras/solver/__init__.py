@@ -1,0 +1,1 @@
+"""Estimates cameras from optical flow. `estimate.py` shows the whole method."""
