@@ -15,7 +15,7 @@ CHOOSE_ENV := $(HAS_ACTIVE_ENV) || export PATH="$(abspath $(BIN)):$$PATH"
 export OMP_NUM_THREADS := 1
 export PYTHONDONTWRITEBYTECODE :=  # always cache bytecode: the tests start a hundred processes that import the same modules
 
-.PHONY: demo install test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types types-transformers tests reference docs docs-check bench bench-labels bench-filmed bench-public bench-fleet bench-commands chaos walk-through gpu clean release
+.PHONY: demo install test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types types-transformers tests reference docs docs-check bench bench-labels bench-filmed bench-stability bench-public bench-fleet bench-commands chaos walk-through gpu clean release
 
 demo: $(VENV)/demo.stamp  ## annotate, curate, train and generate on four short clips; ends with demo/index.html
 	$(BIN)/worldreel demo demo
@@ -94,7 +94,7 @@ docs-check: $(VENV)/dev.stamp  ## run the commands of the manual and compare the
 	$(BIN)/python tests/benchmarks/docs_check.py $(PAGES)
 
 # These benchmarks need arguments or a GPU.
-OWN_COMMAND := camera_control commands curation feeding filmed fleet input_rules joint loaders networks public storage transitions verdicts
+OWN_COMMAND := camera_control commands curation feeding filmed fleet input_rules joint loaders networks public stability storage transitions verdicts
 
 bench: $(VENV)/dev.stamp  ## every benchmark that needs no GPU and no data of yours, one after the other; none fails by a clock
 	for file in $(filter-out $(OWN_COMMAND:%=tests/benchmarks/bench_%.py),$(sort $(wildcard tests/benchmarks/bench_*.py))); do \
@@ -109,6 +109,11 @@ bench-filmed: $(VENV)/dev.stamp  ## labels of real footage against ground truth;
 	$(BIN)/python tests/benchmarks/bench_filmed.py "$$DATA" $(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") \
 		$(if $(ONLY),--only "$$ONLY") $(if $(STATIC),--static "$$STATIC") $(if $(RUN),--run "$$RUN") $(if $(OUT),--out "$$OUT") \
 		$(if $(BEFORE),--before "$$BEFORE") $(if $(HELD_OUT),--held-out "$$HELD_OUT") $(if $(RECORDINGS),--recordings "$$RECORDINGS")
+
+bench-stability: $(VENV)/dev.stamp  ## what harmless edits, a COMMIT and each camera rule do to labels; DATA=FOLDER, see docs/contributing/benchmark.md
+	$(if $(DATA),,$(error Name a folder of videos: make bench-stability DATA=FOLDER))
+	$(BIN)/python tests/benchmarks/bench_stability.py "$$DATA" $(if $(COMMIT),--commit "$$COMMIT") $(if $(SEED),--seed "$$SEED") \
+		$(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") $(if $(ONLY),--only "$$ONLY") $(if $(OUT),--out "$$OUT") $(ARGS)
 
 bench-public:  ## our figures on public benchmarks beside the published ones; DATA=FOLDER RECIPE=NAME, see docs/contributing/benchmark.md
 	$(if $(and $(DATA),$(RECIPE)),,$(error Name a folder of datasets and a recipe: make bench-public DATA=FOLDER RECIPE=light))

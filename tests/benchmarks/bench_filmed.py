@@ -113,13 +113,18 @@ def annotate(sequences: Mapping[str, RealSequence], folder: Path, asked: argpars
             print(f"{sequence.name}: taking the first {asked.images} of {len(sequence.images)} images", flush=True)
         write_video(sequence, folder / "videos", asked.images)
 
-    options = [f"--set={option}" for text in asked.set for option in re.split(r"\s+(?=[\w.]+=)", text.strip())]
+    options = [f"--set={option}" for option in split_options(asked.set)]
     options += ["--recipe", asked.recipe]
     if asked.inline:
         options.append("--inline")
     if worldreel("annotate", folder / "videos", folder / "run", *options):
         sys.exit(1)
     return folder / "run"
+
+
+def split_options(texts: Sequence[str]) -> list[str]:
+    """Splits texts such as "cut.frames=9 depth={kind: moge2}" into single options."""
+    return [option for text in texts for option in re.split(r"\s+(?=[\w.]+=)", text.strip())]
 
 
 def compare_schedules(

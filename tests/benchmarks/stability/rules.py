@@ -1,0 +1,167 @@
+"""Switches off each rule of the camera stages in turn, and measures what happens to the cameras without it."""
+
+import pkgutil
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Any
+from unittest.mock import patch
+
+from tests.benchmarks.stability.outcome import measure_camera_change, rate_camera_errors
+from tests.support.workers import cached_work
+from worldreel.annotate import labels
+from worldreel.annotate.cameras.geometry import bundle
+from worldreel.annotate.flow.pairs import PairFlows
+from worldreel.annotate.labels import Inputs, Labels
+from worldreel.annotate.plan import Plan
+from worldreel.annotate.runner import Runner
+from worldreel.curate.checks.degenerate import Degenerate
+from worldreel.pipelines.evaluate import tables
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.compare import compare
+from worldreel.shared.clip import AnnotatedClip, Clip
+
+RULES: dict[str, Callable[..., Any]] = {
+    "inputs.attached._detect_attached_region": lambda *_: None,
+    "inputs.lines.estimate_focal": lambda *_: None,
+    "geometry.residuals.is_static": lambda *_: False,
+    "solver.fixed_camera.fit_steady_camera": lambda *_: None,
+    "solver.fixed_camera._creeps": lambda *_: False,
+    "solver.search._solve_from_initializations": lambda rule, *arguments: list(islice(rule(*arguments), 1)),
+    "solver.search._refit_at_fixed_noise": lambda rule, problem, solution, focal: solution,
+    "solver.search.solve_point_subsets": lambda *_: [],
+    "solver.occlusion.bridge_blocked_frames": lambda rule, views, state: views,
+    "solver.search.choose_world": lambda rule, views, solution, focal: (solution, True),
+    "solver.zoom.fit_on_tripod": lambda *_: None,
+    "solver.model.fit_rotating": lambda *_: None,
+    "solver.search.resolve_mirror": lambda rule, problem, solution, focal: (solution, False),
+    "solver.zoom.fit_while_moving": lambda *_: None,
+    "solver.tripod.find_tripod": lambda *_: None,
+    "solver.estimate.find_readout": lambda *_: 0.0,
+    "solver.estimate._loses_tracking": lambda *_: False,
+    "geometry.planar.is_planar": lambda *_: False,
+    "drawings.is_graphic": lambda *_: False,
+}
+"""Each rule's function in `annotate/cameras/`, with its neutral answer to the function and its arguments.
+
+A rule fires if it answers otherwise.
+"""
+PACKAGE = "worldreel.annotate.cameras"
+CAMERA_STAGES = ("attached", "cameras", "camera_flags")
+NOTICEABLE = 0.25
+"""The least change of the cameras that counts, as a share of the threshold at which they become wrong."""
+WARNINGS = {
+    name.removeprefix("is_")
+    for name, thresholds in Degenerate()
+    if thresholds and (thresholds.fail_above is not None or thresholds.flag_above is not None)
+}
+"""The flags with which `curate` excludes or down-weights cameras."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Effect:
+    """What a rule did to one clip on which it fired."""
+
+    rule: str
+    video: str
+    change: str
+    """What is different without the rule. It is empty if nothing is."""
+    judgment: str
+    """`helped` or `harmed` by the ground truth. It is empty if there is none, or if it cannot tell."""
+
+
+class CameraStages:
+    """Computes a clip's flow, depth and instances once, and then its cameras with and without each rule."""
+
+    def __init__(self, plan: Plan) -> None:
+        names = [stage.name for stage in plan.stages]
+        self._plan = Plan(plan.stages[: names.index(CAMERA_STAGES[-1]) + 1])
+        self._runner = Runner(self._plan)
+
+    def try_rules(self, name: str, clip: Clip, truth: GroundTruth | None) -> Iterator[Effect]:
+        """Yields the effect of each rule that fires on this clip."""
+        flow = PairFlows(clip.rgb, self._runner.flow)
+        inputs = self._run(
+            [stage.name for stage in self._plan.stages if stage.name not in CAMERA_STAGES], clip, Labels(), flow
+        )
+
+        def solve(answers: Mapping[str, Callable[..., Any]]) -> AnnotatedClip:
+            with ExitStack() as patches:
+                for rule, answer in answers.items():
+                    patches.enter_context(patch(f"{PACKAGE}.{rule}", _bind(answer, rule)))
+                return labels.compose(clip, self._run(CAMERA_STAGES, clip, inputs, flow))
+
+        fired: set[str] = set()
+        with patch.object(bundle, "solve", cached_work.cached(bundle.solve)):
+            with_rules = solve({rule: _watch(rule, fired) for rule in RULES})
+            without_rule = {rule: solve({rule: RULES[rule]}) for rule in RULES if rule in fired}
+        for rule, without in without_rule.items():
+            change = _describe_change(with_rules, without)
+            yield Effect(rule=rule, video=name, change=change, judgment=judge(with_rules, without, truth))
+
+    def _run(self, names: Sequence[str], clip: Clip, known: Labels, flow: PairFlows) -> Labels:
+        for stage in self._plan.stages:
+            if stage.name in names:
+                stage_inputs = known.only(labels.fields_of(self._plan.inputs(stage)))
+                known |= self._runner.call(stage, Inputs.from_labels(clip, stage_inputs), flow)
+                flow.remember(known.flow, known.key_flow)
+        return known
+
+
+def judge(with_rule: AnnotatedClip, without: AnnotatedClip, truth: GroundTruth | None) -> str:
+    """Says whether a rule helped or harmed. A warning helps if the cameras are wrong, and harms if they are right."""
+    error, error_without = (_rate_cameras(clip, truth) for clip in (with_rule, without))
+    if error is None or error_without is None:
+        return ""
+    if abs(error - error_without) > NOTICEABLE * max(1, min(error, error_without)):
+        return "helped" if error < error_without else "harmed"
+    warns, warns_without = (not WARNINGS.isdisjoint(clip.cameras.flags) for clip in (with_rule, without))
+    if warns == warns_without:
+        return ""
+    return "helped" if warns == (error > 1) else "harmed"
+
+
+def tabulate(effects: Sequence[Effect], num_clips: int) -> str:
+    """Counts on how many clips each rule fired, changed the cameras or their flags, helped and harmed."""
+    rows = []
+    for rule in RULES:
+        own = [effect for effect in effects if effect.rule == rule]
+        judgments = [effect.judgment for effect in own]
+        num_changed = sum(bool(effect.change) for effect in own)
+        short_name = ".".join(rule.split(".")[-2:])
+        rows.append((short_name, len(own), num_changed, judgments.count("helped"), judgments.count("harmed")))
+    return tables.text([f"rule, on {num_clips} clips", "fired", "changed", "helped", "harmed"], rows)
+
+
+def _bind(answer: Callable[..., Any], rule: str) -> Callable[..., Any]:
+    function = pkgutil.resolve_name(f"{PACKAGE}.{rule}")
+    return lambda *arguments: answer(function, *arguments)
+
+
+def _watch(rule: str, fired: set[str]) -> Callable[..., Any]:
+    """Returns a stand-in for a rule that gives the rule's own answer, and adds the rule to `fired` if it fires."""
+
+    def answer_and_note(function: Callable[..., Any], *arguments: Any) -> Any:
+        answer = function(*arguments)
+        answer = list(answer) if isinstance(answer, Iterator) else answer
+        if answer != RULES[rule](lambda *_: answer, *arguments):
+            fired.add(rule)
+        return answer
+
+    return answer_and_note
+
+
+def _describe_change(with_rule: AnnotatedClip, without: AnnotatedClip) -> str:
+    cameras = with_rule.cameras, without.cameras
+    change = measure_camera_change(*((each.world_from_cam, each.intrinsics[:, 0]) for each in cameras))
+    flags, flags_without = (set(each.flags) for each in cameras)
+    parts = [change.description] * (change.size > NOTICEABLE)
+    parts += [f"+{flag}" for flag in sorted(flags_without - flags)]
+    parts += [f"-{flag}" for flag in sorted(flags - flags_without)]
+    return ", ".join(parts)
+
+
+def _rate_cameras(clip: AnnotatedClip, truth: GroundTruth | None) -> float | None:
+    """Returns the cameras' worst error as a multiple of its threshold, or None without true cameras."""
+    return max(rate_camera_errors(compare(replace(clip, raw_depth=None), truth)).values(), default=None)

@@ -1,0 +1,113 @@
+"""Runs `annotate` and `curate` of any commit on the excerpts, and caches the outcomes by content."""
+
+import hashlib
+import io
+import os
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from tests.benchmarks import filmed_sheet
+from tests.benchmarks.stability.edits import Excerpt
+from tests.benchmarks.stability.outcome import Outcome
+from worldreel.shared import files, shards
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import has_selection, read_selection
+
+ROOT = Path(__file__).resolve().parents[3]
+SOURCE = ("annotate", "curate", "pipelines", "shared", "train", "worldreel.py", "worldreel_old_imports.py")
+CURATE_OPTIONS = ("--set=duplicates=null", "--set=report.previews=0")
+"""An edited video would otherwise be dropped as a duplicate of the unedited one."""
+
+
+def read_source(commit: str | None) -> dict[str, bytes]:
+    """Returns the product's files by their paths, as a commit has them, or as the checkout does if it is None."""
+    if commit is None:
+        paths = _git("ls-files", "-z", "--cached", "--others", "--exclude-standard", *SOURCE).decode().split("\0")
+        return {path: (ROOT / path).read_bytes() for path in paths if (ROOT / path).is_file()}
+    with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, *SOURCE))) as tar:
+        return {member.name: tar.extractfile(member).read() for member in tar if member.isfile()}
+
+
+class Version:
+    """One state of the source with one set of options. It labels each video only once, even across calls."""
+
+    def __init__(self, source: Mapping[str, bytes], options: Sequence[str], cache: Path) -> None:
+        self._source = source
+        self._options = options
+
+        # The outcomes also depend on the code that summarizes them, and on a recipe that is a file.
+        summarizer = Path(__file__).with_name("outcome.py")
+        read_files = [path.read_bytes() for path in (summarizer, *map(Path, options)) if os.path.isfile(path)]
+        parts = [*(path.encode() + source[path] for path in sorted(source)), repr(options).encode(), *read_files]
+        self._folder = cache / _digest(b"\0".join(parts))
+
+    def label(self, excerpts: Mapping[Path, Excerpt]) -> dict[Path, Outcome]:
+        """Returns the outcome of each video file, and labels those that the cache lacks."""
+        if missing := {path: excerpt for path, excerpt in excerpts.items() if not self._entry(path).exists()}:
+            self._folder.mkdir(parents=True, exist_ok=True)
+            with tempfile.TemporaryDirectory(dir=self._folder) as work:
+                self._store_outcomes(self._annotate_and_curate(list(missing), Path(work)), missing)
+        return {path: Outcome.load(self._entry(path)) for path in excerpts}
+
+    def locate_image(self, video: Path) -> Path:
+        """Returns the path of a labeled video's row of a contact sheet. It is missing if the video gave no clip."""
+        return self._entry(video).with_suffix(".jpg")
+
+    def _entry(self, video: Path) -> Path:
+        return self._folder / f"{_digest(video.read_bytes())}.npz"
+
+    def _annotate_and_curate(self, videos: Sequence[Path], work: Path) -> Path:
+        """Runs both commands from a copy of the source, so that the checkout may be edited meanwhile."""
+        for path, content in self._source.items():
+            (work / "source" / path).parent.mkdir(parents=True, exist_ok=True)
+            (work / "source" / path).write_bytes(content)
+        (work / "videos").mkdir()
+        for video in videos:
+            (work / "videos" / video.name).symlink_to(video.resolve())
+
+        def run(*arguments: object) -> int:
+            # Without -P, the working directory would come first, and with it the checkout's source.
+            command = [sys.executable, "-P", "-m", "worldreel.pipelines.cli", *map(str, arguments)]
+            path = os.pathsep.join(filter(None, (str(work / "source"), os.environ.get("PYTHONPATH"))))
+            return subprocess.run(command, env=os.environ | {"PYTHONPATH": path}, stdout=sys.__stderr__).returncode
+
+        dataset = work / "dataset"
+        if run("annotate", work / "videos", dataset, *self._options):
+            raise InputError("annotate failed, so nothing was compared. Its message is above.")
+        # `curate` also fails if it keeps no clip, and that is a result.
+        if run("curate", dataset, *CURATE_OPTIONS) and not has_selection(dataset):
+            raise InputError("curate failed, so nothing was compared. Its message is above.")
+        return dataset
+
+    def _store_outcomes(self, dataset: Path, excerpts: Mapping[Path, Excerpt]) -> None:
+        """Stores the outcome of each video's longest clip."""
+        verdicts = read_selection(dataset, ["clip_id", "keep", "weight", "trusted"])
+        selection = {row["clip_id"]: row for row in verdicts.to_pylist()}
+        rows = [row for table in shards.iter_index(dataset) for row in table.to_pylist()]
+        rows.sort(key=lambda row: (row["num_frames"], -row["first_frame"]))
+        longest = {Path(row["source"]).name: row for row in rows if row["status"] == "annotated"}
+
+        for video, excerpt in excerpts.items():
+            outcome = Outcome(verdict="no clip")
+            if row := longest.get(video.name):
+                clip = shards.read_clip(shards.folder_of(dataset), row)
+                outcome = Outcome.of(clip, selection[clip.id], excerpt)
+                image = filmed_sheet.draw_row(clip, None, "", "white")
+                files.write_whole(self.locate_image(video), lambda file, image=image: image.save(file, "JPEG"))
+            outcome.save(self._entry(video))
+
+
+def _git(*arguments: str) -> bytes:
+    done = subprocess.run(["git", "-C", ROOT, *arguments], capture_output=True)
+    if done.returncode:
+        reason = done.stderr.decode().strip()
+        raise InputError(f"git {' '.join(arguments[:2])}: {reason}. Name a commit of this checkout, such as HEAD.")
+    return done.stdout
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()[:20]
