@@ -16,8 +16,8 @@ import numpy as np
 
 from tests.benchmarks import bench_filmed
 from tests.benchmarks.stability import edits, report, rules, versions
+from tests.benchmarks.stability.changes import measure_changes, measure_static_share
 from tests.benchmarks.stability.edits import Excerpt
-from tests.benchmarks.stability.outcome import measure_changes
 from tests.benchmarks.stability.report import Comparison
 from tests.benchmarks.stability.versions import Version
 from worldreel.annotate.ingest.cut import Span, find_clips, load_clip
@@ -169,7 +169,7 @@ def compare_edits(cases: Sequence[Case], version: Version) -> list[Comparison]:
                 after=after,
                 changes=measure_changes(before, after, case.excerpt.painted),
                 images=(version.locate_image(unedited[case.video]), version.locate_image(case.path)),
-                static_graphic=after.measure_static_share(case.excerpt.painted),
+                static_graphic=measure_static_share(after, case.excerpt.painted),
             )
             comparisons.append(comparison)
     return comparisons

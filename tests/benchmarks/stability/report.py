@@ -7,8 +7,9 @@ from pathlib import Path
 from PIL import Image, ImageDraw
 
 from tests.benchmarks import filmed_sheet
+from tests.benchmarks.stability.changes import Change
 from tests.benchmarks.stability.edits import EDITS
-from tests.benchmarks.stability.outcome import LABELS, Change, Outcome
+from tests.benchmarks.stability.outcome import LABELS, Outcome
 from worldreel.pipelines.evaluate import tables
 
 MAX_ROWS = 20
@@ -78,14 +79,15 @@ def tabulate_edits(comparisons: Sequence[Comparison]) -> str:
         return [
             name,
             len(group),
-            *(sum(label in each.changed for each in group) for label in LABELS),
+            *(sum(label in each.changed for each in group) for label in (*LABELS, "unknown")),
             sum(each.changes_verdict for each in group),
             *(sum(bool(getattr(each, column)) for each in group) for column in ("unnoticed", "lost", "gained")),
             sum(each.static_graphic > 0.5 for each in group),
         ]
 
     groups = {kind: [each for each in comparisons if each.edit == kind] for kind in EDITS} | {"all": comparisons}
-    head = ["edit", "videos", "cameras", "depth", "masks", "verdict", "unnoticed", "lost", "gained", "static graphic"]
+    head = ["edit", "videos", "cameras", "depth", "masks", "unknown", "verdict"]
+    head += ["unnoticed", "lost", "gained", "static graphic"]
     return tables.text(head, [count(name, group) for name, group in groups.items() if group])
 
 

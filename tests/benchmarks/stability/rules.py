@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any
 from unittest.mock import patch
 
-from tests.benchmarks.stability.outcome import measure_camera_change, rate_camera_errors
+from tests.benchmarks.stability.changes import measure_camera_change, rate_camera_errors
 from tests.support.workers import cached_work
 from worldreel.annotate import labels
 from worldreel.annotate.cameras.geometry import bundle
