@@ -74,8 +74,7 @@ def _diagnose(
         state, fit = _solve_depth(views, cameras, focal_px)
 
     far = views.far
-    is_identity = bool((cameras.world_from_cam == np.eye(4)).all())
-    is_static = is_identity or (not views.has_attached and residuals.is_static(far))
+    is_static = bool((cameras.world_from_cam == np.eye(4)).all()) or views.is_static
     scores = {"flow_px": residuals.median_flow(far), "keyframes": float(len(views.keys))}
     if not is_static:
         scores |= _score_fit(views, state, fit)

@@ -97,7 +97,7 @@ def _choose_cameras(
     if is_lens_free and _measure_zoom(given) > 1:
         misfit_by_cameras[given] = _measure_misfit(views, given)
 
-    if not views.has_attached and _seems_fixed(views, focal_px):
+    if _seems_fixed(views, focal_px):
         still = replace(constant, world_from_cam=np.tile(np.eye(4), (len(given.intrinsics), 1, 1)))
         if _measure_misfit(views, still) <= min(misfit_by_cameras.values()) + _MIN_GAIN:
             return still, still.world_from_cam
@@ -138,7 +138,7 @@ def _measure_zoom(cameras: Cameras) -> float:
 
 
 def _seems_fixed(views: Views, focal_px: float) -> bool:
-    if residuals.is_static(views.far):
+    if views.is_static:
         return True
     steadied = fixed_camera.fit_steady_camera(views, focal_px)
     return steadied is not None and fixed_camera.is_still(steadied.state)

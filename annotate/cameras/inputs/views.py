@@ -116,6 +116,11 @@ class Views:
         return world.measure_lead(*parts, nearness=nearness, immovable=immovable)
 
     @property
+    def is_static(self) -> bool:
+        """Whether the flow shows a camera that stands still, and nothing travels with it."""
+        return not self.has_attached and residuals.is_static(self.far)
+
+    @property
     def keys(self) -> list[int]:
         """The frame numbers of the keyframes."""
         return self.pairs.keyframes

@@ -42,9 +42,9 @@ def fit_fixed_camera(views: Views, prior: Focal) -> CameraEstimate | None:
     """Returns the cameras of a clip in which the camera stands still or only trembles, and None if it moves more."""
     num_frames = len(views.pairs.rgb)
     still = CameraEstimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=prior, zoom=np.ones(num_frames))
-    if num_frames == 1 or (not views.has_attached and residuals.is_static(views.far)):
+    if num_frames == 1 or views.is_static:
         return still
-    if views.has_attached or (steady := fit_steady_camera(views, prior.px)) is None:
+    if (steady := fit_steady_camera(views, prior.px)) is None:
         return None
     if is_still(steady.state):
         return still
@@ -62,7 +62,7 @@ def fit_steady_camera(views: Views, focal_px: float) -> Solution | None:
     """
     problem = views.coarse
     compared = keyframes.pick_evenly(views.keys, 9)
-    if len(compared) < 3:
+    if views.has_attached or len(compared) < 3:
         return None
 
     weight = None if views.weight is None else views.at_points(views.weight, compared, problem)

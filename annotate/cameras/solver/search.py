@@ -50,8 +50,6 @@ MIN_RIVAL_SHARE, MIN_RIVAL_EXPLAINED = 0.1, 0.6
 
 Failed flow and a crowd are outliers too, but no single camera explains them.
 """
-MAX_PRIOR_ERROR = 3.0
-"""The largest factor by which a network misjudges the depth of a static point, relative to the other points."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -116,8 +114,6 @@ def search(views: Views, focal: Focal) -> Solution:
     # A solution with many outliers may have followed a large moving object.
     if _agreement(views, best).agreeing < MIN_EXPLAINED:
         best = _refit_at_fixed_noise(problem, best, focal)
-    if _agreement(views, best).is_unreliable(MIN_EXPLAINED):
-        best = best_of(problem, [best, *solve_point_subsets(problem, best, focal)])
     return best
 
 
@@ -149,18 +145,9 @@ def choose_world(views: Views, solution: Solution, focal: Focal) -> tuple[Soluti
 
 
 def _find_explained(problem: Problem, state: State) -> Float[Tensor, "K N"]:
-    """Marks the grid points that a solution explains at a plausible depth.
-
-    A free depth can hide a second motion, so it must be positive, and near the network's depth if there is one.
-    """
-    inverse_depth = state.inverse_depth.clamp(min=0)
-    if problem.prior is not None:
-        has_prior = problem.prior > 0
-        ratio = torch.where(has_prior, inverse_depth / problem.prior, torch.nan).nanmedian(1, keepdim=True).values
-        expected = torch.where(has_prior, ratio * problem.prior, inverse_depth)
-        inverse_depth = inverse_depth.clamp(expected / MAX_PRIOR_ERROR, expected * MAX_PRIOR_ERROR)
-
-    error_px = bundle.predict(problem, replace(state, inverse_depth=inverse_depth)).residual.norm(dim=1)
+    """Marks the grid points that a solution explains at any depth before the camera, whatever a network says."""
+    in_front = replace(state, inverse_depth=state.inverse_depth.clamp(min=0))
+    error_px = bundle.predict(problem, in_front).residual.norm(dim=1)
     margin = problem.weight * (residuals.MAX_TRACKED_ERROR_PX - error_px)
     return (problem.sum_by_source(margin, len(state.rotation)) > 0).float()
 
@@ -224,20 +211,6 @@ def resolve_mirror(problem: Problem, solution: Solution, focal: Focal) -> tuple[
     better = solution if ground >= twin_ground else twin
     is_guess = abs(ground - twin_ground) < MIN_GROUND_CUE
     return better, is_guess
-
-
-def solve_point_subsets(problem: Problem, solution: Solution, focal: Focal) -> Iterator[Solution]:
-    """Yields alternative camera solutions, in case `solution` has mistaken a moving object for the background.
-
-    Each starts from other points that may be the true background: the outliers of `solution`, or the points with the
-    least optical flow.
-    """
-    outliers = epipolar.reweight(problem, 1 - solution.static)
-    slowest = initialization.favor_slow_points(problem)
-    focals = _initial_focal_lengths(focal)
-    for subset, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
-        first = _first_solution(subset, initialization.from_plane(subset, len(solution.static), focal_px), focal)
-        yield _refit_at_fixed_noise(problem, refit_on_inliers(problem, Solution.of(problem, *first), focal), focal)
 
 
 def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution]:
