@@ -85,10 +85,10 @@ def hood(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
 
 
 def gripper(frame: np.ndarray, t: int, frames: Frames) -> np.ndarray:
-    """Draws a dark gripper with two fingers and a bright label, hanging from the top. Returns its mask."""
+    """Draws a dark gripper with two fingers and a bright label, on which the light changes. Returns its mask."""
     y, x = np.indices(frame.shape[:2]) / np.array(frame.shape[:2])[:, None, None]
     fingers = (np.abs(np.abs(x - 0.5) - 0.25 + 0.2 * y) < 0.05) & (y < 0.4)
-    mask = _paint(frame, fingers | ((np.abs(x - 0.5) < 0.33 - 0.3 * y) & (y < 0.2)), 15)
+    mask = _paint(frame, fingers | ((np.abs(x - 0.5) < 0.33 - 0.3 * y) & (y < 0.2)), 15 + 5 * np.sin(t / 2))
     _paint(frame, _written(frame, "2F-85", 0.4, 0.13), 230)
     return mask
 

@@ -7,8 +7,6 @@ are masked.
 import numpy as np
 from jaxtyping import Bool, UInt8
 
-_PIXELS = 368 * 240
-"""Larger frames are shrunk to this area, so that sizes in pixels mean the same for every clip."""
 _MIN_FRAMES = 5
 _MIN_SIDE_PX = 48
 _MARGIN_PX = 2
@@ -25,26 +23,26 @@ def find(
     """
     import cv2
 
+    from ...fixed import regions
+    from ...fixed.edges import EdgeStatistics, to_small_gray
+    from ...fixed.masks import drop_marks
     from .. import layout
-    from . import fixed, regions, round_border, text
+    from . import graphics, round_border, text
 
     num_frames, height, width, _ = rgb.shape
     if num_frames < _MIN_FRAMES or min(height, width) < _MIN_SIDE_PX:
         return None
 
-    gray = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in rgb])
-    scale = (_PIXELS / (height * width)) ** 0.5
-    if scale < 0.9:
-        gray = np.stack([cv2.resize(frame, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA) for frame in gray])
+    gray = to_small_gray(rgb)
 
     # Bars that only some shots of a video have were not cropped.
     sampled_frames = gray[:: max((num_frames - 1) // 3, 1)].astype(np.int16)
     left, top, right, bottom = layout.scene_box(sampled_frames, confirm=confirm)
     scene = np.ascontiguousarray(gray[:, top:bottom, left:right])
-    edges = fixed.EdgeStatistics(scene)
-    solid = fixed.find_solid_objects(edges)
-    fixed_overlay = fixed.find(edges, solid, webcams=webcams)
-    text_masks = np.stack([regions.drop_marks(mask, solid) for mask in text.find(scene, fps, fixed_overlay)])
+    edges = EdgeStatistics(scene)
+    fixed = regions.find(edges)
+    fixed_overlay = graphics.find(edges, fixed, webcams=webcams)
+    text_masks = np.stack([drop_marks(mask, fixed.objects) for mask in text.find(scene, fps, fixed_overlay)])
     masks = np.ones(gray.shape, bool)
     masks[:, top:bottom, left:right] = text_masks | fixed_overlay
     masks |= round_border.find(gray)

@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 from jaxtyping import UInt8
 
-from .regions import Mask
+from ...fixed.masks import Mask
 
 _DARK, _MAX_BLACK, _NOISE = 32, 40, 10
 """The border has at most the luma `_DARK`, or `_NOISE` more than a black that the camera lifts, up to `_MAX_BLACK`."""

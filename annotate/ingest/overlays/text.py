@@ -6,8 +6,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, UInt8
 
-from . import regions
-from .regions import Mask, Slices
+from ...fixed.masks import Mask, Slices, apply_morphology, expand_box, fill_holes, find_components, has_corners
 
 Gray = UInt8[np.ndarray, "H W"]
 
@@ -72,7 +71,7 @@ def _find_text_lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, 
         return
 
     dense = cv2.boxFilter(letters.view(np.uint8), cv2.CV_16U, _LINE, normalize=False) > 0.15 * _LINE[0] * _LINE[1]
-    for box, region in regions.find_components(regions.apply_morphology(dense, cv2.MORPH_CLOSE, 1, 15), 120):
+    for box, region in find_components(apply_morphology(dense, cv2.MORPH_CLOSE, 1, 15), 120):
         height, width = region.shape
         if width < 2.5 * height or not 6 <= height <= 0.25 * len(gray) or region.mean() < 0.5:
             continue
@@ -80,13 +79,13 @@ def _find_text_lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, 
         strokes = letters[box] & region
         patch = gray[box]
         gradients = (cv2.Sobel(patch, cv2.CV_16S, dx, 1 - dx)[strokes] for dx in (1, 0))
-        if strokes.any() and np.ptp(np.quantile(patch[region], (0.05, 0.95))) > 100 and regions.has_corners(*gradients):
+        if strokes.any() and np.ptp(np.quantile(patch[region], (0.05, 0.95))) > 100 and has_corners(*gradients):
             line_mask = np.zeros(gray.shape, bool)
-            line_mask[box] = regions.fill_holes(region)
-            padded_box = regions.expand_box(box, 4)  # ascenders and punctuation are not dense
+            line_mask[box] = fill_holes(region)
+            padded_box = expand_box(box, 4)  # ascenders and punctuation are not dense
             yield (
                 padded_box,
-                regions.apply_morphology(line_mask[padded_box], cv2.MORPH_DILATE, 5, 9),
+                apply_morphology(line_mask[padded_box], cv2.MORPH_DILATE, 5, 9),
                 (letters & line_mask)[padded_box],
             )
 
@@ -101,7 +100,7 @@ def _scene_moves(edges: Mask, steady_edges: Mask, box: Slices, lines: list[tuple
     for line_box, _, _ in lines:
         scene[line_box] = False
 
-    near = regions.expand_box(box, 24)
+    near = expand_box(box, 24)
     num_steady = np.count_nonzero(scene & steady_edges)
     num_edges = np.count_nonzero(scene)
     is_still_nearby = np.count_nonzero((scene & steady_edges)[near]) > 0.3 * np.count_nonzero(scene[near]) + 30

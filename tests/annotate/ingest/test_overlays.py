@@ -9,9 +9,10 @@ import pytest
 
 from tests.support import disturbances, videos
 from tests.support.disturbances import overlaid, panning
+from worldreel.annotate.fixed import masks
 from worldreel.annotate.ingest import overlays
 from worldreel.annotate.ingest.cut import Cut, load_clip, screen_and_cut
-from worldreel.annotate.ingest.overlays import regions, round_border
+from worldreel.annotate.ingest.overlays import round_border
 from worldreel.annotate.ingest.screen import Screen
 from worldreel.shared import video
 from worldreel.shared.shards import codecs
@@ -59,7 +60,7 @@ def test_only_short_marks_on_a_solid_object_are_dropped() -> None:
     above, across, line = np.zeros((3, 30, 200), bool)
     above[6:9, :8] = across[8:12, 10:18] = line[20:25, 20:] = True
 
-    assert (regions.drop_marks(above | across | line, solid) == above | line).all()
+    assert (masks.drop_marks(above | across | line, solid) == above | line).all()
 
 
 def test_round_border_is_found_off_center_despite_gray_corners_and_a_glare(scene: np.ndarray) -> None:

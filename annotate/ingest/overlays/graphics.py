@@ -5,38 +5,30 @@ from collections.abc import Iterator
 
 import cv2
 import numpy as np
-from jaxtyping import Float32, UInt8
+from jaxtyping import UInt8
 
-from . import regions
-from .regions import Mask, Slices
+from ...fixed import masks, regions
+from ...fixed.edges import EdgeStatistics, Image
+from ...fixed.masks import Mask, Slices
 
-Image = Float32[np.ndarray, "H W"]
-
-_FRAMES = 12
-_EDGE, _SHARP = 10.0, 24.0
-"""The least luma step of an edge, and of a logo's edge."""
-_CELL_PX = 8
+_SHARP = 24.0
+"""The least luma step of a logo's edge."""
 _MIN_BOX_PX = 24
-_MAX_AREA = 0.4
-"""The largest share of the frame that an overlay may cover. If more stands still, it is the background."""
 _ACTIVITY_GAIN = 40.0
 """The factor on the logarithm of a pixel's change that makes its steps comparable with steps of luma."""
 _WEBCAM_EDGES = 0.2
 """The least share of fixed edges in a webcam's image. A plain sky or wall does not change either, but has none."""
-_SOLID_JUMP = 4.0
-"""The scene beside a solid object changes this many times as much. Around a plain floor, the change grows slowly."""
-_CALM, _MIN_SOLID_AREA = 0.5, 0.04
-"""A solid object changes by less than `_CALM` of the image's median change, and covers this share of the frame."""
 
 
-def find(evidence: "EdgeStatistics", solid: Mask, *, webcams: bool) -> Mask:
+def find(evidence: EdgeStatistics, found: regions.FixedRegions, *, webcams: bool) -> Mask:
     """Returns a mask of the overlays that stay for the whole clip: logos, banners and inset videos.
 
     They are recognized by staying in place while the scene moves. If the scene is static, only scrolling tickers are
-    masked. The marks on `solid` objects are no logos. `webcams` also looks for inset videos that hardly change.
+    masked. The graphics that were `found` are included, and the marks on its objects are no logos. `webcams` also
+    looks for inset videos that hardly change.
     """
-    mask = np.zeros_like(solid)
-    tickers = mask.copy()
+    mask = found.graphics.copy()
+    tickers = np.zeros_like(mask)
     for box in _find_banners_and_insets(evidence):
         mask[box] |= evidence.moves_around(box)
         tickers[box] |= box[1] == slice(0, evidence.width) and _scrolls(evidence.frames[(slice(None), *box)])
@@ -46,97 +38,13 @@ def find(evidence: "EdgeStatistics", solid: Mask, *, webcams: bool) -> Mask:
     if not evidence.scene_moves(mask, at_least=0.45):
         return tickers
 
-    logo_candidates = regions.apply_morphology(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
-    for box, region in regions.find_components(regions.drop_marks(logo_candidates, solid), min_area=40):
+    logo_candidates = masks.apply_morphology(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13)
+    for box, region in masks.find_components(masks.drop_marks(logo_candidates, found.objects), min_area=40):
         if _is_logo(evidence, box, region):
-            mask[box] |= regions.fill_holes(region)
+            mask[box] |= masks.fill_holes(region)
 
-    is_plausible = mask.mean() <= _MAX_AREA and evidence.scene_moves(mask, at_least=0.6)
+    is_plausible = regions.leaves_a_moving_scene(evidence, mask)
     return mask | tickers if is_plausible else tickers
-
-
-def find_solid_objects(evidence: "EdgeStatistics") -> Mask:
-    """Returns a mask of the objects that reach into the frame and stay there, such as a gripper.
-
-    Their edges are as fixed as a logo's, but they belong to the scene. They are calm, and have a fixed outline that is
-    no rectangle, which tells them from a plain sky and from a banner.
-    """
-    change = evidence.frames.std(0, dtype=np.float32)
-    is_calm = regions.apply_morphology(change < _CALM * np.median(change), cv2.MORPH_CLOSE, 5, 5)
-    near_fixed_edge = regions.apply_morphology(evidence.mostly_fixed, cv2.MORPH_DILATE, 7, 7)
-    solid = np.zeros_like(is_calm)
-    for box, region in regions.find_components(is_calm, min_area=round(_MIN_SOLID_AREA * solid.size)):
-        body = np.zeros_like(solid)
-        body[box] = regions.fill_holes(region)
-        outline = body & ~regions.apply_morphology(body, cv2.MORPH_ERODE, 3, 3)
-        reaches_in = body[1:-1, 1:-1].sum() < body.sum()
-        is_rectangle = body[box].mean() > 0.9
-        if not reaches_in or is_rectangle or body.mean() > _MAX_AREA:
-            continue
-        around = regions.apply_morphology(body, cv2.MORPH_DILATE, _CELL_PX, _CELL_PX) & ~body
-        if near_fixed_edge[outline].mean() > 0.5 and np.median(change[around]) > _SOLID_JUMP * np.median(change[body]):
-            solid |= body
-    return solid
-
-
-class EdgeStatistics:
-    """Measures which edges of a clip stay in place and which regions move, to tell overlays from scenery."""
-
-    def __init__(self, gray: UInt8[np.ndarray, "T H W"]) -> None:
-        """Averages the frames' gradients, and marks the edges that stay in place and the textured cells that move."""
-        self.frames = frames = gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))]
-        self.height, self.width = frames.shape[1:]
-        gx, gy = (np.stack([cv2.Sobel(frame, cv2.CV_32F, dx, 1 - dx, scale=0.25) for frame in frames]) for dx in (1, 0))
-        self.gx = gx.mean(0)
-        self.gy = gy.mean(0)
-        self.early, self.late = (np.stack((gx[part].mean(0), gy[part].mean(0))) for part in (np.s_[:3], np.s_[-3:]))
-        self.strength: Image = cv2.magnitude(self.gx, self.gy)
-
-        # The scene shows through a transparent logo, so its gradients only agree with their mean.
-        min_agreement = 0.4 * self.strength**2
-        agreeing, edges = np.zeros((2, self.height, self.width), np.uint8)
-        self.steps_x, self.steps_y = np.zeros((2, self.height, self.width), np.float32)
-        """Mean size of the gradients, whatever their sign."""
-        for x, y in zip(gx, gy):
-            agreeing += x * self.gx + y * self.gy > min_agreement
-            x, y = np.abs(x), np.abs(y)
-            edges += x + y > 1.25 * _EDGE
-            self.steps_x += x / len(frames)
-            self.steps_y += y / len(frames)
-
-        self.fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.9 * len(frames))
-        self.mostly_fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.65 * len(frames))
-        """Edges that stay in most frames.
-
-        Not all are required, because the scene beside an overlay is at times as dark as it.
-        """
-        edge_share = self._average_per_cell(edges) / len(frames)
-        self._textured = edge_share > 0.05
-        self._moving = self._textured & (self._average_per_cell(self.fixed) < 0.25 * edge_share)
-
-    def _average_per_cell(self, image: np.ndarray) -> Image:
-        size = max(self.width // _CELL_PX, 1), max(self.height // _CELL_PX, 1)
-        return cv2.resize(image.astype(np.float32), size, interpolation=cv2.INTER_AREA)
-
-    def scene_moves(self, overlay: Mask, at_least: float) -> bool:
-        """Whether at least this share of the textured area outside the overlay moves."""
-        scene = self._textured & (self._average_per_cell(overlay) == 0)
-        return bool(scene.mean() > 0.1 and self._moving[scene].mean() >= at_least)
-
-    def moves_around(self, box: Slices) -> bool:
-        """Checks whether the scene around a box moves, judging by the nearest textured regions outside of the box.
-
-        These may be far away, as for a logo on a plain sky.
-        """
-        inside = np.zeros((self.height, self.width), bool)
-        inside[regions.expand_box(box, 1)] = True
-        distance = cv2.distanceTransform((self._average_per_cell(inside) == 0).view(np.uint8), cv2.DIST_C, 3)
-        outside = self._textured & (distance > 0)
-        if outside.sum() < 32:
-            return False
-
-        nearest = outside & (distance <= max(np.partition(distance[outside], 31)[31], 3))
-        return bool(self._moving[nearest].mean() >= 0.75)
 
 
 def _is_logo(evidence: EdgeStatistics, box: Slices, region: Mask) -> bool:
@@ -157,7 +65,7 @@ def _is_logo(evidence: EdgeStatistics, box: Slices, region: Mask) -> bool:
         and height < 0.35 * evidence.height
         and (not is_central or width > 3 * height)
         and np.count_nonzero(evidence.strength[box][edges] > _SHARP) >= max(24, 0.1 * region.size)
-        and regions.has_corners(evidence.gx[box][edges], evidence.gy[box][edges])
+        and masks.has_corners(evidence.gx[box][edges], evidence.gy[box][edges])
         and np.corrcoef(early.ravel(), late.ravel())[0, 1] > 0.75
         and _measure_drift_px(evidence, box, edges) < 0.3  # what is far away moves slowly, but it moves
         and evidence.moves_around(box)
@@ -185,7 +93,7 @@ def _find_webcam_insets(evidence: EdgeStatistics) -> Iterator[Slices]:
 
     `_find_banners_and_insets` can miss them, because the edges inside hide their sides.
     """
-    activity = _ACTIVITY_GAIN * np.log1p(evidence.frames.std(0, dtype=np.float32))
+    activity = _ACTIVITY_GAIN * np.log1p(evidence.change)
     steps_x, steps_y = (np.abs(cv2.Sobel(activity, cv2.CV_32F, dx, 1 - dx, scale=0.25)) for dx in (1, 0))
     for rows, columns in _find_boxes(steps_x, steps_y, None):
         edges = evidence.fixed[rows, columns]
@@ -249,14 +157,14 @@ def _find_horizontal_edges(steps: Image) -> tuple[list[int], Mask]:
     is_edge = steps > 1.4 * np.minimum(padded[:-8], padded[8:]) + 3
     is_edge &= steps >= 0.8 * np.maximum(np.maximum(padded[2:-6], padded[6:-2]), padded[3:-5])
     is_edge &= steps > 1.2 * np.maximum(padded[:-8], padded[8:])
-    lines = regions.apply_morphology(regions.apply_morphology(is_edge, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
+    lines = masks.apply_morphology(masks.apply_morphology(is_edge, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
 
-    lengths = (regions.apply_morphology(lines, cv2.MORPH_OPEN, 1, 17) * steps).sum(1)
+    lengths = (masks.apply_morphology(lines, cv2.MORPH_OPEN, 1, 17) * steps).sum(1)
     rows: list[int] = []
     for row in np.argsort(-lengths)[:24].tolist():
         if lengths[row] > 0 and 4 <= row < height - 4 and len(rows) < 6 and all(abs(row - other) > 2 for other in rows):
             rows.append(row)
-    return [0, *sorted(rows), height], regions.apply_morphology(lines, cv2.MORPH_DILATE, 3, 1)
+    return [0, *sorted(rows), height], masks.apply_morphology(lines, cv2.MORPH_DILATE, 3, 1)
 
 
 def _is_text_banner(evidence: EdgeStatistics, box: Slices) -> bool:

@@ -1,0 +1,1 @@
+"""Finds the pixels that are fixed in the image while the scene moves, such as a banner or the hood of a car."""

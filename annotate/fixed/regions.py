@@ -1,0 +1,103 @@
+"""Finds the regions of any shape that hardly change, and whose outline stays in place while the scene moves.
+
+A region of flat colors that does not change at all is a graphic. Light changes on a real object, such as a gripper.
+Distant scenery hardly changes either, so the stage `attached` accepts an object only if the flow confirms it.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import cv2
+import numpy as np
+
+from .edges import EdgeStatistics
+from .masks import Mask, apply_morphology, fill_holes, find_components
+
+_ENCODING_NOISE = 1.0
+"""The standard deviation of luma over time up to which a pixel does not change."""
+_CALM = 0.5
+"""An object changes by less than this share of the image's median change."""
+_MIN_AREA, _MAX_AREA = 0.01, 0.4
+"""The shares of the image that a region may cover. If more stands still, it is the background of a fixed camera."""
+_MIN_PASSING = 0.3
+"""The least share of a region's outline at which the scene keeps changing. The rest may border on a plain surface."""
+
+
+class FixedRegions(NamedTuple):
+    graphics: Mask
+    objects: Mask
+
+
+def find(edges: EdgeStatistics) -> FixedRegions:
+    """Returns the masks of the graphics, and of what may be objects that travel with the camera."""
+    graphics, objects = np.zeros((2, edges.height, edges.width), bool)
+
+    # A strict threshold separates a graphic from a calm road beside it, and only a loose one finds an object.
+    for max_change in (_ENCODING_NOISE / 2, 2 * _ENCODING_NOISE, _CALM * float(np.median(edges.change))):
+        for region in _find_outlined(edges, max_change):
+            if _is_graphic(edges, region):
+                graphics |= region
+            elif region[1:-1, 1:-1].sum() < region.sum():  # it reaches in from the border
+                objects |= region
+    return FixedRegions(graphics=graphics & ~objects, objects=objects)
+
+
+def find_calm_regions(edges: EdgeStatistics) -> Mask:
+    """Returns a mask of all that may be an object with a fixed outline, whatever the scene around it does."""
+    return _outline_calm_patches(edges, _CALM * float(np.median(edges.change)))
+
+
+def leaves_a_moving_scene(edges: EdgeStatistics, fixed: Mask) -> bool:
+    """Returns whether most of the image lies outside the mask and moves, as it does if the camera moves."""
+    return bool(fixed.mean() <= _MAX_AREA) and edges.scene_moves(fixed, at_least=0.6)
+
+
+def _is_graphic(edges: EdgeStatistics, region: Mask) -> bool:
+    """Returns whether a region never changes and has flat colors, unlike a subject that the camera follows."""
+    has_flat_colors = np.quantile(edges.strength[region], 0.25) < _ENCODING_NOISE
+    return bool(has_flat_colors and np.median(edges.change[region]) < _ENCODING_NOISE)
+
+
+def _outline_calm_patches(edges: EdgeStatistics, max_change: float) -> Mask:
+    """Marks the pixels that change by less than `max_change`, and are enclosed mostly by edges that stay in place."""
+    # Edges divide the calm pixels into plain patches, so that a banner is judged apart from the wall that it touches.
+    is_calm = edges.change < max_change
+    is_plain = apply_morphology(is_calm & ~edges.is_always_edge, cv2.MORPH_OPEN, 3, 3)
+    patches = np.asarray(cv2.connectedComponents(is_plain.view(np.uint8), connectivity=4)[1], np.int32)
+    rims = is_plain & ~apply_morphology(is_plain, cv2.MORPH_ERODE, 3, 3)
+    is_near_edge = apply_morphology(edges.is_always_edge, cv2.MORPH_DILATE, 5, 5)
+    is_outlined = np.bincount(patches[rims], is_near_edge[rims] - 0.5, patches.max() + 1) > 0
+    return apply_morphology(is_outlined[patches] | (is_calm & edges.is_always_edge), cv2.MORPH_CLOSE, 5, 5)
+
+
+def _find_outlined(edges: EdgeStatistics, max_change: float) -> Iterator[Mask]:
+    """Yields the connected groups of such patches beyond which the scene moves."""
+    patches = _outline_calm_patches(edges, max_change)
+    for box, cropped in find_components(patches, min_area=round(_MIN_AREA * patches.size)):
+        region = np.zeros_like(patches)
+        region[box] = fill_holes(cropped)
+        if leaves_a_moving_scene(edges, region) and _hides_moving_scene(edges, region) and not _is_sky(edges, region):
+            yield region
+
+
+def _hides_moving_scene(edges: EdgeStatistics, region: Mask) -> bool:
+    """Returns whether the image changes in most frames right beside fixed edges of a region's outline.
+
+    The background around a person stands still too, but its outline moves, and changes only now and then.
+    """
+    ring = apply_morphology(region, cv2.MORPH_DILATE, 5, 5) & ~apply_morphology(region, cv2.MORPH_DILATE, 3, 3)
+    around, inside = (edges.frames[:, mask] for mask in (ring, region))
+    usual_around, usual_inside = (np.median(np.abs(luma - np.median(luma, 0)), 0) for luma in (around, inside))
+    keeps_changing = usual_around > np.median(usual_inside) + _ENCODING_NOISE
+
+    outline = apply_morphology(region, cv2.MORPH_GRADIENT, 3, 3)
+    is_at_edge = apply_morphology(outline & edges.is_always_edge, cv2.MORPH_DILATE, 5, 5)[ring]
+    return bool(np.mean(keeps_changing & is_at_edge) > _MIN_PASSING) and edges.moves_around(
+        apply_morphology(region, cv2.MORPH_DILATE, 7, 7)
+    )
+
+
+def _is_sky(edges: EdgeStatistics, region: Mask) -> bool:
+    """Returns whether a region is blank and reaches the top, as the sky above a horizon or distant hills does."""
+    interior = apply_morphology(region, cv2.MORPH_ERODE, 9, 9)
+    return bool(region[0].any() and edges.fixed[interior].sum() <= _MIN_AREA * interior.sum())
