@@ -30,6 +30,8 @@ class Attached:
 
     region: Bool[np.ndarray, "rows columns"] | None = None
     """The region's mask on a coarse grid, the same for all frames; None if there is no such region."""
+    mask: Bool[np.ndarray, "H W"] | None = None
+    """The same region at the size of the frames."""
     with_load: Bool[np.ndarray, "T rows columns"] | None = None
     """The region in each frame, together with what it carries at that time, such as the object in a gripper."""
     is_certain: bool = False
@@ -53,6 +55,7 @@ class Dynamic:
 
     mask: Bool[np.ndarray, "T H W"]
     unknown: Bool[np.ndarray, "T H W"] | None = None
+    attached: Bool[np.ndarray, "T H W"] | None = None
     instances: Instances | None = None
     sky: Bool[np.ndarray, "T H W"] | None = None
     source: str
@@ -133,7 +136,7 @@ class Labels:
             ids = motion.instances
             source = motion.source
             instances = None if ids is None else Instances(ids=ids, classes=motion.classes, source=source)
-            masks = {"mask": motion.dynamic, "unknown": motion.unknown, "sky": motion.sky}
+            masks = {"mask": motion.dynamic, "unknown": motion.unknown, "attached": motion.attached, "sky": motion.sky}
             values["dynamic"] = Dynamic(**masks, instances=instances, source=source)
             values["scene_flow"] = SceneFlow(
                 vectors=motion.scene_flow,
@@ -219,6 +222,12 @@ class Inputs(AnnotatedClip):
         )
 
     @property
+    def fixed_in_image(self) -> Bool[np.ndarray, "H W"]:
+        """The pixels that an overlay covers at some time, or that travel with the camera."""
+        fixed = np.zeros(self.shape[1:], bool) if self.overlay is None else self.overlay.max(0)
+        return fixed if self.attached is None or self.attached.mask is None else fixed | self.attached.mask
+
+    @property
     def stated_focal(self) -> StatedFocal | None:
         """The focal length that the video's metadata states, in pixels of the clip's own frames."""
         mapping = self.source_map
@@ -245,7 +254,7 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
     dynamic = labels.dynamic
     if dynamic is not None:
         ids, classes = (dynamic.instances.ids, dynamic.instances.classes) if dynamic.instances else (None, ())
-        masks = {"instances": ids, "sky": dynamic.sky, "unknown": dynamic.unknown}
+        masks = {"instances": ids, "sky": dynamic.sky, "unknown": dynamic.unknown, "attached": dynamic.attached}
         motion = Motion.of_masks(dynamic.mask, dynamic.source, classes=classes, **masks)
     scene_flow = labels.scene_flow
     if motion is not None and scene_flow is not None:

@@ -253,6 +253,8 @@ class Motion(ShortRepr):
     """True at the pixels that show the sky. None if no sky mask was made."""
     unknown: Bool[np.ndarray, "T H W"] | None = None
     """True where it could not be decided whether the surface moves. None if there are no such pixels."""
+    attached: Bool[np.ndarray, "T H W"] | None = None
+    """True at the dynamic pixels that travel with the camera, such as a car's hood. None if none were found."""
     instances: Int32[np.ndarray, "T H W"] | None = None
     """The instance ID of each pixel; 0 is background."""
     classes: Sequence[str] = ()
@@ -267,6 +269,11 @@ class Motion(ShortRepr):
     def static(self, frames: int | slice = slice(None)) -> Bool[np.ndarray, "*frames H W"]:
         """True at the pixels of these frames that are confirmed to be static: neither dynamic nor unknown."""
         return ~self.dynamic[frames] if self.unknown is None else ~(self.dynamic[frames] | self.unknown[frames])
+
+    @property
+    def dynamic_in_scene(self) -> Bool[np.ndarray, "T H W"]:
+        """True at the dynamic pixels that do not travel with the camera."""
+        return self.dynamic if self.attached is None else self.dynamic & ~self.attached
 
     @classmethod
     def of_masks(cls, dynamic: Bool[np.ndarray, "T H W"], source: str, **others: Any) -> "Motion":
@@ -436,6 +443,7 @@ class AnnotatedClip(Clip):
             yield "key_scene_flow_valid", motion.key_scene_flow_valid, (key_steps, h, w)
             yield "sky", motion.sky, (t, h, w)
             yield "unknown", motion.unknown, (t, h, w)
+            yield "attached", motion.attached, (t, h, w)
             yield "instances", motion.instances, (t, h, w)
         if (tracks := self.tracks) is not None:
             yield "tracks", tracks.p_world, (t, *tracks.p_world.shape[1:])

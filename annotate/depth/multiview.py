@@ -71,5 +71,5 @@ def _triangulate_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) 
         scores["depth_residual_px"] = triangulation.residual_px
 
     fields = {"metric": cameras.metric, "source": f"multiview({flow.source})", "confidence": confidence}
-    scores |= {"depth_valid": float(np.mean(z > 0)), "depth_dynamic": float(clip.motion.dynamic.mean())}
+    scores |= {"depth_valid": float(np.mean(z > 0)), "depth_dynamic": float(clip.motion.dynamic_in_scene.mean())}
     return Labels(raw_depth=RawDepth(z=z, valid=z > 0, in_unit_of_cameras=True, **fields), scores=scores)

@@ -41,10 +41,9 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    dynamic = clip.motion.dynamic
     provided = None if clip.raw_scene_flow is None else _to_world_frame(clip, clip.raw_scene_flow)
     estimator = _SceneFlowEstimator(clip, config)
-    scores = {"motion_dynamic": float(np.count_nonzero(dynamic) / dynamic.size)}
+    scores = {"motion_dynamic": float(clip.motion.dynamic_in_scene.mean())}
 
     def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
         vectors, valid, shares = estimator(flow)

@@ -33,8 +33,8 @@ class Coverage(Check):
         "If you imported the sparse depth of a sensor, repeat it with `--redo --set source.metric=true`.",
     )
     depth_cover: Thresholds | None = Thresholds(fail_below=0.2, flag_below=0.5)
-    """The fraction of pixels that have valid depth. Pixels under logos or subtitles are not counted. If the depth
-    was measured, as by LiDAR, the gaps between its points count as covered."""
+    """The fraction of pixels that have valid depth. Overlays and what travels with the camera are not counted. If
+    the depth was measured, as by LiDAR, the gaps between its points count as covered."""
     static_cover: Thresholds | None = Thresholds(fail_below=0.6)
     """The fraction of the static scene, without the sky, that has valid depth. Ground truth and measured depth
     may be sparse, and do not get this score."""
@@ -58,7 +58,7 @@ class Coverage(Check):
             is_measured = _is_depth_measured(view)
             if is_measured:
                 valid = _close_gaps(valid)
-            cover = float((valid if view.clip.overlay is None else valid[~view.clip.overlay]).mean())
+            cover = float(valid[_find_scene(view)].mean())
             if not cover and {"static_camera", "rotation_only"}.intersection(view.camera_flags):
                 scores["is_without_parallax"] = 1.0
             else:
@@ -77,6 +77,15 @@ class Coverage(Check):
             scores["uncertainty"] = float(uncertainty.mean())
             scores["uncertain"] = float((uncertainty > 1).double().mean())
         return scores
+
+
+def _find_scene(view: "View") -> Bool[np.ndarray, "T H W"]:
+    """Marks the pixels that show neither an overlay nor something that travels with the camera."""
+    is_scene = np.ones(view.clip.shape, bool)
+    for fixed in (view.clip.overlay, view.clip.motion and view.clip.motion.attached):
+        if fixed is not None:
+            is_scene &= ~fixed
+    return is_scene
 
 
 def _is_depth_measured(view: "View") -> bool:

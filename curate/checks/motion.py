@@ -33,8 +33,8 @@ class Motion(Check):
         "motion_strength": ("the objects move too slowly", "the objects move too fast"),
     }
     dyn_ratio: Thresholds | None = Thresholds(flag_above=0.6)
-    """The fraction of pixels that show moving objects. If it is high, little background is left to estimate the
-    cameras from."""
+    """The fraction of pixels that show moving objects, without what travels with the camera, such as a car's hood.
+    If it is high, little background is left to estimate the cameras from."""
     motion_strength: Thresholds | None = None
     """The speed of moving objects: their median optical flow per frame after the camera's motion is removed, as a
     fraction of the image's longer side."""
@@ -43,7 +43,10 @@ class Motion(Check):
     def measure(view: "View") -> dict[str, float | None]:
         if view.clip.motion is None:
             return {}
-        return {"dyn_ratio": float(view.clip.motion.dynamic.mean()), "motion_strength": _measure_object_speed(view)}
+        return {
+            "dyn_ratio": float(view.clip.motion.dynamic_in_scene.mean()),
+            "motion_strength": _measure_object_speed(view),
+        }
 
 
 class Mask(FormerMask):
@@ -70,7 +73,7 @@ class Mask(FormerMask):
         motion = view.clip.motion
         cycle = view.cycle.get(1)
         scores = _compare_with_detector(view)
-        if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
+        if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic_in_scene.mean() < MIN_MASK:
             return scores
 
         gained, lost, union = _measure_mask_changes(view)
@@ -80,7 +83,7 @@ class Mask(FormerMask):
 
         # Summing gains and losses gives the mask's area over time, without the effect of occlusion.
         gaps = _find_gaps(np.r_[0, (gained - lost).cumsum()])
-        gaps /= gaps + motion.dynamic.mean(axis=(1, 2)) + STRAY_SHARE
+        gaps /= gaps + motion.dynamic_in_scene.mean(axis=(1, 2)) + STRAY_SHARE
         return scores | reduce_by_frame_range("mask_lost", np.maximum(gaps[:-1], gaps[1:]))
 
 
@@ -91,7 +94,7 @@ def _compare_with_detector(view: "View") -> dict[str, float]:
         return {}
     detected_ids = [number for number, name in enumerate(motion.classes, 1) if name]
     detected = np.isin(view.grid(motion.instances).numpy(), detected_ids)
-    dynamic = view.grid(motion.dynamic).numpy()
+    dynamic = view.grid(motion.dynamic_in_scene).numpy()
     return {"mask_detected": float(1 - np.mean(detected != dynamic) / (np.mean(detected | dynamic) + STRAY_SHARE))}
 
 
@@ -105,7 +108,7 @@ def _measure_mask_changes(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
     import torch
 
     assert view.clip.motion is not None
-    dynamic = view.clip.motion.dynamic
+    dynamic = view.clip.motion.dynamic_in_scene
     cycle = view.cycle[1]
     mask = view.grid(dynamic[:-1])
     pixels, _ = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
@@ -144,7 +147,7 @@ def _measure_object_speed(view: "View") -> float | None:
     if reprojected is None or cycle is None or view.z is None or view.clip.motion is None:
         return None
 
-    moving = view.grid(view.clip.motion.dynamic[:-1]) & (view.z[:-1] > 0) & (reprojected.z > 0)
+    moving = view.grid(view.clip.motion.dynamic_in_scene[:-1]) & (view.z[:-1] > 0) & (reprojected.z > 0)
     if not moving.any():
         return 0.0
     object_flow_px = ((cycle.forward - (reprojected.uv - view.uv)).norm(dim=-1) / view.durations)[moving]

@@ -51,6 +51,7 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
     "depth.z": (codecs.encode_depth, codecs.decode_depth),
     "motion.dynamic": _MASK,
     "motion.unknown": _MASK,
+    "motion.attached": _MASK,
     "motion.key_scene_flow": _SCENE_FLOW,
     "motion.key_scene_flow_valid": _MASK,
     "flow.backward": _FLOW,
@@ -80,7 +81,7 @@ The files that training reads come first: frames, overlay, forward flow, depth, 
 _FINE = {"flow.forward", "flow.backward", "depth.z"}
 """Members whose encoder has an option for ground truth."""
 
-_ADDED = {"motion.unknown": "motion.dynamic"}
+_ADDED = {"motion.unknown": "motion.dynamic", "motion.attached": "motion.dynamic"}
 """Maps each array that was added to the format later to the array that it is always read with.
 
 Earlier releases would fail on these arrays. To hide them, the JSON file has their checksums under `crc32_added`, and

@@ -12,9 +12,11 @@ from typing import Literal
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool, Float32
+from jaxtyping import Bool, Float32, UInt8
 
 from ...annotator import FlowModel
+from ...fixed import regions
+from ...fixed.edges import EdgeStatistics, to_small_gray
 from ...labels import Attached, Inputs, Labels
 from ..geometry import epipolar, keyframes
 from ..geometry.bundle import CONFIDENT, Problem
@@ -94,7 +96,10 @@ class ImageMotion:
 
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
     """Finds the image region that travels with the camera. This is the stage `attached`."""
-    return Labels(attached=_detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX)) or Attached())
+    attached = _detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX))
+    if attached is None or attached.region is None:
+        return Labels(attached=Attached())
+    return Labels(attached=_follow_outline(attached, clip.rgb))
 
 
 def without_attached(views: Views, attached: Attached) -> Views:
@@ -131,6 +136,28 @@ def _detect_attached_region(views: Views) -> Attached | None:
         return None
     with_load = np.stack([_add_load(region, speed) for speed in image_motion.speed])
     return Attached(region=region, with_load=with_load, is_certain=verdict == "attached")
+
+
+def _follow_outline(attached: Attached, rgb: UInt8[np.ndarray, "T H W 3"]) -> Attached:
+    """Completes a region that the flow has found, by the objects whose fixed outline the frames show there.
+
+    The flow's grid is coarse, and has holes where a glossy or plain surface takes on the scene's motion.
+    """
+    assert attached.region is not None
+    assert attached.with_load is not None
+    objects = regions.find_calm_regions(EdgeStatistics(to_small_gray(rgb)))
+    labels = np.asarray(cv2.connectedComponents(objects.view(np.uint8))[1], np.int32)
+    is_near = _resize(_distance_to(attached.region) <= RING_OUTER, objects.shape)
+    outlined = objects & (np.bincount(labels.ravel(), is_near.ravel() - 0.5) > 0)[labels]
+
+    on_grid = _resize(outlined, attached.region.shape)
+    without_outline = attached.region & (_distance_to(on_grid) > RING_INNER)
+    mask = _resize(outlined, rgb.shape[1:3]) | _resize(without_outline, rgb.shape[1:3], min_share=0.25)
+    return replace(attached, mask=mask, with_load=attached.with_load | on_grid)
+
+
+def _resize(mask: np.ndarray, size: tuple[int, ...], min_share: float = 0.5) -> np.ndarray:
+    return cv2.resize(mask.astype(np.float32), size[::-1]) > min_share
 
 
 def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Region, rest: Region) -> Verdict:

@@ -49,8 +49,7 @@ class Focal:
         evidence = []
         if (stated := clip.stated_focal) is not None:
             evidence.append(cls(stated.px, "metadata", stated.rel_sigma))
-        overlay = None if clip.overlay is None else clip.overlay.max(0)
-        if from_lines := lines.estimate_focal(clip.rgb, overlay):
+        if from_lines := lines.estimate_focal(clip.rgb, clip.fixed_in_image):
             evidence.append(cls(from_lines[0], "lines", from_lines[1]))
         if clip.raw_depth is not None and clip.raw_depth.focal_px:
             evidence.append(cls(clip.raw_depth.focal_px, "network", REL_SIGMA["network"]))
