@@ -31,6 +31,7 @@ from . import evidence, measured, plain, solid, verify, voting
 from .evidence import CONFIDENT_LOGIT, DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
 from .limbs import add_limbs
 
+Mask = Bool[np.ndarray, "H W"]
 Masks = Bool[np.ndarray, "T H W"]
 
 
@@ -85,27 +86,27 @@ class FindDynamic:
             plain_movers = plain.find_moving_surfaces(clip, coarse_flow, excluded)
 
         vote = voting.InstanceMotionVote(clip, pairs, coarse_flow, nearness, plain_movers, self.still_px)
-        attached = None if is_measured else _find_attached(clip, inverse_depth)
+        is_fixed, attached = _find_attached(clip, inverse_depth, is_measured=is_measured)
         if self.segment is None or is_measured:
             dynamic = _segment_motion_without_sam(clip, logits, vote)
-            if attached is not None and clip.instances is None:
+            if not is_measured and clip.instances is None:
                 dynamic = _verify_regions(clip, dynamic & ~attached, logits, coarse_flow)
             instances = clip.instances
             non_solid = np.zeros_like(dynamic)
         else:
             tracker = Tracker(clip, adjacent_flow, self.segment, self.every)
             dynamic, non_solid, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
-        if attached is not None:
-            dynamic |= attached
-        dynamic &= ~excluded
+        attached = attached & ~excluded
+        dynamic = (dynamic & ~excluded) | attached
 
-        doubtful = non_solid | warping.resized_mask(plain_movers, clip.shape[1:])
+        doubtful = non_solid | is_fixed | warping.resized_mask(plain_movers, clip.shape[1:])
         unknown = None if is_measured else _find_unknown_motion(dynamic, doubtful, instances, logits) & ~excluded
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
+        label = _build_motion_label(dynamic, unknown, instances, sky, source)
         return Labels(
-            dynamic=_build_motion_label(dynamic, unknown, instances, sky, source),
+            dynamic=replace(label, attached=attached if attached.any() else None),
             uncertain_sky=uncertain_sky,
-            scores=_score_mask_stability(dynamic, logits),
+            scores=_score_mask_stability(dynamic, attached, logits),
         )
 
 
@@ -125,19 +126,14 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
 
 
 def _verify_regions(clip: AnnotatedClip, dynamic: Masks, logits: MotionLogits, flow: Flow) -> Masks:
-    """Keeps the regions of each frame that no static surface explains.
+    """Keeps the regions that no static surface explains. A region is judged over all its frames, so that none flickers.
 
-    A camera with a gripper moves close to plain surfaces, where flow fails in a way that the network takes for motion.
+    On a plain surface, flow follows the shading or the noise, which the network takes for motion.
     """
-    within_frames = np.pad(np.ones((1, 3, 3), bool), ((1, 1), (0, 0), (0, 0)))
     ids = np.zeros(logits.shape, np.int32)
-    ndimage.label(warping.resized_mask(dynamic, logits.shape[1:]), within_frames, output=ids)
+    ndimage.label(warping.resized_mask(dynamic, logits.shape[1:]), output=ids)
     static_ids = verify.find_static_instances(clip, flow, range(len(ids)), ids, logits > DYNAMIC_LOGIT)
     is_moving = (ids > 0) & ~np.isin(ids, static_ids)
-
-    # A large surface does not move in one frame only. A small, fast object may well leave its last place.
-    is_large = (np.bincount(ids.ravel()) > 0.05 * ids[0].size)[ids]
-    is_moving &= ~is_large | ndimage.binary_opening(is_moving, np.ones((2, 1, 1), bool))
     return dynamic & _upsample_and_threshold(is_moving.astype(np.float32), 0, clip.shape[1:])
 
 
@@ -235,24 +231,22 @@ def _normalized_inverse_depth(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
     return rough_depth.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3])
 
 
-def _find_attached(clip: Inputs, inverse_depth: voting.Maps) -> Bool[np.ndarray, "H W"] | None:
-    """Returns the mask of the regions that are attached to a moving camera, such as a gripper or a car's hood.
+def _find_attached(clip: Inputs, inverse_depth: voting.Maps, *, is_measured: bool) -> tuple[Mask, Mask]:
+    """Returns the mask of what is fixed in the image while the camera moves, and its part that is surely an object.
 
-    By flow alone they look infinitely far. A depth network, if there is one, removes the parts that really are.
+    By flow alone, a gripper or a car's hood looks infinitely far. A depth network shows the parts that may really be.
     """
     assert clip.cameras is not None
-    attached = clip.attached
-    if attached is None or attached.region is None or not attached.is_certain or "static_camera" in clip.cameras.flags:
-        return None
-
-    size = clip.shape[:0:-1]
-    region = cv2.resize(attached.region.astype(np.float32), size) > 0.25
+    region = clip.attached.mask if clip.attached and clip.attached.is_certain else None
+    if region is None or is_measured or "static_camera" in clip.cameras.flags:
+        nothing = np.zeros(clip.shape[1:], bool)
+        return nothing, nothing
     if region.all() or not inverse_depth.any():
-        return region
+        return region, region
 
-    median_inverse_depth = cv2.resize(np.median(inverse_depth, 0), size)
+    median_inverse_depth = cv2.resize(np.median(inverse_depth, 0), region.shape[::-1])
     is_near = median_inverse_depth > np.quantile(median_inverse_depth[~region], 0.75)
-    return region & is_near
+    return region, region & is_near
 
 
 def _upsample_and_threshold(logits: MotionLogits, threshold: float, size: tuple[int, ...]) -> Masks:
@@ -270,12 +264,14 @@ def _build_motion_label(
     return Dynamic(mask=mask, unknown=unknown, instances=instances, sky=sky, source=source)
 
 
-def _score_mask_stability(dynamic: Masks, logits: MotionLogits) -> dict[str, float]:
+def _score_mask_stability(dynamic: Masks, attached: Masks, logits: MotionLogits) -> dict[str, float]:
     """Scores how well the final motion masks agree with the per-pixel motion logits, similar to an IoU.
 
-    Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing.
+    Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing. What is `attached` to the
+    camera is left out.
     """
-    dynamic = warping.resized_mask(dynamic, logits.shape[1:])
+    dynamic = warping.resized_mask(dynamic & ~attached, logits.shape[1:])
+    logits = logits * ~warping.resized_mask(attached, logits.shape[1:])
     disagreement = np.mean(np.where(dynamic, logits < 0, logits > CONFIDENT_LOGIT))
     union = np.mean(dynamic | (logits > CONFIDENT_LOGIT))
     smoothing = 0.005  # so that two empty masks agree

@@ -7,9 +7,10 @@ from jaxtyping import Bool
 from scipy import ndimage
 
 from ...shared.clip import AnnotatedClip, Flow
+from ...shared.geometry.nearest import nearest
 from ..flow import warping
 from . import filters
-from .neighbors import FlowTracker, length
+from .neighbors import Coordinates, FlowTracker, length
 from .solid import MAX_ERROR_RATIO, MIN_SHIFT_PX, SMEAR_PX
 from .verify import MIN_CONTRAST, measure_contrast
 from .voting import Masks
@@ -33,7 +34,7 @@ def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndar
     is_plain &= ~warping.resized_mask(excluded, is_plain.shape[1:])
     gray = filters.mean(torch.from_numpy(rgb.mean(-1, np.float32)), 3)[..., None]
     drifts = np.zeros_like(is_plain)
-    support = np.zeros(drifts.shape, np.float32)  # positive where the colors favor the flow
+    errors = np.zeros((3, *drifts.shape), np.float32)  # if a pixel moves with its surface, is static, or is shading
 
     for t in range(len(rgb)):
         neighbors = tracks.neighbors([t], (1,))
@@ -46,11 +47,32 @@ def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndar
         drifts[t] = is_drifting[surfaces] & is_plain[t]
 
         # The better side in time counts, because what is occluded on one side shows on the other.
-        errors = [(filters.sample(gray, neighbors.frames, uv) - gray[t]).abs() for uv in (neighbors.ends, static)]
-        flow_error, static_error = (error.amin((0, 1, 2, -1)).clamp(max=MIN_CONTRAST / 2).numpy() for error in errors)
-        support[t] = MAX_ERROR_RATIO * static_error - flow_error
+        moved = _carry_outline_along(drifts[t], neighbors.ends, static)
+        for hypothesis, uv in enumerate((moved, static, tracks.pixels.expand_as(static))):
+            errors[hypothesis, t] = (filters.sample(gray, neighbors.frames, uv) - gray[t]).abs().amin((0, 1, 2, -1))
 
     ids = np.zeros(drifts.shape, np.int32)
     ndimage.label(drifts, output=ids)
-    moves = np.bincount(ids.ravel(), support.ravel()) > 0
+    errors = errors.clip(max=MIN_CONTRAST / 2)
+    rim_ids = ndimage.maximum_filter(ids, (1, 3, 3)) * ~drifts
+    moving, static, fixed = (np.bincount(ids.ravel(), error.ravel()) for error in errors)
+    rim_moving, rim_static = (np.bincount(rim_ids.ravel(), error.ravel(), len(moving)) for error in errors[:2])
+    moves = (moving < MAX_ERROR_RATIO * np.minimum(static, fixed)) & (MAX_ERROR_RATIO * rim_moving <= rim_static)
     return ndimage.maximum_filter(moves[ids] & drifts, (1, 2 * SMEAR_PX + 1, 2 * SMEAR_PX + 1))
+
+
+def _carry_outline_along(surfaces: Bool[np.ndarray, "h w"], ends: Coordinates, static: Coordinates) -> Coordinates:
+    """Returns the flow's `ends`, but with the outlines of the surfaces where their interior's motion would take them.
+
+    Only the motion across an outline counts, because a long surface may slide along it.
+    """
+    if not surfaces.any():
+        return ends
+    outline = ndimage.maximum_filter(surfaces, 3) & ~surfaces
+    pixels, sources = nearest(ndimage.minimum_filter(surfaces, 2 * SMEAR_PX + 1), outline)
+    slopes = np.gradient(ndimage.gaussian_filter(surfaces.astype(np.float32), SMEAR_PX))[::-1]
+    normal = torch.nn.functional.normalize(torch.from_numpy(np.stack(slopes)[:, *pixels]), dim=0)
+    across_px = (normal * (ends - static)[..., *sources]).sum(-2, keepdim=True)
+    moved = ends.clone()
+    moved[..., *pixels] = static[..., *pixels] + normal * across_px * (across_px.abs() > MIN_SHIFT_PX)
+    return moved

@@ -6,6 +6,7 @@ reliable flow: they miss a motion of less than a pixel.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import cv2
 import numpy as np
@@ -57,6 +58,7 @@ def find_static_instances(
     """
     assert clip.cameras is not None
     views = PosedFrames.from_clip(clip).resize(ids.shape[1:])
+    views = replace(views, rgb=_keep_texture(views.rgb))
     tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
     count = int(ids.max()) + 1
     has_cameras = UNRELIABLE.isdisjoint(clip.cameras.flags)
@@ -76,6 +78,16 @@ def find_static_instances(
         total_area += areas
         moving_area += areas * (np.max(sums, 0) > 0)
     return [k for k in range(1, count) if moving_area[k] < MIN_SHARE * total_area[k]]
+
+
+def _keep_texture(rgb: UInt8[np.ndarray, "T h w 3"]) -> UInt8[np.ndarray, "T h w 3"]:
+    """Brings frames to a usual exposure, and subtracts their smooth shading.
+
+    The dark corners of a lens stay in place while the scene moves, so no static surface would match their colors.
+    """
+    gain = 255 / max(float(np.quantile(rgb[:, ::4, ::4], 0.99)), MAX_DIFFERENCE)
+    window = (2 * WINDOW - 1,) * 2
+    return np.stack([cv2.addWeighted(frame, gain, cv2.blur(frame, window), -gain, 128) for frame in rgb])
 
 
 def measure_contrast(rgb: UInt8[np.ndarray, "h w 3"]) -> Map:

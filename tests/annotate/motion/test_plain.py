@@ -93,3 +93,49 @@ def test_small_plain_surface_is_left_to_the_motion_network() -> None:
     patch = Card(2, (-0.3, 0), (-0.12, 0.12), speed=0.02, contrast=FAINT)
 
     assert not segment_motion(cards.film((Card(4), patch), FIXED)).unknown.any()
+
+
+def test_sky_is_static_if_its_faint_pattern_drifts_but_its_outline_stays() -> None:
+    """Compression makes the bands of a clear sky wander."""
+    skyline = [Card(4, x=(x, x + 0.6), y=(-0.2 + 0.25 * (x * 7 % 2), 99)) for x in np.arange(-3, 3, 0.6)]
+    filmed = cards.film((Card(9, contrast=FAINT, speed=0.1, sink=0.1), *skyline), FIXED)
+    is_sky = filmed.depth.z > 5
+
+    motion = segment_motion(filmed.with_(rgb=filmed.rgb + np.uint8(90) * is_sky[..., None]))
+
+    assert motion.static()[is_sky].mean() > 0.95
+
+
+def test_wall_stays_static_if_its_only_pattern_is_fixed_in_the_image() -> None:
+    """The flow follows the dirt on the lens, and so misses the pan."""
+    dirt = cards.film((Card(4, contrast=FAINT),), FIXED)
+    panning = cards.film((), cards.path(turn_deg=(0, 1, 0))).cameras
+
+    assert segment_motion(dirt.with_(cameras=panning)).static().all()
+
+
+def film_shaded(*objects: Card, light: float = 1) -> AnnotatedClip:
+    """Pans over a wall of little texture through a lens with dark corners."""
+    filmed = cards.film((Card(4, contrast=2), *objects), cards.path(turn_deg=(0, 1.5, 0)))
+    rows, columns = np.indices(filmed.shape[1:])
+    shading = 1 - 0.8 * (np.hypot(rows - 48, columns - 72) / 87) ** 2
+    return filmed.with_(rgb=(light * shading[..., None] * filmed.rgb).round().astype(np.uint8))
+
+
+def segment_with_network(filmed: AnnotatedClip, moves: np.ndarray) -> Motion:
+    return label(bare(filmed, cameras=filmed.cameras), until="dynamic", dynamic=telling(moves, None)).motion
+
+
+def test_shaded_wall_is_not_dynamic_although_the_network_says_so() -> None:
+    filmed = film_shaded()
+    is_side = np.broadcast_to(np.arange(cards.WIDTH) < 40, filmed.shape)
+
+    assert not segment_with_network(filmed, is_side).dynamic.any()
+
+
+@pytest.mark.parametrize("light", [1, 0.25], ids=["bright", "dim"])
+def test_faint_object_stays_dynamic_at_any_exposure(light: float) -> None:
+    filmed = film_shaded(Card(2, (-0.3, 0.4), (-0.4, 0.3), sink=0.03, contrast=8), light=light)
+    is_object = filmed.depth.z < 3
+
+    assert segment_with_network(filmed, is_object).dynamic[is_object].mean() > 0.9
