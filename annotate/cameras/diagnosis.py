@@ -13,9 +13,9 @@ from ..labels import Inputs, Labels
 from . import drawings
 from .geometry import bundle, epipolar, planar, residuals, triangulate
 from .geometry.bundle import Fit, SolverSettings, State
-from .inputs import attached
+from .inputs import attached, world
 from .inputs.views import LONG_SIDE_PX, Views
-from .solver import initialization
+from .solver import fixed_camera, initialization
 from .solver.search import COMMON_NOISE_PX
 from .solver.zoom import MIN_ZOOM
 
@@ -53,7 +53,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
         may_be_planar = depth_is_estimated and not applies["static_camera"]
         applies["planar"] = may_be_planar and planar.is_planar(views.far, given_px)
 
-    applies["drawn"] = depth_is_estimated and drawings.is_graphic(clip.rgb)
+    applies["drawn"] = depth_is_estimated and drawings.is_graphic(clip.rgb, clip.fixed_in_image)
     applies["focal_weak"] = (cameras.focal_rel_ci or 0) > WEAK_FOCAL
     applies["zoom"] = cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min()
 
@@ -89,13 +89,14 @@ def _diagnose(
     # Something that travels with the camera shows that it moves, so cameras that stay in place must explain the rest.
     agreement = residuals.measure_agreement(far, state, fit.sigma_px if travels else COMMON_NOISE_PX)
     misses_scene = is_static or agreement.is_unreliable(MIN_EXPLAINED)
+    holds_on_to_a_detail = not travels and _measure_lead_of_outliers(views, state) > world.DECISIVE
     is_noisy = travels and fit.sigma_px > max(POOR_FIT_PX, POOR_FIT_CYCLES * scores["cycle_px"])
     applies = {
         "static_camera": is_static,
         "rotation_only": only_rotates,
         "low_parallax": travels and not only_rotates and scores["spread_px"] < residuals.LOW_PARALLAX_PX,
         "poor_fit": is_noisy or misses_motion,
-        "dynamic_dominated": (travels or views.has_attached) and misses_scene,
+        "dynamic_dominated": holds_on_to_a_detail or ((travels or views.has_attached) and misses_scene),
         "flow_unreliable": travels and scores["confident"] < MIN_CONFIDENT,
     }
     return applies, scores
@@ -118,15 +119,23 @@ def _score_fit(views: Views, state: State, fit: Fit) -> dict[str, float]:
     }
 
 
+def _measure_lead_of_outliers(views: Views, state: State) -> float:
+    """Measures how much more the textured part that the cameras do not explain looks like the world than the rest."""
+    problem = fixed_camera.without_blank_regions(views).coarse
+    outliers = problem.find_confident(len(views.keys)) * (1 - residuals.find_explained(problem, state))
+    return views.measure_lead(problem, outliers, 1 - outliers)
+
+
 def _misses_camera_motion(views: Views, cameras: Cameras, focal_px: float) -> bool:
     """Returns whether the poses claim a camera that stays in one place, but fail to explain the video's optical flow.
 
     An external tool may write such poses when its tracking fails.
     """
-    if not np.allclose(cameras.world_from_cam[:, :3, 3], 0, atol=1e-12) or residuals.is_static(views.far):
+    if not np.allclose(cameras.world_from_cam[:, :3, 3], 0, atol=1e-12):
         return False
     state, _ = _solve_depth(views, cameras, focal_px)
-    return residuals.median_residual(views.far, state) > MAX_TRIPOD_ERROR_PX
+    misses_flow = residuals.median_residual(views.far, state) > MAX_TRIPOD_ERROR_PX
+    return misses_flow and not fixed_camera.stands_still(views, focal_px)
 
 
 def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State, Fit]:

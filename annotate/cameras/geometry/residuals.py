@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 
 import torch
 from jaxtyping import Bool, Float
+from scipy.cluster.hierarchy import DisjointSet
 from torch import Tensor
 
 from . import bundle
@@ -17,17 +18,10 @@ BORDER = 2
 """The width of the frame's border, in grid points."""
 BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94
 """The least `agreeing_border` and `inlier_separation` of cameras that fit the background rather than an object."""
-STILL_BORDER = 0.3
-"""The still share of the border above which a camera is static.
-
-Measured: 0.35 and more if it is, below 0.1 if it moves.
-"""
 MAX_ROTATION_RESIDUAL_PX = 0.8
 """The largest median residual of a rotation-only model, in pixels. A larger one means useful parallax."""
 MIN_ROTATION_AGREEMENT = 0.8
 """The share of the full model's inliers that the rotation model must have."""
-BORDER_QUANTILE = 0.2
-"""The quantile over pairs of frames that summarizes the still share of the border."""
 MIN_TRACKED_SHARE, MAX_TRACKED_ERROR_PX = 0.05, 1.0
 """Two keyframes are linked if this share of the image has confident flow that the cameras explain within this error."""
 
@@ -70,24 +64,6 @@ def median_residual(problem: Problem, state: State) -> float:
 def median_flow(problem: Problem) -> float:
     """Returns the median flow length of confident points in pixels, taken per edge and then over edges."""
     return _median_of_medians((problem.target - problem.points).norm(dim=-1), problem.weight)
-
-
-def measure_still_border(problem: Problem) -> float:
-    """Measures the share of the image border where optical flow is almost zero, to recognize a static camera.
-
-    Only the border is tested, because a near object that travels with the camera can fill most of a frame, but rarely
-    its border. The result is the 20th percentile over keyframe pairs.
-    """
-    border, lower_border = (mask.to(problem.points.device) for mask in border_points(problem.grid, problem.weight))
-    still = (problem.target - problem.points).norm(dim=-1) < STILL_PX
-
-    def share(mask: Bool[Tensor, " N"]) -> Float[Tensor, " E"]:
-        weight = problem.weight[:, mask]
-        return (weight * still[:, mask]).sum(1) / weight.sum(1).clamp(min=1e-9)
-
-    # The lower half is also tested alone, because sky and mountains stand still for a moving camera too.
-    shares = torch.minimum(share(border), share(lower_border))
-    return float(torch.quantile(shares, BORDER_QUANTILE))
 
 
 def border_points(
@@ -152,9 +128,13 @@ def loses_tracking(problem: Problem, state: State) -> bool:
     links = problem.edges[_find_tracked(problem, state).float().mean(1) >= MIN_TRACKED_SHARE]
     first, last = links.sort(dim=1).values.T
     keys = torch.arange(len(state.rotation), device=links.device)[:, None]
-    is_step_linked = ((first <= keys) & (keys < last)).any(1)[:-1]
     is_skipped = ((first < keys) & (keys < last)).any(1)
-    return bool((~is_step_linked).any() or (find_blocked_keyframes(problem, state) & ~is_skipped).any())
+
+    # A keyframe without any link is no gap if a link skips it.
+    parts = DisjointSet(keys[:, 0][~is_skipped].tolist() + links.flatten().tolist())
+    for link in links.tolist():
+        parts.merge(*link)
+    return parts.n_subsets > 1 or bool((find_blocked_keyframes(problem, state) & ~is_skipped).any())
 
 
 def find_blocked_keyframes(problem: Problem, state: State) -> Bool[Tensor, " K"]:
@@ -173,14 +153,22 @@ def find_blocked_keyframes(problem: Problem, state: State) -> Bool[Tensor, " K"]
     return is_blocked
 
 
+def find_explained(problem: Problem, state: State) -> Float[Tensor, "K N"]:
+    """Marks the grid points that a solution explains at any depth before the camera, whatever a network says."""
+    in_front = replace(state, inverse_depth=state.inverse_depth.clamp(min=0))
+    error_px = bundle.predict(problem, in_front).residual.norm(dim=1)
+    margin = problem.weight * (MAX_TRACKED_ERROR_PX - error_px)
+    return (problem.sum_by_source(margin, len(state.rotation)) > 0).float()
+
+
 def _find_tracked(problem: Problem, state: State) -> Bool[Tensor, "E N"]:
     error_px = bundle.predict(problem, state).residual.norm(dim=1)
     return (problem.weight > bundle.CONFIDENT) & (error_px < MAX_TRACKED_ERROR_PX)
 
 
 def is_static(problem: Problem) -> bool:
-    """Returns whether the camera seems static: most of the image, or enough of its border, has no optical flow."""
-    return median_flow(problem) < STILL_PX or measure_still_border(problem) > STILL_BORDER
+    """Returns whether the camera seems static: most of the image has no optical flow."""
+    return median_flow(problem) < STILL_PX
 
 
 def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float) -> bool:

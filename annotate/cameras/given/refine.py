@@ -59,7 +59,7 @@ def refine(
     if len(given.intrinsics) == 1:
         return constant
 
-    views = _without_blank_regions(views)
+    views = fixed_camera.without_blank_regions(views)
     if (views.coarse.weight > bundle.CONFIDENT).float().mean() < residuals.MIN_TRACKED_SHARE:
         return constant
 
@@ -97,7 +97,7 @@ def _choose_cameras(
     if is_lens_free and _measure_zoom(given) > 1:
         misfit_by_cameras[given] = _measure_misfit(views, given)
 
-    if _seems_fixed(views, focal_px):
+    if fixed_camera.stands_still(views, focal_px):
         still = replace(constant, world_from_cam=np.tile(np.eye(4), (len(given.intrinsics), 1, 1)))
         if _measure_misfit(views, still) <= min(misfit_by_cameras.values()) + _MIN_GAIN:
             return still, still.world_from_cam
@@ -125,23 +125,8 @@ def _find_moving(views: Views, given: Cameras) -> Float[Tensor, "T N"]:
     return (problem.sum_by_source(problem.weight * (relative_error - 1), len(given.intrinsics)) > 0).float()
 
 
-def _without_blank_regions(views: Views) -> Views:
-    """Ignores regions without texture. Their flow is 0 in both directions, which looks like a confident standstill."""
-    is_textured = np.stack(
-        [fixed_camera.measure_windows(frame).variance > fixed_camera.MIN_VARIANCE for frame in views.pairs.rgb]
-    )
-    return replace(views, is_textured=is_textured)
-
-
 def _measure_zoom(cameras: Cameras) -> float:
     return float(cameras.intrinsics[:, 0].max() / cameras.intrinsics[:, 0].min())
-
-
-def _seems_fixed(views: Views, focal_px: float) -> bool:
-    if views.is_static:
-        return True
-    steadied = fixed_camera.fit_steady_camera(views, focal_px)
-    return steadied is not None and fixed_camera.is_still(steadied.state)
 
 
 def _measure_misfit(views: Views, cameras: Cameras) -> float:

@@ -47,7 +47,7 @@ def estimate(views: Views, prior: Focal) -> CameraEstimate:
     cameras = solve_all_frames(views, model)
 
     # 7. Remove a rolling shutter. It has bent the first turn rates, so repeat.
-    if readout := find_readout(views, solution, cameras):
+    if readout := find_readout(views, solution, model, cameras):
         for _ in range(2):
             views = views.with_shutter(readout, cameras.world_from_cam, cameras.focal.px)
             solution = search.refit_on_inliers(views.coarse, solution, prior)
@@ -63,9 +63,9 @@ def estimate(views: Views, prior: Focal) -> CameraEstimate:
     return replace(cameras, flags=tuple(flag for flag, applies in problems.items() if applies))
 
 
-def find_readout(views: Views, solution: Solution, cameras: CameraEstimate) -> float:
+def find_readout(views: Views, solution: Solution, model: CameraModel, cameras: CameraEstimate) -> float:
     """Returns the readout time of a rolling shutter in frames. It is 0 if there is none, or if the camera zooms."""
-    if np.ptp(cameras.zoom) > 1e-3:
+    if model.settings.zoom_frames is not None:
         return 0.0
     settings = SolverSettings(iterations=8, prior_sigma=search.choose_prior_sigma(views, solution), tolerance=1e-3)
     return views.find_readout(cameras.world_from_cam, solution.state, settings)

@@ -14,12 +14,12 @@ from jaxtyping import Float, Float32, UInt8
 from torch import Tensor
 
 from ..geometry import bundle, epipolar, keyframes, residuals
-from ..geometry.bundle import Problem, SolverSettings, State
+from ..geometry.bundle import State
 from ..inputs.focal import Focal
 from ..inputs.views import Views
 from . import initialization
 from .all_frames import CameraEstimate, CameraModel, solve_all_frames
-from .search import Solution
+from .search import TIE_RATIO, Solution
 
 WINDOW_PX = 15
 """Side of the windows that are compared."""
@@ -27,15 +27,13 @@ MIN_CORRELATION = 0.9
 """The correlation at which two windows count as the same. It allows a shift of about 2 px."""
 MIN_VARIANCE = 4.0
 """The variance of gray levels below which a window has too little texture to be compared."""
-MIN_BORDER_SHARE = 0.08
-"""The least unchanged share of a steady camera's border.
+MIN_BORDER_SHARE, BORDER_QUANTILE = 0.08, 0.2
+"""The least unchanged share of a steady camera's border, and the quantile over pairs of frames that must have it.
 
 Measured: 0.08 to 0.4 behind large people, below 0.03 if it moves.
 """
 STEADY_PX = 0.6
-"""The noise level in pixels: less residual after a rotation means no parallax, and less motion means no rotation."""
-MIN_RIGID_SHARE = 0.95
-"""A translation that explains this share of the flow cannot have followed a person."""
+"""The shift of the image, in pixels, below which a rotation counts as noise."""
 
 
 def fit_fixed_camera(views: Views, prior: Focal) -> CameraEstimate | None:
@@ -46,12 +44,20 @@ def fit_fixed_camera(views: Views, prior: Focal) -> CameraEstimate | None:
         return still
     if (steady := fit_steady_camera(views, prior.px)) is None:
         return None
-    if is_still(steady.state):
+    if _is_still(steady.state):
         return still
 
     # Such a camera turns too little to reveal its focal length.
     model = CameraModel(state=steady.state, static=steady.static, settings=initialization.ROTATING, focal=prior)
     return solve_all_frames(views, model)
+
+
+def stands_still(views: Views, focal_px: float) -> bool:
+    """Returns whether the flow or the unchanged background shows that the camera neither moves nor turns."""
+    if views.is_static:
+        return True
+    steady = fit_steady_camera(views, focal_px)
+    return steady is not None and _is_still(steady.state)
 
 
 def fit_steady_camera(views: Views, focal_px: float) -> Solution | None:
@@ -76,28 +82,21 @@ def fit_steady_camera(views: Views, focal_px: float) -> Solution | None:
     state, fit = bundle.solve(
         steady, State.start(steady, len(views.keys), focal_px, inverse_depth=0.0), initialization.ROTATING
     )
-    residual_px = residuals.median_residual(steady, state)
-    if residual_px >= STEADY_PX or _creeps(problem, steady, state, residual_px):
+    # The distant part of a scene that the camera travels into hardly changes either, but it shows parallax.
+    if residuals.measure_agreement(steady, state, bundle.MIN_SIGMA_PX).agreeing < TIE_RATIO:
         return None
     return Solution.of(problem, state, fit)
 
 
-def _creeps(problem: Problem, steady: Problem, rotating: State, residual_px: float) -> bool:
-    """Returns whether the regions that seem unchanged are only the distant part of a scene that the camera walks into.
-
-    They then show parallax themselves, and the translation that explains it also explains the rest of the image.
-    """
-    if residual_px < 2 * bundle.MIN_SIGMA_PX:
-        return False
-    start = replace(rotating, inverse_depth=torch.ones_like(rotating.inverse_depth))
-    moving, fit = bundle.solve(steady, start, SolverSettings(iterations=12, tolerance=1e-3))
-    has_parallax = residual_px > 2 * residuals.median_residual(steady, moving)
-    return has_parallax and residuals.measure_agreement(problem, moving, fit.sigma_px).agreeing > MIN_RIGID_SHARE
-
-
-def is_still(state: State) -> bool:
+def _is_still(state: State) -> bool:
     """Returns whether the camera's rotation shifts the image by less than `STEADY_PX`."""
     return float(bundle.logarithm(state.rotation @ state.rotation[0].mT).norm(dim=-1).max()) * state.focal < STEADY_PX
+
+
+def without_blank_regions(views: Views) -> Views:
+    """Ignores regions without texture, whose flow looks confident whether it is 0 or spills over from an object."""
+    is_textured = np.stack([measure_windows(frame).variance > MIN_VARIANCE for frame in views.pairs.rgb])
+    return replace(views, is_textured=is_textured)
 
 
 def find_still_background(
@@ -126,7 +125,7 @@ def find_still_background(
     # The border's lower half is also tested alone, because the sky stands still for a moving camera too.
     whole, lower = map(share, residuals.border_points(grid, weight))
     unchanged_rate = (texture * same).sum(0) / texture.sum(0).clamp(min=1e-9)
-    return unchanged_rate, float(torch.quantile(torch.minimum(whole, lower), residuals.BORDER_QUANTILE))
+    return unchanged_rate, float(torch.quantile(torch.minimum(whole, lower), BORDER_QUANTILE))
 
 
 class Moments(NamedTuple):

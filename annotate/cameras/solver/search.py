@@ -109,12 +109,7 @@ def choose_prior_sigma(views: Views, solution: Solution) -> float:
 def search(views: Views, focal: Focal) -> Solution:
     """Runs coarse bundle adjustment from several initializations, and returns the solution that explains most flow."""
     problem = views.coarse
-    best = refit_on_inliers(problem, best_of(problem, _solve_from_initializations(views, focal)), focal)
-
-    # A solution with many outliers may have followed a large moving object.
-    if _agreement(views, best).agreeing < MIN_EXPLAINED:
-        best = _refit_at_fixed_noise(problem, best, focal)
-    return best
+    return refit_on_inliers(problem, best_of(problem, _solve_from_initializations(views, focal)), focal)
 
 
 def choose_world(views: Views, solution: Solution, focal: Focal) -> tuple[Solution, bool]:
@@ -126,7 +121,7 @@ def choose_world(views: Views, solution: Solution, focal: Focal) -> tuple[Soluti
     state = solution.state
     if state.focal > max(START_FOCAL_FACTORS) * focal.px:  # through a long lens, an orbit explains any two slides
         state, _, _ = focal.solve(epipolar.reweight(problem, solution.static), state, SolverSettings(iterations=12))
-    explained = _find_explained(problem, state)
+    explained = residuals.find_explained(problem, state)
     evidence = problem.find_confident(len(views.keys))
     outliers = evidence * (1 - explained)
     if outliers.sum() < MIN_RIVAL_SHARE * evidence.sum():
@@ -139,17 +134,9 @@ def choose_world(views: Views, solution: Solution, focal: Focal) -> tuple[Soluti
     depth = torch.ones_like(outliers) if problem.prior is None else problem.prior.clamp(min=1e-3)
     start, _ = initialization.from_depth(subset, depth, focal.px)
     rival = Solution.of(problem, *bundle.solve(subset, start, SolverSettings(iterations=12, tolerance=1e-3)))
-    if (outliers * _find_explained(problem, rival.state)).sum() < MIN_RIVAL_EXPLAINED * outliers.sum():
+    if (outliers * residuals.find_explained(problem, rival.state)).sum() < MIN_RIVAL_EXPLAINED * outliers.sum():
         return solution, True
     return solution if lead > -world.DECISIVE else rival, lead < -world.DECISIVE
-
-
-def _find_explained(problem: Problem, state: State) -> Float[Tensor, "K N"]:
-    """Marks the grid points that a solution explains at any depth before the camera, whatever a network says."""
-    in_front = replace(state, inverse_depth=state.inverse_depth.clamp(min=0))
-    error_px = bundle.predict(problem, in_front).residual.norm(dim=1)
-    margin = problem.weight * (residuals.MAX_TRACKED_ERROR_PX - error_px)
-    return (problem.sum_by_source(margin, len(state.rotation)) > 0).float()
 
 
 def best_of(problem: Problem, solutions: Iterable[Solution]) -> Solution:
@@ -248,13 +235,6 @@ def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State
     if focal.is_given:
         return state, fit
     return bundle.solve(problem, state, focal.free_in(SolverSettings(iterations=8, tolerance=1e-3)))
-
-
-def _refit_at_fixed_noise(problem: Problem, solution: Solution, focal: Focal) -> Solution:
-    """Refits a solution on its inliers at `COMMON_NOISE_PX`. At its own noise, a biased solution rejects too much."""
-    return refit_on_inliers(
-        problem, replace(solution, static=epipolar.static_by_residual(problem, solution.state, COMMON_NOISE_PX)), focal
-    )
 
 
 def _agreement(views: Views, solution: Solution) -> residuals.Agreement:

@@ -1,5 +1,7 @@
 """Tests the detection of static cameras, also when large objects move or keep pace with the camera."""
 
+from dataclasses import replace
+
 import cv2
 import numpy as np
 import pytest
@@ -32,31 +34,12 @@ def problem_with_flow(flow: np.ndarray) -> Problem:
     )
 
 
-@pytest.mark.parametrize(
-    ("moves", "static"),
-    [
-        (np.s_[3:, 5:], True),  # a face that fills the right and the bottom of the frame
-        (np.s_[2:13, 2:18], True),  # a hand with an object
-        (np.s_[7:, :], False),  # a landscape below a sky
-        (np.s_[:, :], False),
-    ],
-)
-def test_camera_counts_as_static_if_enough_of_the_image_border_has_no_flow(
-    moves: tuple[slice, slice], static: bool
-) -> None:
-    flow = np.zeros(GRID)
-    flow[moves] = 5
-    problem = problem_with_flow(flow)
-
-    assert residuals.is_static(problem) is static
-
-
 def test_object_that_keeps_pace_with_the_camera_does_not_make_it_look_static() -> None:
     flow = np.full(GRID, 5.0)
     flow[4:13, 3:17] = 0
     problem = problem_with_flow(flow)
     assert residuals.median_flow(problem) == pytest.approx(5)
-    assert residuals.measure_still_border(problem) == 0
+    assert not residuals.is_static(problem)
 
 
 @pytest.mark.parametrize(
@@ -144,3 +127,24 @@ def test_slow_walk_is_not_taken_for_a_steady_hand(step_m: float, turn_deg: float
     views = Views.of(bare(clip), Dis().load(), LONG_SIDE_PX)
 
     assert (fixed_camera.fit_steady_camera(views, cards.FOCAL) is not None) == is_steady
+
+
+def test_drive_among_moving_things_is_not_taken_for_a_steady_hand() -> None:
+    """The far wall hardly changes, and the passing card keeps any one camera from explaining all the flow."""
+    passing = cards.Card(2, x=(-0.4, 0.1), y=(-0.3, 0.1), sink=0.02)
+    clip = cards.film((*cards.ROOM, passing), cards.path((0, 0, 0.013), frames=17))
+
+    assert fixed_camera.fit_steady_camera(Views.of(bare(clip), Dis().load(), LONG_SIDE_PX), cards.FOCAL) is None
+
+
+@pytest.mark.parametrize(
+    ("links", "is_lost"),
+    [([(0, 2), (1, 3)], True), ([(0, 2), (1, 3), (1, 2)], False), ([(0, 2), (2, 3)], False), ([(0, 1), (1, 2)], True)],
+)
+def test_tracking_is_lost_unless_the_links_connect_the_keyframes(links: list[tuple[int, int]], is_lost: bool) -> None:
+    edges = torch.tensor([*links, *(link[::-1] for link in links)])
+    still = problem_with_flow(np.zeros(GRID))
+    target, weight = (torch.cat([values] * len(edges)) for values in (still.target, still.weight))
+    problem = replace(still, edges=edges, target=target, weight=weight)
+
+    assert residuals.loses_tracking(problem, State.start(problem, 4, 300.0, inverse_depth=0.0)) == is_lost

@@ -161,3 +161,23 @@ def test_level_ledge_of_a_textured_building_is_no_toolbar() -> None:
     frames[:, 40:70] += 120
 
     assert not drawings.is_graphic(frames)
+
+
+def test_scoreboard_on_a_fixed_camera_is_no_toolbar() -> None:
+    """Its two rows have three ruled lines, but none of them crosses the image."""
+    frames = record([0] * 9, None)
+    frames[:, 12:32, 80:286] = 20
+    frames[:, 32:52, 80:286] = 250
+
+    assert not drawings.is_graphic(frames)
+
+
+def test_banner_does_not_make_a_calm_scene_a_drawing() -> None:
+    image = np.tile(np.linspace(60, 160, 368).astype(np.uint8)[:, None], (240, 1, 3))
+    is_banner = np.indices(image.shape[:2])[0] > 165
+    image[is_banner] = 10
+    for row in (190, 225):
+        cv2.putText(image, "A long line of small text", (10, row), 0, 0.8, (255, 255, 255), 2, 16)
+
+    assert drawings.is_graphic(image[None])
+    assert not drawings.is_graphic(image[None], is_banner)

@@ -7,14 +7,12 @@ import numpy as np
 import pytest
 import torch
 
-from tests.support.labeling import rotation_deg
-from worldreel.annotate.cameras.geometry import bundle, keyframes
+from worldreel.annotate.cameras.geometry import bundle, keyframes, residuals
 from worldreel.annotate.cameras.geometry.bundle import Fit, Problem, SolverSettings, State
 from worldreel.annotate.cameras.inputs.focal import Focal
 from worldreel.annotate.cameras.inputs.views import COARSE
 from worldreel.annotate.cameras.solver import initialization, search
 from worldreel.annotate.cameras.solver.search import Solution
-from worldreel.shared import camera
 
 SIZE = (240, 320)
 KEYS = 6
@@ -83,34 +81,13 @@ def test_solution_ranking_is_not_fooled_by_a_poor_fit_with_a_wide_inlier_thresho
     assert search.best_of(problem, [small, poor, good]) is good
 
 
-def assert_is_the_room(problem: Problem, result: Solution, room: State) -> None:
-    """Asserts that a solution has the camera motion of the static room, and not that of the moving object."""
-    assert search.static_share(problem, result.static) == pytest.approx(0.6, abs=0.1)
-    pose, ground_truth = (camera.world_from_cam(s.cam_from_world().numpy()) for s in (result.state, room))
-    assert rotation_deg(pose, ground_truth).max() < 0.1
-    ahead, true_ahead = (
-        p[1:, :3, 3] / np.linalg.norm(p[1:, :3, 3], axis=1, keepdims=True) for p in (pose, ground_truth)
-    )
-    assert (ahead * true_ahead).sum(1).min() > 0.999
+def test_only_the_flow_tells_which_points_move_whatever_a_network_says(problem: Problem, room: State) -> None:
+    """The network places the upper half ten times too near. Only the right 40 % of the frame really move."""
+    is_high = problem.points[:, 1] < SIZE[0] / 2
+    is_object = problem.points[:, 0] > 0.6 * SIZE[1]
+    problem = replace(problem, prior=room.inverse_depth * (1 + 9 * is_high))
 
-
-@pytest.mark.slow
-def test_camera_search_recovers_the_background_after_locking_onto_a_moving_object(
-    problem: Problem, room: State, moving: State
-) -> None:
-    object_fit = solution(problem, moving)
-    assert search.static_share(problem, object_fit.static) == pytest.approx(0.4, abs=0.1)
-
-    best = search.best_of(problem, [object_fit, *search.solve_point_subsets(problem, object_fit, GUESS)])
-
-    assert_is_the_room(problem, best, room)
-
-
-@pytest.mark.slow
-def test_camera_search_also_restarts_from_the_points_with_the_least_flow(problem: Problem, room: State) -> None:
-    """The outliers of the room's solution lie on the object, so only the slow points can lead back to the room."""
-    best = search.best_of(problem, search.solve_point_subsets(problem, solution(problem, room), GUESS))
-    assert_is_the_room(problem, best, room)
+    assert (residuals.find_explained(problem, room) == ~is_object).all()
 
 
 @pytest.mark.parametrize("axis", [1, 0], ids=["ground", "wall"])

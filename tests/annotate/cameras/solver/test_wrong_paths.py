@@ -9,11 +9,12 @@ import pytest
 from pyarrow import parquet
 from scipy.spatial.transform import Rotation
 
-from tests.support import scene
+from tests.support import cards, scene
 from tests.support.curation import ALL, curate_recipe
 from tests.support.labeling import label
 from tests.support.wrong_labels import write_run
 from worldreel.annotate.cameras.geometry import keyframes
+from worldreel.annotate.cameras.solver import search
 from worldreel.annotate.flow.dis import Dis, DisFlow
 from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.curate import measure, select
@@ -115,3 +116,9 @@ def test_curate_reports_lost_tracking(tmp_path: Path) -> None:
 
     (row,) = parquet.read_table(f"{folder}/selection.parquet").to_pylist()
     assert "degenerate: is_tracking_lost is 1, above 0" in row["reasons"]
+
+
+def test_traveling_camera_is_flagged_if_near_and_far_may_be_swapped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "resolve_mirror", lambda problem, solution, focal: (solution, True))
+
+    assert "depth_ambiguous" in estimate_cameras(cards.sidestep().rgb).flags
