@@ -117,17 +117,23 @@ def _measure_seam(earlier: AnnotatedClip, later: AnnotatedClip) -> tuple[Seam, F
     matches = seams.find_matches(earlier, later, flow, with_depth=True)
     seam = Seam(matches=matches, encoded_flow=codecs.encode_flow(np.concatenate((flow.forward, flow.backward))))
     may_adjust = not (_reason_to_keep_cameras(earlier) or _reason_to_keep_cameras(later))
+    if isinstance(join := _join_or_refuse(earlier, later, flow, matches), Join):
+        return replace(seam, join=join), flow
+    if not _show_same_region(earlier, later):
+        return Seam(refusal=prefix + "the two clips were cropped or undistorted differently"), None
+    return replace(seam, refusal=prefix + join), flow if may_adjust else None
+
+
+def _join_or_refuse(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matches: SeamMatches) -> Join | str:
+    """Returns the relative pose of two clips, or the reason why there is none."""
+    for clip in (earlier, later):
+        if clip.cameras is not None and AMBIGUOUS in clip.cameras.flags:
+            return f"the cameras of clip {clip.id} are unreliable: {AMBIGUOUS}"
     try:
-        for clip in (earlier, later):
-            if clip.cameras is not None and AMBIGUOUS in clip.cameras.flags:
-                raise InputError(f"the cameras of clip {clip.id} are unreliable: {AMBIGUOUS}")
         join = imported.join_by_file(earlier, later, flow, matches)
-        join = join or seam_pose.estimate_join(earlier, later, flow, matches)
+        return join or seam_pose.estimate_join(earlier, later, flow, matches)
     except InputError as error:
-        if not _show_same_region(earlier, later):
-            return Seam(refusal=prefix + "the two clips were cropped or undistorted differently"), None
-        return replace(seam, refusal=f"{prefix}{error}"), flow if may_adjust else None
-    return replace(seam, join=join), flow
+        return str(error)
 
 
 def _find_defect(clip: AnnotatedClip) -> str:
