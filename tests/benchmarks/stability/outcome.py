@@ -13,6 +13,7 @@ from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.labels.weights import LabelWeights
 
 LABELS = ("cameras", "depth", "dynamic")
+FAILED = "failed"
 GRID = (60, 96)
 """The rows and columns at which all versions of an excerpt are sampled, in the frame of the unedited one."""
 _MIRROR = np.diag((-1.0, 1, 1, 1))
@@ -23,7 +24,7 @@ class Outcome:
     """A clip's labels and verdict, converted to the frames and the pixels of the unedited excerpt."""
 
     verdict: str
-    """`kept`, `flagged` if it is kept with a lower weight, `not kept`, or `no clip`."""
+    """`kept`, `flagged` if it is kept with a lower weight, `not kept`, `no clip`, or `FAILED`."""
     trusted: tuple[str, ...] = ()
     """Those of `LABELS` that `curate` excludes in no frame."""
     flags: str = ""

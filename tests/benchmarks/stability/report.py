@@ -9,7 +9,7 @@ from PIL import Image, ImageDraw
 from tests.benchmarks import filmed_sheet
 from tests.benchmarks.stability.changes import Change
 from tests.benchmarks.stability.edits import EDITS
-from tests.benchmarks.stability.outcome import LABELS, Outcome
+from tests.benchmarks.stability.outcome import FAILED, LABELS, Outcome
 from worldreel.pipelines.evaluate import tables
 
 MAX_ROWS = 20
@@ -33,7 +33,7 @@ class Comparison:
 
     @property
     def changed(self) -> list[str]:
-        return [label for label, change in self.changes.items() if change.size > 1]
+        return [label for label, change in self.changes.items() if change.size > 1 and label in (*LABELS, "unknown")]
 
     @property
     def changes_verdict(self) -> bool:
@@ -54,7 +54,9 @@ class Comparison:
 
     @property
     def size(self) -> float:
-        """The largest change in multiples of its threshold. Another verdict counts as 1."""
+        """The largest change in multiples of its threshold. Another verdict counts as 1, and a failure as 100."""
+        if FAILED in (self.before.verdict, self.after.verdict):
+            return 100.0
         return max([float(self.changes_verdict), *(change.size for change in self.changes.values())])
 
     def describe(self) -> str:
@@ -62,7 +64,7 @@ class Comparison:
         largest_first = sorted(self.changes.values(), reverse=True)
         notable = [change for change in largest_first if change.size > 1] or largest_first[:1]
         parts = [change.description for change in notable if change.size > ROUNDING]
-        if self.changes_verdict:
+        if self.changes_verdict or self.after.verdict == FAILED:
             parts.append(f"{self.before.describe()} to {self.after.describe()}")
         return "; ".join(parts)
 

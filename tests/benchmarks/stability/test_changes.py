@@ -70,16 +70,21 @@ def test_cropped_bars_give_the_same_outcome(clip, excerpt, exact):
     assert largest_change(exact, Outcome.of(clip.with_(source_map=mapping), SELECTED, barred)) < 0.1
 
 
-def without_travel(poses):
-    still = poses.copy()
-    still[:, :3, 3] = 0
-    return still
+def with_path(poses, centers):
+    changed = poses.copy()
+    changed[:, :3, 3] = centers
+    return changed
 
 
 TOP = np.indices(GRID)[0] < GRID[0] // 5
 ERRORS = {
-    "no turn": ("cameras", "world_from_cam", lambda poses: cards.path(STEP, frames=len(poses))),
-    "no travel": ("cameras", "world_from_cam", without_travel),
+    "no turn": ("cameras", "world_from_cam", lambda poses: with_path(cards.path(), poses[:, :3, 3])),
+    "no travel": ("cameras", "world_from_cam", lambda poses: with_path(poses, 0)),
+    "backward": ("cameras", "world_from_cam", lambda poses: with_path(poses, -poses[:, :3, 3])),
+    "other direction": ("cameras", "world_from_cam", lambda poses: with_path(poses, poses[:, 2::-1, 3])),
+    "longer path": ("depth", "world_from_cam", lambda poses: with_path(poses, 3 * poses[:, :3, 3])),
+    "no depth": ("coverage", "z", np.zeros_like),
+    "half the image": ("crop", "is_shown", lambda is_shown: is_shown & (np.indices(GRID)[1] < GRID[1] // 2)),
     "long lens": ("cameras", "focal_px", lambda focal: 1.4 * focal),
     "zoom": ("cameras", "focal_px", lambda focal: focal * np.linspace(1, 1.1, len(focal))),
     "far top": ("depth", "z", lambda z: z * (1 + 9 * TOP)),
@@ -97,6 +102,13 @@ def test_planted_error_changes_its_label_whichever_outcome_has_it(error, exact):
         changed = {label for label, change in measure_changes(*pair).items() if change.size > 1}
         assert changed - {"unknown"} == {label} - {"unknown"}
         assert label in changed
+
+
+def test_other_flags_and_frames_are_listed_but_change_no_label(exact):
+    changes = measure_changes(exact, replace(exact, flags="zoom", frames=exact.frames[:5]))
+
+    assert {name for name, change in changes.items() if change.size > report.ROUNDING} == {"flags", "frames"}
+    assert max(change.size for change in changes.values()) < 1
 
 
 def test_labels_under_a_graphic_are_not_compared_but_must_not_be_static(exact):

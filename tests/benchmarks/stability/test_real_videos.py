@@ -10,7 +10,7 @@ from worldreel.pipelines.demo import footage
 
 pytestmark = pytest.mark.slow
 
-HARMLESS = ["bars", "dim", "reversal", "timestamps"]
+HARMLESS = ["banner", "bars", "shading", "reversal"]
 SMALL = "cut.frames=9 cut.height=128 cut.width=192"
 
 
@@ -37,18 +37,23 @@ def test_harmless_edits_change_no_label_that_curate_trusts(folder, capsys):
 
     assert len(results) == 2 * len(HARMLESS)
     assert [each for each in results if each["unnoticed"] or each["lost"]] == []
+    assert max(each["static_graphic"] for each in results) < 0.05
+    assert all(each["size"] > 0 for each in results if each["edit"] == "shading")
     assert {each["video"] for each in results if "static_camera" in each["flags"][1]} == {"park"}
     assert "Left out: broken" in capsys.readouterr().out
 
 
-def test_commit_that_takes_every_camera_for_static_is_listed_and_drawn(folder, monkeypatch):
+def test_commit_with_a_fault_is_listed_and_drawn_and_its_failures_are_not_cached(folder, monkeypatch):
+    """It takes a moving camera for static, and fails on a static one."""
     source = versions.read_source(None)
     path = "annotate/cameras/geometry/residuals.py"
-    faulty = source | {path: source[path] + b"\nis_static = lambda problem: True\n"}
-    monkeypatch.setattr(versions, "read_source", lambda commit: faulty if commit else source)
+    fault = b"\nis_static = lambda problem: median_flow(problem) > STILL_PX or 1 / 0\n"
+    monkeypatch.setattr(versions, "read_source", lambda commit: source | {path: source[path] + fault * bool(commit)})
 
-    results = run_benchmark(folder, "--tables", "commit", "--edits", "0")["commit"]
+    failed, changed = run_benchmark(folder, "--tables", "commit", "--edits", "0")["commit"]
 
-    assert [each["video"] for each in results] == ["city"]
-    assert "cameras" in results[0]["changed"]
+    assert (failed["video"], changed["video"]) == ("park", "city")
+    assert failed["description"].startswith("failed to ")
+    assert "cameras" in changed["changed"]
+    assert min(len(list(version.glob("*.npz"))) for version in (folder / "cache").iterdir()) == 1
     assert (folder / "out" / "commit-01.png").exists()

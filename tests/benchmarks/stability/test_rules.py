@@ -3,6 +3,8 @@
 import pkgutil
 from dataclasses import replace
 
+import cv2
+import numpy as np
 import pytest
 
 from tests.benchmarks.stability import rules
@@ -20,15 +22,22 @@ def test_every_listed_rule_exists():
 
 
 @pytest.mark.slow
-def test_only_the_rule_for_a_rotating_camera_keeps_a_pan_from_traveling():
-    truth = cards.film(cards.ROOM, PAN)
+def test_rule_for_zooms_is_seen_to_help_a_zoom_on_a_tripod():
+    truth = cards.film(cards.ROOM, cards.path())
+    zooms = np.linspace(1, 1.3, len(truth.rgb))
+    size = truth.shape[:0:-1]
+    warps = (cv2.getRotationMatrix2D((size[0] / 2, size[1] / 2), 0, zoom) for zoom in zooms)
+    rgb = np.stack([cv2.warpAffine(frame, warp, size) for frame, warp in zip(truth.rgb, warps)])
+    intrinsics = truth.cameras.intrinsics * np.column_stack((zooms, zooms, zooms**0, zooms**0))
+    truth = truth.with_(rgb=rgb, cameras=replace(truth.cameras, intrinsics=intrinsics))
     stages = rules.CameraStages(annotate_recipe("embedded", []).plan)
 
-    effects = {effect.rule: effect for effect in stages.try_rules("pan", bare(truth), GroundTruth.from_clip(truth))}
+    effects = {effect.rule: effect for effect in stages.try_rules("zoom", bare(truth), GroundTruth.from_clip(truth))}
 
-    assert "solver.model.fit_rotating" in effects
-    assert not effects.keys() & {"geometry.residuals.is_static", "solver.search.choose_world", "drawings.is_graphic"}
-    assert rules.tabulate(list(effects.values()), 1).count("\n") == len(rules.RULES)
+    assert "-zoom" in effects["solver.zoom.fit_on_tripod"].change
+    assert not effects.keys() & {"solver.search.choose_world", "drawings.is_graphic"}
+    row = next(line for line in rules.tabulate(list(effects.values()), 1).splitlines() if "fit_on_tripod" in line)
+    assert row.split()[1:] == ["1", "1", "1", "0"]
 
 
 @pytest.mark.parametrize(

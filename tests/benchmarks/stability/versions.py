@@ -8,11 +8,12 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 from tests.benchmarks import filmed_sheet
 from tests.benchmarks.stability.edits import Excerpt
-from tests.benchmarks.stability.outcome import Outcome
+from tests.benchmarks.stability.outcome import FAILED, Outcome
 from worldreel.shared import files, shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards.selection import has_selection, read_selection
@@ -28,7 +29,8 @@ def read_source(commit: str | None) -> dict[str, bytes]:
     if commit is None:
         paths = _git("ls-files", "-z", "--cached", "--others", "--exclude-standard", *SOURCE).decode().split("\0")
         return {path: (ROOT / path).read_bytes() for path in paths if (ROOT / path).is_file()}
-    with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, *SOURCE))) as tar:
+    present = _git("ls-tree", "--name-only", commit, *SOURCE).decode().split()
+    with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, *present))) as tar:
         return {member.name: tar.extractfile(member).read() for member in tar if member.isfile()}
 
 
@@ -47,11 +49,12 @@ class Version:
 
     def label(self, excerpts: Mapping[Path, Excerpt]) -> dict[Path, Outcome]:
         """Returns the outcome of each video file, and labels those that the cache lacks."""
+        failed = {}
         if missing := {path: excerpt for path, excerpt in excerpts.items() if not self._entry(path).exists()}:
             self._folder.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=self._folder) as work:
-                self._store_outcomes(self._annotate_and_curate(list(missing), Path(work)), missing)
-        return {path: Outcome.load(self._entry(path)) for path in excerpts}
+                failed = self._store_outcomes(self._annotate_and_curate(list(missing), Path(work)), missing)
+        return {path: failed.get(path) or Outcome.load(self._entry(path)) for path in excerpts}
 
     def locate_image(self, video: Path) -> Path:
         """Returns the path of a labeled video's row of a contact sheet. It is missing if the video gave no clip."""
@@ -69,36 +72,49 @@ class Version:
         for video in videos:
             (work / "videos" / video.name).symlink_to(video.resolve())
 
-        def run(*arguments: object) -> int:
-            # Without -P, the working directory would come first, and with it the checkout's source.
-            command = [sys.executable, "-P", "-m", "worldreel.pipelines.cli", *map(str, arguments)]
-            path = os.pathsep.join(filter(None, (str(work / "source"), os.environ.get("PYTHONPATH"))))
-            return subprocess.run(command, env=os.environ | {"PYTHONPATH": path}, stdout=sys.__stderr__).returncode
+        # Without -P, the working directory would come first, and with it the checkout's source.
+        command = [sys.executable, "-P", "-m", "worldreel.pipelines.cli"]
+        path = os.pathsep.join(filter(None, (str(work / "source"), os.environ.get("PYTHONPATH"))))
+        run = partial(subprocess.run, env=os.environ | {"PYTHONPATH": path}, stdout=subprocess.DEVNULL, text=True)
 
+        # Both commands also fail if no clip is left, and that is a result.
         dataset = work / "dataset"
-        if run("annotate", work / "videos", dataset, *self._options):
+        annotated = run([*command, "annotate", work / "videos", dataset, *self._options])
+        indexed = {Path(row["source"]).name for row in _read_index(dataset)}
+        if annotated.returncode and indexed != {video.name for video in videos}:
             raise InputError("annotate failed, so nothing was compared. Its message is above.")
-        # `curate` also fails if it keeps no clip, and that is a result.
-        if run("curate", dataset, *CURATE_OPTIONS) and not has_selection(dataset):
-            raise InputError("curate failed, so nothing was compared. Its message is above.")
+        curated = run([*command, "curate", dataset, *CURATE_OPTIONS], stderr=subprocess.PIPE)
+        if not has_selection(dataset) and any(row["status"] == "annotated" for row in _read_index(dataset)):
+            raise InputError(f"curate failed, so nothing was compared:\n{curated.stderr}")
         return dataset
 
-    def _store_outcomes(self, dataset: Path, excerpts: Mapping[Path, Excerpt]) -> None:
-        """Stores the outcome of each video's longest clip."""
+    def _store_outcomes(self, dataset: Path, excerpts: Mapping[Path, Excerpt]) -> dict[Path, Outcome]:
+        """Stores the outcome of each video's longest clip. Failures may pass, so they are returned instead."""
         verdicts = read_selection(dataset, ["clip_id", "keep", "weight", "trusted"])
-        selection = {row["clip_id"]: row for row in verdicts.to_pylist()}
-        rows = [row for table in shards.iter_index(dataset) for row in table.to_pylist()]
-        rows.sort(key=lambda row: (row["num_frames"], -row["first_frame"]))
+        selection = {row["clip_id"]: row for row in verdicts.to_pylist()} if verdicts else {}
+        rows = sorted(_read_index(dataset), key=lambda row: (row["num_frames"] or 0, -(row["first_frame"] or 0)))
         longest = {Path(row["source"]).name: row for row in rows if row["status"] == "annotated"}
+        failures = {
+            Path(row["source"]).name: row["reason"] for row in rows if row["status"] in ("failed", "quarantined")
+        }
 
         for video, excerpt in excerpts.items():
-            outcome = Outcome(verdict="no clip")
-            if row := longest.get(video.name):
+            if video.name in failures:
+                print(f"Failed: {video.name}: {failures[video.name]}", flush=True)
+            elif row := longest.get(video.name):
                 clip = shards.read_clip(shards.folder_of(dataset), row)
-                outcome = Outcome.of(clip, selection[clip.id], excerpt)
                 image = filmed_sheet.draw_row(clip, None, "", "white")
                 files.write_whole(self.locate_image(video), lambda file, image=image: image.save(file, "JPEG"))
-            outcome.save(self._entry(video))
+                Outcome.of(clip, selection[clip.id], excerpt).save(self._entry(video))
+            else:
+                Outcome(verdict="no clip").save(self._entry(video))
+        return {video: Outcome(verdict=FAILED) for video in excerpts if video.name in failures}
+
+
+def _read_index(dataset: Path) -> list[dict]:
+    if not any(dataset.glob("shards/*.parquet")):
+        return []
+    return [row for table in shards.iter_index(dataset) for row in table.to_pylist()]
 
 
 def _git(*arguments: str) -> bytes:
