@@ -254,7 +254,7 @@ class Motion(ShortRepr):
     unknown: Bool[np.ndarray, "T H W"] | None = None
     """True where it could not be decided whether the surface moves. None if there are no such pixels."""
     attached: Bool[np.ndarray, "T H W"] | None = None
-    """True at the dynamic pixels that travel with the camera, such as a car's hood. None if none were found."""
+    """True at the dynamic pixels that are attached to the camera, such as a car's hood. None if there are none."""
     instances: Int32[np.ndarray, "T H W"] | None = None
     """The instance ID of each pixel; 0 is background."""
     classes: Sequence[str] = ()

@@ -33,8 +33,8 @@ class Coverage(Check):
         "If you imported the sparse depth of a sensor, repeat it with `--redo --set source.metric=true`.",
     )
     depth_cover: Thresholds | None = Thresholds(fail_below=0.2, flag_below=0.5)
-    """The fraction of pixels that have valid depth. Overlays and what travels with the camera are not counted. If
-    the depth was measured, as by LiDAR, the gaps between its points count as covered."""
+    """The fraction of pixels that have valid depth. Overlays and what is attached to the camera are not counted.
+    If the depth was measured, as by LiDAR, the gaps between its points count as covered."""
     static_cover: Thresholds | None = Thresholds(fail_below=0.6)
     """The fraction of the static scene, without the sky, that has valid depth. Ground truth and measured depth
     may be sparse, and do not get this score."""

@@ -38,7 +38,7 @@ class Degenerate(Check):
     the flow contradicts the path of given cameras."""
     is_dynamic_dominated: Thresholds | None = _REJECT
     """1 if moving objects fill so much of the image that the camera poses may have been fitted to an object instead
-    of the background."""
+    of the background, or if the camera seems fixed although most of the image moves."""
     is_flow_unreliable: Thresholds | None = _REJECT
     """1 if too little of the optical flow between keyframes passes the forward-backward test."""
     is_depth_ambiguous: Thresholds | None = _REJECT

@@ -33,7 +33,7 @@ class Motion(Check):
         "motion_strength": ("the objects move too slowly", "the objects move too fast"),
     }
     dyn_ratio: Thresholds | None = Thresholds(flag_above=0.6)
-    """The fraction of pixels that show moving objects, without what travels with the camera, such as a car's hood.
+    """The fraction of pixels that show moving objects, without what is attached to the camera, such as a car's hood.
     If it is high, little background is left to estimate the cameras from."""
     motion_strength: Thresholds | None = None
     """The speed of moving objects: their median optical flow per frame after the camera's motion is removed, as a
