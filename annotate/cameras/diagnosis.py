@@ -88,15 +88,15 @@ def _diagnose(
 
     # Something that travels with the camera shows that it moves, so cameras that stay in place must explain the rest.
     agreement = residuals.measure_agreement(far, state, fit.sigma_px if travels else COMMON_NOISE_PX)
-    misses_scene = is_static or agreement.is_unreliable(MIN_EXPLAINED)
-    holds_on_to_a_detail = not travels and _measure_lead_of_outliers(views, state) > world.DECISIVE
+    explains_little = is_static or agreement.is_unreliable(MIN_EXPLAINED)
+    misses_the_world = not travels and _measure_lead_of_outliers(views, state) > world.DECISIVE
     is_noisy = travels and fit.sigma_px > max(POOR_FIT_PX, POOR_FIT_CYCLES * scores["cycle_px"])
     applies = {
         "static_camera": is_static,
         "rotation_only": only_rotates,
         "low_parallax": travels and not only_rotates and scores["spread_px"] < residuals.LOW_PARALLAX_PX,
         "poor_fit": is_noisy or misses_motion,
-        "dynamic_dominated": holds_on_to_a_detail or ((travels or views.has_attached) and misses_scene),
+        "dynamic_dominated": misses_the_world or ((travels or views.has_attached) and explains_little),
         "flow_unreliable": travels and scores["confident"] < MIN_CONFIDENT,
     }
     return applies, scores

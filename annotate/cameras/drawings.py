@@ -21,7 +21,7 @@ MIN_HELD_FRAMES, MAX_HELD_CHANGE = 1 / 3, 0.01
 """A screen holds its image: in more than this share of the frames, less than this share of the pixels changes."""
 MIN_RULED_LINES, RULED_LENGTH = 3, 0.2
 """The least number of ruled lines on a screen, and their least length as a share of the image's longer side."""
-MIN_CROSSING = 0.8
+MIN_CROSSING = 0.9
 """One line must cross this share of the image, as the edge of a toolbar does. A scoreboard's lines are shorter."""
 
 Gray = UInt8[np.ndarray, "h w"]

@@ -53,6 +53,7 @@ class EdgeStatistics:
         self.fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.9 * len(frames))
         self.is_always_edge: Mask = edges >= 0.9 * len(frames)
         """Unlike `fixed`, this includes an outline beside which the scene is now brighter and now darker."""
+        self.luma: Image = frames.mean(0, dtype=np.float32)
         self.change: Image = frames.std(0, dtype=np.float32)
         edge_share = self._average_per_cell(edges) / len(frames)
         self._textured = edge_share > 0.05

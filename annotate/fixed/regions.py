@@ -15,6 +15,7 @@ from .masks import Mask, apply_morphology, fill_holes, find_components
 
 _ENCODING_NOISE = 1.0
 """The standard deviation of luma over time up to which a pixel does not change."""
+_BLACK, _WHITE = 10, 250
 _CALM = 0.5
 """An object changes by less than this share of the image's median change."""
 _MIN_AREA, _MAX_AREA = 0.01, 0.4
@@ -53,9 +54,14 @@ def leaves_a_moving_scene(edges: EdgeStatistics, fixed: Mask) -> bool:
 
 
 def _is_graphic(edges: EdgeStatistics, region: Mask) -> bool:
-    """Returns whether a region never changes and has flat colors, unlike a subject that the camera follows."""
+    """Returns whether a region never changes and has flat colors, unlike a subject that the camera follows.
+
+    Pure black and white are no evidence, because a dark gripper and an overexposed sky cannot change either.
+    """
     has_flat_colors = np.quantile(edges.strength[region], 0.25) < _ENCODING_NOISE
-    return bool(has_flat_colors and np.median(edges.change[region]) < _ENCODING_NOISE)
+    is_unclipped = (edges.luma > _BLACK) & (edges.luma < _WHITE)
+    evidence = edges.change[apply_morphology(region, cv2.MORPH_ERODE, 5, 5) & is_unclipped]
+    return bool(has_flat_colors and len(evidence) and np.median(evidence) < _ENCODING_NOISE)
 
 
 def _outline_calm_patches(edges: EdgeStatistics, max_change: float) -> Mask:
@@ -71,7 +77,7 @@ def _outline_calm_patches(edges: EdgeStatistics, max_change: float) -> Mask:
 
 
 def _find_outlined(edges: EdgeStatistics, max_change: float) -> Iterator[Mask]:
-    """Yields the connected groups of such patches beyond which the scene moves."""
+    """Yields the regions that change by less than `max_change`, and beyond whose fixed outline the scene moves."""
     patches = _outline_calm_patches(edges, max_change)
     for box, cropped in find_components(patches, min_area=round(_MIN_AREA * patches.size)):
         region = np.zeros_like(patches)
@@ -92,9 +98,8 @@ def _hides_moving_scene(edges: EdgeStatistics, region: Mask) -> bool:
 
     outline = apply_morphology(region, cv2.MORPH_GRADIENT, 3, 3)
     is_at_edge = apply_morphology(outline & edges.is_always_edge, cv2.MORPH_DILATE, 5, 5)[ring]
-    return bool(np.mean(keeps_changing & is_at_edge) > _MIN_PASSING) and edges.moves_around(
-        apply_morphology(region, cv2.MORPH_DILATE, 7, 7)
-    )
+    with_margin = apply_morphology(region, cv2.MORPH_DILATE, 7, 7)
+    return bool(np.mean(keeps_changing & is_at_edge) > _MIN_PASSING) and edges.moves_around(with_margin)
 
 
 def _is_sky(edges: EdgeStatistics, region: Mask) -> bool:

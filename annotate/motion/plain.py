@@ -13,7 +13,7 @@ from . import filters
 from .neighbors import Coordinates, FlowTracker, length
 from .solid import MAX_ERROR_RATIO, MIN_SHIFT_PX, SMEAR_PX
 from .verify import MIN_CONTRAST, measure_contrast
-from .voting import Masks
+from .voting import Ids, Maps, Masks
 
 MIN_AREA = 0.02
 """The least area of a surface, as a share of the frame. The network judges a smaller one well by its outline."""
@@ -24,8 +24,8 @@ CAMERA_ERROR = 0.5
 def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndarray, "T H W"]) -> Masks:
     """Marks the plain surfaces that move, with their rims. `excluded` pixels, such as the sky, are no surface.
 
-    Most of a surface's flow must fit no static point. Flow also spills from a moving object over a blank wall, so the
-    surface's faint texture, summed over time, must also match that flow better than it matches a static surface.
+    Most of a surface's flow must fit no static point. Flow also spills from a moving object over a blank wall, and
+    follows shading and noise, so the surface's faint texture and its outline must confirm that flow.
     """
     assert clip.cameras is not None
     tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
@@ -53,12 +53,24 @@ def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndar
 
     ids = np.zeros(drifts.shape, np.int32)
     ndimage.label(drifts, output=ids)
-    errors = errors.clip(max=MIN_CONTRAST / 2)
-    rim_ids = ndimage.maximum_filter(ids, (1, 3, 3)) * ~drifts
-    moving, static, fixed = (np.bincount(ids.ravel(), error.ravel()) for error in errors)
-    rim_moving, rim_static = (np.bincount(rim_ids.ravel(), error.ravel(), len(moving)) for error in errors[:2])
-    moves = (moving < MAX_ERROR_RATIO * np.minimum(static, fixed)) & (MAX_ERROR_RATIO * rim_moving <= rim_static)
+    moves = _confirm_by_colors(ids, *errors.clip(max=MIN_CONTRAST / 2))
     return ndimage.maximum_filter(moves[ids] & drifts, (1, 2 * SMEAR_PX + 1, 2 * SMEAR_PX + 1))
+
+
+def _confirm_by_colors(ids: Ids, if_moving: Maps, if_static: Maps, if_shading: Maps) -> Bool[np.ndarray, " N"]:
+    """Decides for each surface whether it moves, from the color errors of three hypotheses, summed over time.
+
+    Its texture must match the flow better than a static surface, and better than shading that is fixed in the image.
+    Its outline must not match a static surface clearly better, as the skyline below a clear sky does.
+    """
+    outline_ids = ndimage.maximum_filter(ids, (1, 3, 3)) * (ids == 0)
+
+    def add_up(errors: Maps, by: Ids) -> np.ndarray:
+        return np.bincount(by.ravel(), errors.ravel(), ids.max() + 1)
+
+    at_rest = np.minimum(add_up(if_static, ids), add_up(if_shading, ids))
+    outline_stays = add_up(if_static, outline_ids) < MAX_ERROR_RATIO * add_up(if_moving, outline_ids)
+    return (add_up(if_moving, ids) < MAX_ERROR_RATIO * at_rest) & ~outline_stays
 
 
 def _carry_outline_along(surfaces: Bool[np.ndarray, "h w"], ends: Coordinates, static: Coordinates) -> Coordinates:

@@ -84,8 +84,8 @@ _FINE = {"flow.forward", "flow.backward", "depth.z"}
 _ADDED = {"motion.unknown": "motion.dynamic", "motion.attached": "motion.dynamic"}
 """Maps each array that was added to the format later to the array that it is always read with.
 
-Earlier releases would fail on these arrays. To hide them, the JSON file has their checksums under `crc32_added`, and
-leaves them out of `slots`.
+The JSON file has their checksums under `crc32_added`, and leaves them out of `slots`. That hides them from the releases
+before `motion.unknown`. Later ones ask for an update if a clip has an array that they do not know.
 """
 
 

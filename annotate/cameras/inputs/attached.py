@@ -12,11 +12,12 @@ from typing import Literal
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool, Float32, UInt8
+from jaxtyping import Bool, Float32
 
 from ...annotator import FlowModel
 from ...fixed import regions
 from ...fixed.edges import EdgeStatistics, to_small_gray
+from ...fixed.masks import Mask
 from ...labels import Attached, Inputs, Labels
 from ..geometry import epipolar, keyframes
 from ..geometry.bundle import CONFIDENT, Problem
@@ -96,10 +97,11 @@ class ImageMotion:
 
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
     """Finds the image region that travels with the camera. This is the stage `attached`."""
-    attached = _detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX))
+    edges = EdgeStatistics(to_small_gray(clip.rgb))
+    attached = _detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX), regions.find(edges).objects)
     if attached is None or attached.region is None:
         return Labels(attached=Attached())
-    return Labels(attached=_follow_outline(attached, clip.rgb))
+    return Labels(attached=_follow_outline(attached, regions.find_calm_regions(edges), clip.shape[1:]))
 
 
 def without_attached(views: Views, attached: Attached) -> Views:
@@ -110,8 +112,12 @@ def without_attached(views: Views, attached: Attached) -> Views:
     return replace(views.without(with_margin), has_attached=True)
 
 
-def _detect_attached_region(views: Views) -> Attached | None:
-    """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none."""
+def _detect_attached_region(views: Views, objects: Mask) -> Attached | None:
+    """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none.
+
+    A glossy surface has the flow of its reflections. So the `objects` that the frames show with a fixed outline count
+    too, unless they are distant scenery.
+    """
     if len(views.keys) < 3:
         return None
     problem = views.fine
@@ -126,6 +132,10 @@ def _detect_attached_region(views: Views) -> Attached | None:
     if image_motion is None:
         return None
     region = _find_still_region(image_motion, weight)
+    count, labels = cv2.connectedComponents(_resize(objects, problem.grid).view(np.uint8))
+    for candidate in (labels == label for label in range(1, count)):
+        if candidate.mean() > MIN_SHARE and _is_in_front(problem, candidate):
+            region |= candidate
     rest = usable & (_distance_to(region) > RING_INNER)
     if not (region & usable).any() or not rest.any():
         return None
@@ -138,21 +148,20 @@ def _detect_attached_region(views: Views) -> Attached | None:
     return Attached(region=region, with_load=with_load, is_certain=verdict == "attached")
 
 
-def _follow_outline(attached: Attached, rgb: UInt8[np.ndarray, "T H W 3"]) -> Attached:
+def _follow_outline(attached: Attached, objects: Mask, size: tuple[int, ...]) -> Attached:
     """Completes a region that the flow has found, by the objects whose fixed outline the frames show there.
 
     The flow's grid is coarse, and has holes where a glossy or plain surface takes on the scene's motion.
     """
     assert attached.region is not None
     assert attached.with_load is not None
-    objects = regions.find_calm_regions(EdgeStatistics(to_small_gray(rgb)))
     labels = np.asarray(cv2.connectedComponents(objects.view(np.uint8))[1], np.int32)
     is_near = _resize(_distance_to(attached.region) <= RING_OUTER, objects.shape)
     outlined = objects & (np.bincount(labels.ravel(), is_near.ravel() - 0.5) > 0)[labels]
 
     on_grid = _resize(outlined, attached.region.shape)
     without_outline = attached.region & (_distance_to(on_grid) > RING_INNER)
-    mask = _resize(outlined, rgb.shape[1:3]) | _resize(without_outline, rgb.shape[1:3], min_share=0.25)
+    mask = _resize(outlined, size) | _resize(without_outline, size, min_share=0.25)
     return replace(attached, mask=mask, with_load=attached.with_load | on_grid)
 
 
@@ -168,8 +177,7 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     hides_scene = has_outline and crossing > HIDING_CROSSING
 
     # The sky stands still too, and flow fails around it. But it has no fixed outline, and is not in front.
-    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
-    is_in_front = world.measure_depth_lead(~region, region, inverse_depth) > 0
+    is_in_front = _is_in_front(problem, region)
     is_distinct = has_outline or is_tracked[:, _ring_around(region)].mean() > 0.5
     if not (hides_scene or (is_in_front and is_distinct)):
         return "background"
@@ -178,7 +186,7 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     lead = views.measure_lead(problem, 1 - still, still)
     rigid, flat = _measure_inlier_shares(problem, rest)
     if lead < 0:
-        may_be_a_porthole = hides_scene and inverse_depth is None and rigid > CLEARLY_RIGID  # or else a turntable
+        may_be_a_porthole = hides_scene and problem.prior is None and rigid > CLEARLY_RIGID  # or else a turntable
         return "unclear" if may_be_a_porthole else "background"
     if rigid < MAYBE_RIGID:
         may_be_too_plain = hides_scene and lead > 2 * world.DECISIVE  # or else water
@@ -193,6 +201,12 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     is_a_scene = rigid >= RIGID and not is_flat and is_in_front and crossing >= MIN_CROSSING
     is_world = lead > world.DECISIVE or is_a_scene
     return "attached" if is_world and not may_be_a_train and not may_be_a_crowd else "unclear"
+
+
+def _is_in_front(problem: Problem, region: Region) -> bool:
+    """Returns whether a network places a region nearer than the rest, or else whether it lies lower in the image."""
+    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
+    return world.measure_depth_lead(~region, region, inverse_depth) > 0
 
 
 def _measure_image_motion(keys: list[int], steps: Steps, is_tracked: StepMasks, usable: Region) -> ImageMotion | None:

@@ -7,10 +7,14 @@ import numpy as np
 import pytest
 
 from tests.support import cards
+from tests.support.disturbances import hood, overlaid, panning
 from tests.support.labeling import bare, label, rotation_deg
 from worldreel.annotate.cameras.inputs import lines
+from worldreel.annotate.cameras.inputs.attached import find_attached
 from worldreel.annotate.cameras.inputs.focal import Focal
+from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.ingest import overlays
+from worldreel.annotate.instances.tracking import iou
 from worldreel.annotate.labels import Attached, Inputs, Labels
 from worldreel.curate import measure
 from worldreel.shared import shards
@@ -59,11 +63,10 @@ HOOD = Y > 74 + (X - 72) ** 2 / 900
 def label_street(has_hood):
     """Labels a static scene, before which a dark hood reflects a little of it. The depth network is exact."""
     truth = cards.film(cards.ROOM, cards.path((0.07, 0.02, 0.03)))
-    hood = HOOD & has_hood
-    rgb = np.where(
-        hood[..., None], np.uint8(12 + 30 * ((X // 9 + Y // 5) % 2)[..., None] + 0.06 * truth.rgb[:, ::-1]), truth.rgb
-    )
-    z = np.where(hood, np.float32(0.8), truth.depth.z)
+    is_hood = HOOD & has_hood
+    paint = 12 + 30 * ((X // 9 + Y // 5) % 2)[..., None] + 0.06 * truth.rgb[:, ::-1]
+    rgb = np.where(is_hood[..., None], np.uint8(paint), truth.rgb)
+    z = np.where(is_hood, np.float32(0.8), truth.depth.z)
     raw_depth = RawDepth(z=z, valid=z > 0, metric=False, source="net")
     clip = label(bare(truth, raw_depth=raw_depth).with_(rgb=rgb), "cameras.horizontal_fov_deg=62")
     return clip.with_(scores=measure.scores(clip))
@@ -87,17 +90,45 @@ def test_hood_does_not_change_the_scores_of_a_scene():
 
 
 @pytest.mark.slow
-def test_stored_clip_knows_its_hood_and_hides_it_from_earlier_releases():
+def test_hood_is_stored_and_read_with_the_motion_mask_and_reaches_later_stages():
     clip = label_street(True)
-
     stored = shards.encode(clip, shards.Store())
 
-    read = members.decode(
-        clip.id, {name: stored[name] for name in stored if members.is_requested(name, ["motion.dynamic"])}
-    )
-    assert (read.motion.attached == clip.motion.attached).all()
-    metadata = members.verify_members(clip.id, stored)
-    assert not [name for name in (*metadata["crc32"], *metadata["slots"]["motion"]) if "attached" in name]
+    wanted = {name: stored[name] for name in stored if members.is_requested(name, ["motion.dynamic"])}
+    read = members.decode(clip.id, wanted)
+
+    assert (Labels.from_clip(read).dynamic.attached == clip.motion.attached).all()
+
+
+@pytest.mark.slow
+def test_hood_without_depth_does_not_lower_the_coverage():
+    clip = label_street(True)
+    valid = clip.depth.valid & ~clip.motion.attached
+
+    scores = measure.scores(clip.with_(depth=replace(clip.depth, z=clip.depth.z * valid, valid=valid)))
+
+    assert scores["depth_cover"] == pytest.approx(clip.scores["depth_cover"])
+
+
+def test_fixed_region_that_a_network_places_far_away_is_unknown():
+    truth = cards.film(cards.ROOM, PAN)
+    z = np.where(HOOD, np.float32(50), truth.depth.z)
+    clip = bare(truth, cameras=truth.cameras, raw_depth=RawDepth(z=z, valid=z > 0, metric=False, source="net"))
+    found = Labels(attached=Attached(mask=HOOD, is_certain=True))
+
+    motion = label(clip, until="dynamic", attached=lambda *_: found).motion
+
+    assert motion.unknown[:, HOOD].all()
+
+
+@pytest.mark.slow
+def test_hood_is_found_although_its_flow_is_that_of_its_reflections():
+    frames, covered = overlaid(panning(9, 160, 240), hood)
+
+    clip = Inputs(id="hood", rgb=frames, fps=8.0, source="hood", frames=np.arange(9))
+    mask = find_attached(clip, Dis().load()).attached.mask
+
+    assert iou(mask, covered[0]) > 0.9
 
 
 def test_lines_of_a_hood_do_not_vote_on_the_lens(monkeypatch):

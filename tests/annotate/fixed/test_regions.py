@@ -42,6 +42,14 @@ def test_graphic_of_any_outline_is_an_overlay(shape, gray, scene):
     assert (mask & ~SHAPES[shape]).mean() < 0.03
 
 
+@pytest.mark.parametrize("gray", [0, 255], ids=["black gripper", "overexposed ground"])
+def test_clipped_region_is_no_graphic_although_it_cannot_change(gray, scene):
+    found = find(paint(scene, SHAPES["wavy banner"], gray))
+
+    assert not found.graphics.any()
+    assert found.objects[SHAPES["wavy banner"]].mean() > 0.9
+
+
 def test_graphic_before_a_fixed_camera_is_not_fixed(scene):
     assert not np.any(find(paint(scene[[0] * 13], SHAPES["wavy banner"])))
 
