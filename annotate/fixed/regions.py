@@ -38,7 +38,7 @@ def find(edges: EdgeStatistics) -> FixedRegions:
         for region in _find_outlined(edges, max_change):
             if _is_graphic(edges, region):
                 graphics |= region
-            elif region[1:-1, 1:-1].sum() < region.sum():  # it reaches in from the border
+            elif _may_be_attached(edges, region):
                 objects |= region
     return FixedRegions(graphics=graphics & ~objects, objects=objects)
 
@@ -62,6 +62,12 @@ def _is_graphic(edges: EdgeStatistics, region: Mask) -> bool:
     is_unclipped = (edges.luma > _BLACK) & (edges.luma < _WHITE)
     evidence = edges.change[apply_morphology(region, cv2.MORPH_ERODE, 5, 5) & is_unclipped]
     return bool(has_flat_colors and len(evidence) and np.median(evidence) < _ENCODING_NOISE)
+
+
+def _may_be_attached(edges: EdgeStatistics, region: Mask) -> bool:
+    """Returns whether a region reaches in from the border, and is not calm only because it is overexposed."""
+    reaches_in = region[1:-1, 1:-1].sum() < region.sum()
+    return bool(reaches_in and np.quantile(edges.luma[region], 0.75) < _WHITE)
 
 
 def _outline_calm_patches(edges: EdgeStatistics, max_change: float) -> Mask:

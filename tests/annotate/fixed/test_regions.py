@@ -47,7 +47,7 @@ def test_clipped_region_is_no_graphic_although_it_cannot_change(gray, scene):
     found = find(paint(scene, SHAPES["wavy banner"], gray))
 
     assert not found.graphics.any()
-    assert found.objects[SHAPES["wavy banner"]].mean() > 0.9
+    assert found.objects.any() == (gray == 0)
 
 
 def test_graphic_before_a_fixed_camera_is_not_fixed(scene):
