@@ -83,7 +83,7 @@ def _carry_outline_along(surfaces: Bool[np.ndarray, "h w"], ends: Coordinates, s
     outline = ndimage.maximum_filter(surfaces, 3) & ~surfaces
     pixels, sources = nearest(ndimage.minimum_filter(surfaces, 2 * SMEAR_PX + 1), outline)
     slopes = np.gradient(ndimage.gaussian_filter(surfaces.astype(np.float32), SMEAR_PX))[::-1]
-    normal = torch.nn.functional.normalize(torch.from_numpy(np.stack(slopes)[:, *pixels]), dim=0)
+    normal = torch.nn.functional.normalize(torch.from_numpy(np.array(slopes)[:, *pixels]), dim=0)
     across_px = (normal * (ends - static)[..., *sources]).sum(-2, keepdim=True)
     moved = ends.clone()
     moved[..., *pixels] = static[..., *pixels] + normal * across_px * (across_px.abs() > MIN_SHIFT_PX)
