@@ -98,7 +98,8 @@ class ImageMotion:
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
     """Finds the image region that travels with the camera. This is the stage `attached`."""
     edges = EdgeStatistics(to_small_gray(clip.rgb))
-    attached = _detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX), regions.find(edges).objects)
+    plain_objects = regions.find(edges).objects & ~edges.is_always_edge
+    attached = _detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX), plain_objects)
     if attached is None or attached.region is None:
         return Labels(attached=Attached())
     return Labels(attached=_follow_outline(attached, regions.find_calm_regions(edges), clip.shape[1:]))
@@ -112,11 +113,11 @@ def without_attached(views: Views, attached: Attached) -> Views:
     return replace(views.without(with_margin), has_attached=True)
 
 
-def _detect_attached_region(views: Views, objects: Mask) -> Attached | None:
+def _detect_attached_region(views: Views, plain_objects: Mask) -> Attached | None:
     """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none.
 
-    A glossy surface has the flow of its reflections. So the `objects` that the frames show with a fixed outline count
-    too, unless they are distant scenery.
+    A plain, glossy surface has the flow of its reflections. So the `plain_objects` that the frames show with a fixed
+    outline count too, unless they are distant scenery.
     """
     if len(views.keys) < 3:
         return None
@@ -132,7 +133,7 @@ def _detect_attached_region(views: Views, objects: Mask) -> Attached | None:
     if image_motion is None:
         return None
     region = _find_still_region(image_motion, weight)
-    count, labels = cv2.connectedComponents(_resize(objects, problem.grid).view(np.uint8))
+    count, labels = cv2.connectedComponents(_resize(plain_objects, problem.grid).view(np.uint8))
     for candidate in (labels == label for label in range(1, count)):
         if candidate.mean() > MIN_SHARE and _is_in_front(problem, candidate):
             region |= candidate

@@ -167,3 +167,10 @@ def test_external_cameras_that_take_a_car_hood_for_the_static_scene_are_flagged(
     result = label(bare(clip), until="camera_flags", cameras=lambda clip, flow: clip.with_(cameras=external))
 
     assert "dynamic_dominated" in result.cameras.flags
+
+
+def test_streaked_floor_that_slides_along_its_streaks_is_not_attached() -> None:
+    """It hardly changes, and has edges that stay in place everywhere."""
+    clip = scene.clip("orbit", frames=9, height=96, width=128, focal=120.0)
+
+    assert find_attached(Inputs(**vars(bare(clip))), Dis().load()).attached.region is None
