@@ -117,7 +117,7 @@ def _detect_attached_region(views: Views, plain_objects: Mask) -> Attached | Non
     """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none.
 
     A plain, glossy surface has the flow of its reflections. So the `plain_objects` that the frames show with a fixed
-    outline count too, unless they are distant scenery.
+    outline count too. They must be nearer than the whole scene, unlike a road that leads into the distance.
     """
     if len(views.keys) < 3:
         return None
@@ -133,9 +133,10 @@ def _detect_attached_region(views: Views, plain_objects: Mask) -> Attached | Non
     if image_motion is None:
         return None
     region = _find_still_region(image_motion, weight)
+    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
     count, labels = cv2.connectedComponents(_resize(plain_objects, problem.grid).view(np.uint8))
     for candidate in (labels == label for label in range(1, count)):
-        if candidate.mean() > MIN_SHARE and _is_in_front(problem, candidate):
+        if candidate.mean() > MIN_SHARE and world.is_foremost(candidate, inverse_depth):
             region |= candidate
     rest = usable & (_distance_to(region) > RING_INNER)
     if not (region & usable).any() or not rest.any():
@@ -178,7 +179,8 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     hides_scene = has_outline and crossing > HIDING_CROSSING
 
     # The sky stands still too, and flow fails around it. But it has no fixed outline, and is not in front.
-    is_in_front = _is_in_front(problem, region)
+    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
+    is_in_front = world.measure_depth_lead(~region, region, inverse_depth) > 0
     is_distinct = has_outline or is_tracked[:, _ring_around(region)].mean() > 0.5
     if not (hides_scene or (is_in_front and is_distinct)):
         return "background"
@@ -187,7 +189,7 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     lead = views.measure_lead(problem, 1 - still, still)
     rigid, flat = _measure_inlier_shares(problem, rest)
     if lead < 0:
-        may_be_a_porthole = hides_scene and problem.prior is None and rigid > CLEARLY_RIGID  # or else a turntable
+        may_be_a_porthole = hides_scene and inverse_depth is None and rigid > CLEARLY_RIGID  # or else a turntable
         return "unclear" if may_be_a_porthole else "background"
     if rigid < MAYBE_RIGID:
         may_be_too_plain = hides_scene and lead > 2 * world.DECISIVE  # or else water
@@ -202,12 +204,6 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     is_a_scene = rigid >= RIGID and not is_flat and is_in_front and crossing >= MIN_CROSSING
     is_world = lead > world.DECISIVE or is_a_scene
     return "attached" if is_world and not may_be_a_train and not may_be_a_crowd else "unclear"
-
-
-def _is_in_front(problem: Problem, region: Region) -> bool:
-    """Returns whether a network places a region nearer than the rest, or else whether it lies lower in the image."""
-    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
-    return world.measure_depth_lead(~region, region, inverse_depth) > 0
 
 
 def _measure_image_motion(keys: list[int], steps: Steps, is_tracked: StepMasks, usable: Region) -> ImageMotion | None:

@@ -51,6 +51,12 @@ def measure_depth_lead(first: Part, second: Part, nearness: Part | None) -> floa
     return _DEPTH_WEIGHT * _measure_behind(first, second, nearness)
 
 
+def is_foremost(part: Part, nearness: Part | None) -> bool:
+    """Returns whether a part is nearer than nearly all the rest, or lies below it if the depth is not known."""
+    order = np.arange(part.shape[-2])[:, None] if nearness is None else nearness
+    return _measure_behind(~part, part, order) > 0.9
+
+
 def is_island(evidence: Part) -> bool:
     """Returns whether all that can be tracked lies amid a plain backdrop, as the subject in a studio does.
 
