@@ -1,7 +1,7 @@
 """Finds the regions of any shape that hardly change, and whose outline stays in place while the scene moves.
 
 A region of flat colors that does not change at all is a graphic. Light changes on a real object, such as a gripper.
-Distant scenery hardly changes either, so the stage `attached` accepts an object only if the flow confirms it.
+Distant scenery hardly changes either, so an object is only a candidate, which the stage `attached` tests.
 """
 
 from collections.abc import Iterator
@@ -18,8 +18,9 @@ _ENCODING_NOISE = 1.0
 _BLACK, _WHITE = 10, 250
 _CALM = 0.5
 """An object changes by less than this share of the image's median change."""
-_MIN_AREA, _MAX_AREA = 0.01, 0.4
-"""The shares of the image that a region may cover. If more stands still, it is the background of a fixed camera."""
+_MIN_AREA = 0.01
+_MAX_AREA = 0.4
+"""The largest share of the image that a region may cover. If more stands still, it is a fixed camera's background."""
 _MIN_PASSING = 0.3
 """The least share of a region's outline at which the scene keeps changing. The rest may border on a plain surface."""
 

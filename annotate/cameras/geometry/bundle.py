@@ -97,6 +97,11 @@ class Problem:
     def to_maps(self, values: Float[Tensor, "*keyframes N"]) -> Float[np.ndarray, "K rows columns"]:
         return values.cpu().numpy().reshape(-1, *self.grid)
 
+    @property
+    def prior_maps(self) -> Float[np.ndarray, "K rows columns"] | None:
+        """The network's inverse depth on each keyframe's grid, if there is any."""
+        return None if self.prior is None else self.to_maps(self.prior)
+
     def subsample(self) -> "Problem":
         """Returns a cheaper bundle adjustment problem, with about a quarter of the points and no depth prior."""
         kept = torch.arange(len(self.points), device=self.points.device).view(self.grid)[::2, ::2]

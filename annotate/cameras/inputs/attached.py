@@ -55,8 +55,8 @@ region. Measured shares are from 0.6 under a wide sky to 1, and about 0.4 around
 """
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
-MAYBE_RIGID, RIGID, CLEARLY_RIGID = 0.5, 0.6, 0.85
-"""The shares of epipolar inliers at which the scene outside the region is possibly, probably and clearly rigid."""
+MAYBE_RIGID, CLEARLY_RIGID = 0.5, 0.85
+"""The shares of epipolar inliers at which the scene outside the region is possibly and clearly rigid."""
 FAST_FLOW_PX = 8.0
 """The flow beyond which the tolerance for epipolar inliers grows in proportion, as the errors of flow do."""
 FLAT_SHARE, MIN_CROSSING, HIDING_CROSSING = 0.85, 0.12, 0.4
@@ -98,9 +98,8 @@ class ImageMotion:
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
     """Finds the image region that travels with the camera. This is the stage `attached`."""
     edges = EdgeStatistics(to_small_gray(clip.rgb))
-    plain_objects = regions.find(edges).objects & ~edges.is_always_edge
-    attached = _detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX), plain_objects)
-    if attached is None or attached.region is None:
+    attached = _detect_attached_region(Views.of(clip, flow, LONG_SIDE_PX), edges)
+    if attached is None:
         return Labels(attached=Attached())
     return Labels(attached=_follow_outline(attached, regions.find_calm_regions(edges), clip.shape[1:]))
 
@@ -113,12 +112,8 @@ def without_attached(views: Views, attached: Attached) -> Views:
     return replace(views.without(with_margin), has_attached=True)
 
 
-def _detect_attached_region(views: Views, plain_objects: Mask) -> Attached | None:
-    """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none.
-
-    A plain, glossy surface has the flow of its reflections. So the `plain_objects` that the frames show with a fixed
-    outline count too. They must be nearer than the whole scene, unlike a road that leads into the distance.
-    """
+def _detect_attached_region(views: Views, edges: EdgeStatistics) -> Attached | None:
+    """Detects an image region that is fixed to a moving camera, such as a car's hood. Returns None if there is none."""
     if len(views.keys) < 3:
         return None
     problem = views.fine
@@ -132,12 +127,7 @@ def _detect_attached_region(views: Views, plain_objects: Mask) -> Attached | Non
     image_motion = _measure_image_motion(views.keys, steps, is_tracked, usable)
     if image_motion is None:
         return None
-    region = _find_still_region(image_motion, weight)
-    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
-    count, labels = cv2.connectedComponents(_resize(plain_objects, problem.grid).view(np.uint8))
-    for candidate in (labels == label for label in range(1, count)):
-        if candidate.mean() > MIN_SHARE and world.is_foremost(candidate, inverse_depth):
-            region |= candidate
+    region = _find_still_region(image_motion, weight) | _find_plain_objects(problem, edges)
     rest = usable & (_distance_to(region) > RING_INNER)
     if not (region & usable).any() or not rest.any():
         return None
@@ -148,6 +138,20 @@ def _detect_attached_region(views: Views, plain_objects: Mask) -> Attached | Non
         return None
     with_load = np.stack([_add_load(region, speed) for speed in image_motion.speed])
     return Attached(region=region, with_load=with_load, is_certain=verdict == "attached")
+
+
+def _find_plain_objects(problem: Problem, edges: EdgeStatistics) -> Region:
+    """Marks the plain objects that have a fixed outline. The flow misses them, because it follows their reflections.
+
+    They must be nearer than the whole scene, unlike a road that leads into the distance.
+    """
+    is_plain = _resize(regions.find(edges).objects & ~edges.is_always_edge, problem.grid)
+    count, labels = cv2.connectedComponents(is_plain.view(np.uint8))
+    objects = np.zeros_like(is_plain)
+    for candidate in (labels == label for label in range(1, count)):
+        if candidate.mean() > MIN_SHARE and world.is_foremost(candidate, problem.prior_maps):
+            objects |= candidate
+    return objects
 
 
 def _follow_outline(attached: Attached, objects: Mask, size: tuple[int, ...]) -> Attached:
@@ -179,8 +183,7 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     hides_scene = has_outline and crossing > HIDING_CROSSING
 
     # The sky stands still too, and flow fails around it. But it has no fixed outline, and is not in front.
-    inverse_depth = None if problem.prior is None else problem.to_maps(problem.prior)
-    is_in_front = world.measure_depth_lead(~region, region, inverse_depth) > 0
+    is_in_front = world.measure_depth_lead(~region, region, problem.prior_maps) > 0
     is_distinct = has_outline or is_tracked[:, _ring_around(region)].mean() > 0.5
     if not (hides_scene or (is_in_front and is_distinct)):
         return "background"
@@ -189,21 +192,20 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
     lead = views.measure_lead(problem, 1 - still, still)
     rigid, flat = _measure_inlier_shares(problem, rest)
     if lead < 0:
-        may_be_a_porthole = hides_scene and inverse_depth is None and rigid > CLEARLY_RIGID  # or else a turntable
+        may_be_a_porthole = hides_scene and problem.prior is None and rigid > CLEARLY_RIGID  # or else a turntable
         return "unclear" if may_be_a_porthole else "background"
     if rigid < MAYBE_RIGID:
         may_be_too_plain = hides_scene and lead > 2 * world.DECISIVE  # or else water
         return "unclear" if may_be_too_plain else "background"
 
-    # What slides along the region's boundary could also be a train or a crowd in front of a fixed camera.
+    # What slides along the region's boundary could also be a train in front of a fixed camera.
     is_flat = flat > FLAT_SHARE * rigid
-    may_be_a_train = is_flat and crossing < MIN_CROSSING
-    may_be_a_crowd = rigid < RIGID and not hides_scene
+    if is_flat and crossing < MIN_CROSSING:
+        return "unclear"
 
     # A scene with relief that streams behind a dashboard is the world, even if half of it is hidden.
-    is_a_scene = rigid >= RIGID and not is_flat and is_in_front and crossing >= MIN_CROSSING
-    is_world = lead > world.DECISIVE or is_a_scene
-    return "attached" if is_world and not may_be_a_train and not may_be_a_crowd else "unclear"
+    is_a_scene = not is_flat and is_in_front and crossing >= MIN_CROSSING
+    return "attached" if lead > world.DECISIVE or is_a_scene else "unclear"
 
 
 def _measure_image_motion(keys: list[int], steps: Steps, is_tracked: StepMasks, usable: Region) -> ImageMotion | None:

@@ -111,9 +111,8 @@ class Views:
         A part leads if it is larger, reaches the border, lies farther away, and is no object that can move.
         """
         immovable = None if self.weight is None else problem.to_maps(self.at_points(self.weight, self.keys, problem))
-        nearness = None if problem.prior is None else problem.to_maps(problem.prior)
         parts = problem.to_maps(first), problem.to_maps(second)
-        return world.measure_lead(*parts, nearness=nearness, immovable=immovable)
+        return world.measure_lead(*parts, nearness=problem.prior_maps, immovable=immovable)
 
     @property
     def is_static(self) -> bool:

@@ -14,6 +14,7 @@ Part = Shaped[np.ndarray, "*#frames rows columns"]
 DECISIVE = 0.5
 """The lead at which a part counts as the world. With a smaller lead either way, the frames cannot tell."""
 _ISLAND_LEAD = -1.0
+_WHOLLY_BEHIND = 0.9
 _BORDER = 0.1
 """The width of the image's border, as a share of its long side."""
 _DEPTH_WEIGHT, _HEIGHT_WEIGHT = 1.25, 0.3
@@ -54,7 +55,7 @@ def measure_depth_lead(first: Part, second: Part, nearness: Part | None) -> floa
 def is_foremost(part: Part, nearness: Part | None) -> bool:
     """Returns whether a part is nearer than nearly all the rest, or lies below it if the depth is not known."""
     order = np.arange(part.shape[-2])[:, None] if nearness is None else nearness
-    return _measure_behind(~part, part, order) > 0.9
+    return _measure_behind(~part, part, order) > _WHOLLY_BEHIND
 
 
 def is_island(evidence: Part) -> bool:

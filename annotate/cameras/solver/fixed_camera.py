@@ -27,11 +27,10 @@ MIN_CORRELATION = 0.9
 """The correlation at which two windows count as the same. It allows a shift of about 2 px."""
 MIN_VARIANCE = 4.0
 """The variance of gray levels below which a window has too little texture to be compared."""
-MIN_BORDER_SHARE, BORDER_QUANTILE = 0.08, 0.2
-"""The least unchanged share of a steady camera's border, and the quantile over pairs of frames that must have it.
-
-Measured: 0.08 to 0.4 behind large people, below 0.03 if it moves.
-"""
+MIN_BORDER_SHARE = 0.08
+"""The least unchanged share of a steady camera's border. It is up to 0.4 behind people, and below 0.03 if it moves."""
+BORDER_QUANTILE = 0.2
+"""The quantile over pairs of frames that must have this share."""
 STEADY_PX = 0.6
 """The shift of the image, in pixels, below which a rotation counts as noise."""
 
