@@ -17,7 +17,7 @@ from jaxtyping import Bool, Float32
 from ...annotator import FlowModel
 from ...fixed import regions
 from ...fixed.edges import EdgeStatistics, to_small_gray
-from ...fixed.masks import Mask
+from ...fixed.masks import Mask, apply_morphology
 from ...labels import Attached, Inputs, Labels
 from ..geometry import epipolar, keyframes
 from ..geometry.bundle import CONFIDENT, Problem
@@ -55,8 +55,8 @@ region. Measured shares are from 0.6 under a wide sky to 1, and about 0.4 around
 """
 MIN_FLOW_PX = 1.5
 """The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
-MAYBE_RIGID, CLEARLY_RIGID = 0.5, 0.85
-"""The shares of epipolar inliers at which the scene outside the region is possibly and clearly rigid."""
+MAYBE_RIGID, RIGID, CLEARLY_RIGID = 0.5, 0.6, 0.85
+"""The shares of epipolar inliers at which the scene outside the region is possibly, probably and clearly rigid."""
 FAST_FLOW_PX = 8.0
 """The flow beyond which the tolerance for epipolar inliers grows in proportion, as the errors of flow do."""
 FLAT_SHARE, MIN_CROSSING, HIDING_CROSSING = 0.85, 0.12, 0.4
@@ -145,11 +145,11 @@ def _find_plain_objects(problem: Problem, edges: EdgeStatistics) -> Region:
 
     They must be nearer than the whole scene, unlike a road that leads into the distance.
     """
-    is_plain = _resize(regions.find(edges).objects & ~edges.is_always_edge, problem.grid)
-    count, labels = cv2.connectedComponents(is_plain.view(np.uint8))
+    is_plain = _resize(~edges.is_always_edge, problem.grid)
+    count, labels = cv2.connectedComponents(_resize(regions.find(edges).objects, problem.grid).view(np.uint8))
     objects = np.zeros_like(is_plain)
     for candidate in (labels == label for label in range(1, count)):
-        if candidate.mean() > MIN_SHARE and world.is_foremost(candidate, problem.prior_maps):
+        if (candidate & is_plain).mean() > MIN_SHARE and world.is_foremost(candidate, problem.prior_maps):
             objects |= candidate
     return objects
 
@@ -168,6 +168,10 @@ def _follow_outline(attached: Attached, objects: Mask, size: tuple[int, ...]) ->
     on_grid = _resize(outlined, attached.region.shape)
     without_outline = attached.region & (_distance_to(on_grid) > RING_INNER)
     mask = _resize(outlined, size) | _resize(without_outline, size, min_share=0.25)
+
+    # The outlines trim only the region's margin. Between two of them lies a part of the object, such as a joint.
+    width_px = round(2 * RING_OUTER * size[1] / attached.region.shape[1])
+    mask |= apply_morphology(mask, cv2.MORPH_CLOSE, width_px, width_px) & _resize(attached.region, size)
     return replace(attached, mask=mask, with_load=attached.with_load | on_grid)
 
 
@@ -198,14 +202,15 @@ def _judge_region(views: Views, steps: Steps, is_tracked: StepMasks, region: Reg
         may_be_too_plain = hides_scene and lead > 2 * world.DECISIVE  # or else water
         return "unclear" if may_be_too_plain else "background"
 
-    # What slides along the region's boundary could also be a train in front of a fixed camera.
+    # What slides along the region's boundary could also be a train or a crowd in front of a fixed camera.
     is_flat = flat > FLAT_SHARE * rigid
-    if is_flat and crossing < MIN_CROSSING:
-        return "unclear"
+    may_be_a_train = is_flat and crossing < MIN_CROSSING
+    may_be_a_crowd = rigid < RIGID and not hides_scene
 
     # A scene with relief that streams behind a dashboard is the world, even if half of it is hidden.
-    is_a_scene = not is_flat and is_in_front and crossing >= MIN_CROSSING
-    return "attached" if lead > world.DECISIVE or is_a_scene else "unclear"
+    is_a_scene = rigid >= RIGID and not is_flat and is_in_front and crossing >= MIN_CROSSING
+    is_world = lead > world.DECISIVE or is_a_scene
+    return "attached" if is_world and not may_be_a_train and not may_be_a_crowd else "unclear"
 
 
 def _measure_image_motion(keys: list[int], steps: Steps, is_tracked: StepMasks, usable: Region) -> ImageMotion | None:

@@ -161,3 +161,10 @@ def test_fixed_camera_stays_fixed_when_a_subject_moves_before_a_plain_backdrop()
 def test_hood_is_foremost_but_a_road_into_the_distance_is_not(nearness):
     assert world.is_foremost(ROWS > 0.8 + 0.3 * (COLUMNS - 0.5) ** 2, nearness)
     assert not world.is_foremost(0.5 + 1.5 * np.abs(COLUMNS - 0.5) < ROWS, nearness)
+
+
+def test_depth_decides_what_is_foremost_if_it_is_known():
+    roof = ROWS < 0.2
+
+    assert world.is_foremost(roof, roof.astype(float))
+    assert not world.is_foremost(roof, None)

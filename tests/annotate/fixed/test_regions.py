@@ -88,3 +88,11 @@ def test_wall_that_touches_a_banner_is_no_part_of_it(scene):
 
     assert graphics[SHAPES["wavy banner"]].mean() > 0.9
     assert not graphics[:110].any()
+
+
+@pytest.mark.parametrize(("shape", "is_object"), [("corner", True), ("disk in the middle", False)])
+def test_glossy_object_must_reach_in_from_the_border(shape, is_object, scene):
+    """A subject that the camera follows stays in the middle."""
+    frames = np.where(SHAPES[shape][..., None], np.uint8(10 + 0.1 * scene[:, ::-1]), scene)
+
+    assert find(frames).objects.any() == is_object

@@ -8,14 +8,15 @@ import pytest
 
 from tests.annotate.cameras.test_flow_ba import labeled, path_error
 from tests.support import cards, scene
+from tests.support.disturbances import panning
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import telling
-from worldreel.annotate.cameras.inputs.attached import find_attached
+from worldreel.annotate.cameras.inputs.attached import _follow_outline, find_attached
 from worldreel.annotate.datasets.synthetic.raycast import Body, build_annotated_clip, cast, centers, poses
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.instances.tracking import iou
-from worldreel.annotate.labels import Inputs
+from worldreel.annotate.labels import Attached, Inputs
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
 
 pytestmark = pytest.mark.slow
@@ -174,3 +175,54 @@ def test_streaked_floor_that_slides_along_its_streaks_is_not_attached() -> None:
     clip = scene.clip("orbit", frames=9, height=96, width=128, focal=120.0)
 
     assert find_attached(Inputs(**vars(bare(clip))), Dis().load()).attached.region is None
+
+
+def find_in(rgb: np.ndarray):
+    clip = Inputs(id="a", rgb=rgb, fps=8.0, source="a", frames=np.arange(len(rgb)))
+    return find_attached(clip, Dis().load()).attached
+
+
+Y, X = np.indices((160, 240)) / np.array((160, 240))[:, None, None]
+HOOD = Y > 0.75 + 0.4 * (X - 0.5) ** 2
+
+
+def paint_glossy(shape: np.ndarray) -> np.ndarray:
+    frames = panning(9, 160, 240)
+    return np.where(shape[..., None], np.uint8(10 + 0.1 * frames[:, ::-1]), frames)
+
+
+def test_plain_hood_with_a_seam_is_one_object() -> None:
+    rgb = paint_glossy(HOOD)
+    rgb[:, HOOD & (np.abs(X - 0.5) < 0.012)] = 90
+
+    assert iou(find_in(rgb).mask, HOOD) > 0.9
+
+
+def test_plain_road_that_leads_into_the_distance_is_not_attached() -> None:
+    assert find_in(paint_glossy(Y > 0.5 + 1.5 * np.abs(X - 0.5))).region is None
+
+
+def film_crowd(disorder: float) -> np.ndarray:
+    """A fixed camera films a crowd that drifts to the right behind a table. `disorder` is each person's own speed."""
+    rng = np.random.default_rng(0)
+    people = [
+        cards.Card(3, (x, x + 0.6), (y, y + 0.6), speed=0.08 + rng.normal(0, disorder), sink=rng.normal(0, disorder))
+        for x in np.arange(-3, 2, 0.45)
+        for y in np.arange(-1.8, 1, 0.45)
+    ]
+    return cards.film((cards.Card(4, speed=0.1), *people, cards.Card(2, y=(0.4, 99))), cards.path()).rgb
+
+
+def test_table_before_a_crowd_is_not_certain_to_be_attached() -> None:
+    assert not find_in(film_crowd(disorder=0.025)).is_certain
+    assert find_in(film_crowd(disorder=0.04)).region is None
+
+
+def test_joint_between_two_outlined_parts_stays_attached() -> None:
+    region = np.zeros((20, 30), bool)
+    region[12:, 5:25] = True
+    plain_parts = np.kron(region & (np.abs(np.arange(30) - 14.5) > 1), np.ones((8, 8), bool))
+
+    mask = _follow_outline(Attached(region=region, with_load=region[None]), plain_parts, (160, 240)).mask
+
+    assert iou(mask, np.kron(region, np.ones((8, 8), bool))) > 0.97
