@@ -39,7 +39,9 @@ def fingerprint(clip: AnnotatedClip, dataset_labels: Labels) -> str:
     embedding, and texts such as the caption, which may be corrected later.
     """
     lens = [clip.known_intrinsics, clip.source_map and clip.source_map.stated_focal]
-    values = _leaves([clip.rgb, clip.fps, clip.overlay, lens, replace(dataset_labels, embedding=None)])
+    values = _leaves(
+        [clip.rgb, clip.fps, clip.uneven_seconds, clip.overlay, lens, replace(dataset_labels, embedding=None)]
+    )
     numbers = (np.ascontiguousarray(value) for value in values if isinstance(value, np.ndarray | float | bool))
     return digest([[value.shape, zlib.crc32(value.data)] for value in numbers])
 

@@ -26,6 +26,8 @@ The `key_` labels belong to frames 0, 4, ..., which are the last frames of the v
 """
 REFINED = "has_refined_cameras"
 """The score that marks imported cameras which bundle adjustment was allowed to change."""
+GUESSED_FOCAL_SIGMA = 0.3
+"""The relative standard deviation of a focal length that is only a guess."""
 IMPORTED = "has_imported_cameras"
 """The score that marks a clip whose cameras another tool has estimated. Its depth and masks may be imported too."""
 
@@ -190,8 +192,7 @@ class Cameras(Scaled):
     none."""
     focal_source: str = "given"
     """Where the focal length comes from: `given` by the user or a dataset, the file's `metadata`, straight `lines`, a
-    depth `network`, `self_calibrated` from the camera's motion, or `prior` for a default guess. If several of them
-    were combined, it is the most precise one."""
+    depth `network`, `self_calibrated` from the camera's motion, or `prior` for a default guess."""
     focal_rel_ci: float | None = None
     """The relative standard deviation of the focal length; None if it is given or unknown."""
 
@@ -338,10 +339,15 @@ class Clip(ShortRepr):
         return self.rgb.shape[0], self.rgb.shape[1], self.rgb.shape[2]
 
     @property
+    def recorded_frames(self) -> Int64[np.ndarray, " T"]:
+        """The frame numbers that go with `uneven_seconds`. They do not count the frames that a converter repeated."""
+        return np.array((self.source_map and self.source_map.recorded_frames) or self.frames, np.int64)
+
+    @property
     def uneven_seconds(self) -> Float64[np.ndarray, " T"] | None:
         """The time of each frame since the first, or None if the frames are evenly spaced."""
         seconds = np.array((self.source_map and self.source_map.seconds) or ())
-        is_uneven = len(seconds) == len(self.frames) and not timing.is_even(seconds, self.frames)
+        is_uneven = len(seconds) == len(self.frames) and not timing.is_even(seconds, self.recorded_frames)
         return seconds - seconds[0] if is_uneven else None
 
     @property
@@ -349,7 +355,8 @@ class Clip(ShortRepr):
         """Whether `fps` holds in all parts of the clip, up to one frame of the source, as after a rate conversion."""
         if (seconds := self.uneven_seconds) is None:
             return True
-        return timing.is_even(seconds, self.frames, slack_frames=1) and not timing.find_jumps(seconds, self.frames)
+        frames = self.recorded_frames
+        return timing.is_even(seconds, frames, slack_frames=1) and not timing.find_jumps(seconds, frames)
 
     @property
     def frame_times(self) -> Float64[np.ndarray, " T"]:

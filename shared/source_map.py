@@ -67,7 +67,9 @@ class SourceMap:
     first_frame: int | None = None
     """For frames that were cut out of a clip, the number in the source of the frame that has `first_pts`."""
     seconds: tuple[float, ...] | None = None
-    """The time of each frame in the source. It is None unless the steps are uneven or follow a gap in time."""
+    """When each frame was recorded. It is None unless the steps are uneven or follow a gap in time."""
+    recorded_frames: tuple[int, ...] | None = None
+    """The number of each frame without the source's repeated frames. It is None without `seconds`, or such frames."""
 
     @classmethod
     def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":
@@ -96,12 +98,16 @@ class SourceMap:
 
     def to_json(self) -> dict[str, Any]:
         """Returns the fields for JSON. Unset newer fields are omitted, to keep the bytes of earlier releases."""
-        return {k: v for k, v in asdict(self).items() if v is not None or k not in ("first_frame", "stated_focal")}
+        newer = "first_frame", "stated_focal", "recorded_frames"
+        return {name: value for name, value in asdict(self).items() if value is not None or name not in newer}
 
     def cut(self, frames: slice, first_frame: int) -> "SourceMap":
         """Returns the mapping for a frame range of the clip. The uncut clip starts at the source's `first_frame`."""
         first_frame = first_frame if self.first_frame is None else self.first_frame
-        return replace(self, first_frame=first_frame, seconds=self.seconds and self.seconds[frames])
+        recorded = self.recorded_frames and self.recorded_frames[frames]
+        return replace(
+            self, first_frame=first_frame, seconds=self.seconds and self.seconds[frames], recorded_frames=recorded
+        )
 
     def undistorted(self, model: distortions.Model, coefficients: tuple[float, ...], size: Size) -> "SourceMap":
         """Finds the widest undistorted pinhole view that has no empty borders, and returns the mapping to it.

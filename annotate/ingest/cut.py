@@ -9,6 +9,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -144,12 +145,10 @@ def find_clips(
     estimates_lens = undistort and not (lenses and lenses.knows_distortion)
 
     counted_seconds = 0.0
-    first_gap = _find_first_gap(video)
 
     def report(spans: list[Span]) -> None:
         nonlocal counted_seconds
         counted_seconds += _count_seconds(spans)
-        spans = [_add_timestamps(span, seconds) if span.frames[0] >= first_gap else span for span in spans]
         for index, span in enumerate(spans):
             if lenses and span.source_map and not span.reason:
                 size = clip_size(*span.source_map.shown_size, cut)
@@ -181,7 +180,6 @@ def find_clips(
 
     # The remaining clips use the timestamps of the frames that were really decoded.
     seconds = scanned.seconds
-    first_gap = _find_first_gap(scanned)
     *spans, last = (span for segment in segments for span in segment.finish(scanned, seconds))
     duration = min(end or np.inf, video.stated_seconds) - start
     missing_seconds = duration - counted_seconds - _count_seconds([*spans, last])
@@ -191,6 +189,7 @@ def find_clips(
     return scanned
 
 
+@lru_cache(maxsize=1)  # every shot of a video asks
 def _find_first_gap(video: Video) -> int:
     """Returns the first frame that follows a gap in the video's timestamps, or the number of frames if there is no gap.
 
@@ -201,13 +200,6 @@ def _find_first_gap(video: Video) -> int:
     steps = np.diff(video.pts)
     gaps = np.flatnonzero(steps > JITTER * np.median(steps))
     return int(gaps[0]) + 1 if len(gaps) else video.num_frames
-
-
-def _add_timestamps(span: Span, seconds: Float64[np.ndarray, " N"]) -> Span:
-    """Stores the timestamps of a clip's frames in its source map. A skipped clip is returned unchanged."""
-    if span.source_map is None or span.reason:
-        return span
-    return replace(span, source_map=replace(span.source_map, seconds=tuple(seconds[span.frames].round(6).tolist())))
 
 
 def _count_seconds(spans: list[Span]) -> float:
@@ -406,6 +398,7 @@ class _SegmentCutter:
             shot: The frames of the shot, or of the part of it that is known so far.
             is_cut: Whether a cut follows these frames. Frames are trimmed only next to a cut.
         """
+        first_gap = _find_first_gap(video)
         video = replace(video, height=self._mapping.source_size[0], width=self._mapping.source_size[1])
         numbers = np.array(self._numbers[shot.start : shot.stop])
         times = seconds[numbers] + self._shifts[shot.start : shot.stop]
@@ -431,15 +424,22 @@ class _SegmentCutter:
         if clips is None or not clips.frames:
             clips = sampling.choose_clips(times, 0, len(times), self._cut, least_fps)
         spans = map(self._score_clip, build_spans(video, clips, numbers, self._cut, self._mapping))
-
-        # Where repeats were dropped, the file's timestamps do not say how far apart the frames were recorded.
-        shifts = times - seconds[numbers]
         return [
-            _add_timestamps(span, seconds)
-            if window.has_uneven_source and np.ptp(shifts[window.frames]) < sampling.ROUNDING_SECONDS
+            self._add_times(span, times[window.frames])
+            if window.has_uneven_source or sampling.UNEVEN in span.scores or span.frames[0] >= first_gap
             else span
             for span, window in zip(spans, clips.parts)
         ]
+
+    def _add_times(self, span: Span, times: Float64[np.ndarray, " T"]) -> Span:
+        """Stores when a clip's frames were recorded in its source map. A skipped clip is returned unchanged."""
+        if span.reason:
+            return span
+        recorded = tuple(self._numbers[0] + bisect_left(self._numbers, number) for number in span.frames)
+        has_repeats = recorded[-1] < span.frames[-1]
+        seconds = tuple(times.round(6).tolist())
+        mapping = replace(self._mapping, seconds=seconds, recorded_frames=recorded if has_repeats else None)
+        return replace(span, source_map=mapping)
 
     def _mark_endings(
         self, spans: list[Span], seconds: Float64[np.ndarray, " N"], shot: range, *, is_cut: bool
@@ -505,7 +505,10 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
     size = clip_size(*mapping.shown_size, cut)
     source_intrinsics = mapping.given_intrinsics
     rgb = videos.read(video, span.frames, mapping.resampler(size))
-    seconds = tuple(video.seconds[span.frames].round(6).tolist()) if sampling.UNEVEN in span.scores else mapping.seconds
+
+    # The cutter has no times for the frames that an import adds, and earlier releases did not list them.
+    if sampling.UNEVEN in span.scores and len(mapping.seconds or ()) != len(span.frames):
+        mapping = replace(mapping, seconds=tuple(video.seconds[span.frames].round(6).tolist()), recorded_frames=None)
 
     overlay = None
     if cut.layout.mask_overlays:
@@ -521,7 +524,7 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
         licence=video.licence,
         overlay=overlay,
         known_intrinsics=None if source_intrinsics is None else mapping.clip_intrinsics(source_intrinsics, size),
-        source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]]), seconds=seconds),
+        source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]])),
     )
 
 

@@ -42,7 +42,7 @@ class FrameRange:
 
 def find_pauses(seconds: Seconds, longest_step: float) -> list[int]:
     """Returns the frames before which the recording pauses. A step of up to `longest_step` seconds is never a pause."""
-    limits = np.maximum(_GAP_RATIO * _local_median_steps(seconds), max(longest_step, MAX_DROP_SECONDS))
+    limits = np.maximum(_GAP_RATIO * local_median_steps(seconds), max(longest_step, MAX_DROP_SECONDS))
     return (np.flatnonzero(np.diff(seconds) > limits) + 1).tolist()
 
 
@@ -69,7 +69,7 @@ def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[FrameR
         longest_step: Frames that are at most this many seconds apart never count as a gap when merging.
     """
     steps = np.diff(seconds)
-    typical_steps = _local_median_steps(seconds)
+    typical_steps = local_median_steps(seconds)
     is_irregular = (steps > JITTER * typical_steps) | (steps < typical_steps / JITTER)
     edges = [0, *(np.flatnonzero(is_irregular) + 1).tolist(), len(seconds)]
     runs = [run for first, end in pairwise(edges) for run in _split_at_rate_changes(seconds, first, end)]
@@ -92,12 +92,12 @@ def durations(seconds: Seconds, default: float) -> tuple[Seconds, Seconds]:
     if len(seconds) < 2:
         return np.full(len(seconds), default), np.zeros(len(seconds))
     steps = np.diff(seconds)
-    typical_steps = _local_median_steps(seconds)
+    typical_steps = local_median_steps(seconds)
     gaps = np.where(steps > JITTER * typical_steps, steps - typical_steps, 0)
     return np.append(steps - gaps, typical_steps[-1]), np.append(gaps, 0)
 
 
-def _local_median_steps(seconds: Seconds) -> Float64[np.ndarray, " S"]:
+def local_median_steps(seconds: Seconds) -> Float64[np.ndarray, " S"]:
     steps = np.diff(seconds)
     if len(steps) <= 2 * _NEIGHBORS:
         return np.full_like(steps, np.quantile(steps, 0.5, method="lower")) if len(steps) else steps

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 import numpy as np
 from jaxtyping import Bool, Float64, UInt8
 
+from .frame_ranges import local_median_steps
+
 _LONGEST_HOLD = 12
 """A frame that is shown more often than this is a still image."""
 _MIN_MOTION = 0.25
@@ -92,15 +94,32 @@ def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:
     return [*find_rate_changes(seconds[: worst + 1]), worst, *later]
 
 
-def estimate_frame_interval(seconds: Float64[np.ndarray, " N"], previous_interval: float | None) -> float:
-    """Estimates the original time between frames from the timestamps that remain after duplicates were dropped.
+def find_gaps(seconds: Float64[np.ndarray, " N"], file_interval: float) -> Bool[np.ndarray, " S"]:
+    """Marks the steps in which the camera dropped several frames. One dropped frame looks like a converter's repeat."""
+    return np.diff(seconds) > 2 * local_median_steps(seconds) + file_interval / 2
+
+
+def estimate_steps(
+    seconds: Float64[np.ndarray, " N"], is_gap: Bool[np.ndarray, " S"], previous_interval: float | None
+) -> tuple[float, Float64[np.ndarray, " S"]]:
+    """Estimates the camera's frame interval, and each step's duration, from the timestamps of the distinct frames.
 
     If `previous_interval`, the estimate for the preceding frames, fits too, it is kept, so that a video has one rate.
     """
-    rate = 1 / float(np.polyfit(np.arange(len(seconds)), seconds, 1)[0])
+    runs = np.r_[0, is_gap.cumsum()]
+
+    def mean_in_run(values: np.ndarray) -> np.ndarray:
+        return (np.bincount(runs, values) / np.bincount(runs))[runs]
+
+    # The runs between the gaps lie on parallel lines. Their distance tells how many frames are missing.
+    indices = np.arange(len(seconds))
+    centered = indices - mean_in_run(indices)
+    rate = float(centered @ centered / (centered @ seconds))
+    interval = 1 / (round(rate) if abs(round(rate) / rate - 1) < 0.01 else rate)
     if previous_interval is not None and abs(rate * previous_interval - 1) < 0.03:
-        return previous_interval
-    return 1 / (round(rate) if abs(round(rate) / rate - 1) < 0.01 else rate)
+        interval = previous_interval
+    num_missing = np.diff(mean_in_run(seconds / interval - indices)).round().clip(min=0)
+    return interval, interval * (1 + num_missing)
 
 
 def _has_regular_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:

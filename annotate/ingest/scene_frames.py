@@ -6,11 +6,13 @@ from itertools import pairwise
 from typing import Any
 
 import numpy as np
+from jaxtyping import Float64
 
 from ...shared import video as videos
 from ...shared.video import Thumbnail, Video
 from . import layout as layouts
 from . import repeats
+from .frame_ranges import local_median_steps
 from .layout import Layout
 from .options import Cut
 
@@ -45,7 +47,9 @@ class SceneFrames:
         self._step: float | None = None
         """Seconds between the distinct frames of the last frame range; None if it had no repeats."""
         self._shift = self._last_seconds = 0.0
-        self._last: Thumbnail | None = None
+        self._previous: list[Thumbnail] = []
+        """The second half of the last block."""
+        self._last_distinct: Thumbnail | None = None
 
     def add(self, thumbnail: Thumbnail) -> None:
         if thumbnail.is_first:
@@ -58,7 +62,8 @@ class SceneFrames:
         """Passes on all buffered frames. Call it after the last frame."""
         if self._buffer:
             self._process_block(len(self._buffer))
-        self._last = self._step = None
+        self._previous = []
+        self._last_distinct = self._step = None
 
     def _process_block(self, count: int) -> None:
         """Crops the next `count` buffered frames, drops duplicates, and passes the remaining frames to the callback."""
@@ -66,36 +71,54 @@ class SceneFrames:
         if size not in self._layouts:
             self._layouts[size] = self._find_layout()
         layout = self._layouts[size]
-        block = [_crop_thumbnail(thumbnail, layout) for thumbnail in self._buffer[:count]]
+        frames = [_crop_thumbnail(thumbnail, layout) for thumbnail in self._buffer]
         self._buffer = self._buffer[count:]
 
-        # Dropping duplicates leaves uneven timestamps, so estimate the original rate of each frame range.
-        distinct = self._drop_duplicates(block)
-        seconds = np.array([thumbnail.seconds for thumbnail in distinct])
-        has_repeats = len(distinct) < len(block)
-        changes = repeats.find_rate_changes(seconds) if has_repeats and self._cut.finds_edits else []
-        for first, last in pairwise([0, *changes, len(distinct) - 1]):
-            if changes:
-                has_repeats = distinct[last].number - distinct[first].number > last - first
-            self._step = repeats.estimate_frame_interval(seconds[first : last + 1], self._step) if has_repeats else None
-            self._emit_frames(distinct[first + 1 if first else 0 : last + 1], layout)
-        self._last = block[-1]
-
-    def _emit_frames(self, distinct: list[Thumbnail], layout: Layout) -> None:
-        """Passes frames to the callback, with evenly spaced timestamps if duplicates were dropped between them."""
-        for thumbnail in distinct:
-            if self._step is not None and not thumbnail.is_first:
-                self._shift = self._last_seconds + self._step - thumbnail.seconds
+        distinct = self._drop_duplicates(frames[:count], frames[count:])
+        earlier = [] if self._last_distinct is None else [self._last_distinct]
+        steps = self._estimate_steps(earlier + distinct)
+        for thumbnail, step in zip(distinct, steps[len(earlier) :].tolist()):
+            if not np.isnan(step):
+                self._shift = self._last_seconds + step - thumbnail.seconds
             self._last_seconds = thumbnail.seconds + self._shift
             self._on_frame(replace(thumbnail, seconds=self._last_seconds), layout, self._shift)
+            self._last_distinct = thumbnail
+        self._previous = frames[count // 2 : count]
 
-    def _drop_duplicates(self, block: list[Thumbnail]) -> list[Thumbnail]:
+    def _estimate_steps(self, distinct: list[Thumbnail]) -> Float64[np.ndarray, " N"]:
+        """Returns the time between each frame's recording and that of the frame before it.
+
+        It is NaN where no repeats were dropped, so that the file's timestamps hold.
+        """
+        steps = np.full(len(distinct), np.nan)
+        if distinct[-1].number - distinct[0].number < len(distinct):
+            self._step = None
+            return steps
+
+        seconds = np.array([thumbnail.seconds for thumbnail in distinct])
+        strides = np.diff([thumbnail.number for thumbnail in distinct])
+        is_gap = repeats.find_gaps(seconds, float(np.median(np.diff(seconds) / strides)))
+        gapless = np.r_[0, np.where(is_gap, local_median_steps(seconds), np.diff(seconds)).cumsum()]
+        changes = repeats.find_rate_changes(gapless) if self._cut.finds_edits else []
+        for first, last in pairwise([0, *changes, len(distinct) - 1]):
+            if (strides[first:last][~is_gap[first:last]] > 1).any():
+                estimate = repeats.estimate_steps(seconds[first : last + 1], is_gap[first:last], self._step)
+                self._step, steps[first + 1 : last + 1] = estimate
+            else:
+                self._step = None
+        return steps
+
+    def _drop_duplicates(self, block: list[Thumbnail], following: list[Thumbnail]) -> list[Thumbnail]:
         """Removes the frames that only repeat the previous frame, unless `cut.layout.drop_repeats` is off."""
         if not self._cut.layout.drop_repeats:
             return block
-        before = [] if self._last is None else [self._last]
-        lumas = [thumbnail.luma for thumbnail in before + block]
-        is_repeat = repeats.find(lumas)
+
+        # If repeats are rare, as for 24 fps stored at 25, only the frames around the block reveal their cadence.
+        for before, after in ((self._previous[-1:], []), (self._previous, following)):
+            lumas = [thumbnail.luma for thumbnail in before + block + after]
+            is_repeat = repeats.find(lumas)
+            if is_repeat.any():
+                break
 
         # Repeats that continue from the last block need no new evidence, so a calm passage keeps the video's rate.
         repeats_begin = is_repeat.any() and self._step is None

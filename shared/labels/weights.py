@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from ..clip import KEY_STRIDE, AnnotatedClip, Depth, Motion
+from ..clip import GUESSED_FOCAL_SIGMA, KEY_STRIDE, AnnotatedClip, Depth, Motion
 from . import pixel_filter
 from .exclusions import ACROSS, LOW_CONFIDENCE, UNSURE_DEPTH, Exclusion
 from .pixel_filter import PixelFilter
@@ -26,8 +26,6 @@ UNCERTAIN_SKY_CONFIDENCE = 1 / 32
 
 Shards store it exactly, and the confidences that come from a standard deviation are multiples of 1/16.
 """
-GUESSED_FOCAL_SIGMA = 0.3
-"""The relative standard deviation of a default focal length, for cameras that state none."""
 UNCONFIRMED_FLOW = 0.5
 """The loss weight of an object's estimated flow where its scene flow is invalid, as after a failed cycle check."""
 PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky", "motion.scene_flow_valid"})

@@ -65,5 +65,5 @@ def time_columns(clip: AnnotatedClip) -> dict[str, Any]:
     return {
         "fps": float(clip.fps),
         "seconds": None if seconds is None else seconds.tolist(),
-        "jumps": [] if seconds is None else timing.find_jumps(seconds, clip.frames),
+        "jumps": [] if seconds is None else timing.find_jumps(seconds, clip.recorded_frames),
     }

@@ -1,6 +1,6 @@
 """Tells from the timestamps of a clip's frames whether they are evenly spaced, and where time jumps.
 
-`seconds` has the time of each frame, and `frames` its number in the source video.
+`seconds` has the time at which each frame was recorded, and `frames` its number among the recorded frames.
 """
 
 import numpy as np

@@ -82,7 +82,7 @@ def _seam_steps(earlier: AnnotatedClip, later: AnnotatedClip) -> float:
     if not before or not after:
         return 1.0
     seconds = np.array([before[-1], *after[:2]])
-    is_even = timing.is_even(seconds, np.r_[earlier.frames[-1], later.frames[:2]])
+    is_even = timing.is_even(seconds, np.r_[earlier.recorded_frames[-1], later.recorded_frames[:2]])
     return 1.0 if is_even else (after[0] - before[-1]) / (after[1] - after[0])
 
 

@@ -12,9 +12,11 @@ import pytest
 
 import worldreel
 from tests.annotate.ingest.test_cut import spans_of
-from tests.support import command, videos
+from tests.support import command, dropped_frames, videos
 from tests.support.disturbances import at_rate, panning
+from worldreel.annotate import provenance
 from worldreel.annotate.ingest.cut import Cut, load_clip
+from worldreel.annotate.labels import Labels
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards.rows import time_columns
@@ -22,7 +24,7 @@ from worldreel.shared.shards.selection import read_selection
 
 RATES = [Fraction(rate) for rate in (12, 15, "24000/1001", 24, 25, "30000/1001", 30, 48, 50, "60000/1001", 60)]
 PAIRS = [(recorded, stored) for recorded, stored in combinations(RATES, 2) if stored > 1.01 * recorded]
-FRAMES = panning(140, 48, 64, pace=(2, 1))
+FRAMES = panning(140, 48, 64)
 SHARP = {"preset": "ultrafast", "qp": "4"}
 CUT = Cut(frames=17, min_frames=9, height=48, width=64, layout={"mask_overlays": False})
 
@@ -84,13 +86,19 @@ def test_forced_rate_finds_no_jumps_between_repeated_frames(tmp_path):
     assert np.array_equal(clips[0].cut(4, 12).recorded_frames, clips[0].frames[4:13] // 2)
 
 
+def test_labels_are_not_reused_for_the_same_frames_at_other_times():
+    clips = [dropped_frames.with_times(dropped_frames.walk((0, 1, 2)), np.array([0, t, 0.3])) for t in (0.05, 0.25)]
+
+    assert provenance.fingerprint(clips[0], Labels()) != provenance.fingerprint(clips[1], Labels())
+
+
 def test_late_timestamp_does_not_make_later_clips_uneven(tmp_path):
     shown, seconds = convert(np.arange(60), 24, 30)
     seconds[6:] += 1 / 30
 
     _, *later = cut_clips(tmp_path, shown, seconds, CUT.changed(fps=24))
 
-    assert [clip.uneven_seconds for clip, _ in later] == [None, None]
+    assert [clip.uneven_seconds for clip, _ in later] == [None] * 3
 
 
 @pytest.mark.parametrize("fills_gaps", [True, False])
@@ -116,8 +124,10 @@ def test_curate_keeps_a_padded_video_whole_at_a_forced_rate(tmp_path):
     options = "cut.frames=25", "cut.fps=24", "cut.max_fps=24", "cut.height=64", "cut.width=96"
     out = tmp_path / "out"
 
-    command.worldreel("annotate", tmp_path / "a.mp4", out, "--inline", "--recipe=embedded", *(f"--set={option}" for option in options))
-    command.worldreel("curate", out, "--set=report.previews=0")
+    command.worldreel(
+        "annotate", tmp_path / "a.mp4", out, "--inline", "--recipe=embedded", *(f"--set={option}" for option in options)
+    )
+    command.worldreel("curate", out, "--set=report.previews=0", code=1)  # the scene is flat
 
     assert read_selection(out, ["fps", "jumps"]).select(["fps", "jumps"]).to_pylist() == [{"fps": 24, "jumps": []}]
     (clip,) = worldreel.read_clips(out)
