@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from ...shared.clip import GUESSED_FOCAL_SIGMA
 from ...shared.errors import InputError, report_unread
 from ...shared.source_map import Size, SourceMap, StatedFocal
 from ...shared.video import Video, frame_folder, is_frame_folder, lens_tags
@@ -25,9 +26,13 @@ class StatedLenses:
         self.knows_distortion = self._of_file is not None and self._of_file.projection in ("pinhole", "fisheye")
 
     def apply_to(self, mapping: SourceMap, size: Size, frames: np.ndarray, seconds: np.ndarray) -> SourceMap:
-        """Adds the lens to the mapping of a clip of `size`, given its frame numbers and the video's timestamps."""
+        """Adds the lens to the mapping of a clip of `size`, given its frame numbers and the video's timestamps.
+
+        Nothing tests whether the camera has zoomed before a later clip, so a phone's tag is only a guess there.
+        """
         lens = self._of_file or self._find_in_frames(frames, seconds) or lens_tags.StatedLens()
-        focal = StatedFocal(px=lens.focal * _measure_side(mapping, lens.side), rel_sigma=lens.rel_sigma)
+        rel_sigma = GUESSED_FOCAL_SIGMA if lens.may_zoom and frames[0] > 0 else lens.rel_sigma
+        focal = StatedFocal(px=lens.focal * _measure_side(mapping, lens.side), rel_sigma=rel_sigma)
         if lens.projection in (None, "pinhole"):
             return replace(mapping, stated_focal=focal) if lens.focal else mapping
         if not self._undistort:
@@ -35,10 +40,10 @@ class StatedLenses:
 
         if lens.projection == "fisheye":
             with suppress(InputError):
-                undistorted = KnownCamera(fx=focal.px, model="fisheye").apply_to(mapping, size)
-                return replace(undistorted, is_estimated=True, stated_focal=focal)
+                camera = KnownCamera(fx=focal.px, model="fisheye", distortion=lens_tags.GOPRO_WIDE_DISTORTION)
+                return replace(camera.apply_to(mapping, size), is_estimated=True, stated_focal=focal)
         report_unread(
-            f"{self._video.uri}: its metadata names a wide lens, but is not enough to undistort it, so its labels may "
+            f"{self._video.uri}: its metadata names a wide lens, which worldreel cannot undistort, so its labels may "
             "be wrong. Give its calibration in a list of videos, such as `fov` with `camera_model` set to fisheye."
         )
         return mapping
@@ -63,4 +68,6 @@ def _measure_side(mapping: SourceMap, side: str) -> float:
     """Measures a side of the camera's picture in widths of a source pixel, without bars or a second stereo view."""
     height, width = mapping.shown_size
     height = max(height, min(width * 9 / 16, mapping.source_size[0]))  # bars that leave less hide a part of the picture
-    return {"width": width, "height": height, "diagonal": math.hypot(width, height)}[side] / mapping.pixel_aspect
+    sensor = max(5 / 4 * max(width, height), 5 / 3 * min(width, height))
+    sides = {"width": width, "height": height, "diagonal": math.hypot(width, height), "sensor": sensor}
+    return sides[side] / mapping.pixel_aspect

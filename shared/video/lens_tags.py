@@ -10,7 +10,8 @@ import struct
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import chain, pairwise
 from typing import Any, Literal
 
 from .. import files
@@ -23,14 +24,22 @@ PHOTO_SIGMA = 0.03
 ANGLE_SIGMA = 0.06
 """The same for a video's stated angle. It includes the crop, but lenses follow their ideal models only roughly."""
 VIDEO_SIGMA = 0.12
-"""The same for a video's 35 mm equivalent, which may ignore that 16:9 and a stabilizer each crop about a tenth."""
+"""The same for a video's 35 mm equivalent, because each video mode crops the sensor differently."""
+GOPRO_WIDE_DISTORTION = (0.055, 0.0, 0.0, 0.0)
+"""The fisheye coefficients that fit the curve which a HERO11 states for its mode Wide."""
 
+_PHONE_CROP = 1.1
+_DRONE_CROP = 1.055
+"""How much a video usually crops the sensor's width. In 16:9, its 35 mm equivalent is 1.2 and 1.15 times the tag."""
+_MAX_CROP_FACTOR = 12
+"""The largest ratio of a 35 mm equivalent to the real focal length. A phone's front camera comes close to it."""
 _FILM_DIAGONAL_MM = 43.27
 _HEADER_BYTES = 1 << 14
+_MAX_SUBTITLE_BYTES = 64_000_000
 _APPLE_KEY = b"com.apple.quicktime.camera.focal_length.35mm_equivalent"
 _EXIF_UNITS_PER_MM = {2: 1 / 25.4, 3: 0.1, 4: 1.0}
-_CUE_START = re.compile(rb"(\d+):(\d+):(\d+[,.]\d+) *-->")
-_DJI_FOCAL = re.compile(rb"\[focal_len *: *([^\]\n]*)\]")
+_CUE_START = re.compile(rb"(\d{1,3}):(\d\d?):(\d\d?[,.]\d{1,9}) *-->")
+_DJI_FOCAL = re.compile(rb"\[focal_len *:([^\]\n]{0,99})\]")
 _DJI_DIGITAL_ZOOM = re.compile(rb"dzoom_ratio *: *(?![ 0]|1(0000|\.0+)?[,\] ])")
 """Matches any ratio but 1, which some drones write as 10000. The focal length may or may not include that zoom."""
 
@@ -41,10 +50,13 @@ class StatedLens:
 
     focal: float = 0.0
     """The focal length divided by the length of `side` in the upright picture. It is 0 if the file gives none."""
-    side: Literal["diagonal", "width", "height"] = "diagonal"
+    side: Literal["diagonal", "width", "height", "sensor"] = "diagonal"
+    """`sensor` is the diagonal of the smallest 4:3 sensor that holds the picture."""
     rel_sigma: float = ANGLE_SIGMA
     projection: Literal["pinhole", "fisheye", "other"] | None = None
-    """None if the file does not say. A fisheye is equidistant, and "other" is a wide lens that we cannot model."""
+    """None if the file does not say. A fisheye is GoPro's Wide, and "other" is a wide lens that we do not model."""
+    may_zoom: bool = False
+    """Whether the lens is stated once, although the camera can zoom while it records."""
 
 
 def read_header(video: Video) -> StatedLens | None:
@@ -66,7 +78,10 @@ def read_subtitles(uri: str) -> list[tuple[float, StatedLens | None]]:
         with _ignoring_damage(subtitles, is_optional=is_optional), files.open_input(subtitles, _HEADER_BYTES) as file:
             start = file.read(_HEADER_BYTES).replace(b"\0", b"")  # without zeros, UTF-16 reads like ASCII
             if _DJI_FOCAL.search(start):
-                return list(_parse_cues(start + file.read().replace(b"\0", b"")))
+                if (size := file.seek(0, os.SEEK_END)) > _MAX_SUBTITLE_BYTES:
+                    raise ValueError(f"the file has {size:,} bytes, expected at most {_MAX_SUBTITLE_BYTES:,}")
+                file.seek(0)
+                return list(_parse_cues(file.read().replace(b"\0", b"")))
     return []
 
 
@@ -116,9 +131,11 @@ def _check(value: Any, name: str, low: float, high: float) -> float:
     return number
 
 
-def _from_35mm(value: Any, rel_sigma: float, steps_per_mm: int = 1) -> StatedLens | None:
+def _from_35mm(value: Any, crop: float = 1.0, steps_per_mm: int = 1, **fields: Any) -> StatedLens | None:
+    """Converts a 35 mm equivalent, which describes the whole sensor. `fields` are those of the resulting lens."""
     steps = _check(value, "35 mm equivalent focal length", 8 * steps_per_mm, 1500 * steps_per_mm)
-    return StatedLens(focal=steps / steps_per_mm / _FILM_DIAGONAL_MM, rel_sigma=rel_sigma) if steps else None
+    lens = StatedLens(focal=crop * steps / steps_per_mm / _FILM_DIAGONAL_MM, side="sensor", rel_sigma=VIDEO_SIGMA)
+    return replace(lens, **fields) if steps else None
 
 
 def _pinhole_focal(degrees: Any) -> float:
@@ -141,15 +158,15 @@ def _read_apple(track: Box, movie: Box) -> StatedLens | None:
     """Reads an iPhone's focal length. The box `keys` names the tags, and `ilst` has their values by number."""
     for meta in (*track.find(b"meta"), *movie.find(b"meta"), *movie.find(b"udta", b"meta")):
         for number, key in enumerate(meta.find(b"keys", None), 1):
-            if key.read() == _APPLE_KEY:
+            if key.read(len(_APPLE_KEY) + 1) == _APPLE_KEY:
                 for box in meta.find(b"ilst", number.to_bytes(4), b"data"):
-                    return _from_35mm(box.read()[8:], VIDEO_SIGMA)
+                    return _from_35mm(box.read()[8:].removesuffix(b"mm"), _PHONE_CROP, may_zoom=True)
     return None
 
 
 def _read_gopro(movie: Box) -> StatedLens | None:
     """Reads a GoPro's lens mode and its diagonal field of view."""
-    tags = _parse_gpmf(b"".join(box.read() for box in movie.find(b"udta", b"GPMF")))
+    tags = _parse_gpmf(next((box.read() for box in movie.find(b"udta", b"GPMF")), b""))
     mode = tags.get(b"VFOV", b"")[:1]
     (degrees,) = struct.unpack(">f", tags.get(b"ZFOV", bytes(4)))
     if mode in (b"", b"\0", b"N"):  # Narrow has little distortion, and is a pinhole only on some models
@@ -157,7 +174,8 @@ def _read_gopro(movie: Box) -> StatedLens | None:
     if mode == b"L":
         return StatedLens(focal=_pinhole_focal(degrees), projection="pinhole")
     if mode == b"W" and _check(degrees, "field of view in degrees", 50, 190):
-        return StatedLens(focal=1 / math.radians(degrees), projection="fisheye")
+        corner = math.radians(degrees) / 2
+        return StatedLens(focal=0.5 / (corner + GOPRO_WIDE_DISTORTION[0] * corner**3), projection="fisheye")
     return StatedLens(projection="other")
 
 
@@ -175,11 +193,12 @@ def _parse_gpmf(data: bytes) -> dict[bytes, bytes]:
 
 def _parse_cues(text: bytes) -> Iterator[tuple[float, StatedLens | None]]:
     """Parses DJI's subtitles. A focal length without a decimal point is in tenths of a millimeter."""
-    parts = _CUE_START.split(text)
-    for hours, minutes, seconds, cue in zip(*(parts[first::4] for first in range(1, 5))):
+    for times, following in pairwise(chain(_CUE_START.finditer(text), [None])):
+        assert times is not None
+        cue = text[times.end() : following.start() if following else None]
         if focal := _DJI_FOCAL.search(cue):
-            lens = _from_35mm(focal[1], VIDEO_SIGMA, steps_per_mm=1 if b"." in focal[1] else 10)
-            start = 3600 * int(hours) + 60 * int(minutes) + float(seconds.replace(b",", b"."))
+            lens = _from_35mm(focal[1], _DRONE_CROP, steps_per_mm=1 if b"." in focal[1] else 10)
+            start = 3600 * int(times[1]) + 60 * int(times[2]) + float(times[3].replace(b",", b"."))
             yield start, None if _DJI_DIGITAL_ZOOM.search(cue) else lens
 
 
@@ -197,6 +216,11 @@ def _convert_exif(tags: dict[Any, Any], size: tuple[int, int]) -> StatedLens | N
     aspect = max(size) / min(size)
     if mm and all(original_size) and not math.isclose(aspect, max(original_size) / min(original_size), rel_tol=0.02):
         raise ValueError("the photos were cropped after they were taken")
+    real_mm = float(tags.get("FocalLength", 0))
+    if real_mm and stated_mm > _MAX_CROP_FACTOR * real_mm:
+        raise ValueError(f"its EXIF gives {stated_mm:g} mm as the equivalent of {real_mm:g} mm, which no camera has")
+
     # Sensors have shapes from 4:3 to 3:2, and a lens below 18 mm is often a fisheye.
-    is_precise = 1.3 < aspect < 1.6 and stated_mm >= 18
-    return _from_35mm(mm, PHOTO_SIGMA if is_precise else VIDEO_SIGMA)
+    is_whole_sensor = 1.3 < aspect < 1.6
+    rel_sigma = PHOTO_SIGMA if is_whole_sensor and stated_mm >= 18 else VIDEO_SIGMA
+    return _from_35mm(mm, side="sensor" if stated_mm and not is_whole_sensor else "diagonal", rel_sigma=rel_sigma)

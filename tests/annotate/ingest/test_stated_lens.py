@@ -1,6 +1,8 @@
 """The lens that a file states reaches the labeling stages. Any warning that a test does not expect fails it."""
 
 import math
+import os
+import shutil
 from collections.abc import Iterable
 from dataclasses import replace
 from fractions import Fraction
@@ -30,6 +32,8 @@ CUT = Cut(frames=9, min_frames=9, fps=24, height=48, width=64)
 FRAMES = panning(9, 96, 128)
 PX_PER_MM = 80 / 43.27
 """The diagonal of a clip divided by that of 35 mm film."""
+PHONE_PX_PER_MM = 1.1 * PX_PER_MM
+DRONE_PX_PER_MM = 1.055 * PX_PER_MM
 
 
 def cut_clips(source: Path | str, cut: Cut = CUT, **options: Any) -> list[Inputs]:
@@ -67,7 +71,7 @@ def test_iphone_tag_is_a_prior_and_changes_only_the_cache_key(mp4: Path) -> None
     lens_tags.add_iphone_tag(mp4, b"26")
     (tagged,) = cut_clips(mp4)
 
-    assert (tagged.stated_focal.px, tagged.stated_focal.rel_sigma) == pytest.approx((26 * PX_PER_MM, VIDEO_SIGMA))
+    assert (tagged.stated_focal.px, tagged.stated_focal.rel_sigma) == pytest.approx((26 * PHONE_PX_PER_MM, VIDEO_SIGMA))
     assert tagged.known_intrinsics is None
     assert tagged.id == plain.id
     assert provenance.fingerprint(tagged, Labels()) != provenance.fingerprint(plain, Labels())
@@ -76,9 +80,35 @@ def test_iphone_tag_is_a_prior_and_changes_only_the_cache_key(mp4: Path) -> None
     assert provenance.fingerprint(plain, Labels()) == provenance.fingerprint(replace(plain, source_map=None), Labels())
 
 
+@pytest.mark.parametrize("size", [(72, 128), (128, 72)])
+def test_iphone_video_in_16_by_9_has_the_focal_length_that_users_have_calibrated(tmp_path: Path, size) -> None:
+    """The median of 26 calibrations in Gyroflow's lens profiles is 30.5 mm, for a tag of 24 mm."""
+    path = write_video(tmp_path, panning(9, *size))
+    lens_tags.add_iphone_tag(path, b"24.00mm")
+    (clip,) = cut_clips(path)
+    assert clip.source_map.stated_focal.px == pytest.approx(30.5 / 43.27 * math.hypot(*size), rel=0.08)
+
+
+def test_iphone_tag_is_only_a_guess_after_the_first_clip_but_a_gopro_cannot_zoom(tmp_path: Path) -> None:
+    phone = write_video(tmp_path, panning(18, 96, 128))
+    gopro = Path(shutil.copy(phone, tmp_path / "b.mp4"))
+    lens_tags.add_iphone_tag(phone, b"26")
+    lens_tags.add_gopro_tags(gopro, b"L", 90)
+
+    assert [clip.stated_focal.rel_sigma for clip in cut_clips(phone)] == [0.12, 0.3]
+    assert [clip.stated_focal.rel_sigma for clip in cut_clips(gopro)] == [0.06, 0.06]
+
+
+def test_photo_in_16_by_9_shows_the_whole_width_of_the_sensor_that_its_tag_describes(tmp_path: Path) -> None:
+    for number, rgb in enumerate(FRAMES):
+        lens_tags.write_photo(tmp_path / f"{number}.jpg", rgb[:72], FocalLengthIn35mmFilm=26, FocalLength=4.25)
+    (clip,) = cut_clips(tmp_path)
+    assert clip.source_map.stated_focal.px == pytest.approx(26 / 43.27 * math.hypot(96, 128))
+
+
 def test_iphone_tag_is_found_where_ffmpeg_copies_it(mp4: Path) -> None:
     lens_tags.add_iphone_tag(mp4, b"26", (b"moov", b"udta"), version=bytes(4))
-    assert focal_px(mp4) == pytest.approx(26 * PX_PER_MM)
+    assert focal_px(mp4) == pytest.approx(26 * PHONE_PX_PER_MM)
 
 
 def test_tag_of_a_track_that_is_not_read_is_not_used(tmp_path: Path) -> None:
@@ -88,13 +118,13 @@ def test_tag_of_a_track_that_is_not_read_is_not_used(tmp_path: Path) -> None:
 
     videos.write_tracks(path, FRAMES[:2], FRAMES)
     lens_tags.add_iphone_tag(path, b"26")
-    assert focal_px(path) == pytest.approx(26 * PX_PER_MM)
+    assert focal_px(path) == pytest.approx(26 * PHONE_PX_PER_MM)
 
 
 @pytest.mark.parametrize(
     ("frames", "pixel_aspect", "diagonal_px"),
     [
-        pytest.param(panning(9, 96, 144), 1, math.hypot(48, 72), id="cropped to the clip's shape"),
+        pytest.param(panning(9, 96, 144), 1, 90, id="cropped to the clip's shape"),
         pytest.param(panning(9, 96, 64), 2, 80, id="anamorphic"),
         pytest.param(np.pad(FRAMES, ((0, 0), (0, 0), (32, 32), (0, 0))), 1, 80, id="padded with bars"),
         pytest.param(np.concatenate((FRAMES, np.roll(FRAMES, 3, axis=2)), axis=2), 1, 80, id="stereo"),
@@ -105,7 +135,7 @@ def test_tag_describes_the_picture_of_the_camera(
 ) -> None:
     path = write_video(tmp_path, frames, pixel_aspect=Fraction(pixel_aspect))
     lens_tags.add_iphone_tag(path, b"26")
-    assert focal_px(path) == pytest.approx(26 / 43.27 * diagonal_px, rel=0.03)
+    assert focal_px(path) == pytest.approx(1.1 * 26 / 43.27 * diagonal_px, rel=0.03)
 
 
 def test_cinematic_bars_hide_a_part_of_the_picture_that_the_tag_describes(tmp_path: Path) -> None:
@@ -113,7 +143,7 @@ def test_cinematic_bars_hide_a_part_of_the_picture_that_the_tag_describes(tmp_pa
     lens_tags.add_iphone_tag(path, b"26")
     (clip,) = cut_clips(path)
     assert clip.source_map.shown_size[0] <= 96
-    assert clip.source_map.stated_focal.px == pytest.approx(26 / 43.27 * math.hypot(144, 256))
+    assert clip.source_map.stated_focal.px == pytest.approx(1.1 * 26 / 43.27 * math.hypot(192, 256))
 
 
 @pytest.mark.parametrize("is_rotated", [False, True])
@@ -133,8 +163,10 @@ def test_spatial_video_with_a_fisheye_asks_for_a_calibration(tmp_path: Path) -> 
 
 
 def test_gopro_wide_is_undistorted_like_the_same_lens_in_a_list(mp4: Path) -> None:
+    corner = math.radians(70)
+    fx = 80 / (corner * (1 + 0.055 * corner**2))
     (plain,) = cut_clips(mp4)
-    (calibrated,) = cut_clips(mp4, camera=KnownCamera(fov=112, model="fisheye"))
+    (calibrated,) = cut_clips(mp4, camera=KnownCamera(fx=fx, model="fisheye", distortion=(0.055, 0, 0, 0)))
     lens_tags.add_gopro_tags(mp4, b"W", 140)
     (clip,) = cut_clips(mp4)
 
@@ -178,7 +210,7 @@ def test_calibration_and_options_win_over_a_wide_lens(mp4: Path, mode: bytes, op
 )
 def test_dji_subtitles_state_millimeters_or_tenths(mp4: Path, suffix: str, focal: str, encoding: str) -> None:
     mp4.with_suffix(suffix).write_text(lens_tags.dji_subtitles([focal] * 9), encoding, newline="\r\n")
-    assert focal_px(mp4) == pytest.approx(28 * PX_PER_MM)
+    assert focal_px(mp4) == pytest.approx(28 * DRONE_PX_PER_MM)
 
 
 def test_each_clip_of_a_zooming_drone_gets_the_lens_of_its_own_frames(tmp_path: Path) -> None:
@@ -187,7 +219,7 @@ def test_each_clip_of_a_zooming_drone_gets_the_lens_of_its_own_frames(tmp_path: 
     path.with_suffix(".SRT").write_text(lens_tags.dji_subtitles(tenths, fps=23.9))  # the times are slightly late
     with pytest.warns(UnreadInput, match="clips in which the lens changes"):
         focals = [focal_px(path, start=first / 24, end=(first + 9) / 24) for first in (0, 9, 18)]
-    assert focals == [pytest.approx(24 * PX_PER_MM), None, pytest.approx(48 * PX_PER_MM)]
+    assert focals == [pytest.approx(24 * DRONE_PX_PER_MM), None, pytest.approx(48 * DRONE_PX_PER_MM)]
 
 
 @pytest.mark.parametrize(
@@ -278,6 +310,25 @@ def write_subtitles(path: Path, focal: str) -> None:
     path.with_suffix(".srt").write_text(lens_tags.dji_subtitles([focal] * 9))
 
 
+def pad_subtitles(path: Path) -> None:
+    write_subtitles(path, "240")
+    os.truncate(path.with_suffix(".srt"), 600_000_000)
+
+
+def add_many_keys(path: Path) -> None:
+    """Adds 200 copies of the iPhone's key, none of which has a value."""
+    key = lens_tags.box(b"mdta", b"com.apple.quicktime.camera.focal_length.35mm_equivalent")
+    parts = lens_tags.box(b"keys", bytes(8), key * 200), lens_tags.box(b"ilst", lens_tags.box(b"none") * 200)
+    lens_tags.add_box(path, (b"moov", b"trak"), lens_tags.box(b"meta", *parts))
+
+
+@pytest.mark.parametrize("junk", ["7" * 1_000_000, "[focal_len :" * 100_000], ids=["digits", "open brackets"])
+def test_long_junk_in_subtitles_is_skipped(mp4: Path, junk: str) -> None:
+    """A search that takes quadratic time would need hours."""
+    mp4.with_suffix(".srt").write_text(lens_tags.dji_subtitles([240] * 9) + f"00:01:00,000 --> 00:01:01,000\n{junk}")
+    assert focal_px(mp4) == pytest.approx(24 * DRONE_PX_PER_MM)
+
+
 @pytest.mark.parametrize(
     ("damage", "reason"),
     [
@@ -297,6 +348,10 @@ def write_subtitles(path: Path, focal: str) -> None:
             "cropped",
         ),
         (damage_exif, "EXIF"),
+        (lambda path: write_photos(path.parent / "photos", FocalLengthIn35mmFilm=102, FocalLength=4.15), "102 mm"),
+        (lambda path: lens_tags.add_box(path, (b"moov", b"trak"), lens_tags.box(b"free") * 20_000), "too many parts"),
+        (add_many_keys, "too many parts"),
+        (pad_subtitles, "600,000,000 bytes"),
     ],
 )
 def test_damaged_or_absurd_tag_is_ignored_with_one_warning(mp4: Path, damage: Any, reason: str) -> None:
@@ -329,7 +384,7 @@ def test_lenses_are_read_in_a_bucket(mp4: Path, bucket: str) -> None:
         files.write_whole(f"{bucket}/photos/{photo.name}", photo.read_bytes())
 
     focals = [focal_px(f"{bucket}/{name}") for name in ("drone.mp4", "phone.mov", "photos")]
-    assert focals == pytest.approx(PX_PER_MM * np.array((28, 26, 35)))
+    assert focals == pytest.approx(PX_PER_MM * np.array((28 * 1.055, 26 * 1.1, 35)))
 
 
 @pytest.mark.bucket
@@ -358,7 +413,7 @@ def test_annotate_stores_the_lens_but_no_position_or_serial_number(tmp_path: Pat
     output = command.terminal_output("annotate", source, out, "--recipe=embedded", "--inline", *command.TINY)
 
     stated = {Path(clip.source).name: clip.source_map.stated_focal for clip in worldreel.read_clips(out)}
-    assert stated["a.mp4"].px == pytest.approx(2 * 28 * PX_PER_MM)
+    assert stated["a.mp4"].px == pytest.approx(2 * 28 * DRONE_PX_PER_MM)
     assert stated["b.mp4"] is None
     assert "b.mp4: its metadata names a wide lens" in " ".join(output.split())
     assert "a.srt" not in output
