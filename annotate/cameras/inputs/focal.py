@@ -1,4 +1,4 @@
-"""Combines all evidence on a clip's focal length by its precision.
+"""Chooses a clip's focal length from all evidence on it, and states how certain it is.
 
 A calibration from the user always wins. Otherwise the file's metadata, straight lines and a depth network give a prior,
 which the camera's motion may correct. The default guess is used only if none of the three says anything.
@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from ....shared.clip import AnnotatedClip, Cameras
+from ....shared.clip import GUESSED_FOCAL_SIGMA, AnnotatedClip, Cameras
 from ....shared.errors import report_unread
 from ...labels import Inputs
 from ..geometry import bundle
@@ -20,10 +20,15 @@ from . import lines
 
 ClipT = TypeVar("ClipT", bound=AnnotatedClip)
 
-DEFAULT_FOCAL, _GUESS_SIGMA = 0.9, 0.3
-"""The guessed focal length in long sides, which is a field of view of 58 degrees, and its relative deviation."""
-REL_SIGMA = {"network": 0.1, "prior": _GUESS_SIGMA}
+DEFAULT_FOCAL = 0.9
+"""The guessed focal length in long sides, which is a field of view of 58 degrees."""
+REL_SIGMA = {"network": 0.1, "prior": GUESSED_FOCAL_SIGMA}
 """The relative standard deviation of a focal length from each source that does not state its own."""
+_VOTES = {"self_calibrated": 2, "network": 1, "metadata": 1, "lines": 1}
+"""How much each source counts in a contradiction. Only the motion measures these very frames without an assumption.
+
+If the votes are tied, the earliest of these sources gives the value.
+"""
 MAX_TAG_ERROR = 0.25
 """A stated focal length that is farther from the result, in its logarithm, is wrong rather than imprecise."""
 SIGMA_INFLATION = 8.0
@@ -39,6 +44,8 @@ class Focal:
     """Where the focal length comes from, as in `Cameras.focal_source`."""
     rel_sigma: float | None
     """The relative standard deviation, or None for a given focal length, which is never optimized."""
+    evidence: tuple["Focal", ...] = ()
+    """The sources among which this one was chosen."""
 
     @classmethod
     def choose_prior(cls, clip: Inputs, scale: float = 1.0) -> "Focal":
@@ -48,13 +55,13 @@ class Focal:
 
         evidence = []
         if (stated := clip.stated_focal) is not None:
-            evidence.append(cls(stated.px, "metadata", stated.rel_sigma))
+            evidence.append(cls(scale * stated.px, "metadata", stated.rel_sigma))
         if from_lines := lines.estimate_focal(clip.rgb, clip.fixed_in_image):
-            evidence.append(cls(from_lines[0], "lines", from_lines[1]))
+            evidence.append(cls(scale * from_lines[0], "lines", from_lines[1]))
         if clip.raw_depth is not None and clip.raw_depth.focal_px:
-            evidence.append(cls(clip.raw_depth.focal_px, "network", REL_SIGMA["network"]))
-        prior = combine(evidence) if evidence else cls(DEFAULT_FOCAL * max(clip.shape[1:]), "prior", _GUESS_SIGMA)
-        return replace(prior, px=scale * prior.px)
+            evidence.append(cls(scale * clip.raw_depth.focal_px, "network", REL_SIGMA["network"]))
+        guess = cls(scale * (DEFAULT_FOCAL * max(clip.shape[1:])), "prior", GUESSED_FOCAL_SIGMA)
+        return choose(evidence) if evidence else guess
 
     @property
     def is_given(self) -> bool:
@@ -63,7 +70,7 @@ class Focal:
     @property
     def is_guess(self) -> bool:
         """Whether this is the default guess, or no more certain than that."""
-        return self.rel_sigma is not None and self.rel_sigma >= _GUESS_SIGMA
+        return self.rel_sigma is not None and self.rel_sigma >= GUESSED_FOCAL_SIGMA
 
     def free_in(self, settings: SolverSettings) -> SolverSettings:
         """Returns bundle adjustment settings in which the focal length is optimized too, unless it is known.
@@ -74,44 +81,36 @@ class Focal:
             return settings
         return replace(settings, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
-    def corrected_by(self, motion: "Focal") -> "Focal":
-        """Combines this prior with the focal length that the camera's motion shows.
-
-        A less precise estimate that agrees would only add its bias. One that is far away refutes the prior, which then
-        belongs to other pixels, such as those before a crop.
-        """
-        assert self.rel_sigma is not None
-        assert motion.rel_sigma is not None
-        change = abs(math.log(motion.px / self.px))
-        if change > max(MAX_TAG_ERROR, 2.5 * math.hypot(self.rel_sigma, motion.rel_sigma)):
-            return motion
-        if motion.rel_sigma > self.rel_sigma and change < 2 * motion.rel_sigma:
+    def during_zoom(self, ratio: float) -> "Focal":
+        """Returns the mean focal length of a clip that zooms by `ratio`. A tag may describe any of its frames."""
+        if self.source != "metadata" or self.rel_sigma is None:
             return self
-        return combine([self, motion])
+        return replace(self, rel_sigma=math.hypot(self.rel_sigma, math.log(ratio) / 2))
 
     @classmethod
     def of_zoom(cls, px: float) -> "Focal":
         """Returns the mean focal length that fits a pan and zoom on a tripod. It is as uncertain as a guess."""
-        return cls(px, "self_calibrated", _GUESS_SIGMA)
+        return cls(px, "self_calibrated", GUESSED_FOCAL_SIGMA)
 
     def solve(self, problem: Problem, state: State, settings: SolverSettings) -> tuple[State, Fit, "Focal"]:
-        """Runs bundle adjustment, and combines the focal length that the motion shows with the prior (`self`).
+        """Runs bundle adjustment, and weighs the focal length that the motion shows against the prior (`self`).
 
         Returns the solver's state, its fit, and the final focal length.
         """
         focal = self
         if self.rel_sigma is not None:
-            weak_prior = math.log(self.px), _GUESS_SIGMA / SIGMA_INFLATION
+            weak_prior = math.log(self.px), GUESSED_FOCAL_SIGMA / SIGMA_INFLATION
             calibrated, fit = bundle.solve(problem, state, replace(settings, focal_prior=weak_prior))
             rel_sigma = measure_sigma(fit)
-            motion_share = 1 - (rel_sigma / _GUESS_SIGMA) ** 2
+            motion_share = 1 - (rel_sigma / GUESSED_FOCAL_SIGMA) ** 2
             if motion_share > 0.5 and self.is_guess:
                 return calibrated, fit, Focal(calibrated.focal, "self_calibrated", rel_sigma)
             if motion_share > 0.5:
                 # The weak prior is taken out again, so that `self` does not count twice.
                 motion_px = self.px * (calibrated.focal / self.px) ** (1 / motion_share)
-                focal = self.corrected_by(Focal(motion_px, "self_calibrated", rel_sigma / math.sqrt(motion_share)))
-                state = state if focal is self else calibrated
+                motion = Focal(motion_px, "self_calibrated", rel_sigma / math.sqrt(motion_share))
+                focal = choose([*(self.evidence or [self]), motion])
+                state = calibrated if focal.source == motion.source else state
         return *bundle.solve(problem, _set_focal(state, focal.px), settings), focal
 
 
@@ -128,17 +127,32 @@ def calibrate(clip: ClipT, horizontal_fov_deg: float | None) -> ClipT:
     return replace(clip, known_intrinsics=intrinsics)
 
 
-def combine(evidence: Sequence[Focal]) -> Focal:
-    """Averages independent estimates by their precision, and names the most precise one as the source.
+def choose(evidence: Sequence[Focal]) -> Focal:
+    """Returns the most precise source that the others do not refute.
 
-    If they disagree by more than their deviations explain, the result's deviation grows in proportion.
+    A tag or a network may be exact, and the other sources would only add their errors. The motion is always noisy, so
+    if it wins, it is averaged with the sources that agree.
+
+    Two sources contradict each other if they differ by more than twice their deviation, and then the one with more
+    support refutes the other. If a contradiction remains, the result is a guess whose deviation covers all sides.
     """
     log_px = np.log([focal.px for focal in evidence])
-    precision = np.array([focal.rel_sigma for focal in evidence], float) ** -2
-    mean = np.average(log_px, weights=precision)
-    disagreement = precision @ (log_px - mean) ** 2 / max(len(evidence) - 1, 1)
-    rel_sigma = math.sqrt(max(disagreement, 1) / precision.sum())
-    return Focal(math.exp(mean), evidence[int(precision.argmax())].source, rel_sigma)
+    sigmas = np.array([focal.rel_sigma for focal in evidence], float)
+    distances = np.abs(log_px - log_px[:, None])
+    contradicts = distances > 2 * np.hypot(sigmas, sigmas[:, None])
+    support = ~contradicts @ np.array([_VOTES[focal.source] for focal in evidence])
+    remaining = np.flatnonzero(~(contradicts & (support > support[:, None])).any(1))
+
+    if contradicts[np.ix_(remaining, remaining)].any():
+        best = min(remaining, key=lambda index: list(_VOTES).index(evidence[index].source))
+        rel_sigma = math.hypot(GUESSED_FOCAL_SIGMA, distances[best, remaining].max() / 2)
+        return replace(evidence[best], rel_sigma=rel_sigma, evidence=tuple(evidence))
+
+    chosen = evidence[remaining[sigmas[remaining].argmin()]]
+    if chosen.source != "self_calibrated":
+        return replace(chosen, evidence=tuple(evidence))
+    mean, precision = np.average(log_px[remaining], weights=sigmas[remaining] ** -2, returned=True)
+    return Focal(math.exp(mean), chosen.source, float(precision**-0.5))
 
 
 def warn_if_tag_is_refuted(clip: Inputs, cameras: Cameras) -> None:
@@ -147,8 +161,8 @@ def warn_if_tag_is_refuted(clip: Inputs, cameras: Cameras) -> None:
         return
     if np.abs(np.log(cameras.intrinsics[:, 0] / clip.stated_focal.px)).min() > MAX_TAG_ERROR:
         report_unread(
-            f"{clip.source}: the frames show another focal length than the metadata states, as after a crop. "
-            "The frames decide. If you know the lens, give its calibration in a list of videos."
+            f"{clip.source}: the frames suggest another focal length than the metadata states, as after a crop or a "
+            "zoom, so the metadata is not used. If you know the lens, give its calibration in a list of videos."
         )
 
 

@@ -17,6 +17,8 @@ MIN_SEGMENTS, MAX_SEGMENTS = 10, 150
 FOCALS = np.geomspace(0.25, 3.0, 35)
 SKEW = np.radians(1.0)
 """How far an axis may seem to be from perpendicular, because neither buildings nor lenses are exact."""
+CORNER_SIGMA = np.radians(20)
+"""How far the angle between two walls may be from 90 degrees, as at a bay window or an oblique street corner."""
 MIN_MARGIN, MAX_GEOMETRIC_SIGMA = 3.0, 0.1
 """The peak must beat all distant focal lengths by this log likelihood, and the view must determine it this well."""
 
@@ -37,6 +39,7 @@ def estimate_focal(
 
     The principal point is taken to be the image's center. Edges in or beside the `ignored` pixels do not count.
     The deviation combines a floor, the precision that the view allows, and the risk of having chosen the wrong peak.
+    For a level camera, any corner looks right-angled at some focal length, so only converging verticals make it small.
     """
     long_side = max(rgb.shape[1:3])
     count = min(MAX_FRAMES, len(rgb), long_side // 48)  # Small frames rarely repay the time.
@@ -45,7 +48,7 @@ def estimate_focal(
     detected = [segments for segments in detected if len(segments.noise) >= MIN_SEGMENTS]
     if not detected:
         return None
-    frame_scores, frame_sigmas = np.stack([_score_focals(segments) for segments in detected], axis=1)
+    frame_scores, sigmas_if_square, sigmas = np.stack([_score_focals(segments) for segments in detected], axis=1)
 
     # Even among random lines, three axes explain up to a third, and more if the lines are few.
     odds = np.concatenate([segments.aligned_odds for segments in detected])
@@ -56,7 +59,7 @@ def estimate_focal(
     # The frames share their errors, so they are averaged. Adding 1 discounts a chance peak in very few frames.
     scores = frame_scores.sum(0) / (count + 1)
     peak = int(scores.argmax())
-    geometric_sigma = np.median(frame_sigmas[:, peak])
+    geometric_sigma = np.median(sigmas_if_square[:, peak])
     distance = np.log(FOCALS / FOCALS[peak])
     is_distant = np.abs(distance) > 0.2
     margin = scores[peak] - scores[is_distant].max()
@@ -67,7 +70,7 @@ def estimate_focal(
     around = slice(peak - 1, peak + 2)
     curvature, slope, _ = np.polyfit(distance[around], scores[around], 2)
     focal = FOCALS[peak] * np.exp(-slope / (2 * curvature))
-    return float(focal * long_side), math.hypot(0.03, geometric_sigma, 0.6 / margin)
+    return float(focal * long_side), math.hypot(0.03, np.median(sigmas[:, peak]), 0.6 / margin)
 
 
 def _detect_segments(rgb: UInt8[np.ndarray, "H W 3"], ignored: Bool[np.ndarray, "H W"] | None) -> Segments:
@@ -132,8 +135,11 @@ def _search_axes(segments: Segments, project: Float[np.ndarray, "F 1 1 3"]) -> F
     return np.concatenate([basis[:, :, :1], np.take_along_axis(circle, best + np.array([[0], [45]]), 2)], axis=2)
 
 
-def _score_focals(segments: Segments) -> tuple[Float[np.ndarray, " F"], Float[np.ndarray, " F"]]:
-    """Returns the log likelihood of the best axes for each of `FOCALS`, and how precisely they fix the focal length."""
+def _score_focals(segments: Segments) -> Float[np.ndarray, "3 F"]:
+    """Returns the log likelihood of the best axes for each of `FOCALS`, and how precisely they fix the focal length.
+
+    There are two such deviations: if the walls are perpendicular, and if they need not be.
+    """
     project = np.stack([FOCALS, FOCALS, np.ones_like(FOCALS)], axis=1)[:, None, None]
     axes = _search_axes(segments, project)
     normals = segments.lines[0] * project[..., None, :]
@@ -144,24 +150,32 @@ def _score_focals(segments: Segments) -> tuple[Float[np.ndarray, " F"], Float[np
         information = weighted @ normals
         by_rotation = np.cross(np.eye(3), axes[..., None, :])
         hessian = (by_rotation @ information @ by_rotation.mT).sum(2) + np.eye(3)
-        turn = -np.linalg.solve(hessian, (by_rotation @ weighted @ across[..., None]).sum(2))
+        gradient = weighted @ across[..., None]
+        turn = -np.linalg.solve(hessian, (by_rotation @ gradient).sum(2))
         left, _, right = np.linalg.svd(axes + np.cross(turn.mT, axes))
         axes = left @ right
     scores = np.log1p(_compare(segments, axes * project)[0].max(2)).sum(-1)
     best = np.arange(len(FOCALS)), scores.argmax(1)
-    return scores[best], _propagate_to_focal(axes[best], information[best])
+    return np.stack([scores[best], *_propagate_to_focal(axes[best], information[best], gradient[best])])
 
 
 def _propagate_to_focal(
-    axes: Float[np.ndarray, "F 3 3"], information: Float[np.ndarray, "F 3 3 3"]
-) -> Float[np.ndarray, " F"]:
-    """Returns the relative standard deviation of the focal length, given each axis's inverse covariance.
+    axes: Float[np.ndarray, "F 3 3"], information: Float[np.ndarray, "F 3 3 3"], gradient: Float[np.ndarray, "F 3 3 1"]
+) -> list[Float[np.ndarray, " F"]]:
+    """Returns the two deviations of `_score_focals`, given each axis's inverse covariance and cost gradient.
 
-    It is large for a frontal view, where a change of focal length moves no axis, or a rotation can undo the change.
+    They are large for a frontal view, where a change of focal length moves no axis, or a rotation can undo the change.
     """
-    information = np.linalg.solve(np.eye(3) + SKEW**2 * information, information)
+    allow_skew = np.linalg.inv(np.eye(3) + SKEW**2 * information)
     z = axes[..., 2:]
     by_log_focal = z * (np.eye(3)[2] - z * axes)
-    jacobian = np.concatenate([np.cross(np.eye(3), axes[..., None, :]), by_log_focal[..., None, :]], axis=2)
-    hessian = (jacobian @ information @ jacobian.mT).sum(1) + 1e-3 * np.eye(4)
-    return np.sqrt(np.linalg.inv(hessian)[:, 3, 3])
+    _, wall, vertical = np.abs(axes[..., 1]).argsort().T
+    by_corner = np.cross(axes[np.arange(len(axes)), vertical, None], axes) * np.eye(3)[wall, :, None]
+    by_rotation = np.cross(np.eye(3), axes[..., None, :])
+    jacobian = np.concatenate([by_rotation, by_log_focal[..., None, :], by_corner[..., None, :]], axis=2)
+    hessian = (jacobian @ allow_skew @ information @ jacobian.mT).sum(1) + np.diag([*[1e-3] * 4, CORNER_SIGMA**-2])
+    if_square, if_free = (np.sqrt(np.linalg.inv(part)[:, 3, 3]) for part in (hessian[:, :4, :4], hessian))
+
+    # If the verticals disagree with the right angle, freeing the corner would also change the focal length.
+    change = np.linalg.solve(hessian, (jacobian @ allow_skew @ gradient).sum(1))[:, 3, 0]
+    return [if_square, np.hypot(if_free, change)]

@@ -60,7 +60,8 @@ def estimate(views: Views, prior: Focal) -> CameraEstimate:
         "depth_ambiguous": model.may_be_mirrored and cameras.world_from_cam[:, :3, 3].any(),
         "dynamic_dominated": not is_world_certain,
     }
-    return replace(cameras, flags=tuple(flag for flag, applies in problems.items() if applies))
+    flags = tuple(flag for flag, applies in problems.items() if applies)
+    return replace(cameras, flags=flags, focal=cameras.focal.during_zoom(cameras.zoom.max() / cameras.zoom.min()))
 
 
 def find_readout(views: Views, solution: Solution, model: CameraModel, cameras: CameraEstimate) -> float:

@@ -1,13 +1,13 @@
-"""The evidence on a focal length is combined by its precision, and the result names what decided."""
+"""A focal length comes from the best source that the others do not refute, and is untested if they disagree."""
 
 from dataclasses import replace
 
 import numpy as np
 import pytest
 
-from tests.annotate.cameras.inputs.test_lines import OBLIQUE, room
+from tests.annotate.cameras.inputs.test_lines import OBLIQUE, corner, room
 from tests.support import labeling, scene
-from worldreel.annotate.cameras.inputs.focal import Focal, combine
+from worldreel.annotate.cameras.inputs.focal import Focal, choose
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 from worldreel.shared.errors import UnreadInput
 from worldreel.shared.source_map import SourceMap, StatedFocal
@@ -16,31 +16,68 @@ TRUE_PX = 180.0
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_combination_is_the_peak_of_the_product_of_the_likelihoods(seed):
+def test_motion_and_the_sources_that_agree_give_the_peak_of_the_product_of_their_likelihoods(seed):
     rng = np.random.default_rng(seed)
-    sigmas = rng.uniform(0.03, 0.2, 3)
+    sigmas = np.sort(rng.uniform(0.03, 0.2, 3))
     values = 300 * np.exp(sigmas * rng.uniform(-0.7, 0.7, 3))
     grid = np.linspace(4, 8, 40_001)
     likelihood = np.exp(-(((grid[:, None] - np.log(values)) / sigmas) ** 2).sum(1) / 2)
     peak = grid[likelihood.argmax()]
 
-    combined = combine([Focal(*one) for one in zip(values.tolist(), "abc", sigmas.tolist())])
+    chosen = choose(
+        [Focal(*one) for one in zip(values.tolist(), ("self_calibrated", "lines", "network"), sigmas.tolist())]
+    )
 
-    assert combined.px == pytest.approx(np.exp(peak), rel=1e-3)
-    assert combined.rel_sigma == pytest.approx(np.average((grid - peak) ** 2, weights=likelihood) ** 0.5, rel=1e-2)
-    assert combined.source == "abc"[sigmas.argmin()]
-
-
-def test_sources_that_contradict_each_other_give_an_uncertainty_that_covers_both():
-    combined = combine([Focal(200.0, "metadata", 0.05), Focal(300.0, "lines", 0.05)])
-
-    assert np.log(300 / combined.px) < 2 * combined.rel_sigma
+    assert chosen.px == pytest.approx(np.exp(peak), rel=1e-3)
+    assert chosen.rel_sigma == pytest.approx(np.average((grid - peak) ** 2, weights=likelihood) ** 0.5, rel=1e-2)
+    assert chosen.source == "self_calibrated"
 
 
-def test_two_sources_that_contradict_each_other_give_the_standard_error_of_their_mean():
-    combined = combine([Focal(200.0, "metadata", 0.05), Focal(300.0, "lines", 0.05)])
+def choose_among(**sources):
+    chosen = choose([Focal(float(px), source, rel_sigma) for source, (px, rel_sigma) in sources.items()])
+    return chosen.source, pytest.approx(chosen.px, rel=1e-6), chosen.rel_sigma
 
-    assert combined.rel_sigma == pytest.approx(np.log([200, 300]).std(ddof=1) / np.sqrt(2))
+
+@pytest.mark.parametrize("factor", np.geomspace(0.2, 5, 21))
+def test_exact_network_survives_any_tag_of_a_video(factor):
+    _, px, rel_sigma = choose_among(metadata=(300 * factor, 0.12), network=(300, 0.1))
+
+    assert px == 300
+    assert abs(np.log(factor)) < 2 * max(rel_sigma, 0.16), "the tag may be the one that is right"
+
+
+@pytest.mark.parametrize(("first", "second"), [("network", "metadata"), ("network", "lines"), ("metadata", "lines")])
+def test_contradiction_that_nothing_decides_gives_a_guess_that_covers_both_sides(first, second):
+    source, px, rel_sigma = choose_among(**{second: (1100, 0.03), first: (300, 0.1)})
+
+    assert (source, px) == (first, 300)
+    assert rel_sigma > np.log(1100 / 300) / 2
+
+
+def test_slight_contradiction_is_untested_too():
+    assert choose_among(metadata=(300, 0.03), lines=(345, 0.04))[2] >= 0.3
+
+
+@pytest.mark.parametrize("wrong", ["metadata", "lines", "network"])
+def test_two_sources_that_agree_refute_the_third(wrong):
+    sources = {"metadata": (300, 0.06), "lines": (300, 0.06), "network": (300, 0.06), wrong: (500, 0.03)}
+
+    assert choose_among(**sources)[1:] == (300, 0.06)
+
+
+def test_source_that_fits_both_sides_decides_nothing():
+    assert choose_among(metadata=(400, 0.03), network=(300, 0.1), lines=(380, 0.3))[2] >= 0.3
+
+
+def test_motion_refutes_one_source_but_not_two():
+    sources = {"metadata": (300, 0.03), "self_calibrated": (450, 0.05)}
+
+    assert choose_among(**sources) == ("self_calibrated", 450, pytest.approx(0.05))
+    assert choose_among(**sources, network=(300, 0.1))[2] >= 0.3
+
+
+def test_imprecise_motion_that_agrees_changes_nothing():
+    assert choose_among(metadata=(300, 0.06), self_calibrated=(330, 0.08)) == ("metadata", 300, 0.06)
 
 
 def solve(kind, stated_px=None, rel_sigma=0.12, **labels):
@@ -57,8 +94,18 @@ def test_stated_lens_replaces_the_guess_and_outweighs_a_network():
 
     cameras = solve("static", TRUE_PX, 0.03, raw_depth=raw_depth)
 
-    assert TRUE_PX < cameras.intrinsics[0, 0] < 181
-    assert (cameras.focal_source, cameras.focal_rel_ci) == ("metadata", pytest.approx(0.0287, abs=1e-4))
+    assert cameras.intrinsics[0, 0] == pytest.approx(TRUE_PX)
+    assert (cameras.focal_source, cameras.focal_rel_ci) == ("metadata", 0.03)
+
+
+def test_absurd_tag_does_not_change_an_exact_network_and_is_reported():
+    z = np.ones((13, 128, 192), np.float32)
+    raw_depth = RawDepth(z=z, valid=z > 0, metric=False, source="net", focal_px=TRUE_PX)
+
+    with pytest.warns(UnreadInput, match="the metadata is not used"):
+        cameras = solve("static", 3.5 * TRUE_PX, 0.03, raw_depth=raw_depth)
+
+    assert cameras.intrinsics[0, 0] == pytest.approx(TRUE_PX)
 
 
 def test_motion_corrects_a_stated_lens_that_a_stabilizer_has_cropped():
@@ -75,12 +122,26 @@ def test_motion_replaces_a_precise_tag_that_a_crop_has_made_wrong():
     assert cameras.intrinsics[0, 0] == pytest.approx(TRUE_PX, rel=0.05)
 
 
-@pytest.mark.parametrize(("motion_px", "counts"), [(310.0, False), (360.0, True)])
-def test_imprecise_motion_counts_only_if_it_disagrees(motion_px, counts):
-    result = Focal(300.0, "metadata", 0.06).corrected_by(Focal(motion_px, "self_calibrated", 0.08))
+def label_corner(degrees, focal_px=None):
+    """Labels a fixed, level camera with a focal length of 330 pixels before two walls."""
+    rgb = np.repeat(corner(330, degrees), 2, 0)
+    z = np.ones(rgb.shape[:3], np.float32)
+    raw_depth = RawDepth(z=z, valid=z > 0, metric=False, source="net", focal_px=focal_px)
+    clip = AnnotatedClip(id="corner", rgb=rgb, fps=8.0, source="corner", frames=np.arange(2), raw_depth=raw_depth)
+    return labeling.label(clip, until="camera_flags").cameras
 
-    assert (300 < result.px < motion_px) == counts
-    assert result.source == "metadata"
+
+@pytest.mark.parametrize("degrees", [75, 100, 120, 135])
+def test_oblique_walls_do_not_change_an_exact_network(degrees):
+    assert label_corner(degrees, focal_px=330.0).intrinsics[0, 0] == pytest.approx(330)
+
+
+def test_oblique_walls_alone_give_an_untested_focal_length():
+    cameras = label_corner(120)
+
+    assert cameras.focal_source == "lines"
+    assert "focal_weak" in cameras.flags
+    assert np.log(cameras.intrinsics[0, 0] / 330) < 2 * cameras.focal_rel_ci
 
 
 def test_lines_give_the_focal_length_of_a_fixed_camera_in_a_large_frame():

@@ -1,5 +1,7 @@
 """Straight lines give the focal length of an oblique view of a room, and give none where they cannot."""
 
+import itertools
+
 import cv2
 import numpy as np
 import pytest
@@ -33,6 +35,20 @@ def room(
     return image[None]
 
 
+def corner(focal: float, degrees: float, pitch_deg: float = 0) -> np.ndarray:
+    """Draws one frame of two walls with dark panels, which meet at this angle in front of the camera."""
+    image = np.tile(np.linspace(170, 230, HEIGHT)[:, None, None], (1, WIDTH, 3))
+    image = (image + np.linspace(-20, 20, WIDTH)[:, None]).astype(np.uint8)
+    rotation = cv2.Rodrigues(np.radians([pitch_deg, 0, 0]))[0]
+    half = np.radians(degrees / 2)
+    for side, start, top in itertools.product((-1, 1), np.arange(0.2, 4, 0.9), np.arange(-4, 4, 0.8)):
+        along, y = np.array([[0, 0.6, 0.6, 0], [0, 0, 0.5, 0.5]]) + [[start], [top]]
+        corners = np.stack([side * along * np.sin(half), y, 6 - along * np.cos(half)], axis=1) @ rotation.T
+        pixels = focal * corners[:, :2] / corners[:, 2:] + [(WIDTH - 1) / 2, (HEIGHT - 1) / 2]
+        cv2.fillConvexPoly(image, np.round(16 * pixels).astype(np.int32), (50,) * 3, cv2.LINE_AA, shift=4)
+    return image[None]
+
+
 def assert_finds(focal: float, rgb: np.ndarray, ignored: np.ndarray | None = None) -> float:
     """Checks the estimate against the true focal length, and returns its stated deviation."""
     estimate = estimate_focal(rgb, ignored)
@@ -41,10 +57,10 @@ def assert_finds(focal: float, rgb: np.ndarray, ignored: np.ndarray | None = Non
     return estimate[1]
 
 
-@pytest.mark.parametrize("degrees", [OBLIQUE, (0, 45, 0), (-30, -25, 15)])
+@pytest.mark.parametrize("degrees", [OBLIQUE, (-30, -25, 15)])
 @pytest.mark.parametrize("focal", [220, 350, 560])
 def test_oblique_view_gives_the_focal_length(focal: float, degrees: tuple[float, float, float]) -> None:
-    assert 0.03 < assert_finds(focal, room(focal, degrees)) < 0.1
+    assert 0.03 < assert_finds(focal, room(focal, degrees)) < 0.11
 
 
 @pytest.mark.parametrize(("height", "width"), [(480, 320), (720, 1280)])
@@ -59,12 +75,22 @@ def test_clip_gives_the_focal_length_despite_compression_and_a_black_first_frame
     assert_finds(350, scene.record(rgb))
 
 
-def test_nearly_frontal_view_states_a_larger_deviation() -> None:
-    estimate = estimate_focal(room(300, (0, 12, 0)))
+@pytest.mark.parametrize("degrees", [(0, 45, 0), (0, 12, 0)])
+def test_level_view_gives_the_focal_length_but_cannot_test_it(degrees: tuple[float, float, float]) -> None:
+    estimate = estimate_focal(room(300, degrees))
 
     assert estimate is not None
-    assert estimate[0] == pytest.approx(300, rel=estimate[1])
-    assert estimate[1] > 1.3 * assert_finds(300, room(300, (0, 45, 0)))
+    assert estimate[0] == pytest.approx(300, rel=0.08)
+    assert estimate[1] > 0.3
+
+
+@pytest.mark.parametrize("pitch_deg", [0, 4, 8, 15, 25])
+@pytest.mark.parametrize("degrees", [70, 90, 105, 120])
+def test_deviation_covers_walls_that_are_not_perpendicular(degrees: float, pitch_deg: float) -> None:
+    estimate = estimate_focal(corner(330, degrees, pitch_deg))
+
+    assert estimate is not None or degrees != 90
+    assert estimate is None or abs(np.log(estimate[0] / 330)) < 2 * estimate[1]
 
 
 @pytest.mark.parametrize("degrees", [(0, 0, 0), (0, 0, 20), (1, 3, 0), (0, 6, 0)])

@@ -11,6 +11,7 @@ from tests.support.disturbances import panning
 from tests.support.labeling import bare, label
 from worldreel.annotate.cameras.solver import zoom as zoom_test
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
+from worldreel.shared.source_map import SourceMap, StatedFocal
 
 SIZE = {"frames": 13, "height": 180, "width": 240, "focal": 170.0}
 ZOOM = 1.3 ** (0.5 - 0.5 * np.cos(np.linspace(0, np.pi, 13)))
@@ -66,3 +67,15 @@ def test_a_zoom_that_vanishes_in_the_refinement_leaves_one_focal_length(monkeypa
     monkeypatch.setattr(zoom_test, "fit_while_moving", lambda _, constant, *__: constant)  # a false alarm
     ground_truth = scene.recorded("orbit", **SIZE)
     assert (zoom_of(cameras_of(ground_truth, ground_truth.rgb)) == 1).all()
+
+
+@pytest.mark.slow
+def test_tag_of_a_clip_that_zooms_is_untested() -> None:
+    """The tag describes the first frame, but the solver can only take it for the mean."""
+    clip = bare(scene.recorded("static", **SIZE))
+    source_map = replace(SourceMap.centered((180, 240), (180, 240)), stated_focal=StatedFocal(px=170.0, rel_sigma=0.12))
+
+    cameras = label(replace(clip, rgb=zoomed(clip.rgb), source_map=source_map), until="camera_flags").cameras
+
+    assert cameras.focal_source == "metadata"
+    assert {"zoom", "focal_weak"} <= set(cameras.flags)
