@@ -141,14 +141,15 @@ def choose(evidence: Sequence[Focal]) -> Focal:
     distances = np.abs(log_px - log_px[:, None])
     contradicts = distances > 2 * np.hypot(sigmas, sigmas[:, None])
     support = ~contradicts @ np.array([_VOTES[focal.source] for focal in evidence])
-    remaining = np.flatnonzero(~(contradicts & (support > support[:, None])).any(1))
+    is_refuted = (contradicts & (support > support[:, None])).any(1)
+    remaining: list[int] = np.flatnonzero(~is_refuted).tolist()
 
     if contradicts[np.ix_(remaining, remaining)].any():
         best = min(remaining, key=lambda index: list(_VOTES).index(evidence[index].source))
         rel_sigma = math.hypot(GUESSED_FOCAL_SIGMA, distances[best, remaining].max() / 2)
         return replace(evidence[best], rel_sigma=rel_sigma, evidence=tuple(evidence))
 
-    chosen = evidence[remaining[sigmas[remaining].argmin()]]
+    chosen = evidence[min(remaining, key=lambda index: sigmas[index])]
     if chosen.source != "self_calibrated":
         return replace(chosen, evidence=tuple(evidence))
     mean, precision = np.average(log_px[remaining], weights=sigmas[remaining] ** -2, returned=True)

@@ -199,7 +199,7 @@ def test_plain_hood_with_a_seam_is_one_object() -> None:
 
 
 def test_plain_road_that_leads_into_the_distance_is_not_attached() -> None:
-    assert find_in(paint_glossy(Y > 0.5 + 1.5 * np.abs(X - 0.5))).region is None
+    assert find_in(paint_glossy(0.5 + 1.5 * np.abs(X - 0.5) < Y)).region is None
 
 
 def film_crowd(disorder: float) -> np.ndarray:

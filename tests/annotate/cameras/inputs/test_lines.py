@@ -42,7 +42,7 @@ def corner(focal: float, degrees: float, pitch_deg: float = 0) -> np.ndarray:
     rotation = cv2.Rodrigues(np.radians([pitch_deg, 0, 0]))[0]
     half = np.radians(degrees / 2)
     for side, start, top in itertools.product((-1, 1), np.arange(0.2, 4, 0.9), np.arange(-4, 4, 0.8)):
-        along, y = np.array([[0, 0.6, 0.6, 0], [0, 0, 0.5, 0.5]]) + [[start], [top]]
+        along, y = np.add([[0, 0.6, 0.6, 0], [0, 0, 0.5, 0.5]], [[start], [top]])
         corners = np.stack([side * along * np.sin(half), y, 6 - along * np.cos(half)], axis=1) @ rotation.T
         pixels = focal * corners[:, :2] / corners[:, 2:] + [(WIDTH - 1) / 2, (HEIGHT - 1) / 2]
         cv2.fillConvexPoly(image, np.round(16 * pixels).astype(np.int32), (50,) * 3, cv2.LINE_AA, shift=4)
