@@ -5,12 +5,16 @@ from pathlib import Path
 
 from ..drivers import SCRIPTS
 
-_NEWER_NAMES = ("pi3x.py", "vggt_omega.py")
+_NEWER_NAMES = ("arrow.py", "pi3x.py", "vggt_omega.py")
 """Earlier releases left these names to users, so a user's file of that name takes precedence."""
 
 _DEFAULT_LICENCES = {"run_depth_anything_3": "Apache-2.0", "run_map_anything": "Apache-2.0"}
 """The licence of a script's default weights, for the models whose weights have several licences."""
-_ONLY_LICENCES = {"run_pi3x": "CC-BY-NC-4.0", "run_vggt_omega": "FAIR Noncommercial Research License"}
+_ONLY_LICENCES = {
+    "run_arrow": "CC-BY-NC-4.0",
+    "run_pi3x": "CC-BY-NC-4.0",
+    "run_vggt_omega": "FAIR Noncommercial Research License",
+}
 """The licence of a script's weights, wherever they are stored."""
 _HUB_LICENCES = {
     "depth-anything/DA3-SMALL": "Apache-2.0",

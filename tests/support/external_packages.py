@@ -1,8 +1,9 @@
-"""Stand-ins for the packages of Depth Anything 3, MapAnything, Pi3X and VGGT-Omega.
+"""Stand-ins for the packages of ARROW, Depth Anything 3, MapAnything, Pi3X and VGGT-Omega.
 
 They have the real packages' interfaces, conventions and pitfalls, but read their predictions from the colors of the
 frames: red is the depth, green marks a low confidence, and blue marks the sky. Their cameras are `make_poses`, with a
 field of view of `FOV_X` by `FOV_Y`. They raise an error if they are called in a way that is impractical on a CPU.
+ARROW knows no sky. For it, blue marks the points that move, along `make_path`.
 """
 
 import os
@@ -17,6 +18,8 @@ from PIL import Image, ImageOps
 FOV_X = 1.0
 FOV_Y = 0.8
 MODULES = (
+    "arrow/__init__.py",
+    "arrow/tasks/pose.py",
     "depth_anything_3/api.py",
     "mapanything/models.py",
     "mapanything/utils/image.py",
@@ -38,6 +41,11 @@ def make_poses(count):
     """Returns camera-to-world poses that turn and travel. None of them is the origin."""
     step = torch.tensor([[0, 0, 0.1, 0.5], [0, 0, 0, 0.1], [-0.1, 0, 0, 0.2], [0, 0, 0, 0]])
     return torch.stack([torch.matrix_exp(step * (t + 1)) for t in range(count)])
+
+
+def make_path(count):
+    """Returns the offsets of a moving point in the world of `make_poses`. It is faster in each frame."""
+    return torch.arange(count)[:, None] ** 2 * torch.tensor([0.3, -0.2, 0.1])
 
 
 def make_intrinsics(height, width):
@@ -171,3 +179,54 @@ class VGGTOmega(_Model):
 def encoding_to_camera(pose_encoding, image_size_hw):
     count = pose_encoding.shape[1]
     return make_poses(count).inverse()[None, :, :3], _make_matrices(count, *image_size_hw)[None]
+
+
+def Queries(xy, source_frame, target_frame, reference_frame):
+    xy = xy.reshape(1, -1, 2)
+    frames = [torch.as_tensor(t).expand(xy.shape[1]) for t in (source_frame, target_frame, reference_frame)]
+    return SimpleNamespace(xy=xy, frames=frames)
+
+
+class ARROW(_HubModel):
+    def encode(self, images):
+        _, count, _, height, width = images.shape
+        maps = torch.stack(self.model(images[0]), -1)
+        return SimpleNamespace(maps=maps, images=images, image_size=(height, width), num_frames=count)
+
+    def decode(self, encoded, queries, decode_chunk_size=100_000):
+        assert min(decode_chunk_size, queries.xy.shape[1]) <= 20_000, "larger chunks take several GB"
+        assert not torch.is_grad_enabled()
+        source, target, reference = queries.frames
+        x, y = queries.xy[0].T  # the center of the first pixel is at 0
+        neighbors = [encoded.maps[source, v.long(), u.long()] for v in (y, y.ceil()) for u in (x, x.ceil())]
+        z, logits, moves = torch.stack(neighbors).mean(0).T
+
+        fx, fy, cx, cy = make_intrinsics(*encoded.image_size).tolist()
+        in_source = torch.stack(((x + 0.5 - cx) / fx * z, (y + 0.5 - cy) / fy * z, z, torch.ones_like(z)), -1)
+        poses = make_poses(encoded.num_frames)
+        path = make_path(encoded.num_frames)
+        in_world = poses[source] @ in_source[..., None]
+        in_world[:, :3, 0] += moves[:, None] * (path[target] - path[source])
+        points = (poses.inverse()[reference] @ in_world)[:, :3, 0]
+        points[z == 0] = -1  # black pixels lie behind the camera
+        return SimpleNamespace(points=points[None], point_confidence=1 + logits.exp()[None])
+
+
+def pose_queries(images):
+    """Asks for the last pixel of each frame, in the middle frame's camera."""
+    _, count, _, height, width = images.shape
+    frames = torch.arange(count)
+    return Queries(torch.tensor([width - 1.0, height - 1.0]).repeat(count, 1), frames, frames, count // 2)
+
+
+def estimate_poses(predictions, xy, *, num_frames):
+    """Returns the cameras relative to the middle frame. The fit fails for a frame whose last pixel is black."""
+    width, height = (xy[0, 0] + 1).tolist()
+    valid = (predictions.points != -1).any(-1)
+    poses = make_poses(num_frames)
+    relative_poses = poses[num_frames // 2].inverse() @ poses
+    return SimpleNamespace(
+        camera_to_reference=torch.where(valid[..., None, None], relative_poses, torch.eye(4)),
+        valid=valid,
+        intrinsics=_make_matrices(num_frames, height, width, shift=-0.5)[None],
+    )

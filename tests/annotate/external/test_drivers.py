@@ -17,7 +17,7 @@ from worldreel.shared.errors import InputError
 
 pytestmark = pytest.mark.slow
 
-WITH_CAMERAS = ("da3", "da3 nested", "map_anything", "pi3x", "vggt_omega")
+WITH_CAMERAS = ("arrow", "da3", "da3 nested", "map_anything", "pi3x", "vggt_omega")
 RED, GREEN, BLUE = range(3)
 
 
@@ -36,6 +36,7 @@ def packages(tmp_path_factory):
 def predict(packages):
     """Returns a function that labels frames with a model. Each model is started only once."""
     commands = {
+        "arrow": ["arrow.py"],
         "da3": ["depth_anything_3.py"],
         "da3 nested": ["depth_anything_3.py", "depth-anything/DA3NESTED-GIANT-LARGE-1.1"],
         "da3 mono": ["depth_anything_3.py", "depth-anything/DA3MONO-LARGE"],
@@ -68,10 +69,13 @@ def test_depth_and_cameras_are_right_up_to_the_borders_of_any_frame(predict, mod
     labels = predict(model, rgb)
 
     cameras = labels.raw_cameras.cameras
+    poses = external_packages.make_poses(2)
+    if model == "arrow":  # its world is the middle frame's camera
+        poses = poses[1].inverse() @ poses
     np.testing.assert_allclose(labels.raw_depth.z, rgb[..., RED], atol=1.2)
-    np.testing.assert_allclose(cameras.world_from_cam, external_packages.make_poses(2), atol=1e-5)
+    np.testing.assert_allclose(cameras.world_from_cam, poses, atol=1e-5)
     np.testing.assert_allclose(cameras.intrinsics[1], external_packages.make_intrinsics(*size), atol=0.01)
-    assert labels.raw_depth.metric == cameras.metric == (model not in ("da3", "vggt_omega"))
+    assert labels.raw_depth.metric == cameras.metric == (model not in ("arrow", "da3", "vggt_omega"))
 
 
 @pytest.mark.parametrize("model", ["map_anything", "pi3x"])
@@ -94,7 +98,7 @@ def test_sky_is_passed_on_and_not_confused_with_a_low_confidence(predict, model,
     np.testing.assert_array_equal(depth.valid, ~depth.sky)
 
 
-@pytest.mark.parametrize("model", ["da3", "pi3x", "vggt_omega"])
+@pytest.mark.parametrize("model", ["arrow", "da3", "pi3x", "vggt_omega"])
 def test_model_that_knows_no_sky_leaves_the_search_to_worldreel(predict, model):
     assert predict(model, make_frames()).raw_depth.sky is None
 
@@ -156,6 +160,8 @@ def test_vggt_omega_says_where_to_get_its_weights(packages):
         ("depth_anything_3.py /models/DA3-BASE", "unknown"),
         ("-u map_anything.py", "Apache-2.0"),
         ("map_anything.py facebook/map-anything", "CC-BY-NC-4.0"),
+        ("arrow.py", "CC-BY-NC-4.0"),
+        ("arrow.py /models/arrow", "CC-BY-NC-4.0"),
         ("pi3x.py", "CC-BY-NC-4.0"),
         ("vggt_omega.py weights.pt", "FAIR Noncommercial Research License"),
         ("/mine/map_anything.py", "unknown"),

@@ -2,7 +2,6 @@
 
 import runpy
 import sys
-from pathlib import Path
 from unittest import mock
 
 import numpy as np
@@ -30,7 +29,8 @@ def run_on_gpu(clip_request, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "feed_forward", feed_forward)
     monkeypatch.setitem(sys.modules, "protocol", protocol)
     for path in external_packages.MODULES:
-        monkeypatch.setitem(sys.modules, ".".join(Path(path).with_suffix("").parts), external_packages)
+        name = path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+        monkeypatch.setitem(sys.modules, name, external_packages)
     monkeypatch.setenv("WORLDREEL_DEVICE", "cuda")
     monkeypatch.setattr(torch.cuda, "is_bf16_supported", lambda: True)  # as on any GPU, because torch counts emulation
 
@@ -55,7 +55,8 @@ def run_on_gpu(clip_request, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("script", "num_inputs"), [("depth_anything_3.py", 0), ("map_anything.py", 0), ("pi3x.py", 2), ("vggt_omega.py", 1)]
+    ("script", "num_inputs"),
+    [("arrow.py", 1), ("depth_anything_3.py", 0), ("map_anything.py", 0), ("pi3x.py", 2), ("vggt_omega.py", 1)],
 )
 def test_model_runs_on_its_reserved_gpu_in_mixed_precision(run_on_gpu, script, num_inputs):
     """`num_inputs` counts the tensors that the model's package does not move by itself."""
@@ -78,6 +79,73 @@ def test_models_are_offered_bfloat16_only_on_gpus_with_flash_attention(run_on_gp
 def test_pi3x_reads_the_calibration_of_every_clip_but_builds_no_mask_for_poses(run_on_gpu, tmp_path):
     run_on_gpu("pi3x.py", num_clips=2)  # the imitated model asserts both
     assert (tmp_path / "labels.npz").exists()
+
+
+@pytest.fixture
+def run_arrow(run_on_gpu, tmp_path):
+    """Returns a function that runs ARROW's script on frames, and returns the arrays that it writes."""
+
+    def run(rgb):
+        for t, frame in enumerate(rgb):
+            Image.fromarray(frame).save(tmp_path / f"{t:06}.png")
+        run_on_gpu("arrow.py")
+        with np.load(tmp_path / "labels.npz") as file:
+            return dict(file)
+
+    return run
+
+
+def make_arrow_frames(count):
+    """Returns static frames of a random depth, in a size that ARROW's script does not change."""
+    rgb = np.zeros((count, 28, 504, 3), np.uint8)
+    rgb[..., 0] = np.random.default_rng(0).integers(10, 50, rgb.shape[:3])
+    return rgb
+
+
+def test_arrow_is_queried_at_the_centers_of_the_pixels_of_its_maps(run_arrow):
+    rgb = make_arrow_frames(2)
+    block_means = rgb[..., 0].reshape(2, 14, 2, 252, 2).mean((2, 4))
+    np.testing.assert_allclose(run_arrow(rgb)["z"], block_means, atol=0.1)
+
+
+@pytest.mark.parametrize(("name", "span"), [("scene_flow", 1), ("key_scene_flow", 4)])
+def test_arrow_gives_the_motion_of_objects_in_world_axes_without_that_of_the_camera(run_arrow, name, span):
+    rgb = make_arrow_frames(10)
+    for t in range(10):
+        rgb[t, :10, 20 * t : 20 * t + 40, 2] = 255
+
+    labels = run_arrow(rgb)
+
+    true_poses = external_packages.make_poses(10).numpy()
+    world_from_scene = labels["world_from_cam"][0] @ np.linalg.inv(true_poses[0])
+    np.testing.assert_allclose(labels["world_from_cam"], world_from_scene @ true_poses, atol=1e-4)
+    steps = np.diff(external_packages.make_path(10)[::span], axis=0) @ world_from_scene[:3, :3].T
+    moves = rgb[:-span:span, ::2, ::2, 2:] > 0
+    np.testing.assert_allclose(labels[name], moves * steps[:, None, None], atol=1e-3)
+
+
+@pytest.mark.parametrize(("count", "num_maps"), [(4, None), (5, 1), (8, 1), (9, 2)])
+def test_arrow_gives_key_scene_flow_only_for_whole_spans(run_arrow, count, num_maps):
+    labels = run_arrow(make_arrow_frames(count))
+    assert (len(labels["key_scene_flow"]) if "key_scene_flow" in labels else None) == num_maps
+
+
+def test_arrow_leaves_points_behind_the_camera_unknown(run_arrow):
+    rgb = make_arrow_frames(5)
+    rgb[0, :2, :2] = 0
+
+    labels = run_arrow(rgb)
+
+    for name in ("z", "scene_flow", "key_scene_flow"):
+        assert np.isnan(labels[name][0, 0, 0]).all()
+        assert np.isnan(labels[name]).sum() == labels[name][0, 0, 0].size
+
+
+def test_arrow_fails_a_clip_instead_of_writing_the_placeholder_of_a_pose(run_arrow):
+    rgb = make_arrow_frames(3)
+    rgb[2] = 0
+    with pytest.raises(ValueError, match=r"no camera for the frames \[2\]"):
+        run_arrow(rgb)
 
 
 def test_models_doubt_alone_never_makes_curate_exclude_depth():
