@@ -19,6 +19,8 @@ _MAX_OFFSET = 2.0
 
 One allows for the cadence, and one for a missed duplicate.
 """
+_ABRUPT = 1.4
+"""After a dropped frame, the picture changes at least this many times as much as usual."""
 _CELL_PX = 4
 _CLEAR_CHANGE = 24.0
 """The change of a cell's mean luma that shows motion. A keyframe rarely changes a cell by so much."""
@@ -26,15 +28,13 @@ _WIDESPREAD = 0.1
 """If this share of the cells changes by half as much, encoding noise cannot be the cause."""
 
 
-def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
+def find(lumas: Sequence[UInt8[np.ndarray, "h w"]], *, is_strict: bool = False) -> Bool[np.ndarray, " N"]:
     """Marks the frames that duplicate the previous frame, as when 24 fps footage is stored at 30 fps.
 
-    Duplicates count only if they recur regularly. A single one is a stutter or a pause.
+    Duplicates count only if they recur regularly. A single one is a stutter or a pause. If `is_strict`, the cadence
+    must hold throughout.
     """
-    import cv2
-
-    small = [cv2.resize(luma, None, fx=0.5, fy=0.5, interpolation=cv2.INTER_AREA) for luma in lumas]  # less noise
-    changes = np.array([cv2.norm(a, b, cv2.NORM_L1) / a.size for a, b in itertools.pairwise(small)])
+    changes = measure_changes(lumas)
     is_repeat = np.zeros(len(lumas), bool)
     if np.count_nonzero(changes > _MIN_MOTION) < 4:
         return is_repeat
@@ -46,7 +46,7 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
         sides = [side for side in (before, after) if len(side) >= min(_LONGEST_HOLD, len(changes) // 2)]
         motion = min(float(np.sort(side)[-2]) for side in sides)  # the largest change may be a cut
         is_repeat[step + 1] = motion > _MIN_MOTION and change < min(_REPEAT * motion, _NOISE)
-    return is_repeat if _has_regular_cadence(is_repeat) else np.zeros_like(is_repeat)
+    return is_repeat if _has_regular_cadence(is_repeat, is_strict) else np.zeros_like(is_repeat)
 
 
 def confirm(lumas: Sequence[UInt8[np.ndarray, "h w"]], is_repeat: Bool[np.ndarray, " N"]) -> bool:
@@ -94,9 +94,24 @@ def find_rate_changes(seconds: Float64[np.ndarray, " N"]) -> list[int]:
     return [*find_rate_changes(seconds[: worst + 1]), worst, *later]
 
 
-def find_gaps(seconds: Float64[np.ndarray, " N"], file_interval: float) -> Bool[np.ndarray, " S"]:
-    """Marks the steps in which the camera dropped several frames. One dropped frame looks like a converter's repeat."""
-    return np.diff(seconds) > 2 * local_median_steps(seconds) + file_interval / 2
+def find_gaps(
+    seconds: Float64[np.ndarray, " N"], changes: Float64[np.ndarray, " S"], file_interval: float
+) -> Bool[np.ndarray, " S"]:
+    """Marks the steps between distinct frames in which the camera dropped frames.
+
+    A conversion's steps differ by only one frame of the file. The picture must also change abruptly at the end of the
+    step, because a slow moment can pass for repeats, and a video may have been converted twice.
+    """
+    is_long = np.diff(seconds) > local_median_steps(seconds) + 1.5 * file_interval
+    return is_long & (changes > _ABRUPT * local_median_steps(np.r_[0, changes.cumsum()]))
+
+
+def measure_changes(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Float64[np.ndarray, " S"]:
+    """Returns the mean change of luma from each frame to the next."""
+    import cv2
+
+    small = [cv2.resize(luma, None, fx=0.5, fy=0.5, interpolation=cv2.INTER_AREA) for luma in lumas]  # less noise
+    return np.array([cv2.norm(a, b, cv2.NORM_L1) / a.size for a, b in itertools.pairwise(small)])
 
 
 def estimate_steps(
@@ -122,7 +137,7 @@ def estimate_steps(
     return interval, interval * (1 + num_missing)
 
 
-def _has_regular_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:
+def _has_regular_cadence(is_repeat: Bool[np.ndarray, " N"], is_strict: bool) -> bool:
     """Checks whether duplicate frames recur in the regular pattern that a frame rate conversion produces."""
     distinct = np.flatnonzero(~is_repeat)
     holds = np.diff(distinct)
@@ -131,8 +146,9 @@ def _has_regular_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:
 
     counts = np.arange(len(distinct))
     deviations = distinct - np.polyval(np.polyfit(counts, distinct, 1), counts)
-    if np.abs(deviations).max() < 0.75:
-        return True
+    is_unbroken = bool(np.abs(deviations).max() < 0.75)
+    if is_unbroken or is_strict:
+        return is_unbroken
 
     # Cuts and slow passages break the pattern. Then most of it must still be there, unlike where a recorder stutters.
     intervals = holds if np.mean(holds > 1) > 0.4 else np.diff(np.flatnonzero(holds > 1))

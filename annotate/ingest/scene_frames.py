@@ -76,7 +76,7 @@ class SceneFrames:
 
         distinct = self._drop_duplicates(frames[:count], frames[count:])
         earlier = [] if self._last_distinct is None else [self._last_distinct]
-        steps = self._estimate_steps(earlier + distinct)
+        steps = self._estimate_steps(earlier + distinct, self._previous[-1:] + frames[:count])
         for thumbnail, step in zip(distinct, steps[len(earlier) :].tolist()):
             if not np.isnan(step):
                 self._shift = self._last_seconds + step - thumbnail.seconds
@@ -85,8 +85,8 @@ class SceneFrames:
             self._last_distinct = thumbnail
         self._previous = frames[count // 2 : count]
 
-    def _estimate_steps(self, distinct: list[Thumbnail]) -> Float64[np.ndarray, " N"]:
-        """Returns the time between each frame's recording and that of the frame before it.
+    def _estimate_steps(self, distinct: list[Thumbnail], frames: list[Thumbnail]) -> Float64[np.ndarray, " N"]:
+        """Returns the time from each `distinct` frame's predecessor to that frame. `frames` includes the repeats.
 
         It is NaN where no repeats were dropped, so that the file's timestamps hold.
         """
@@ -96,11 +96,14 @@ class SceneFrames:
             return steps
 
         seconds = np.array([thumbnail.seconds for thumbnail in distinct])
-        strides = np.diff([thumbnail.number for thumbnail in distinct])
-        is_gap = repeats.find_gaps(seconds, float(np.median(np.diff(seconds) / strides)))
+        numbers = [thumbnail.number for thumbnail in distinct]
+        strides = np.diff(numbers)
+        file_interval = float(np.median(np.diff(seconds) / strides))
+        changes = repeats.measure_changes([frame.luma for frame in frames])
+        is_gap = repeats.find_gaps(seconds, changes[[frame.number in numbers for frame in frames[1:]]], file_interval)
         gapless = np.r_[0, np.where(is_gap, local_median_steps(seconds), np.diff(seconds)).cumsum()]
-        changes = repeats.find_rate_changes(gapless) if self._cut.finds_edits else []
-        for first, last in pairwise([0, *changes, len(distinct) - 1]):
+        rate_changes = repeats.find_rate_changes(gapless) if self._cut.finds_edits else []
+        for first, last in pairwise([0, *rate_changes, len(distinct) - 1]):
             if (strides[first:last][~is_gap[first:last]] > 1).any():
                 estimate = repeats.estimate_steps(seconds[first : last + 1], is_gap[first:last], self._step)
                 self._step, steps[first + 1 : last + 1] = estimate
@@ -114,9 +117,9 @@ class SceneFrames:
             return block
 
         # If repeats are rare, as for 24 fps stored at 25, only the frames around the block reveal their cadence.
-        for before, after in ((self._previous[-1:], []), (self._previous, following)):
+        for before, after, is_strict in ((self._previous[-1:], [], False), (self._previous, following, True)):
             lumas = [thumbnail.luma for thumbnail in before + block + after]
-            is_repeat = repeats.find(lumas)
+            is_repeat = repeats.find(lumas, is_strict=is_strict)
             if is_repeat.any():
                 break
 

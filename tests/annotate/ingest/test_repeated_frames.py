@@ -112,6 +112,28 @@ def test_burst_of_dropped_frames_stays_a_jump_after_a_conversion(first_lost, fil
     assert [time_columns(clip)["jumps"] for clip in clips if not clip.has_one_rate] == [[first_lost % 17]]
 
 
+def test_single_dropped_frame_keeps_its_step_if_every_frame_is_doubled(tmp_path):
+    ticks = np.delete(np.arange(60), 25)
+
+    assert_equal_to_original(tmp_path, ticks, 30, convert(ticks, 30, 60), CUT.changed(fps=30))
+
+
+def test_moment_of_rest_in_a_converted_video_is_no_jump(tmp_path):
+    shown = at_rate(np.r_[0:25, 24, 24, 25:60], 24, 30)
+
+    clips = cut_clips(tmp_path, shown, np.arange(len(shown)) / 30, CUT.changed(fps=24))
+
+    assert not any(time_columns(clip)["jumps"] for clip, _ in clips)
+
+
+def test_cadence_of_a_later_part_drops_no_frames_of_an_earlier_one(tmp_path):
+    shown = np.r_[0, 0, 0:80, at_rate(np.arange(80, 130), 24, 30)]
+
+    (first, _), *_ = cut_clips(tmp_path, shown, np.arange(len(shown)) / 30, CUT.changed(fps=30))
+
+    assert first.frames.tolist() == list(range(17))
+
+
 def test_video_that_was_converted_twice_has_no_gaps(tmp_path):
     shown = at_rate(at_rate(np.arange(60), 25, 30), 30, 60)
 

@@ -125,6 +125,7 @@ def test_tag_of_a_track_that_is_not_read_is_not_used(tmp_path: Path) -> None:
     ("frames", "pixel_aspect", "diagonal_px"),
     [
         pytest.param(panning(9, 96, 144), 1, 90, id="cropped to the clip's shape"),
+        pytest.param(panning(9, 96, 120), 1, 1.6 * 160 / 3, id="narrower than the sensor"),
         pytest.param(panning(9, 96, 64), 2, 80, id="anamorphic"),
         pytest.param(np.pad(FRAMES, ((0, 0), (0, 0), (32, 32), (0, 0))), 1, 80, id="padded with bars"),
         pytest.param(np.concatenate((FRAMES, np.roll(FRAMES, 3, axis=2)), axis=2), 1, 80, id="stereo"),

@@ -11,6 +11,7 @@ from worldreel.pipelines.export.shots import object_depth, seam_depth
 from worldreel.pipelines.export.shots.placing import place_clip
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.labels.tracks.tracker import track
+from worldreel.shared.source_map import SourceMap
 
 pytestmark = pytest.mark.slow
 
@@ -231,3 +232,22 @@ def test_scene_flow_ignores_the_depth_correction_of_the_frame_in_which_it_ends(e
 
     uncorrected = place_clip(clip, placement, None, metric=False)
     np.testing.assert_array_equal(corrected.motion.scene_flow[0], uncorrected.motion.scene_flow[0])
+
+
+def test_seam_after_a_repeated_frame_has_the_duration_at_which_it_was_recorded(exact: shots.Shot) -> None:
+    """Frames of 30 fps were stored at 150 fps. A quarter of a recorded frame is jitter, but exceeds a stored one."""
+
+    def at_ticks(clip: AnnotatedClip, ticks: np.ndarray) -> AnnotatedClip:
+        times = {"seconds": tuple((ticks / 30).tolist()), "recorded_frames": tuple(ticks.tolist())}
+        return clip.with_(frames=5 * ticks, source_map=replace(SourceMap.centered((8, 8), (8, 8)), **times))
+
+    earlier, later = exact.clips()
+    later = at_ticks(later, np.arange(5, 15, 2))
+    jittered = replace(
+        later.source_map,
+        seconds=(5 / 30, 6 / 30 + 0.008, *later.source_map.seconds[2:]),
+        recorded_frames=(5, 6, 9, 11, 13),
+    )
+
+    assert seam_depth._seam_steps(at_ticks(earlier, np.arange(5)), later) == pytest.approx(0.5)
+    assert seam_depth._seam_steps(at_ticks(earlier, np.arange(5)), later.with_(source_map=jittered)) == 1
