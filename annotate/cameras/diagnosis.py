@@ -14,13 +14,12 @@ from . import drawings
 from .geometry import bundle, epipolar, planar, residuals, triangulate
 from .geometry.bundle import Fit, SolverSettings, State
 from .inputs import attached, world
+from .inputs.focal import WEAK_FOCAL
 from .inputs.views import LONG_SIDE_PX, Views
 from .solver import fixed_camera, initialization
 from .solver.search import COMMON_NOISE_PX
 from .solver.zoom import MIN_ZOOM
 
-WEAK_FOCAL = 0.15
-"""The relative standard deviation above which a focal length is little more than a guess."""
 POOR_FIT_PX, POOR_FIT_CYCLES = 0.3, 3
 """A fit is poor if its noise exceeds both this many pixels and this multiple of the flow's forward-backward error."""
 MAX_TRIPOD_ERROR_PX = 2.0

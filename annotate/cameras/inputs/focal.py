@@ -24,6 +24,8 @@ DEFAULT_FOCAL = 0.9
 """The guessed focal length in long sides, which is a field of view of 58 degrees."""
 REL_SIGMA = {"network": 0.1, "prior": GUESSED_FOCAL_SIGMA}
 """The relative standard deviation of a focal length from each source that does not state its own."""
+WEAK_FOCAL = 0.15
+"""The relative standard deviation above which a focal length is little more than a guess."""
 _VOTES = {"self_calibrated": 2, "network": 1, "metadata": 1, "lines": 1}
 """How much each source counts in a contradiction. Only the motion measures these very frames without an assumption.
 
@@ -103,7 +105,7 @@ class Focal:
             calibrated, fit = bundle.solve(problem, state, replace(settings, focal_prior=weak_prior))
             rel_sigma = measure_sigma(fit)
             motion_share = 1 - (rel_sigma / GUESSED_FOCAL_SIGMA) ** 2
-            if motion_share > 0.5 and self.is_guess:
+            if motion_share > 0.5 and self.is_guess and not self.evidence:
                 return calibrated, fit, Focal(calibrated.focal, "self_calibrated", rel_sigma)
             if motion_share > 0.5:
                 # The weak prior is taken out again, so that `self` does not count twice.
@@ -131,7 +133,7 @@ def choose(evidence: Sequence[Focal]) -> Focal:
     """Returns the most precise source that the others do not refute.
 
     A tag or a network may be exact, and the other sources would only add their errors. The motion is always noisy, so
-    if it wins, it is averaged with the sources that agree.
+    it is averaged with the sources that agree if it wins, and it never wins if it is little more than a guess.
 
     Two sources contradict each other if they differ by more than twice their deviation, and then the one with more
     support refutes the other. If a contradiction remains, the result is a guess whose deviation covers all sides.
@@ -149,11 +151,14 @@ def choose(evidence: Sequence[Focal]) -> Focal:
         rel_sigma = math.hypot(GUESSED_FOCAL_SIGMA, distances[best, remaining].max() / 2)
         return replace(evidence[best], rel_sigma=rel_sigma, evidence=tuple(evidence))
 
-    chosen = evidence[min(remaining, key=lambda index: sigmas[index])]
-    if chosen.source != "self_calibrated":
-        return replace(chosen, evidence=tuple(evidence))
+    is_weak = sigmas > WEAK_FOCAL
+    is_motion = [focal.source == "self_calibrated" for focal in evidence]
+    best = min(remaining, key=lambda index: (is_motion[index] and is_weak[index], sigmas[index]))
+    if not is_motion[best]:
+        farthest = (distances[best] * ~is_weak)[remaining].max()  # that source may be the exact one
+        return replace(evidence[best], rel_sigma=float(max(sigmas[best], farthest / 2)), evidence=tuple(evidence))
     mean, precision = np.average(log_px[remaining], weights=sigmas[remaining] ** -2, returned=True)
-    return Focal(math.exp(mean), chosen.source, float(precision**-0.5))
+    return Focal(math.exp(mean), evidence[best].source, float(precision**-0.5))
 
 
 def warn_if_tag_is_refuted(clip: Inputs, cameras: Cameras) -> None:

@@ -67,7 +67,7 @@ def _refine_traveling(views: Views, solution: Solution, prior: Focal, settings: 
     static = resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
     state = replace(state, inverse_depth=resize_grid(state.inverse_depth, coarse.grid, fine.grid))
     settings = replace(settings, iterations=6)
-    if focal is not prior and prior.is_guess:
+    if focal.source != prior.source and prior.source == "prior":
         settings = prior.free_in(settings)
     state, _ = bundle.solve(epipolar.reweight(fine, static), state, settings)
     return CameraModel(state=state, static=static, settings=settings, focal=focal)

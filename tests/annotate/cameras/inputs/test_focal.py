@@ -46,6 +46,22 @@ def test_exact_network_survives_any_tag_of_a_video(factor):
     assert abs(np.log(factor)) < 2 * max(rel_sigma, 0.16), "the tag may be the one that is right"
 
 
+@pytest.mark.parametrize("tag_sigma", [0.03, 0.06])
+@pytest.mark.parametrize("factor", np.geomspace(0.6, 1.6, 15))
+def test_deviation_covers_an_exact_network_even_if_a_precise_tag_wins(factor, tag_sigma):
+    chosen = choose([Focal(300 * float(factor), "metadata", tag_sigma), Focal(300.0, "network", 0.1)])
+
+    assert abs(np.log(chosen.px / 300)) < 2.001 * chosen.rel_sigma
+
+
+def test_untested_lines_do_not_make_a_network_less_certain():
+    assert choose_among(network=(300, 0.1), lines=(500, 0.35)) == ("network", 300, 0.1)
+
+
+def test_motion_that_is_little_more_than_a_guess_does_not_replace_an_untested_tag():
+    assert choose_among(metadata=(300, 0.3), self_calibrated=(260, 0.2)) == ("metadata", 300, 0.3)
+
+
 @pytest.mark.parametrize(("first", "second"), [("network", "metadata"), ("network", "lines"), ("metadata", "lines")])
 def test_contradiction_that_nothing_decides_gives_a_guess_that_covers_both_sides(first, second):
     source, px, rel_sigma = choose_among(**{second: (1100, 0.03), first: (300, 0.1)})
@@ -106,6 +122,18 @@ def test_absurd_tag_does_not_change_an_exact_network_and_is_reported():
         cameras = solve("static", 3.5 * TRUE_PX, 0.03, raw_depth=raw_depth)
 
     assert cameras.intrinsics[0, 0] == pytest.approx(TRUE_PX)
+
+
+def test_motion_decides_a_tie_for_the_exact_network():
+    truth = scene.clip("pure_rotation", frames=13, height=128, width=192, focal=TRUE_PX)
+    raw_depth = RawDepth(z=truth.depth.z, valid=truth.depth.valid, metric=False, source="net", focal_px=TRUE_PX)
+    expected = solve("pure_rotation", raw_depth=raw_depth)
+
+    with pytest.warns(UnreadInput, match="the metadata is not used"):
+        cameras = solve("pure_rotation", 2 * TRUE_PX, 0.03, raw_depth=raw_depth)
+
+    assert cameras.intrinsics == pytest.approx(expected.intrinsics, rel=1e-3)
+    assert cameras.focal_rel_ci == pytest.approx(expected.focal_rel_ci, rel=1e-3)
 
 
 def test_motion_corrects_a_stated_lens_that_a_stabilizer_has_cropped():
