@@ -46,6 +46,7 @@ MIN_SHARED_ROWS = 5_000
 """A smaller selection is not worth sharing, so each process has its own copy."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """The columns that determine the training samples, and that are therefore hashed into `Clips.digest`."""
+JUMP_REMEDY = "To train across jumps in time, curate with `--set split_at_jumps=false`."
 SUMMARY = (*HASHED, "split", "fps", "jumps", *EXCLUSION_COLUMNS)
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
@@ -257,7 +258,9 @@ class Clips:
     digest: bytes
     """A hash of the clips, their weights and their labels. It does not depend on the selection's row groups."""
     num_partial: int
-    """The number of clips that only `partial_clips` uses, whether it is set or not."""
+    """The number of clips that give samples only with `partial_clips`, whether it is set or not."""
+    short_partial: str
+    """A message about the partly usable clips that give no samples in either case, or "" if there are none."""
     partial_ids: tuple[str, ...]
     """The IDs of the first few clips that only `partial_clips` uses."""
     lacks_labels: bool
@@ -288,8 +291,8 @@ def load_clips(
     shapes = dict[int, int]()
     columns: list[tuple[np.ndarray, ...]] = []
     partial_ids: list[str] = []
-    num_rows = num_kept = num_partial = 0
-    lacks_labels = has_long_partial = False
+    num_rows = num_kept = num_partial = num_short = 0
+    lacks_labels = has_jumps = False
 
     for batch in selection.batches():
         weight = sampling_weights(batch, partial_clips, min_frames)
@@ -299,8 +302,11 @@ def load_clips(
         keep = batch["keep"].to_numpy(zero_copy_only=False)
 
         partial_rows = np.flatnonzero((sampling_weights(batch, True) > 0) & (weight_without_partial == 0) & in_splits)
+        is_long = _usable_lengths(batch.take(partial_rows), needs, min_frames, True) > 0
+        num_short += int((~is_long).sum())
+        has_jumps |= any(row.get("jumps") for row in batch.take(partial_rows[~is_long]).to_pylist())
+        partial_rows = partial_rows[is_long]
         num_partial += len(partial_rows)
-        has_long_partial |= _usable_lengths(batch.take(partial_rows), needs, min_frames, True).any()
         partial_ids += batch["clip_id"].take(partial_rows[: NAMED_CLIPS - len(partial_ids)]).to_pylist()
 
         chosen_rows = np.flatnonzero((weight > 0) & in_splits)
@@ -323,16 +329,21 @@ def load_clips(
         num_rows += len(batch)
         num_kept += int((keep & (weight > 0)).sum())
 
+    short_remedy = f"{TOO_SHORT_REMEDY} {JUMP_REMEDY}" if has_jumps else TOO_SHORT_REMEDY
+    short_partial = (
+        f"Training cannot use {terminal.number(num_short, 'partly usable clip')} without {min_frames} usable frames in "
+        f"a row. {short_remedy}"
+    )
     if not any(len(rows) for rows, *_ in columns):
         problem = f"No kept clip is in the split {' or '.join(splits)}."
         remedy = "To train on held-out clips too, add `--set 'splits=[train, validation, test]'`."
         if not num_kept:
             problem = f"`curate` kept 0 of {terminal.number(num_rows, 'clip')}."
             remedy = "Run `worldreel clips` on the dataset folder to see why."
-        if has_long_partial:
+        if num_partial:
             remedy = f"You can set partial_clips=true to use {terminal.number(num_partial, 'partly usable clip')}."
-        elif num_partial:
-            remedy = f"No partly usable clip has {min_frames} usable frames in a row. {TOO_SHORT_REMEDY}"
+        elif num_short:
+            remedy = f"No partly usable clip has {min_frames} usable frames in a row. {short_remedy}"
         raise InputError(f"{selection.uri or 'the selection'}: has no clip to train on. {problem} {remedy}")
 
     row, dataset, shape, weights, fps = (np.concatenate(column) for column in zip(*columns))
@@ -346,6 +357,7 @@ def load_clips(
         shapes=tuple((packed >> 40, packed >> 20 & 0xFFFFF, packed & 0xFFFFF) for packed in shapes),
         digest=digest.digest(),
         num_partial=num_partial,
+        short_partial=short_partial if num_short else "",
         partial_ids=tuple(partial_ids),
         lacks_labels=lacks_labels,
     )

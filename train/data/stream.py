@@ -121,6 +121,7 @@ class Stream:
         self._partial_clips = partial_clips
         self.num_partial = clips.num_partial
         self._partial_ids = clips.partial_ids
+        self.short_partial = clips.short_partial
 
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
@@ -372,9 +373,10 @@ class Stream:
             return ""
         fewest = min(size.frames for size in self._sizes.values())
         names = ", ".join(self._selection.row(number)["clip_id"] for number in self._too_short)
+        clips = "kept or partly usable clips" if self._partial_clips else "kept clips"
         return (
-            f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, because the "
-            f"shortest size has {fewest} frames and these clips have fewer (for example {names}). "
+            f"{self.num_too_short} of {self.num_clips + self.num_too_short} {clips} are not used, because the "
+            f"shortest size has {fewest} frames and these clips have fewer usable ones (for example {names}). "
             "To use them, add a shorter size to `sizes`."
         )
 

@@ -185,3 +185,22 @@ def test_an_exported_npz_file_has_the_times_of_uneven_frames(tmp_path):
 
     (path,) = (tmp_path / "npz").glob("*.npz")
     np.testing.assert_allclose(np.diff(np.load(path)["seconds"]) * 30, BURST, atol=1e-3)
+
+
+@pytest.mark.parametrize("partial_clips", [False, True])
+def test_advice_for_a_clip_that_is_too_short_beside_its_jump_does_what_it_promises(tmp_path, partial_clips):
+    clips = [timed_clip(BURST).with_(id="jumps"), timed_clip([3] * 24).with_(id="even", source="even.mp4")]
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip, work_key="key")) for clip in clips]
+    shards.write_shard(tmp_path / "shards", "a-000000", items)
+
+    def open_stream(*options):
+        recipe = curate_recipe(ALL, ["splits.validation=0", "splits.test=0", "duplicates=null", *options])
+        select.curate(str(tmp_path), recipe)
+        return Stream(str(tmp_path), sizes=[Size(frames=25, height=48, width=64)], partial_clips=partial_clips)
+
+    stream = open_stream()
+    assert (stream.num_clips, stream.describe_partial()) == (1, "")
+    assert "split_at_jumps=false" in stream.short_partial
+
+    stream = open_stream("split_at_jumps=false")
+    assert (stream.num_clips, stream.short_partial) == (2, "")

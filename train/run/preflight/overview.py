@@ -73,6 +73,7 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
         yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
     yield Finding("unused_clips", stream.describe_unused())
     yield Finding("partial_clips", stream.describe_partial(), is_warning=False)
+    yield Finding("short_partial_clips", stream.short_partial, is_warning=False)
     yield Finding("enlarged_clips", stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled))
 
     for phase in recipe.phases:
