@@ -44,7 +44,7 @@ def explain_unit(row: Mapping[str, Any], *, with_score: bool = False) -> str:
 
     if (ratio := row.get("score.depth_size_ratio")) is not None:
         height = f"{ratio:.2f} times their usual height" if with_score else "an implausible height"
-        cause = f"the depth network's meters gave people or cars {height} (the score depth_size_ratio)"
+        cause = f"the depth network's meters gave people, vehicles or animals {height} (the score depth_size_ratio)"
     elif row.get("score.has_imported_cameras"):
         cause = "the imported labels do not state that they are in meters"
     elif dict(row["annotators"] or ()).get("depth", "").startswith("multiview"):

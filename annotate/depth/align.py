@@ -101,7 +101,7 @@ def align(clip: Inputs, flow: FlowModel) -> Labels:
         depth = replace(depth, metric=False)
         unit = replace(unit, metric=False)
 
-    # The heights of people and cars can confirm or refute the meters that a depth network guessed.
+    # The heights of known objects can confirm or refute the meters that a depth network guessed.
     is_measured = scale_origin.is_measured(raw, cameras, has_scale_of_cameras=has_scale_of_cameras)
     has_meters_of_network = raw.from_network and depth.metric and not cameras.metric and not is_measured
     if has_meters_of_network and (ratio := meters.measure_size_ratio(clip, depth)):

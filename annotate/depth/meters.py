@@ -1,4 +1,8 @@
-"""Checks a depth network's metric scale against people and cars, whose usual heights are known."""
+"""Checks a depth network's metric scale against objects whose usual heights are known.
+
+People and cars can confirm it. Other classes vary too much for that, and can only refute it. Nothing is ever rescaled,
+because a truck of 20 cm may be a toy.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -23,25 +27,35 @@ class KnownSize:
     height_m: float
     aspects: tuple[float, float]
     """The range of height over width of an instance that is upright and fully visible."""
+    max_factor: float = MAX_FACTOR
+    """How many times taller or shorter than usual an instance may be."""
 
 
 KNOWN_SIZES = {
     "person": KnownSize(height_m=1.7, aspects=(2.0, 6.0)),
     "car": KnownSize(height_m=1.55, aspects=(0.3, 1.1)),
+    **dict.fromkeys(("truck", "van", "bus", "train"), KnownSize(height_m=2.6, aspects=(0.15, 1.6), max_factor=3)),
+    **dict.fromkeys(("bicycle", "motorcycle"), KnownSize(height_m=1.1, aspects=(0.4, 3.0), max_factor=3)),
+    **dict.fromkeys(("horse", "cow", "zebra"), KnownSize(height_m=1.6, aspects=(0.5, 3.0), max_factor=3)),
+    **dict.fromkeys(("elephant", "giraffe"), KnownSize(height_m=3.0, aspects=(0.5, 4.0), max_factor=3)),
+    **dict.fromkeys(("sheep", "bear"), KnownSize(height_m=0.9, aspects=(0.5, 2.5), max_factor=4)),
+    **dict.fromkeys(("dog", "cat"), KnownSize(height_m=0.4, aspects=(0.4, 2.5), max_factor=4)),
 }
 
 
 def measure_size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
-    """Checks the scale of metric depth by how tall it makes people and cars, relative to their usual height.
+    """Checks the scale of metric depth by how tall it makes known objects, relative to their usual height.
 
     For example, 0.5 means that everything is half as far as it should be. The result is a weighted median over the
-    instances, or None if none is seen well enough to be measured.
+    people and cars, or else over the other objects. It is None if the objects neither confirm nor refute the scale.
     """
     measurements = sorted(_measure_instances(clip, depth))
+    measurements = [one for one in measurements if one[2] == MAX_FACTOR] or measurements
     if not measurements:
         return None
-    ratios, weights = np.array(measurements).T
-    return float(ratios[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
+    weights = np.array([weight for _, weight, _ in measurements])
+    ratio, _, max_factor = measurements[np.searchsorted(weights.cumsum(), weights.sum() / 2)]
+    return ratio if max_factor == MAX_FACTOR or not 1 / max_factor <= ratio <= max_factor else None
 
 
 def is_plausible(ratio: float) -> bool:
@@ -49,8 +63,8 @@ def is_plausible(ratio: float) -> bool:
     return 1 / MAX_FACTOR <= ratio <= MAX_FACTOR
 
 
-def _measure_instances(clip: AnnotatedClip, depth: Depth) -> Iterator[tuple[float, float]]:
-    """Yields (measured height / usual height, weight) for people and cars, to check the depth's metric scale.
+def _measure_instances(clip: AnnotatedClip, depth: Depth) -> Iterator[tuple[float, float, float]]:
+    """Yields (measured height / usual height, weight, largest plausible factor) for the objects of known classes.
 
     Every fourth frame is examined, and at least `MIN_FRAMES` of them must show the instance upright and not cut off.
     The weight is the sum of its heights in pixels.
@@ -80,4 +94,4 @@ def _measure_instances(clip: AnnotatedClip, depth: Depth) -> Iterator[tuple[floa
                 weight += height_px
 
         if len(heights_m) >= MIN_FRAMES:
-            yield float(np.median(heights_m)) / usual.height_m, weight
+            yield float(np.median(heights_m)) / usual.height_m, weight, usual.max_factor

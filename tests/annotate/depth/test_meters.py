@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from tests.support import labeling, scene
+from worldreel.annotate.depth import meters
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 
@@ -39,10 +40,32 @@ def test_depth_stays_metric_only_if_it_gives_a_person_a_plausible_height(z: floa
         ("car", slice(10, 30), slice(10, 50), False),
         ("person", slice(10, 30), slice(10, 50), True),  # lying, or half hidden
         ("person", slice(14, 48), slice(20, 30), True),  # cut off by the frame
-        ("dog", slice(6, 40), slice(20, 30), True),
+        ("kite", slice(6, 40), slice(20, 30), True),
     ],
 )
 def test_metric_scale_is_refuted_only_by_upright_fully_visible_people_and_cars(
     name: str, rows: slice, columns: slice, metric: bool
 ) -> None:
     assert align_clip_with_instance(name, rows, columns, 1.0).depth.metric == metric
+
+
+@pytest.mark.parametrize(
+    ("name", "height_m", "is_metric"),
+    [("truck", 0.2, False), ("truck", 1.8, True), ("truck", 2.6, True), ("dog", 2.0, False)],
+)
+def test_other_classes_can_refute_the_scale_but_never_confirm_or_change_it(name, height_m, is_metric) -> None:
+    clip = align_clip_with_instance(name, slice(10, 30), slice(10, 50), z=3 * height_m)
+
+    assert clip.depth.metric == is_metric
+    assert ("depth_size_ratio" in clip.scores) == (not is_metric), "the score would mark the meters as checked"
+    assert clip.depth.z == pytest.approx(3 * height_m, rel=0.01)
+
+
+def test_person_decides_the_scale_beside_a_larger_toy() -> None:
+    clip = align_clip_with_instance("person", slice(6, 40), slice(4, 14), 3.0)
+    ids = clip.motion.instances.copy()
+    ids[:, 3:45, 20:60] = 2
+    clip = clip.with_(motion=replace(clip.motion, instances=ids, classes=("person", "truck")))
+    depth = replace(clip.depth, z=np.where(ids == 2, np.float32(0.3), clip.depth.z))
+
+    assert meters.measure_size_ratio(clip, depth) == pytest.approx(1, rel=0.02)
