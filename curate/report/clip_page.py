@@ -17,15 +17,17 @@ from ...shared.shards import codecs
 from ...shared.shards.row_types import SelectionRow
 from ..config import CurateRecipe
 from ..verdicts.explain import (
+    WITHOUT_OBJECT_MOTION,
     ExplainedScore,
     explain_checks,
+    lacks_object_motion,
     name_instance,
     object_words,
     plain_reasons,
     usability_rows,
     verdict_of,
 )
-from .panels import Video, mosaic
+from .panels import Video, WeightedClip, mosaic
 from .scene import Scene, build_scene
 
 LARGEST_PANEL = 640
@@ -101,10 +103,11 @@ def page(
     label_rows = [*(usability_rows(selected) if selected else []), *_label_table(row, scale_source)]
     verdict = None
     if selected:
+        losses = {WITHOUT_OBJECT_MOTION: ""} if lacks_object_motion(selected) else {}
         verdict = {
             "outcome": selected["outcome"],
             "text": verdict_of(selected).capitalize(),
-            "reasons": plain_reasons(selected["reasons"]),
+            "reasons": plain_reasons(selected["reasons"]) | losses,
         }
 
     return pages.get_template("clip.html").render(
@@ -123,12 +126,13 @@ def page(
     )
 
 
-def encode_for_viewer(clip: AnnotatedClip, panels: Mapping[str, Video], *, is_alone: bool = True) -> str:
+def encode_for_viewer(weighted: WeightedClip, panels: Mapping[str, Video], *, is_alone: bool = True) -> str:
     """Encodes a clip's panels and 3-D scene for the HTML viewer, as JavaScript that is safe in a script tag."""
+    clip = weighted.clip
     _, height, width = clip.shape
     columns = 2 if is_alone and width > height else 3  # beside the 3-D view, the panels should form about a square
     video = mosaic(list(panels.values()), columns, LARGEST_PANEL)
-    scene = build_scene(clip)
+    scene = build_scene(clip, with_motion=not weighted.lacks_object_motion)
     data = {
         "frames": len(clip.rgb),
         "fps": clip.fps,

@@ -18,9 +18,17 @@ from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import USABILITY, iter_selection
 from ..config import CurateRecipe
 from ..find import read_index_rows
-from ..verdicts.explain import describe_usable_labels, label_words, object_words, plain_reasons, verdict_of
+from ..verdicts.explain import (
+    WITHOUT_OBJECT_MOTION,
+    describe_usable_labels,
+    label_words,
+    lacks_object_motion,
+    object_words,
+    plain_reasons,
+    verdict_of,
+)
 from . import clip_page
-from .panels import draw_panels, find_frames_with_depth, mosaic, weigh_depth
+from .panels import WeightedClip, draw_panels, find_frames_with_depth, mosaic, weigh_depth
 
 MOST_ROWS = 20_000
 """The number of rows after which sampling stops. Rows are in hash order, so the first ones are a fair sample."""
@@ -48,6 +56,8 @@ class Card:
     reasons: Mapping[str, str]
     """The reasons in plain words, the main one first, each with the scores that cause it."""
     quality: float | None
+    loss: str
+    """A line that says so if the motion of all objects is excluded; otherwise empty."""
     usable_labels: str
     """The labels that may be trained on, if the clip is partly usable or kept with exclusions; otherwise empty."""
     untested_labels: str
@@ -100,6 +110,7 @@ def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
         quality=row.get("quality"),
+        loss=WITHOUT_OBJECT_MOTION if lacks_object_motion(row) else "",
         usable_labels=describe_usable_labels(row) if has_exclusions else "",
         untested_labels=label_words(untested) if untested else "",
         caption=row["caption"] or "",
@@ -174,11 +185,12 @@ def _write_pages(
         except InputError as error:
             errors[row["clip_id"]] = str(error)
             return
-        panels = draw_panels(clip, weigh_depth(clip, row, recipe.pixels))
+        weighted = WeightedClip(clip, weigh_depth(clip, row, recipe.pixels), lacks_object_motion(row))
+        panels = draw_panels(*weighted)
         video = mosaic(list(panels.values())[:4], 2, THUMBNAIL_PX)
         path = _FOLDER + _file_name(row, recipe)
         contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
-        contents[f"{path}.js"] = target.stage(clip_page.encode_for_viewer(clip, panels).encode())
+        contents[f"{path}.js"] = target.stage(clip_page.encode_for_viewer(weighted, panels).encode())
 
     def has_preview(row: SelectionRow) -> bool:
         return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row, recipe)}.{suffix}", "") for suffix in ("mp4", "js"))
@@ -200,7 +212,7 @@ def _write_pages(
 
 def _file_name(row: SelectionRow, recipe: CurateRecipe) -> str:
     """Returns the stem of a clip's preview files. It ends in a hash of the labels, their weights and the format."""
-    regions = exclusion_columns.for_index_row(row, all_instances=False)
+    regions = exclusion_columns.for_index_row(row, all_instances=lacks_object_motion(row))
     key = (
         f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} "
         f"{row.get(VERSION) or ''} {find_frames_with_depth(row)} {regions} {recipe.pixels}"

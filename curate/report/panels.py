@@ -23,6 +23,8 @@ class WeightedClip(NamedTuple):
 
     clip: AnnotatedClip
     weight: Weight
+    lacks_object_motion: bool = False
+    """Whether `curate` has excluded the scene flow of all objects."""
 
 
 def find_frames_with_depth(selected: SelectionRow) -> list[Frames]:
@@ -43,7 +45,7 @@ def weigh_depth(clip: AnnotatedClip, selected: SelectionRow | None, pixels: Pixe
     return weight
 
 
-def draw_panels(clip: AnnotatedClip, weight: Weight) -> dict[str, Video]:
+def draw_panels(clip: AnnotatedClip, weight: Weight, lacks_object_motion: bool = False) -> dict[str, Video]:
     """Draws a clip's frames, labels and weights as six videos, by title. The panel of a missing label is blank."""
     depth = clip.depth if clip.depth and clip.depth.valid.any() else None
     flow = clip.flow if clip.flow and len(clip.flow.forward) else None
@@ -60,7 +62,10 @@ def draw_panels(clip: AnnotatedClip, weight: Weight) -> dict[str, Video]:
     add("depth", ": red is near", depth and visualize.depth(depth.z, depth.valid))
     add("optical flow", "", flow and visualize.flow(flow.forward))
     add("motion masks", "", motion and visualize.instances(clip.rgb, motion.instances, motion.dynamic))
-    add("scene flow", "", visualize.scene_flow(motion) if motion and motion.scene_flow_valid.any() else None)
+    if lacks_object_motion:
+        add("usable scene flow", "", None)
+    else:
+        add("scene flow", "", visualize.scene_flow(motion) if motion and motion.scene_flow_valid.any() else None)
     add("weights", ": red counts less", depth and visualize.weights(clip.rgb, weight, depth.valid))
     return panels
 

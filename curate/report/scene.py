@@ -80,10 +80,10 @@ class Scene:
         return vertices["p"] * np.float32(self.step) + self.low
 
 
-def build_scene(clip: AnnotatedClip) -> Scene | None:
+def build_scene(clip: AnnotatedClip, *, with_motion: bool = True) -> Scene | None:
     """Builds the 3-D view of a clip: its static scene, sky, moving objects, cameras and point tracks.
 
-    Returns None if the clip has no cameras, or no pixel with a depth.
+    Without `with_motion`, no lines show how the objects move. Returns None if the clip lacks cameras or depth.
     """
     if clip.cameras is None or (median_depth := _median_depth(clip)) is None:
         return None
@@ -105,6 +105,8 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
     tracks = clip.tracks or find_trails(clip)
     if tracks is not None and tracks.valid.any():
         layers += _build_track_layers(tracks, buffers)
+    if not with_motion:
+        layers = [layer for layer in layers if layer.mode != "lines" or layer.name == "camera"]
 
     return Scene(
         vertices=np.concatenate(buffers.vertices),

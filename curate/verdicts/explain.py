@@ -28,6 +28,7 @@ from .licences import NO_LICENCE
 
 KEPT, FLAGGED, PARTLY_USABLE, DROPPED = "kept", "kept, flagged", "partly usable", "dropped"
 """The four verdicts of `curate`. Every command and page takes them from here."""
+WITHOUT_OBJECT_MOTION = "Excluded: scene flow of all objects"
 _OUTCOMES = ("pass", "exclude", "flag", "fail")
 """The outcomes that are shown for a score, from best to worst. `exclude` keeps the clip without a part of a label."""
 
@@ -179,6 +180,13 @@ def verdict_of(selected: ColumnValues) -> str:
     if not selected["keep"]:
         return PARTLY_USABLE if selected.get("partial_weight") else DROPPED
     return KEPT if selected["outcome"] == "pass" else FLAGGED
+
+
+def lacks_object_motion(selected: ColumnValues | None) -> bool:
+    """Returns whether a clip's motion masks are usable, but its objects' scene flow is excluded in every frame."""
+    if selected is None or "dynamic" not in (trusted := selected.get("trusted") or ()) or "scene_flow" in trusted:
+        return False
+    return not selected.get("across_frames") and not (selected.get("trusted_frames") or {}).get("scene_flow")
 
 
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:

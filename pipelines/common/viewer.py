@@ -46,8 +46,8 @@ def render_page(
     `clips` are given by title. `row` is the clip's index row, and `selected` its curation result, if it has one.
     """
     scripts = [
-        f"<script>{clip_page.encode_for_viewer(clip, draw_panels(clip, weight), is_alone=len(clips) == 1)}</script>"
-        for clip, weight in clips.values()
+        f"<script>{clip_page.encode_for_viewer(shown, draw_panels(*shown), is_alone=len(clips) == 1)}</script>"
+        for shown in clips.values()
     ]
     first = next(iter(clips.values())).clip
     geometry = first.depth or first.cameras

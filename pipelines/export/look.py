@@ -15,6 +15,7 @@ from ...curate.find import find_row
 from ...curate.report import clip_page
 from ...curate.report.panels import WeightedClip, weigh_depth
 from ...curate.report.scene import build_scene
+from ...curate.verdicts.explain import lacks_object_motion
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import load, read_yaml
@@ -193,9 +194,11 @@ def _as_clip(dataset_folder: str, shot: shots.Shot) -> WeightedClip:
         return weigh_depth(clip, find_selected(dataset_folder, clip.id) if is_curated else None, pixels)
 
     if len(shot.rows) > 1:
-        return make_overview(shot, MAX_SHOT_FRAMES, weigh)
-    clip = next(shot.clips())
-    return WeightedClip(clip, weigh(clip))
+        weighted = make_overview(shot, MAX_SHOT_FRAMES, weigh)
+    else:
+        weighted = WeightedClip(clip := next(shot.clips()), weigh(clip))
+    verdicts = (find_selected(dataset_folder, row["clip_id"]) for row in shot.rows)
+    return weighted._replace(lacks_object_motion=is_curated and all(map(lacks_object_motion, verdicts)))
 
 
 def _read_recipe(dataset_folder: str) -> CurateRecipe:

@@ -79,3 +79,17 @@ def test_explanation_says_what_is_excluded_or_untested(scores: dict[str, float],
 def test_explanation_lists_scores_without_a_threshold_only_on_request(tmp_path) -> None:
     assert "motion2" not in curated(tmp_path, motion2=1.0)
     assert "motion2" in worldreel("curate", tmp_path, "--explain=clip", "--verbose")
+
+
+@pytest.mark.parametrize(
+    ("scores", "is_lost"), [({"size_error": 0.9}, True), ({"sf_reproj_px": 9.0}, True), ({"size_error#1": 0.9}, False)]
+)
+def test_list_of_clips_says_if_the_motion_of_all_objects_is_excluded(scores, is_lost, tmp_path, monkeypatch, capsys):
+    curated(tmp_path, **scores)
+    piped = worldreel("clips", tmp_path)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    search.show(str(tmp_path))
+
+    assert len(piped.splitlines()) == 1
+    for text in (piped, capsys.readouterr().out):
+        assert ("Excluded: scene flow of all objects" in text) == is_lost
