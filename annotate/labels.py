@@ -9,6 +9,7 @@ from jaxtyping import Bool, Float32
 
 from ..shared.clip import (
     IMPORTED,
+    KEY_STRIDE,
     REFINED,
     AnnotatedClip,
     Cameras,
@@ -89,6 +90,27 @@ class RawSceneFlow(SceneFlow):
 
     z: Float32[np.ndarray, "T H W"] | None = None
     """A network's own depth. The vectors are then in its unit, and along the axes of the camera of their frame."""
+
+    @classmethod
+    def of_model(
+        cls,
+        z: Float32[np.ndarray, "T H W"],
+        world_from_cam: np.ndarray | None,
+        steps: np.ndarray | None,
+        key_steps: np.ndarray | None,
+    ) -> "RawSceneFlow":
+        """Wraps a model's vectors, which are NaN where it has none. If it has poses, they are in its world's axes."""
+
+        def to_camera(vectors: np.ndarray, stride: int) -> tuple[np.ndarray, np.ndarray]:
+            valid = np.isfinite(vectors).all(-1) & (z[:-stride:stride] > 0)
+            vectors = np.where(valid[..., None], vectors, 0)
+            if world_from_cam is not None:
+                vectors = vectors @ world_from_cam[:-stride:stride, None, :3, :3].astype(np.float32)
+            return vectors.astype(np.float32), valid
+
+        vectors, valid = to_camera(np.full((*z[1:].shape, 3), np.nan, np.float32) if steps is None else steps, 1)
+        key_vectors, key_valid = (None, None) if key_steps is None else to_camera(key_steps, KEY_STRIDE)
+        return cls(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid, z=z)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -278,6 +300,8 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
     `raw_depth`, cameras to refine become `raw_cameras`, and scene flow with gaps becomes `raw_scene_flow`.
     """
     labels = Labels.from_clip(clip)
+    if isinstance(clip, Inputs):
+        labels = replace(labels, raw_scene_flow=clip.raw_scene_flow)
     if IMPORTED in clip.scores:
         labels = _mark_as_unchecked(labels)
     if clip.depth is not None and clip.cameras is None:

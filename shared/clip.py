@@ -26,6 +26,8 @@ The `key_` labels belong to frames 0, 4, ..., which are the last frames of the v
 """
 REFINED = "has_refined_cameras"
 """The score that marks imported cameras which bundle adjustment was allowed to change."""
+SCENE_FLOW_STRIDES = {"scene_flow": 1, "key_scene_flow": KEY_STRIDE}
+"""The two arrays of scene flow, and the number of frames that each step spans. Training uses the second."""
 GUESSED_FOCAL_SIGMA = 0.3
 """The relative standard deviation of a focal length that is only a guess."""
 IMPORTED = "has_imported_cameras"
@@ -275,6 +277,14 @@ class Motion(ShortRepr):
     def dynamic_in_scene(self) -> Bool[np.ndarray, "T H W"]:
         """True at the dynamic pixels that do not travel with the camera."""
         return self.dynamic if self.attached is None else self.dynamic & ~self.attached
+
+    def steps(self, stride: int) -> tuple[Float32[np.ndarray, "N H W 3"], Bool[np.ndarray, "N H W"]]:
+        """Returns the scene flow over 1 or 4 frames, and where it is valid. Both are empty if the clip lacks it."""
+        if stride == 1:
+            return self.scene_flow, self.scene_flow_valid
+        if self.key_scene_flow is None or self.key_scene_flow_valid is None:
+            return self.scene_flow[:0], self.scene_flow_valid[:0]
+        return self.key_scene_flow, self.key_scene_flow_valid
 
     @classmethod
     def of_masks(cls, dynamic: Bool[np.ndarray, "T H W"], source: str, **others: Any) -> "Motion":

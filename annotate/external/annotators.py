@@ -13,7 +13,7 @@ from jaxtyping import Float64, Int64, UInt8
 from pydantic import Field
 
 from ...shared import files
-from ...shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
+from ...shared.clip import SCENE_FLOW_STRIDES, AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError, report_unread
 from ...shared.process import device
 from ..annotator import Annotate, Annotator, FlowModel, PairFlow
@@ -104,7 +104,7 @@ class External(_ExternalModel):
     writes are used too, unless the recipe has another network for them."""
 
     provides: ClassVar = tuple(_MAIN_ARRAYS)
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
 
     refine_cameras: bool = True
     """Whether bundle adjustment on the optical flow removes the jitter from the model's cameras."""
@@ -185,7 +185,7 @@ class _ExternalLabeler:
         if self.needed is not None and self.needed not in arrays:
             raise InputError(f"{clip.id}: {self.source} wrote {', '.join(arrays) or 'nothing'}, expected {self.needed}")
 
-        used_names = set(_MAIN_ARRAYS.values())
+        used_names = {*_MAIN_ARRAYS.values(), *SCENE_FLOW_STRIDES}
         used_names.update(name for name, others in _READ_WITH.items() if arrays.keys() & others)
         _warn_of_unread(self.source, [name for name in arrays if name not in used_names])
 
@@ -199,7 +199,7 @@ class _ExternalLabeler:
             raw_cameras=cameras and RawCameras(cameras=cameras, refine=refine, is_trusted=is_trusted),
             instances=instances,
             dynamic=output.dynamic(instances) if "dynamic" in arrays else None,
-            raw_scene_flow=output.scene_flow(raw_depth) if "scene_flow" in arrays else None,
+            raw_scene_flow=output.scene_flow(raw_depth) if arrays.keys() & SCENE_FLOW_STRIDES else None,
         )
 
 
@@ -264,15 +264,10 @@ class _ModelOutput:
         if depth is None:
             raise self._format_error("scene_flow without z", "both, because the depth gives the unit")
 
-        vectors = self._read_resized_maps("scene_flow", is_scene_flow=True).astype(np.float32)
-        valid = np.isfinite(vectors).all(-1) & depth.valid[:-1]
-        vectors[~valid] = 0
-
-        # A model that predicts poses gives its scene flow in world axes.
-        if "world_from_cam" in self.arrays:
-            rotations = self._read_finite_array("world_from_cam", (len(depth.z), 4, 4))[:-1, None, :3, :3]
-            vectors = vectors @ rotations.astype(np.float32)
-        return RawSceneFlow(vectors=vectors, valid=valid, z=depth.z)
+        has_poses = "world_from_cam" in self.arrays
+        poses = self._read_finite_array("world_from_cam", (len(depth.z), 4, 4)) if has_poses else None
+        steps = (self._read_resized_maps(name) if name in self.arrays else None for name in SCENE_FLOW_STRIDES)
+        return RawSceneFlow.of_model(depth.z, poses, *steps)
 
     def _is_metric(self) -> bool:
         return bool(self.arrays.get("metric", False))
@@ -289,19 +284,18 @@ class _ModelOutput:
             raise self._format_error(f"the crop {self.arrays['crop'].tolist()}", "left, top, right and bottom")
         return corner, end - corner
 
-    def _read_resized_maps(self, name: str, *, is_scene_flow: bool = False) -> np.ndarray:
+    def _read_resized_maps(self, name: str) -> np.ndarray:
         """Resizes the model's per-frame array `name` to the clip's resolution, by nearest neighbor.
 
-        Pixels outside the model's crop are 0. With `is_scene_flow`, the array holds 3-D vectors for all frames but the
-        last.
+        Pixels outside the model's crop are 0. Scene flow has one map of 3-D vectors for each step.
         """
         maps = self.arrays[name]
         frames, height, width = self.clip.shape
-        count, channels = (frames - 1, (3,)) if is_scene_flow else (frames, ())
-        if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or not maps.size:
-            raise self._format_error(
-                f"{name} of shape {maps.shape}", f"{count} maps of 3-D vectors" if is_scene_flow else f"{count} maps"
-            )
+        stride = SCENE_FLOW_STRIDES.get(name)
+        count, channels = ((frames - 1) // stride, (3,)) if stride else (frames, ())
+        if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or 0 in maps.shape[1:]:
+            expected = f"{count} maps of 3-D vectors" if stride else f"{count} maps"
+            raise self._format_error(f"{name} of shape {maps.shape}", expected)
 
         (left, top), (crop_width, crop_height) = self._read_crop()
         rows = np.floor((np.arange(height) + 0.5 - top) * maps.shape[1] / crop_height).astype(int)

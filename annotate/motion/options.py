@@ -128,7 +128,7 @@ class Motion(Annotator):
             uses=("raw_scene_flow",),
             scores=("motion_dynamic", *(f"motion_kept_{key}{test}" for key in ("", "key_") for test in _TESTS)),
             is_fallback=True,
-            version=5,
+            version=6,
             options=options("max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
         return (instances, dynamic, scene_flow) if has_detector else (dynamic, scene_flow)

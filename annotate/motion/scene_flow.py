@@ -4,6 +4,7 @@ scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0; 
 """
 
 from collections import Counter
+from dataclasses import replace
 from functools import reduce
 from typing import Literal, Protocol, runtime_checkable
 
@@ -14,13 +15,18 @@ from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
 from ...shared import camera
-from ...shared.clip import AnnotatedClip, Flow, Points
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Points
 from ...shared.geometry import warp
 from ...shared.geometry.nearest import box_of
 from ..labels import Inputs, Labels, RawSceneFlow, SceneFlow
 
+Steps = tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"]]
+"""Scene flow over steps of one length, and where it is valid."""
+
 BOUNDARY_PX = 2
 """The width of the boundary of a dynamic object, where flow and depth are unreliable."""
+MAX_CHAIN_ERROR = 0.02
+"""A moved point is hidden if it misses the next depth map by this share. More would confuse an arm with the chest."""
 
 
 @runtime_checkable
@@ -35,34 +41,43 @@ class Options(Protocol):
 def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     """Computes a clip's scene flow between adjacent frames, and between the VAE's latent frames (every fourth).
 
-    A dataset's scene flow is kept, and a network's is used at the dynamic pixels. Between adjacent frames, the gaps are
-    filled from optical flow and depth.
+    A dataset's scene flow is kept, and a network's is used at the dynamic pixels. If it has only adjacent frames, its
+    steps are chained. Where it has no value, the scene flow comes from optical flow and depth.
     """
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    provided = None if clip.raw_scene_flow is None else _to_world_frame(clip, clip.raw_scene_flow)
+    raw = clip.raw_scene_flow
+    provided = None if raw is None else _to_world_frame(clip, raw)
     estimator = _SceneFlowEstimator(clip, config)
     scores = {"motion_dynamic": float(clip.motion.dynamic_in_scene.mean())}
 
-    def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
+    def estimate(flow: Flow, prefix: str) -> Steps:
         vectors, valid, shares = estimator(flow)
         scores.update({f"{prefix}{test}": share for test, share in shares.items()})
         return vectors, valid
 
-    vectors, valid = estimate(clip.flow, "motion_kept_")
+    steps = estimate(clip.flow, "motion_kept_")
     if provided is not None:
-        np.copyto(vectors, provided.vectors, where=provided.valid[..., None])
-        valid |= provided.valid
+        _overwrite(steps, (provided.vectors, provided.valid), where=provided.valid)
 
-    if provided is not None and provided.key_vectors is not None:
-        key_vectors = provided.key_vectors
-        key_valid = provided.key_valid
+    given_key_steps = None
+    if provided is not None and provided.key_vectors is not None and provided.key_valid is not None:
+        given_key_steps = provided.key_vectors, provided.key_valid
+    if provided is None or provided is raw:  # a dataset's labels are exact, and so is the scene flow from them
+        key_steps = given_key_steps or estimate(clip.key_flow, "motion_kept_key_")
     else:
-        key_vectors, key_valid = estimate(clip.key_flow, "motion_kept_key_")
+        key_steps = estimate(clip.key_flow, "motion_kept_key_")
+        is_covered = provided.valid[: 1 - KEY_STRIDE : KEY_STRIDE] if given_key_steps is None else given_key_steps[1]
+        _overwrite(key_steps, given_key_steps or _chain_steps(clip, provided), where=is_covered)
 
-    scene_flow = SceneFlow(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid)
+    scene_flow = SceneFlow(vectors=steps[0], valid=steps[1], key_vectors=key_steps[0], key_valid=key_steps[1])
     return Labels(scene_flow=scene_flow, scores=scores)
+
+
+def _overwrite(steps: Steps, other: Steps, where: Bool[np.ndarray, "P H W"]) -> None:
+    np.copyto(steps[0], other[0], where=where[..., None])
+    np.copyto(steps[1], other[1], where=where)
 
 
 def _to_world_frame(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
@@ -76,10 +91,43 @@ def _to_world_frame(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
     assert clip.depth is not None
     assert clip.cameras is not None
 
-    valid = raw.valid & clip.motion.dynamic[:-1] & clip.depth.valid[:-1]
-    scale = np.median(clip.depth.z[:-1][valid] / raw.z[:-1][valid]) if valid.any() else 0
-    to_world = (scale * clip.cameras.world_from_cam[:-1, None, :3, :3]).astype(np.float32)
-    return SceneFlow(vectors=raw.vectors @ to_world.mT, valid=valid)
+    is_moving = clip.motion.dynamic & clip.depth.valid & (raw.z > 0)
+    scale = np.median(clip.depth.z[is_moving] / raw.z[is_moving]) if is_moving.any() else 0
+    to_world = (scale * clip.cameras.world_from_cam[:, None, :3, :3]).astype(np.float32).mT
+    converted = SceneFlow(vectors=raw.vectors @ to_world[:-1], valid=raw.valid & is_moving[:-1])
+    if raw.key_vectors is None or raw.key_valid is None:
+        return converted
+    starts = slice(0, -KEY_STRIDE, KEY_STRIDE)
+    return replace(
+        converted, key_vectors=raw.key_vectors @ to_world[starts], key_valid=raw.key_valid & is_moving[starts]
+    )
+
+
+def _chain_steps(clip: AnnotatedClip, steps: SceneFlow) -> Steps:
+    """Adds up the steps of each moving point from one latent frame to the next. A point that gets hidden is invalid."""
+    assert clip.motion is not None
+    assert clip.cameras is not None
+    assert clip.depth is not None
+    z = clip.depth.z
+    ids = clip.motion.dynamic if clip.motion.instances is None else clip.motion.instances
+    world_from_cam, intrinsics = clip.cameras.world_from_cam, clip.cameras.intrinsics
+
+    starts = range(0, len(z) - KEY_STRIDE, KEY_STRIDE)
+    vectors, valid = steps.vectors[starts], steps.valid[starts]
+    for key, start in enumerate(starts):
+        pixels = np.nonzero(valid[key])
+        p_cam = camera.unproject(np.stack(pixels[::-1], -1) + camera.CENTER, z[start][pixels], intrinsics[start])
+        p_world = camera.transform(world_from_cam[start], p_cam)
+        for t in range(start + 1, start + KEY_STRIDE):
+            p_cam = camera.transform(camera.invert(world_from_cam[t]), p_world + vectors[key][pixels])
+            uv = np.floor(camera.project(p_cam, intrinsics[t]))
+            inside = uv.clip(0, np.subtract(z.shape[:0:-1], 1))
+            there = tuple(inside.astype(int).T[::-1])
+            is_at_surface = np.abs(p_cam[:, 2] - z[t][there]) < MAX_CHAIN_ERROR * z[t][there]
+            is_visible = (uv == inside).all(-1) & is_at_surface & (ids[t][there] == ids[start][pixels])
+            valid[key][pixels] &= is_visible & steps.valid[t][there]
+            vectors[key][pixels] += steps.vectors[t][there]
+    return vectors * valid[..., None], valid
 
 
 class _SceneFlowEstimator:

@@ -17,8 +17,9 @@ import numpy as np
 
 from ...annotate.cameras.vipe import Vipe
 from ...annotate.ingest.video_options import KnownCamera
+from ...annotate.labels import Inputs, RawSceneFlow
 from ...shared import files, label_files
-from ...shared.clip import AnnotatedClip, Cameras
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, Cameras
 from ...shared.errors import InputError, report_unread
 from ...shared.files import stamps
 from ...shared.files.read_errors import blaming
@@ -127,6 +128,9 @@ class LabelImporter:
         if labels.intrinsics is None and not is_calibrated:
             raise InputError(f"{labels.uri}: has poses, but no intrinsics. Add the column `fx` or `fov` to the list.")
 
+        if labels.unread:
+            report_unread(f"These arrays of npz files are not imported: {', '.join(labels.unread)}.")
+
         with blaming(labels.uri):
             match = entry.match_frames(labels, video)
         notes = match.note, _describe_partial_range(match.frames, video, entry)
@@ -213,7 +217,7 @@ class LabelImporter:
                     "To estimate the depth of all videos instead, add `--redo --set source.depth=false`.",
                     summary="More label files have no valid depth for a clip.",
                 )
-        return estimates.attach(
+        clip = estimates.attach(
             clip.with_(scores={**clip.scores, **labels.scores}),
             cameras,
             file_id=matched.content_hash,
@@ -222,6 +226,7 @@ class LabelImporter:
             refine=self._options.refine,
             refine_cameras=refine_cameras,
         )
+        return _add_scene_flow(clip, labels, matched, z) if labels.scene_flow else clip
 
     def _find_cameras(
         self, entry: Entry, matched: MatchedLabels, clip: AnnotatedClip, z: np.ndarray | None, load_frames: LoadFrames
@@ -274,6 +279,22 @@ def _add_masks(clip: AnnotatedClip, labels: LabelFile, matched: MatchedLabels) -
         return clip
     instances = labels.read_instances(matched.positions_of(clip.frames), fit=_resampler(clip, labels).mask)
     return clip.with_(instances=instances)
+
+
+def _add_scene_flow(
+    clip: AnnotatedClip, labels: LabelFile, matched: MatchedLabels, z: np.ndarray | None
+) -> AnnotatedClip:
+    """Adds the file's scene flow as an input of the stage `scene_flow`, or warns that it does not fit the clip."""
+    positions = matched.positions_of(clip.frames)
+    steps = [labels.read_scene_flow(positions, stride, _resampler(clip, labels).vectors) for stride in (1, KEY_STRIDE)]
+    if z is None or all(vectors is None for vectors in steps):
+        report_unread(
+            "The scene flow of a label file is not used for some clips. It needs the file's depth, and clips that skip "
+            "no frames, so set `cut.fps` to the file's rate. `key_scene_flow` alone fits only clips that begin at one "
+            "of its frames."
+        )
+        return clip
+    return Inputs(**vars(clip), raw_scene_flow=RawSceneFlow.of_model(z, labels.poses_at(positions), *steps))
 
 
 def _read_depth(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip) -> np.ndarray | None:

@@ -67,6 +67,10 @@ class LabelFile:
     caption: str = ""
     metric: bool = False
     scale_source: ScaleSource | None = None
+    scene_flow: Mapping[int, FrameMaps] = field(default_factory=dict)
+    """The scene flow along the axes of the file's world, by the number of frames that each step spans."""
+    unread: Sequence[str] = ()
+    """The names of the file's arrays that cannot be imported."""
 
     @property
     def has_depth(self) -> bool:
@@ -99,7 +103,7 @@ class LabelFile:
         """
         if zips.is_zip(self.uri):
             zips.verify_directory(self.uri)
-        for maps in self.all_maps:
+        for maps in (*self.all_maps, *self.scene_flow.values()):
             maps.verify()
 
     def window(self, video_size: Size) -> tuple[float, float, float, float]:
@@ -164,6 +168,13 @@ class LabelFile:
         """Reads the instance masks at these integer pose indices."""
         assert self.masks is not None
         return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, self.format)
+
+    def read_scene_flow(self, positions: Positions, stride: int, fit: FitMap) -> np.ndarray | None:
+        """Reads the scene flow between every `stride`-th of these poses, or None if the file lacks those steps."""
+        ends = np.asarray(positions)[::stride] / stride
+        if stride not in self.scene_flow or len(ends) < 2 or ends[0] % 1 or (np.diff(ends) != 1).any():
+            return None
+        return self._read_maps(self.scene_flow[stride], ends[:-1], fit)
 
     def _settle_size(self, video_size: Size) -> Size | None:
         """Returns the size of the labeled images, after a guess has been compared with the video."""

@@ -7,6 +7,7 @@ from dataclasses import replace
 import numpy as np
 from jaxtyping import Float64
 
+from ..clip import SCENE_FLOW_STRIDES
 from ..errors import InputError
 from ..files.npz import NpzFile, open_npz
 from ..geometry import poses
@@ -24,6 +25,12 @@ _MEGASAM_DEPTH_RANGE = (float(np.float16(0.001)), 100.0)
 _MAX_POSES = 1_000_000
 """That is nine hours at 30 fps. Without a limit, a small compressed file could take gigabytes of memory."""
 _MASK_ARRAYS = ("instances", "masks", "sky")
+_KNOWN_ARRAYS = {
+    *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames"),
+    *npz_frames.ARRAY_NAMES,
+    *_MASK_ARRAYS,
+    *(name + suffix for name in SCENE_FLOW_STRIDES for suffix in ("", "_valid")),
+}
 _MAX_INSTANCE_ID = 1 << 20
 _OTHER_DYNAMIC_ID = _MAX_INSTANCE_ID + 1
 _SKY_ID = _MAX_INSTANCE_ID + 2
@@ -48,8 +55,39 @@ class _DepthArray(FrameMaps):
                 yield clear_unknown_depth(depth, *self._known_range)
 
     def verify(self) -> None:
-        with open_npz(self.uri) as arrays:
-            arrays.verify(self._name)
+        _verify(self.uri, [self._name])
+
+
+class _SceneFlowArray(FrameMaps):
+    """Reads maps of 3-D vectors from an array in an npz file. They are NaN where the array `NAME_valid` is false."""
+
+    def __init__(self, arrays: NpzFile, name: str, count: int) -> None:
+        """Checks that the array `name` holds `count` maps, without reading them yet."""
+        self.uri = arrays.uri
+        self.numbers = np.arange(count)
+        self.size = read_map_size(arrays, name, count, channels=(3,))
+        self._names = [one for one in (name, f"{name}_valid") if one in arrays.names]
+        if any(read_map_size(arrays, mask, count) != self.size for mask in self._names[1:]):
+            raise InputError(f"{self.uri}: the arrays {', '.join(self._names)} differ in their size")
+
+    def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        for vectors, *valid in _read_together(self.uri, self._names, numbers):
+            yield np.where(valid[0][..., None] if valid else True, vectors, np.nan).astype(np.float32)
+
+    def verify(self) -> None:
+        _verify(self.uri, self._names)
+
+
+def _read_together(uri: str, names: list[str], numbers: Sequence[int]) -> Iterator[tuple[np.ndarray, ...]]:
+    with contextlib.ExitStack() as stack:
+        # Each array gets its own stream, because alternating between them would discard what was read ahead.
+        yield from zip(*(stack.enter_context(open_npz(uri)).read_frames(name, numbers) for name in names), strict=True)
+
+
+def _verify(uri: str, names: list[str]) -> None:
+    with open_npz(uri) as arrays:
+        for name in names:
+            arrays.verify(name)
 
 
 class _ExportedMasks(FrameMaps):
@@ -66,16 +104,10 @@ class _ExportedMasks(FrameMaps):
         self.size = sizes.pop()
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        with contextlib.ExitStack() as stack:
-            # Each array gets its own stream, because alternating between them would discard what was read ahead.
-            readers = [stack.enter_context(open_npz(self.uri)).read_frames(name, numbers) for name in self._names]
-            for maps in zip(*readers, strict=True):
-                yield self._merge(dict(zip(self._names, maps)))
+        return (self._merge(dict(zip(self._names, maps))) for maps in _read_together(self.uri, self._names, numbers))
 
     def verify(self) -> None:
-        with open_npz(self.uri) as arrays:
-            for name in self._names:
-                arrays.verify(name)
+        _verify(self.uri, self._names)
 
     def _merge(self, maps: dict[str, np.ndarray]) -> np.ndarray:
         instances, dynamic, sky = (maps.get(name, np.zeros(self.size, bool)) for name in _MASK_ARRAYS)
@@ -125,6 +157,12 @@ def open_export(arrays: NpzFile) -> LabelFile:
         labels,
         depth=depth,
         masks=_ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None,
+        scene_flow={
+            stride: _SceneFlowArray(arrays, name, (count - 1) // stride)
+            for name, stride in SCENE_FLOW_STRIDES.items()
+            if name in arrays.names and count > stride
+        },
+        unread=sorted(arrays.names - _KNOWN_ARRAYS),
         phrases={_SKY_ID: SKY},
         fps=npz_frames.read_fps(arrays),
         caption=read_export_caption(arrays),
@@ -184,11 +222,12 @@ def check_camera_count(uri: str, count: int) -> None:
         )
 
 
-def read_map_size(arrays: NpzFile, name: str, count: int) -> Size:
+def read_map_size(arrays: NpzFile, name: str, count: int, channels: tuple[int, ...] = ()) -> Size:
     """Returns the height and width of the maps in an array. Raises InputError unless it holds `count` maps."""
     shape = arrays.read_header(name).shape
-    if len(shape) != 3 or shape[0] != count or 0 in shape:
-        raise InputError(f"{arrays.uri}: `{name}` has the shape {shape}, expected one map for each of {count} poses")
+    if len(shape) < 3 or shape[3:] != channels or shape[0] != count or 0 in shape:
+        expected = f"{count} maps of 3-D vectors" if channels else f"one map for each of {count} poses"
+        raise InputError(f"{arrays.uri}: `{name}` has the shape {shape}, expected {expected}")
     image_geometry.check_map_size(f"{arrays.uri}: `{name}`", (shape[1], shape[2]))
     return shape[1], shape[2]
 

@@ -74,7 +74,7 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
     return {int(instance_id): areas[:, instance_id] for instance_id in np.flatnonzero(moves)}
 
 
-def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
+def size_changes(clip: AnnotatedClip, stride: int = 1) -> dict[int, Float64[np.ndarray, " 4"]]:
     """Measures how much the scene flow makes each moving object grow or shrink, which reveals wrong motion in depth.
 
     Returns:
@@ -82,7 +82,7 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
         object's pixels with scene flow. ID 0 collects the moving pixels that belong to no instance.
     """
     sums = {}
-    for t, instance_id, count, pixels, scene_flow in _sample_scene_flow(clip):
+    for t, instance_id, count, pixels, scene_flow in _sample_scene_flow(clip, stride):
         assert clip.depth is not None
         start = _unproject(clip, t, pixels)
         a, b = _find_close_pairs(pixels, clip.shape[2])
@@ -118,7 +118,7 @@ def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.nd
     return sums
 
 
-def _sample_scene_flow(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
+def _sample_scene_flow(clip: AnnotatedClip, stride: int = 1) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
     """Samples the valid scene flow of each moving object in each frame where it has at least `MIN_POINTS` such pixels.
 
     Yields (frame, instance ID, number of valid pixels, flat indices of the sampled pixels, their scene flow).
@@ -128,8 +128,8 @@ def _sample_scene_flow(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.
     if motion is None or depth is None or clip.cameras is None:
         return
 
-    for t, scene_flow in enumerate(motion.scene_flow):
-        pixels = np.flatnonzero(motion.dynamic[t] & motion.scene_flow_valid[t] & depth.valid[t])
+    for t, scene_flow, valid in zip(range(0, len(depth.z), stride), *motion.steps(stride)):
+        pixels = np.flatnonzero(motion.dynamic[t] & valid & depth.valid[t])
         ids = np.zeros_like(pixels) if motion.instances is None else motion.instances[t].ravel()[pixels]
         for instance_id in np.unique(ids).tolist():
             object_pixels = pixels[ids == instance_id]

@@ -33,6 +33,10 @@ class LabelResampler:
         """Gives each pixel the nearest instance ID."""
         return np.where(self._is_covered, ids.take(self._locate(ids.shape).nearest), 0)
 
+    def vectors(self, vectors: Float32[np.ndarray, "h w 3"]) -> Float32[np.ndarray, "H W 3"]:
+        """Gives each pixel the nearest vector. Depth, which is 0 where the maps end, says which of them count."""
+        return vectors.reshape(-1, 3)[self._locate(vectors.shape[:2]).nearest]
+
     def depth(self, z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "H W"]:
         """Resamples a depth map to the clip's pixels without blurring depth edges.
 
