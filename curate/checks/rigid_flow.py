@@ -24,6 +24,10 @@ class RigidFlow(FormerRigidFlow):
     """
 
     complaint: ClassVar[str] = "depth and cameras do not explain the flow of static pixels"
+    complaints_by_score: ClassVar = {
+        "near_sky_share": "something near is labeled as sky",
+        "points_error": "the pointmap disagrees with the depth",
+    }
     doubts: ClassVar = GEOMETRY
     notices: ClassVar = {
         "rigid_flow_px": ("rotation_jitter", "flow_noise"),
@@ -49,6 +53,10 @@ class RigidFlow(FormerRigidFlow):
     Such patches are usually moving objects that the mask missed."""
     estimated_key_px: Thresholds | None = error_above(4.0)
     """For estimated depth, the median reprojection error of static pixels over four frames, in pixels."""
+    near_sky_share: Thresholds | None = Thresholds(flag_above=0.25)
+    """The fraction of the image that is labeled as sky, but does not move like something infinitely far away."""
+    points_error: Thresholds | None = error_above(0.1)
+    """If a plug-in has stored a pointmap beside the depth, the median relative difference between their depths."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -59,7 +67,10 @@ class RigidFlow(FormerRigidFlow):
         scores = {
             "rigid_flow_px": median(error[usable]),
             **reduce_by_frame_range("rigid_flow_worst_px", frame_medians(error, usable)),
+            "near_sky_share": _measure_near_sky(view),
         }
+        if view.clip.points is not None and view.z is not None:
+            scores["points_error"] = median((view.grid(view.clip.points.p_cam[..., 2]) / view.z - 1)[view.z > 0].abs())
 
         error, usable = rigid_flow_error(view, 4)
         if view.is_depth_estimated:
@@ -99,6 +110,21 @@ def rigid_flow_error(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
 def is_outlier(view: "View", error: "Tensor") -> "Tensor":
     """Marks the grid points whose error over four frames exceeds both `OFF_PX` and `OFF_SHARE` of their flow."""
     return error > (OFF_SHARE * view.to_reference * view.cycle[4].forward.norm(dim=-1)).clamp(min=OFF_PX)
+
+
+def _measure_near_sky(view: "View") -> float | None:
+    """Returns the share of the grid that is sky with a consistent flow which the camera's rotation does not explain."""
+    from ...shared import camera
+
+    sky = view.clip.motion and view.clip.motion.sky
+    cycle = view.cycle.get(4)
+    if sky is None or cycle is None or not len(cycle.forward) or view.intrinsics is None or view.world_from_cam is None:
+        return None
+    rays = camera.unproject(view.uv, view.uv.new_ones(len(view.uv)), view.intrinsics[:-4:4, None])
+    rotations = view.world_from_cam[::4, :3, :3]
+    uv = camera.project(rays @ rotations[:-1].mT @ rotations[1:], view.intrinsics[4::4, None])
+    error = view.to_reference * (uv - view.uv - cycle.forward).norm(dim=-1)
+    return float((view.grid(sky[:-4:4]) & cycle.agrees & is_outlier(view, error)).double().mean())
 
 
 def _find_solid_patches(outliers: "Bool[Tensor, 'P h w']") -> "Bool[Tensor, 'P h w']":

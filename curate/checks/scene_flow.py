@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
+from ...shared.clip import SCENE_FLOW_STRIDES
 from ...shared.labels.instances import size_changes, unsteady_motion
 from ..check import (
     ALONG_RAY,
@@ -25,6 +26,8 @@ from ..upgrade import FormerBodySize
 from .motion import MIN_MASK
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
     from ..label_grid import View
 
 SIZE_NOISE = 0.005
@@ -46,8 +49,10 @@ class SceneFlow(Check):
     doubts: ClassVar = SCENE_FLOW
     notices: ClassVar = {"sf_reproj_px": ("wrong_scene_flow",), "sf_static": ("leaking_scene_flow",)}
     sf_reproj_px: Thresholds | None = error_above(2.5)
-    """The median difference between the projected scene flow and the optical flow of moving objects, in pixels at an
-    image size of 720. It is scaled down for motion faster than 20 pixels per frame."""
+    """The median difference between the projected scene flow and the optical flow of moving objects, in pixels per
+    frame at an image size of 720. It is scaled down for motion faster than 20 pixels per frame. Of the scene flow over
+    one frame and that over four, the worse counts. Scene flow that matches the frames better than the optical flow
+    does gets 0."""
     sf_static: Thresholds | None = Thresholds(fail_above=0)
     """The largest scene flow of any static pixel, divided by the scene's median depth. In correct labels it is
     exactly 0."""
@@ -72,12 +77,13 @@ class SceneFlow(Check):
         length = view.grid(motion.scene_flow).double().norm(dim=-1) / view.median_depth
         static = length[~moving]
         with_depth = moving if view.z is None else moving & (view.z[:-1] > 0)
+        errors_px = [px for stride in SCENE_FLOW_STRIDES.values() if (px := _reprojection_px(view, stride)) is not None]
 
         return {
             "sf_static": float(static.max()) if static.numel() else None,
             "sf_kept": float(valid[with_depth].double().mean()) if with_depth.double().mean() > MIN_MASK else None,
             "sf_speed": quantile((length / view.durations)[valid & moving], 0.99),
-            "sf_reproj_px": _reprojection_px(view),
+            "sf_reproj_px": max(errors_px, default=None),
         }
 
 
@@ -94,7 +100,8 @@ class BodySize(FormerBodySize):
     size_error: RegionThresholds | None = RegionThresholds(flag_above=0.7, exclude_above=0.7)
     """The error in an object's motion that its change of size implies, as a fraction of that motion. If one object
     exceeds `exclude_above`, training ignores its motion in depth. If three quarters of all moving pixels do,
-    training ignores the scene flow of every object."""
+    training ignores the scene flow of every object. Of the scene flow over one frame and that over four, the worse
+    counts."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -102,12 +109,16 @@ class BodySize(FormerBodySize):
 
         The error is relative to the object's motion. Clips with ground-truth depth get no score.
         """
-        if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
+        if not view.is_depth_estimated:
             return {}
-        pixels, depth_motion_error, motion_length, z = np.transpose(list(changes.values()))
-        return _score_instances_and_clip(
-            "size_error", changes, pixels, depth_motion_error / (motion_length + SIZE_NOISE * z)
-        )
+        scores = {}
+        for stride in SCENE_FLOW_STRIDES.values():
+            if changes := size_changes(view.clip, stride):
+                pixels, depth_motion_error, motion_length, z = np.transpose(list(changes.values()))
+                errors = depth_motion_error / (motion_length + stride * SIZE_NOISE * z)
+                measured = _score_instances_and_clip("size_error", changes, pixels, errors)
+                scores |= {name: max(error, scores.get(name, 0.0)) for name, error in measured.items()}
+        return scores
 
 
 class UnseenMotion(Check):
@@ -152,31 +163,51 @@ def _score_instances_and_clip(
     return instance_scores | {score: float(clip_error)}
 
 
-def _reprojection_px(view: "View") -> float | None:
+def _reprojection_px(view: "View", stride: int) -> float | None:
     """Projects the moving objects' scene flow into the image, and returns its median error against the optical flow.
 
-    The error is in pixels of an image whose longer side is 720. It is scaled down where objects move more than
-    `FAST_PX` per frame. Returns None if a label is missing, or if no moving pixel has valid depth and scene flow.
+    The error is in pixels per frame of an image whose longer side is 720. It is scaled down where objects move more
+    than `FAST_PX` per frame. Returns None if a label is missing, or if no moving pixel has valid depth and scene flow.
+
+    The error is 0 if the scene flow matches the frames' colors better, because the optical flow is then the wrong one.
     """
     from ...shared import camera
     from ..label_grid import median
 
     motion = view.clip.motion
-    cycle = view.cycle.get(1)
+    cycle = view.cycle.get(stride)
     if motion is None or cycle is None or view.z is None or view.world_from_cam is None or view.intrinsics is None:
         return None
+    vectors, valid = motion.steps(stride)
+    if not len(vectors):
+        return None
 
-    # Transform each point into the next camera, with and without its scene flow.
-    p_cam = camera.unproject(view.uv, view.z[:-1], view.intrinsics[:-1, None])
-    p_world = camera.transform(view.world_from_cam[:-1, None], p_cam)
-    next_from_world = camera.invert(view.world_from_cam[1:])[:, None]
-    p_static = camera.transform(next_from_world, p_world)
-    p_moved = camera.transform(next_from_world, p_world + view.grid(motion.scene_flow).double())
+    # Transform each point into the later camera, with and without its scene flow.
+    starts, ends = slice(0, -stride, stride), slice(stride, None, stride)
+    p_cam = camera.unproject(view.uv, view.z[starts], view.intrinsics[starts, None])
+    p_world = camera.transform(view.world_from_cam[starts, None], p_cam)
+    later_from_world = camera.invert(view.world_from_cam[ends])[:, None]
+    p_static = camera.transform(later_from_world, p_world)
+    p_moved = camera.transform(later_from_world, p_world + view.grid(vectors).double())
 
-    usable = view.grid(motion.dynamic[:-1]) & view.grid(motion.scene_flow_valid) & (view.z[:-1] > 0)
+    usable = view.grid(motion.dynamic[starts]) & view.grid(valid) & (view.z[starts] > 0)
     usable &= (p_static[..., 2] > 0) & (p_moved[..., 2] > 0)
+    if stride > 1:  # within four frames, much of an object is occluded, and its optical flow is then wrong
+        usable &= cycle.agrees
 
-    static, moved = (camera.project(p, view.intrinsics[1:, None]) for p in (p_static, p_moved))
+    static, moved = (camera.project(p, view.intrinsics[ends, None]) for p in (p_static, p_moved))
     flow_target = view.uv + cycle.forward
-    error_px, motion_px = (view.to_reference * (uv - flow_target)[usable].norm(dim=-1) for uv in (moved, static))
+    if _measure_color_error(view, stride, moved, usable) < _measure_color_error(view, stride, flow_target, usable):
+        return 0.0
+    to_reference = view.to_reference / stride
+    error_px, motion_px = (to_reference * (uv - flow_target)[usable].norm(dim=-1) for uv in (moved, static))
     return median(error_px / (motion_px / FAST_PX).clamp(min=1))
+
+
+def _measure_color_error(view: "View", stride: int, ends: "Tensor", usable: "Tensor") -> float:
+    """Returns the mean difference between the colors of the usable grid points and those at their `ends`."""
+    import torch
+
+    pixels, weights = view.around(torch.arange(stride, view.num_frames, stride), ends)
+    at_ends = (weights[..., None] * torch.from_numpy(view.clip.rgb[pixels])).sum(0)
+    return float((at_ends - view.grid(view.clip.rgb[:-stride:stride]))[usable].abs().mean())

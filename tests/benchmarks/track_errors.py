@@ -9,7 +9,7 @@ from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, stack
 from worldreel.pipelines.evaluate.labels.compare import sample_patch_medians
 from worldreel.pipelines.evaluate.labels.tracks import GroundTruthTracks, find_static_scale
 from worldreel.shared import camera
-from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.clip import SCENE_FLOW_STRIDES, AnnotatedClip
 from worldreel.shared.geometry import metrics
 from worldreel.shared.labels.tracks.surfaces import find_missing_label
 from worldreel.shared.labels.tracks.tracker import track
@@ -30,7 +30,8 @@ def compare_tracks(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, 
         scale = _find_scale(clip, truth, true)
         errors |= metrics.prefixed("tracks.", _track_and_score(clip, true, scale))
         if truth.tracks:  # `compare` measures the scene flow of a single point
-            errors["tracks.scene_flow_error"] = _measure_scene_flow_at_tracks(clip, true, scale)
+            for name, stride in SCENE_FLOW_STRIDES.items():
+                errors[f"tracks.{name}_error"] = _measure_scene_flow_at_tracks(clip, true, scale, stride)
     return {name: value for name, value in errors.items() if math.isfinite(value)}
 
 
@@ -86,13 +87,16 @@ def _track_and_score(clip: AnnotatedClip, true: GroundTruthTracks, scale: float)
     }
 
 
-def _measure_scene_flow_at_tracks(clip: AnnotatedClip, true: GroundTruthTracks, scale: float) -> float:
+def _measure_scene_flow_at_tracks(clip: AnnotatedClip, true: GroundTruthTracks, scale: float, stride: int) -> float:
     """Returns the scene flow error at the tracked points, relative to their true motion. Invalid flow counts as 0."""
     assert clip.motion is not None
-    true_steps = np.diff(true.p_world, axis=0)
-    is_scored = true.is_seen[:-1] & np.isfinite(true_steps).all(-1)
-    scene_flow = clip.motion.scene_flow * clip.motion.scene_flow_valid[..., None]
-    steps = sample_patch_medians(scene_flow, _list_locations(true, is_scored))
+    vectors, valid = clip.motion.steps(stride)
+    true_steps = np.diff(true.p_world[::stride], axis=0)
+    is_scored = true.is_seen[:-stride:stride] & np.isfinite(true_steps).all(-1)
+    if not len(vectors) or not is_scored.any():
+        return math.nan
+    locations = [(int(step), true.uv[step * stride, point]) for step, point in np.argwhere(is_scored)]
+    steps = sample_patch_medians(vectors * valid[..., None], locations)
     return metrics.scene_flow_error(scale * steps.reshape(-1, 3), true_steps[is_scored]).relative
 
 

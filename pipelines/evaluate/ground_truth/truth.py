@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from ....shared.clip import AnnotatedClip, Cameras, Clip, Depth, Motion
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Motion
 from ....shared.errors import InputError
 from ....shared.label_files.conventions import PoseConvention
 from ....shared.source_map import Size, SourceMap
@@ -20,6 +20,7 @@ PerFrame = Mapping[int, np.ndarray]
 
 _SOURCE = "ground truth"
 _OF_STEPS = ("flow", "visible", "scene_flow", "scene_flow_valid")
+_OF_KEY_STEPS = ("key_scene_flow", "key_scene_flow_valid")
 
 
 class LazyFrames(PerFrame):
@@ -82,6 +83,9 @@ class GroundTruth:
     scene_flow: PerFrame = field(default_factory=dict)
     scene_flow_valid: PerFrame = field(default_factory=dict)
     """True where scene flow is known. If this mapping is empty, it is known everywhere."""
+    key_scene_flow: PerFrame = field(default_factory=dict)
+    """The scene flow over four of `frames`."""
+    key_scene_flow_valid: PerFrame = field(default_factory=dict)
     track: PerFrame = field(default_factory=dict)
     """The position of one moving point in the camera's frame. Without poses, the camera is taken to be fixed."""
     track_px: PerFrame = field(default_factory=dict)
@@ -108,6 +112,9 @@ class GroundTruth:
             labels |= {name: getattr(clip.motion, name) for name in ("dynamic", "scene_flow", "scene_flow_valid")}
 
         by_frame: dict[str, Any] = {name: dict(zip(frames, values)) for name, values in labels.items()}
+        if clip.motion is not None:
+            for name, values in zip(_OF_KEY_STEPS, clip.motion.steps(KEY_STRIDE)):
+                by_frame[name] = dict(zip(frames[::KEY_STRIDE], values))
         return cls(frames=frames, size=clip.shape[1:], shows_source=False, **by_frame)
 
     def match_images(self, source: str) -> dict[int, int]:
@@ -136,7 +143,7 @@ class GroundTruth:
         for name, label in vars(self).items():
             if isinstance(label, Mapping):
                 labeled = {new: old for new, old in old_by_new.items() if old in label}
-                labels[name] = {} if name in _OF_STEPS else LazyFrames(label.__getitem__, labeled)
+                labels[name] = {} if name in _OF_STEPS + _OF_KEY_STEPS else LazyFrames(label.__getitem__, labeled)
         return replace(self, frames=sorted(old_by_new), seconds=(), images=(), video=None, **labels)
 
     def for_source(self, source: str) -> "GroundTruth":
@@ -169,9 +176,12 @@ class GroundTruth:
         size = clip.shape[1:]
         mapping = self._source_map(clip)
 
-        # Flow is usable only from the frames whose successor is the same in the clip and in the ground truth.
-        steps = set(pairwise(self.frames))
-        starts = {first for first, second in pairwise(numbers) if (first, second) in steps}
+        def find_starts(stride: int) -> set[int]:
+            """Returns the frames whose step of `stride` frames ends in the same frame as that of the ground truth."""
+            steps = set(zip(self.frames, self.frames[stride:]))
+            return {first for first, last in pairwise(numbers[::stride]) if (first, last) in steps}
+
+        starts = dict.fromkeys(_OF_STEPS, find_starts(1)) | dict.fromkeys(_OF_KEY_STEPS, find_starts(KEY_STRIDE))
 
         # Locate each pixel of the clip in the source frame, as fractions of its width and height.
         zoom = np.divide(mapping.source_size, self.size or mapping.source_size)[::-1]  # the video may be a resized copy
@@ -184,11 +194,15 @@ class GroundTruth:
 
         def select(name: str, convert: Callable[[Any], np.ndarray]) -> dict[int, np.ndarray]:
             label = getattr(self, name)
-            available_frames = starts.intersection(label) if name in _OF_STEPS else label
+            available_frames = starts[name].intersection(label) if name in starts else label
             return {t: convert(label[number]) for t, number in enumerate(numbers) if number in available_frames}
 
         first_from_world = np.linalg.inv(next(iter(select("world_from_cam", np.asarray).values()), np.eye(4)))
         rotation = first_from_world[:3, :3]
+
+        def convert_scene_flow(vectors: np.ndarray) -> np.ndarray:
+            return (take_nearest(vectors) @ rotation.T).astype(np.float32)
+
         flow_scale = (zoom * size[::-1] / mapping.window[2:]).astype(np.float32)
         return GroundTruth(
             frames=range(len(numbers)),
@@ -201,8 +215,10 @@ class GroundTruth:
             dynamic=select("dynamic", lambda mask: take_nearest(mask) > 0),
             flow=select("flow", lambda flow: take_nearest(flow) * flow_scale),
             visible=select("visible", take_nearest),
-            scene_flow=select("scene_flow", lambda flow: (take_nearest(flow) @ rotation.T).astype(np.float32)),
+            scene_flow=select("scene_flow", convert_scene_flow),
             scene_flow_valid=select("scene_flow_valid", take_nearest),
+            key_scene_flow=select("key_scene_flow", convert_scene_flow),
+            key_scene_flow_valid=select("key_scene_flow_valid", take_nearest),
             track=select("track", np.asarray),
             track_px=select("track_px", lambda uv: mapping.from_source(uv * zoom, size)),
             tracks=select("tracks", lambda points: points @ rotation.T + first_from_world[:3, 3]),

@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float32
 from torch import Tensor
 
 from ....shared import camera
-from ....shared.clip import AnnotatedClip, depth_maps
+from ....shared.clip import KEY_STRIDE, SCENE_FLOW_STRIDES, AnnotatedClip, depth_maps
 from ....shared.geometry import align, metrics
 from ..ground_truth.truth import GroundTruth, PerFrame, stack
 
@@ -43,7 +43,8 @@ def compare(clip: AnnotatedClip, truth: GroundTruth | None) -> Errors:
         **metrics.prefixed("points.", point_errors),
         **metrics.prefixed("flow.", _compare_flow(clip, truth)),
         **metrics.prefixed("dynamic.", _compare_masks(clip, truth)),
-        **metrics.prefixed("scene_flow.", _compare_scene_flow(clip, truth, point_scale)),
+        **metrics.prefixed("scene_flow.", _compare_scene_flow(clip, truth, point_scale, 1)),
+        **metrics.prefixed("key_scene_flow.", _compare_scene_flow(clip, truth, point_scale, KEY_STRIDE)),
         **metrics.prefixed("track.", _compare_track(clip, truth)),
     }
     errors["coverage"] = errors.get("depth.coverage", _measure_coverage(clip))
@@ -181,20 +182,23 @@ def _compare_masks(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     return errors
 
 
-def _compare_scene_flow(clip: AnnotatedClip, truth: GroundTruth, scale: float) -> Errors:
-    """Computes the errors of the clip's valid scene flow, separately on truly moving and on static pixels.
+def _compare_scene_flow(clip: AnnotatedClip, truth: GroundTruth, scale: float, stride: int) -> Errors:
+    """Computes the errors of the valid scene flow over `stride` frames, on truly moving and on static pixels.
 
     `scale` converts the clip's unit of length to that of the ground truth. The metric `kept` is the share of the moving
     pixels that have valid scene flow.
     """
-    if clip.motion is None or not truth.scene_flow or not truth.dynamic:
+    true_vectors = truth.scene_flow if stride == 1 else truth.key_scene_flow
+    true_valid = truth.scene_flow_valid if stride == 1 else truth.key_scene_flow_valid
+    if clip.motion is None or not true_vectors or not truth.dynamic or not len((steps := clip.motion.steps(stride))[0]):
         return {}
-    times = list(truth.scene_flow)
-    predicted = scale * torch.tensor(clip.motion.scene_flow[times])
-    true = _stack(truth.scene_flow)
+    times = list(true_vectors)
+    predicted, valid = (torch.tensor(maps[np.array(times) // stride]) for maps in steps)
+    predicted *= scale
+    true = _stack(true_vectors)
     moving = _stack(truth.dynamic, times)
-    has_truth = _stack(truth.scene_flow_valid) if truth.scene_flow_valid else torch.ones_like(moving)
-    valid = torch.tensor(clip.motion.scene_flow_valid[times]) & has_truth
+    has_truth = _stack(true_valid) if true_valid else torch.ones_like(moving)
+    valid &= has_truth
 
     errors = {"kept": _share(valid & moving, has_truth & moving)}
     if (valid & moving).any():
@@ -218,21 +222,22 @@ def _compare_track(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
     poses = truth.world_from_cam or dict.fromkeys(pixels, np.eye(4))
     times = [t for t in pixels if t in poses and t in truth.track and np.isfinite(truth.track[t]).all()]
     true = {t: (poses[t] @ (*truth.track[t], 1))[:3] for t in times}
-    true_steps = {t: true[t + 1] - true[t] for t in times if t + 1 in true}
-    if not any(step.any() for step in true_steps.values()):
+    if not any((true[t + 1] - true[t]).any() for t in times if t + 1 in true):
         return {}
 
     points = sample_patch_medians(clip.pointmap(), [(t, pixels[t]) for t in times])
-    flow = np.where(clip.motion.scene_flow_valid[..., None], clip.motion.scene_flow, 0)
-    steps = sample_patch_medians(flow, [(t, pixels[t]) for t in true_steps])
-
     has_depth = points[:, 2] != 0
     scale = np.median(stack(true)[has_depth, 2] / points[has_depth, 2]) if has_depth.any() else 0.0
     motion = stack(true) - stack(true).mean(0)
-    return {
-        "error": float(np.linalg.norm(scale * (points - points.mean(0)) - motion) / np.linalg.norm(motion)),
-        "scene_flow_error": metrics.scene_flow_error(scale * steps, stack(true_steps)).relative,
-    }
+    errors = {"error": float(np.linalg.norm(scale * (points - points.mean(0)) - motion) / np.linalg.norm(motion))}
+
+    for name, stride in SCENE_FLOW_STRIDES.items():
+        vectors, valid = clip.motion.steps(stride)
+        true_steps = {t: true[t + stride] - true[t] for t in times if t + stride in true and t % stride == 0}
+        if true_steps and len(vectors):
+            steps = sample_patch_medians(vectors * valid[..., None], [(t // stride, pixels[t]) for t in true_steps])
+            errors[f"{name}_error"] = metrics.scene_flow_error(scale * steps, stack(true_steps)).relative
+    return errors
 
 
 def sample_patch_medians(maps: np.ndarray, locations: list[tuple[int, np.ndarray]]) -> np.ndarray:

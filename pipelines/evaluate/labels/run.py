@@ -33,6 +33,8 @@ COLUMNS = {
     "Fl": "flow.fl",
     "EPE3D": "scene_flow.epe3d",
     "kept": "scene_flow.kept",
+    "key EPE3D": "key_scene_flow.epe3d",
+    "key kept": "key_scene_flow.kept",
     "IoU": "dynamic.iou",
 }
 """Columns of the printed table. The JSON file has all metrics."""

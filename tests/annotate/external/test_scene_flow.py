@@ -1,0 +1,163 @@
+"""The scene flow of an external model or of an npz file is the one that is trained, and `curate` judges it."""
+
+import shutil
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import worldreel
+from tests.support import command, curation, jointed, labeling
+from worldreel.annotate import drivers
+from worldreel.curate import measure
+from worldreel.shared.errors import InputError
+from worldreel.shared.geometry import poses
+from worldreel.train.data.targets import from_clip
+
+pytestmark = pytest.mark.slow
+
+SCRIPT = """
+import pathlib, shutil, sys
+from protocol import serve
+
+serve(lambda: sys.argv[1], lambda path, request: shutil.copy(path, pathlib.Path(request["out"]) / "labels.npz"))
+"""
+UNIT = 2.5
+WORLD = poses.pose(np.array([[0.0, 0, 1], [1, 0, 0], [0, 1, 0]]), np.array([3.0, -2, 1]))
+
+
+@pytest.fixture(scope="module")
+def truth():
+    return jointed.scene(0, action="walks", camera="traveling", frames=9, height=128, width=192).clip
+
+
+def list_arrays(truth, *names):
+    """Returns the exact labels, in another unit and another world. `names` are the arrays of scene flow."""
+    world_from_cam = WORLD @ truth.cameras.world_from_cam
+    world_from_cam[:, :3, 3] *= UNIT
+    arrays = {"z": UNIT * truth.depth.z, "world_from_cam": world_from_cam, "intrinsics": truth.cameras.intrinsics}
+    arrays |= {"dynamic": truth.motion.dynamic, "instances": truth.motion.instances}
+    return arrays | {name: UNIT * getattr(truth.motion, name) @ WORLD[:3, :3].T for name in names}
+
+
+def label_externally(folder: Path, truth, arrays):
+    (folder / "model.py").write_text(SCRIPT)
+    shutil.copy(Path(drivers.__file__).with_name("protocol.py"), folder)
+    np.savez(folder / "answer.npz", **arrays)
+    words = [sys.executable, str(folder / "model.py"), str(folder / "answer.npz")]
+    return labeling.label(labeling.bare(truth), f"depth={{kind: external, command: {words}}}")
+
+
+def measure_target(clip, truth, start=0):
+    """Returns the relative error of the trainer's target on all moving pixels, and on those that have a weight."""
+    sample = from_clip(clip, len(clip.rgb), *clip.shape[1:])
+    true = from_clip(truth, len(clip.rgb), *truth.shape[1:], start=start)
+    has_weight = sample.across_weight > 0
+    errors = (sample.scene_flow * has_weight[..., None] - true.scene_flow).norm(dim=-1)
+    lengths = true.scene_flow.norm(dim=-1)
+    return [float(errors[where].sum() / lengths[where].sum()) for where in (lengths > 0, (lengths > 0) & has_weight)]
+
+
+def find_objections(clip):
+    return {"scene_flow", "body_size"} & curation.judge(measure.scores(clip)).keys()
+
+
+@pytest.mark.parametrize("names", [("key_scene_flow",), ("scene_flow", "key_scene_flow")])
+def test_exact_scene_flow_over_four_frames_gives_an_exact_target_that_passes(truth, names, tmp_path):
+    clip = label_externally(tmp_path, truth, list_arrays(truth, *names))
+
+    assert measure_target(clip, truth)[0] < 0.03
+    assert not find_objections(clip)
+
+
+def test_exact_steps_are_chained(truth, tmp_path):
+    on_all, on_valid = measure_target(label_externally(tmp_path, truth, list_arrays(truth, "scene_flow")), truth)
+
+    assert on_all < 0.27  # a quarter of the motion belongs to points that get hidden
+    assert on_valid < 0.05
+
+
+def test_gap_in_the_scene_flow_over_four_frames_is_filled(truth, tmp_path):
+    arrays = list_arrays(truth, "key_scene_flow")
+    arrays["key_scene_flow"][0] = np.nan
+
+    clip = label_externally(tmp_path, truth, arrays)
+
+    assert clip.motion.key_scene_flow_valid[0][truth.motion.dynamic[0]].mean() > 0.3
+
+
+def add_camera_motion(vectors, arrays):
+    return vectors - np.diff(arrays["world_from_cam"][::4, :3, 3], axis=0)[:, None, None]
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [lambda vectors, _: vectors / 2, lambda vectors, _: -vectors, add_camera_motion],
+    ids=["half", "reversed", "camera"],
+)
+def test_wrong_scene_flow_over_four_frames_is_excluded_although_the_steps_are_exact(truth, spoil, tmp_path):
+    arrays = list_arrays(truth, "scene_flow", "key_scene_flow")
+    arrays["key_scene_flow"] = spoil(arrays["key_scene_flow"], arrays)
+
+    verdicts = curation.judge(measure.scores(label_externally(tmp_path, truth, arrays)))
+
+    assert verdicts["scene_flow"][0] == "fail"
+
+
+def test_wrong_motion_along_the_ray_over_four_frames_changes_the_size(truth):
+    """The object moves away by a further 30 % of its distance, which the optical flow cannot show."""
+    ends = truth.pointmap()[:-4:4] + truth.motion.key_scene_flow
+    rays = ends - truth.cameras.world_from_cam[4::4, None, None, :3, 3]
+    wrong = truth.motion.key_scene_flow + 0.3 * rays * truth.motion.dynamic[:-4:4, ..., None]
+    depth = replace(truth.depth, confidence=np.ones_like(truth.depth.z))
+    clip = truth.with_(depth=depth, motion=replace(truth.motion, key_scene_flow=wrong.astype(np.float32)))
+
+    assert measure.scores(truth.with_(depth=depth))["size_error"] < 0.05
+    assert measure.scores(clip)["size_error"] > 0.5
+
+
+def test_scene_flow_with_a_map_for_every_frame_is_refused_as_key_scene_flow(truth, tmp_path):
+    arrays = list_arrays(truth, "scene_flow")
+    with pytest.raises(InputError, match=r"key_scene_flow of shape \(8, .*expected 2 maps of 3-D vectors"):
+        label_externally(tmp_path, truth, arrays | {"key_scene_flow": arrays["scene_flow"]})
+
+
+def import_npz(folder: Path, truth, arrays, *options, fps=8):
+    renamed = {"z": "depth", "world_from_cam": "poses", "dynamic": "masks"}
+    np.savez(
+        folder / "a.npz", video=truth.rgb, fps=fps, **{renamed.get(name, name): one for name, one in arrays.items()}
+    )
+    options = "cut.frames=9", "cut.min_frames=5", "cut.height=128", "cut.width=192", *options
+    arguments = "--recipe=embedded", "--inline", *(f"--set={option}" for option in options)
+    output = command.terminal_output("annotate", f"npz:{folder / 'a.npz'}", folder / "out", *arguments)
+    return sorted(worldreel.read_clips(folder / "out"), key=lambda clip: clip.frames[0]), " ".join(output.split())
+
+
+@pytest.mark.parametrize(("name", "max_error"), [("key_scene_flow", 0.03), ("scene_flow", 0.05)])
+def test_scene_flow_of_an_npz_file_reaches_the_target(truth, name, max_error, tmp_path):
+    (clip,), output = import_npz(tmp_path, truth, list_arrays(truth, name))
+
+    assert measure_target(clip, truth)[1] < max_error
+    assert "not imported" not in output
+
+
+def test_scene_flow_that_an_npz_file_marks_as_invalid_is_not_used(truth, tmp_path):
+    arrays = list_arrays(truth, "key_scene_flow")
+    arrays["key_scene_flow"][0] = 100
+    arrays["key_scene_flow_valid"] = np.ones((2, *truth.shape[1:]), bool) & np.array([False, True])[:, None, None]
+
+    (clip,), _ = import_npz(tmp_path, truth, arrays)
+
+    assert np.abs(clip.motion.key_scene_flow).max() < 10
+
+
+def test_arrays_of_an_npz_file_that_are_not_used_are_reported(truth, tmp_path):
+    arrays = list_arrays(truth, "scene_flow") | {"flow": truth.flow.forward}
+
+    (clip,), output = import_npz(tmp_path, truth, arrays, "cut.frames=5", "cut.max_fps=8", fps=16)
+
+    assert clip.frames.tolist() == [0, 2, 4, 6, 8]
+    assert "not imported: flow" in output
+    assert "set `cut.fps` to the file's rate" in output
