@@ -47,15 +47,14 @@ def measure_size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
     """Checks the scale of metric depth by how tall it makes known objects, relative to their usual height.
 
     For example, 0.5 means that everything is half as far as it should be. The result is a weighted median over the
-    people and cars, or else over the other objects. It is None if the objects neither confirm nor refute the scale.
+    people and cars. Without any, it is the ratio of another object that refutes the scale, or else None.
     """
     measurements = sorted(_measure_instances(clip, depth))
-    measurements = [one for one in measurements if one[2] == MAX_FACTOR] or measurements
-    if not measurements:
-        return None
-    weights = np.array([weight for _, weight, _ in measurements])
-    ratio, _, max_factor = measurements[np.searchsorted(weights.cumsum(), weights.sum() / 2)]
-    return ratio if max_factor == MAX_FACTOR or not 1 / max_factor <= ratio <= max_factor else None
+    precise = [(ratio, weight) for ratio, weight, factor in measurements if factor == MAX_FACTOR]
+    if not precise:
+        return next((ratio for ratio, _, factor in measurements if not 1 / factor <= ratio <= factor), None)
+    ratios, weights = np.array(precise).T
+    return float(ratios[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
 
 
 def is_plausible(ratio: float) -> bool:

@@ -15,7 +15,6 @@ from jaxtyping import Bool, Float32, Int, Int32
 from scipy import ndimage
 
 from ...shared.clip import AnnotatedClip, Flow, Instances
-from ...shared.geometry.nearest import Mask
 from ..annotator import FlowModel
 from ..cameras import flags
 from ..cameras.geometry.keyframes import with_keyframes
@@ -32,6 +31,7 @@ from . import evidence, measured, plain, solid, verify, voting
 from .evidence import CONFIDENT_LOGIT, DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
 from .limbs import add_limbs
 
+Mask = Bool[np.ndarray, "H W"]
 Masks = Bool[np.ndarray, "T H W"]
 
 

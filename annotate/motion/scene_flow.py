@@ -20,9 +20,6 @@ from ...shared.geometry import warp
 from ...shared.geometry.nearest import box_of
 from ..labels import Inputs, Labels, RawSceneFlow, SceneFlow
 
-Steps = tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"]]
-"""Scene flow over steps of one length, and where it is valid."""
-
 BOUNDARY_PX = 2
 """The width of the boundary of a dynamic object, where flow and depth are unreliable."""
 MAX_CHAIN_ERROR = 0.02
@@ -52,32 +49,26 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     estimator = _SceneFlowEstimator(clip, config)
     scores = {"motion_dynamic": float(clip.motion.dynamic_in_scene.mean())}
 
-    def estimate(flow: Flow, prefix: str) -> Steps:
+    def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
         vectors, valid, shares = estimator(flow)
         scores.update({f"{prefix}{test}": share for test, share in shares.items()})
         return vectors, valid
 
-    steps = estimate(clip.flow, "motion_kept_")
+    vectors, valid = estimate(clip.flow, "motion_kept_")
     if provided is not None:
-        _overwrite(steps, (provided.vectors, provided.valid), where=provided.valid)
+        np.copyto(vectors, provided.vectors, where=provided.valid[..., None])
+        valid |= provided.valid
 
-    given_key_steps = None
-    if provided is not None and provided.key_vectors is not None and provided.key_valid is not None:
-        given_key_steps = provided.key_vectors, provided.key_valid
-    if provided is None or provided is raw:  # a dataset's labels are exact, and so is the scene flow from them
-        key_steps = given_key_steps or estimate(clip.key_flow, "motion_kept_key_")
+    is_of_dataset = provided is raw
+    if provided is not None and is_of_dataset and provided.key_vectors is not None:
+        key_vectors, key_valid = provided.key_vectors, provided.key_valid
     else:
-        key_steps = estimate(clip.key_flow, "motion_kept_key_")
-        is_covered = provided.valid[: 1 - KEY_STRIDE : KEY_STRIDE] if given_key_steps is None else given_key_steps[1]
-        _overwrite(key_steps, given_key_steps or _chain_steps(clip, provided), where=is_covered)
+        key_vectors, key_valid = estimate(clip.key_flow, "motion_kept_key_")
+        if provided is not None and not is_of_dataset:
+            _insert_key_steps(clip, provided, key_vectors, key_valid)
 
-    scene_flow = SceneFlow(vectors=steps[0], valid=steps[1], key_vectors=key_steps[0], key_valid=key_steps[1])
+    scene_flow = SceneFlow(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid)
     return Labels(scene_flow=scene_flow, scores=scores)
-
-
-def _overwrite(steps: Steps, other: Steps, where: Bool[np.ndarray, "P H W"]) -> None:
-    np.copyto(steps[0], other[0], where=where[..., None])
-    np.copyto(steps[1], other[1], where=where)
 
 
 def _to_world_frame(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
@@ -103,8 +94,11 @@ def _to_world_frame(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
     )
 
 
-def _chain_steps(clip: AnnotatedClip, steps: SceneFlow) -> Steps:
-    """Adds up the steps of each moving point from one latent frame to the next. A point that gets hidden is invalid."""
+def _insert_key_steps(clip: AnnotatedClip, model: SceneFlow, vectors: np.ndarray, valid: np.ndarray) -> None:
+    """Overwrites the estimated scene flow over four frames with a model's, or else with the sum of its four steps.
+
+    A point that gets hidden on its way becomes invalid. One for which a step is missing keeps the estimate.
+    """
     assert clip.motion is not None
     assert clip.cameras is not None
     assert clip.depth is not None
@@ -112,22 +106,28 @@ def _chain_steps(clip: AnnotatedClip, steps: SceneFlow) -> Steps:
     ids = clip.motion.dynamic if clip.motion.instances is None else clip.motion.instances
     world_from_cam, intrinsics = clip.cameras.world_from_cam, clip.cameras.intrinsics
 
-    starts = range(0, len(z) - KEY_STRIDE, KEY_STRIDE)
-    vectors, valid = steps.vectors[starts], steps.valid[starts]
-    for key, start in enumerate(starts):
-        pixels = np.nonzero(valid[key])
+    for key, start in enumerate(range(0, len(z) - KEY_STRIDE, KEY_STRIDE)):
+        pixels = np.nonzero(model.valid[start])
         p_cam = camera.unproject(np.stack(pixels[::-1], -1) + camera.CENTER, z[start][pixels], intrinsics[start])
         p_world = camera.transform(world_from_cam[start], p_cam)
+        moved = model.vectors[start][pixels]
+        is_visible, has_steps = np.ones((2, len(moved)), bool)
         for t in range(start + 1, start + KEY_STRIDE):
-            p_cam = camera.transform(camera.invert(world_from_cam[t]), p_world + vectors[key][pixels])
+            p_cam = camera.transform(camera.invert(world_from_cam[t]), p_world + moved)
             uv = np.floor(camera.project(p_cam, intrinsics[t]))
             inside = uv.clip(0, np.subtract(z.shape[:0:-1], 1))
             there = tuple(inside.astype(int).T[::-1])
             is_at_surface = np.abs(p_cam[:, 2] - z[t][there]) < MAX_CHAIN_ERROR * z[t][there]
-            is_visible = (uv == inside).all(-1) & is_at_surface & (ids[t][there] == ids[start][pixels])
-            valid[key][pixels] &= is_visible & steps.valid[t][there]
-            vectors[key][pixels] += steps.vectors[t][there]
-    return vectors * valid[..., None], valid
+            is_visible &= (uv == inside).all(-1) & is_at_surface & (ids[t][there] == ids[start][pixels])
+            has_steps &= model.valid[t][there] | ~is_visible
+            moved += model.vectors[t][there]
+        chained = tuple(axis[has_steps] for axis in pixels)
+        vectors[key][chained] = (moved * is_visible[:, None])[has_steps]
+        valid[key][chained] = is_visible[has_steps]
+
+    if model.key_vectors is not None and model.key_valid is not None:
+        np.copyto(vectors, model.key_vectors, where=model.key_valid[..., None])
+        valid |= model.key_valid
 
 
 class _SceneFlowEstimator:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from ...shared.clip import SCENE_FLOW_STRIDES
+from ...shared.clip import KEY_STRIDE, SCENE_FLOW_STRIDES
 from ...shared.labels.instances import size_changes, unsteady_motion
 from ..check import (
     ALONG_RAY,
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
     from ..label_grid import View
 
+CLEARLY_BETTER = 0.75
+"""Exact scene flow has 0.4 to 0.8 times the color error of the classical optical flow, a wrong one over 1.4."""
 SIZE_NOISE = 0.005
 """The relative change of size per frame that skin, clothes and the bias of flow cause even in correct labels.
 
@@ -49,10 +51,9 @@ class SceneFlow(Check):
     doubts: ClassVar = SCENE_FLOW
     notices: ClassVar = {"sf_reproj_px": ("wrong_scene_flow",), "sf_static": ("leaking_scene_flow",)}
     sf_reproj_px: Thresholds | None = error_above(2.5)
-    """The median difference between the projected scene flow and the optical flow of moving objects, in pixels per
-    frame at an image size of 720. It is scaled down for motion faster than 20 pixels per frame. Of the scene flow over
-    one frame and that over four, the worse counts. Scene flow that matches the frames better than the optical flow
-    does gets 0."""
+    """The median difference between the projected scene flow and the optical flow of moving objects, in pixels at an
+    image size of 720. It is scaled down for motion faster than 20 pixels per frame. If half the difference over four
+    frames is larger, that counts. Scene flow that matches the frames clearly better than the optical flow gets 0."""
     sf_static: Thresholds | None = Thresholds(fail_above=0)
     """The largest scene flow of any static pixel, divided by the scene's median depth. In correct labels it is
     exactly 0."""
@@ -75,12 +76,15 @@ class SceneFlow(Check):
         moving = view.grid(motion.dynamic[:-1])
         valid = view.grid(motion.scene_flow_valid)
         length = view.grid(motion.scene_flow).double().norm(dim=-1) / view.median_depth
-        static = length[~moving]
+        static = length[~moving].tolist()
+        if view.is_depth_estimated and len(key_steps := motion.steps(KEY_STRIDE)[0]):  # ground truth may start to move
+            key_length = view.grid(key_steps).double().norm(dim=-1) / view.median_depth
+            static += key_length[~moving[: 1 - KEY_STRIDE : KEY_STRIDE]].tolist()
         with_depth = moving if view.z is None else moving & (view.z[:-1] > 0)
         errors_px = [px for stride in SCENE_FLOW_STRIDES.values() if (px := _reprojection_px(view, stride)) is not None]
 
         return {
-            "sf_static": float(static.max()) if static.numel() else None,
+            "sf_static": max(static, default=None),
             "sf_kept": float(valid[with_depth].double().mean()) if with_depth.double().mean() > MIN_MASK else None,
             "sf_speed": quantile((length / view.durations)[valid & moving], 0.99),
             "sf_reproj_px": max(errors_px, default=None),
@@ -100,8 +104,7 @@ class BodySize(FormerBodySize):
     size_error: RegionThresholds | None = RegionThresholds(flag_above=0.7, exclude_above=0.7)
     """The error in an object's motion that its change of size implies, as a fraction of that motion. If one object
     exceeds `exclude_above`, training ignores its motion in depth. If three quarters of all moving pixels do,
-    training ignores the scene flow of every object. Of the scene flow over one frame and that over four, the worse
-    counts."""
+    training ignores the scene flow of every object. The worse of the errors over one and four frames counts."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -166,10 +169,10 @@ def _score_instances_and_clip(
 def _reprojection_px(view: "View", stride: int) -> float | None:
     """Projects the moving objects' scene flow into the image, and returns its median error against the optical flow.
 
-    The error is in pixels per frame of an image whose longer side is 720. It is scaled down where objects move more
+    The error is in pixels of an image whose longer side is 720. It is scaled down where objects move more
     than `FAST_PX` per frame. Returns None if a label is missing, or if no moving pixel has valid depth and scene flow.
 
-    The error is 0 if the scene flow matches the frames' colors better, because the optical flow is then the wrong one.
+    The error is 0 if the scene flow matches the frames' colors clearly better. The optical flow is then the wrong one.
     """
     from ...shared import camera
     from ..label_grid import median
@@ -197,11 +200,11 @@ def _reprojection_px(view: "View", stride: int) -> float | None:
 
     static, moved = (camera.project(p, view.intrinsics[ends, None]) for p in (p_static, p_moved))
     flow_target = view.uv + cycle.forward
-    if _measure_color_error(view, stride, moved, usable) < _measure_color_error(view, stride, flow_target, usable):
+    by_scene_flow, by_flow = (_measure_color_error(view, stride, uv, usable) for uv in (moved, flow_target))
+    if by_scene_flow < CLEARLY_BETTER * by_flow:
         return 0.0
-    to_reference = view.to_reference / stride
-    error_px, motion_px = (to_reference * (uv - flow_target)[usable].norm(dim=-1) for uv in (moved, static))
-    return median(error_px / (motion_px / FAST_PX).clamp(min=1))
+    error_px, motion_px = (view.to_reference * (uv - flow_target)[usable].norm(dim=-1) for uv in (moved, static))
+    return median(error_px / stride**0.5 / (motion_px / stride / FAST_PX).clamp(min=1))  # as independent errors add up
 
 
 def _measure_color_error(view: "View", stride: int, ends: "Tensor", usable: "Tensor") -> float:

@@ -17,10 +17,9 @@ from ...shared.shards import codecs
 from ...shared.shards.row_types import SelectionRow
 from ..config import CurateRecipe
 from ..verdicts.explain import (
-    WITHOUT_OBJECT_MOTION,
     ExplainedScore,
     explain_checks,
-    lacks_object_motion,
+    list_reasons,
     name_instance,
     object_words,
     plain_reasons,
@@ -103,11 +102,10 @@ def page(
     label_rows = [*(usability_rows(selected) if selected else []), *_label_table(row, scale_source)]
     verdict = None
     if selected:
-        losses = {WITHOUT_OBJECT_MOTION: ""} if lacks_object_motion(selected) else {}
         verdict = {
             "outcome": selected["outcome"],
             "text": verdict_of(selected).capitalize(),
-            "reasons": plain_reasons(selected["reasons"]) | losses,
+            "reasons": plain_reasons(list_reasons(selected)),
         }
 
     return pages.get_template("clip.html").render(

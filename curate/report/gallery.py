@@ -18,15 +18,7 @@ from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import USABILITY, iter_selection
 from ..config import CurateRecipe
 from ..find import read_index_rows
-from ..verdicts.explain import (
-    WITHOUT_OBJECT_MOTION,
-    describe_usable_labels,
-    label_words,
-    lacks_object_motion,
-    object_words,
-    plain_reasons,
-    verdict_of,
-)
+from ..verdicts import explain
 from . import clip_page
 from .panels import WeightedClip, draw_panels, find_frames_with_depth, mosaic, weigh_depth
 
@@ -56,8 +48,6 @@ class Card:
     reasons: Mapping[str, str]
     """The reasons in plain words, the main one first, each with the scores that cause it."""
     quality: float | None
-    loss: str
-    """A line that says so if the motion of all objects is excluded; otherwise empty."""
     usable_labels: str
     """The labels that may be trained on, if the clip is partly usable or kept with exclusions; otherwise empty."""
     untested_labels: str
@@ -106,16 +96,15 @@ def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
         source=row["source"] or "",
         outcome=row["outcome"],
         keep=row["keep"],
-        verdict=verdict_of(row).capitalize(),
+        verdict=explain.verdict_of(row).capitalize(),
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
-        reasons=plain_reasons(row["reasons"]),
+        reasons=explain.plain_reasons(explain.list_reasons(row)),
         quality=row.get("quality"),
-        loss=WITHOUT_OBJECT_MOTION if lacks_object_motion(row) else "",
-        usable_labels=describe_usable_labels(row) if has_exclusions else "",
-        untested_labels=label_words(untested) if untested else "",
+        usable_labels=explain.describe_usable_labels(row) if has_exclusions else "",
+        untested_labels=explain.label_words(untested) if untested else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
-        object_motion=object_words(instances),
+        object_motion=explain.object_words(instances),
         classes=sorted({instance["class"] for instance in instances} - {""}),
         shape=f"{row['width'] or 1} / {row['height'] or 1}",
         preview=preview,
@@ -185,7 +174,7 @@ def _write_pages(
         except InputError as error:
             errors[row["clip_id"]] = str(error)
             return
-        weighted = WeightedClip(clip, weigh_depth(clip, row, recipe.pixels), lacks_object_motion(row))
+        weighted = WeightedClip(clip, weigh_depth(clip, row, recipe.pixels), explain.lacks_object_motion(row))
         panels = draw_panels(*weighted)
         video = mosaic(list(panels.values())[:4], 2, THUMBNAIL_PX)
         path = _FOLDER + _file_name(row, recipe)
@@ -212,7 +201,7 @@ def _write_pages(
 
 def _file_name(row: SelectionRow, recipe: CurateRecipe) -> str:
     """Returns the stem of a clip's preview files. It ends in a hash of the labels, their weights and the format."""
-    regions = exclusion_columns.for_index_row(row, all_instances=lacks_object_motion(row))
+    regions = exclusion_columns.for_index_row(row, all_instances=explain.lacks_object_motion(row))
     key = (
         f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} "
         f"{row.get(VERSION) or ''} {find_frames_with_depth(row)} {regions} {recipe.pixels}"

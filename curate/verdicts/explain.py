@@ -28,7 +28,6 @@ from .licences import NO_LICENCE
 
 KEPT, FLAGGED, PARTLY_USABLE, DROPPED = "kept", "kept, flagged", "partly usable", "dropped"
 """The four verdicts of `curate`. Every command and page takes them from here."""
-WITHOUT_OBJECT_MOTION = "Excluded: scene flow of all objects"
 _OUTCOMES = ("pass", "exclude", "flag", "fail")
 """The outcomes that are shown for a score, from best to worst. `exclude` keeps the clip without a part of a label."""
 
@@ -183,10 +182,15 @@ def verdict_of(selected: ColumnValues) -> str:
 
 
 def lacks_object_motion(selected: ColumnValues | None) -> bool:
-    """Returns whether a clip's motion masks are usable, but its objects' scene flow is excluded in every frame."""
-    if selected is None or "dynamic" not in (trusted := selected.get("trusted") or ()) or "scene_flow" in trusted:
+    """Returns whether a clip's depth and masks are usable, but its objects' scene flow is excluded in every frame."""
+    if selected is None or exclusion_columns.unusable_labels(selected) != {"scene_flow"}:
         return False
     return not selected.get("across_frames") and not (selected.get("trusted_frames") or {}).get("scene_flow")
+
+
+def list_reasons(selected: ColumnValues) -> list[str]:
+    """Returns the stored reasons against a clip. If they cost the motion of all objects, that is said first."""
+    return ["Excluded: scene flow of all objects"] * lacks_object_motion(selected) + selected["reasons"]
 
 
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:

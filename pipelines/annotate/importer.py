@@ -129,7 +129,10 @@ class LabelImporter:
             raise InputError(f"{labels.uri}: has poses, but no intrinsics. Add the column `fx` or `fov` to the list.")
 
         if labels.unread:
-            report_unread(f"These arrays of npz files are not imported: {', '.join(labels.unread)}.")
+            report_unread(
+                f"These arrays of npz files are not imported: {', '.join(labels.unread)}. "
+                "docs/reference/label-formats.md lists the accepted names and shapes."
+            )
 
         with blaming(labels.uri):
             match = entry.match_frames(labels, video)
@@ -286,15 +289,16 @@ def _add_scene_flow(
 ) -> AnnotatedClip:
     """Adds the file's scene flow as an input of the stage `scene_flow`, or warns that it does not fit the clip."""
     positions = matched.positions_of(clip.frames)
-    steps = [labels.read_scene_flow(positions, stride, _resampler(clip, labels).vectors) for stride in (1, KEY_STRIDE)]
-    if z is None or all(vectors is None for vectors in steps):
+    fit = _resampler(clip, labels).vectors
+    steps = {stride: labels.read_scene_flow(positions, stride, fit) for stride in (1, KEY_STRIDE)}
+    if z is None or any(steps[stride] is None for stride in labels.scene_flow if stride < len(positions)):
         report_unread(
-            "The scene flow of a label file is not used for some clips. It needs the file's depth, and clips that skip "
-            "no frames, so set `cut.fps` to the file's rate. `key_scene_flow` alone fits only clips that begin at one "
-            "of its frames."
+            "Some of the scene flow in the label files is not used. It needs their depth, and clips that skip no "
+            "frames, so set `cut.fps` to their rate. `key_scene_flow` fits only clips that begin at a multiple of four."
         )
+    if z is None:
         return clip
-    return Inputs(**vars(clip), raw_scene_flow=RawSceneFlow.of_model(z, labels.poses_at(positions), *steps))
+    return Inputs(**vars(clip), raw_scene_flow=RawSceneFlow.of_model(z, labels.poses_at(positions), *steps.values()))
 
 
 def _read_depth(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip) -> np.ndarray | None:

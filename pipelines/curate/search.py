@@ -12,14 +12,7 @@ import pyarrow as pa
 
 from ...curate.find import find_row
 from ...curate.upgrade import FORMER_COMPLAINTS
-from ...curate.verdicts.explain import (
-    FLAGGED,
-    KEPT,
-    WITHOUT_OBJECT_MOTION,
-    lacks_object_motion,
-    plain_reasons,
-    verdict_of,
-)
+from ...curate.verdicts.explain import FLAGGED, KEPT, list_reasons, plain_reasons, verdict_of
 from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.process import messages, terminal
@@ -40,7 +33,7 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
         elif sys.stdout.isatty():
             messages.result(*_format_for_terminal(clip))
         else:
-            reasons = "; ".join(_format_reasons(clip["reasons"], as_stored=True) + _list_losses(clip))
+            reasons = "; ".join(_format_reasons(list_reasons(clip), as_stored=True))
             messages.result("  ".join((clip["clip_id"], f"{clip['verdict']:<13}", clip["source"] or "-", reasons)))
 
 
@@ -52,12 +45,8 @@ def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
     source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
     return [
         f"{clip['clip_id']}  {state:<13}  {source}",
-        *(f"  {reason}" for reason in _format_reasons(clip["reasons"]) + _list_losses(clip)),
+        *(f"  {reason}" for reason in _format_reasons(list_reasons(clip))),
     ]
-
-
-def _list_losses(clip: dict[str, Any]) -> list[str]:
-    return [WITHOUT_OBJECT_MOTION] if lacks_object_motion(clip) else []
 
 
 def _format_reasons(reasons: list[str], *, as_stored: bool = False) -> list[str]:

@@ -29,14 +29,30 @@ _KNOWN_ARRAYS = {
     *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames"),
     *npz_frames.ARRAY_NAMES,
     *_MASK_ARRAYS,
-    *(name + suffix for name in SCENE_FLOW_STRIDES for suffix in ("", "_valid")),
 }
 _MAX_INSTANCE_ID = 1 << 20
 _OTHER_DYNAMIC_ID = _MAX_INSTANCE_ID + 1
 _SKY_ID = _MAX_INSTANCE_ID + 2
 
 
-class _DepthArray(FrameMaps):
+class _NpzMaps(FrameMaps):
+    """Maps that are made from one or several arrays of an npz file, each of which has an entry for every map."""
+
+    names: list[str]
+
+    def read_arrays(self, numbers: Sequence[int]) -> Iterator[tuple[np.ndarray, ...]]:
+        with contextlib.ExitStack() as stack:
+            # Each array gets its own stream, because alternating between them would discard what was read ahead.
+            readers = [stack.enter_context(open_npz(self.uri)).read_frames(name, numbers) for name in self.names]
+            yield from zip(*readers, strict=True)
+
+    def verify(self) -> None:
+        with open_npz(self.uri) as arrays:
+            for name in self.names:
+                arrays.verify(name)
+
+
+class _DepthArray(_NpzMaps):
     """Reads depth maps frame by frame from an array in an npz file. Values outside `known_range` become 0 (unknown)."""
 
     def __init__(
@@ -46,68 +62,40 @@ class _DepthArray(FrameMaps):
         self.numbers = np.arange(count)
         self.size = read_map_size(arrays, name, count)
         self.uri = arrays.uri
-        self._name = name
+        self.names = [name]
         self._known_range = known_range
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        with open_npz(self.uri) as arrays:
-            for depth in arrays.read_frames(self._name, numbers):
-                yield clear_unknown_depth(depth, *self._known_range)
-
-    def verify(self) -> None:
-        _verify(self.uri, [self._name])
+        return (clear_unknown_depth(depth, *self._known_range) for (depth,) in self.read_arrays(numbers))
 
 
-class _SceneFlowArray(FrameMaps):
+class _SceneFlowArray(_NpzMaps):
     """Reads maps of 3-D vectors from an array in an npz file. They are NaN where the array `NAME_valid` is false."""
 
-    def __init__(self, arrays: NpzFile, name: str, count: int) -> None:
-        """Checks that the array `name` holds `count` maps, without reading them yet."""
+    def __init__(self, arrays: NpzFile, name: str) -> None:
         self.uri = arrays.uri
-        self.numbers = np.arange(count)
-        self.size = read_map_size(arrays, name, count, channels=(3,))
-        self._names = [one for one in (name, f"{name}_valid") if one in arrays.names]
-        if any(read_map_size(arrays, mask, count) != self.size for mask in self._names[1:]):
-            raise InputError(f"{self.uri}: the arrays {', '.join(self._names)} differ in their size")
+        self.names = [one for one in (name, f"{name}_valid") if one in arrays.names]
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        for vectors, *valid in _read_together(self.uri, self._names, numbers):
+        for vectors, *valid in self.read_arrays(numbers):
             yield np.where(valid[0][..., None] if valid else True, vectors, np.nan).astype(np.float32)
 
-    def verify(self) -> None:
-        _verify(self.uri, self._names)
 
-
-def _read_together(uri: str, names: list[str], numbers: Sequence[int]) -> Iterator[tuple[np.ndarray, ...]]:
-    with contextlib.ExitStack() as stack:
-        # Each array gets its own stream, because alternating between them would discard what was read ahead.
-        yield from zip(*(stack.enter_context(open_npz(uri)).read_frames(name, numbers) for name in names), strict=True)
-
-
-def _verify(uri: str, names: list[str]) -> None:
-    with open_npz(uri) as arrays:
-        for name in names:
-            arrays.verify(name)
-
-
-class _ExportedMasks(FrameMaps):
+class _ExportedMasks(_NpzMaps):
     """Reads the instance, motion and sky masks of an exported npz file, and merges them into one ID map per frame."""
 
     def __init__(self, arrays: NpzFile, count: int) -> None:
         """Finds the mask arrays of the npz file, and checks that each holds `count` masks of the same size."""
         self.uri = arrays.uri
-        self._names = [name for name in _MASK_ARRAYS if name in arrays.names]
-        sizes = {read_map_size(arrays, name, count) for name in self._names}
+        self.names = [name for name in _MASK_ARRAYS if name in arrays.names]
+        sizes = {read_map_size(arrays, name, count) for name in self.names}
         if len(sizes) > 1:
-            raise InputError(f"{self.uri}: the arrays {', '.join(self._names)} differ in their shape")
+            raise InputError(f"{self.uri}: the arrays {', '.join(self.names)} differ in their shape")
         self.numbers = np.arange(count)
         self.size = sizes.pop()
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
-        return (self._merge(dict(zip(self._names, maps))) for maps in _read_together(self.uri, self._names, numbers))
-
-    def verify(self) -> None:
-        _verify(self.uri, self._names)
+        return (self._merge(dict(zip(self.names, maps))) for maps in self.read_arrays(numbers))
 
     def _merge(self, maps: dict[str, np.ndarray]) -> np.ndarray:
         instances, dynamic, sky = (maps.get(name, np.zeros(self.size, bool)) for name in _MASK_ARRAYS)
@@ -150,6 +138,14 @@ def open_export(arrays: NpzFile) -> LabelFile:
     if depth is not None and arrays.has_only_zeros("depth"):
         depth = None
 
+    scene_flow = {}
+    for name, stride in SCENE_FLOW_STRIDES.items():
+        maps = _SceneFlowArray(arrays, name)
+        shapes = [arrays.read_header(one).shape for one in maps.names]
+        expected = depth and ((count - 1) // stride, *depth.size)
+        if expected and shapes in ([(*expected, 3)], [(*expected, 3), expected]) and name in maps.names:
+            scene_flow[stride] = maps
+
     scale_source = arrays.read_scalar("scale_source")
     if scale_source is not None and scale_source not in SCALE_SOURCES:
         raise InputError(f"{arrays.uri}: `scale_source` is not one of {', '.join(SCALE_SOURCES)}")
@@ -157,12 +153,8 @@ def open_export(arrays: NpzFile) -> LabelFile:
         labels,
         depth=depth,
         masks=_ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None,
-        scene_flow={
-            stride: _SceneFlowArray(arrays, name, (count - 1) // stride)
-            for name, stride in SCENE_FLOW_STRIDES.items()
-            if name in arrays.names and count > stride
-        },
-        unread=sorted(arrays.names - _KNOWN_ARRAYS),
+        scene_flow=scene_flow,
+        unread=sorted(arrays.names.difference(_KNOWN_ARRAYS, *(maps.names for maps in scene_flow.values()))),
         phrases={_SKY_ID: SKY},
         fps=npz_frames.read_fps(arrays),
         caption=read_export_caption(arrays),
@@ -222,12 +214,11 @@ def check_camera_count(uri: str, count: int) -> None:
         )
 
 
-def read_map_size(arrays: NpzFile, name: str, count: int, channels: tuple[int, ...] = ()) -> Size:
+def read_map_size(arrays: NpzFile, name: str, count: int) -> Size:
     """Returns the height and width of the maps in an array. Raises InputError unless it holds `count` maps."""
     shape = arrays.read_header(name).shape
-    if len(shape) < 3 or shape[3:] != channels or shape[0] != count or 0 in shape:
-        expected = f"{count} maps of 3-D vectors" if channels else f"one map for each of {count} poses"
-        raise InputError(f"{arrays.uri}: `{name}` has the shape {shape}, expected {expected}")
+    if len(shape) != 3 or shape[0] != count or 0 in shape:
+        raise InputError(f"{arrays.uri}: `{name}` has the shape {shape}, expected one map for each of {count} poses")
     image_geometry.check_map_size(f"{arrays.uri}: `{name}`", (shape[1], shape[2]))
     return shape[1], shape[2]
 

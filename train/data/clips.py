@@ -330,10 +330,8 @@ def load_clips(
         num_kept += int((keep & (weight > 0)).sum())
 
     short_remedy = f"{TOO_SHORT_REMEDY} {JUMP_REMEDY}" if has_jumps else TOO_SHORT_REMEDY
-    short_partial = (
-        f"Training cannot use {terminal.number(num_short, 'partly usable clip')} without {min_frames} usable frames in "
-        f"a row. {short_remedy}"
-    )
+    short_clips = terminal.number(num_short, "partly usable clip")
+    short_partial = f"Training cannot use {short_clips} without {min_frames} usable frames in a row. {short_remedy}"
     if not any(len(rows) for rows, *_ in columns):
         problem = f"No kept clip is in the split {' or '.join(splits)}."
         remedy = "To train on held-out clips too, add `--set 'splits=[train, validation, test]'`."

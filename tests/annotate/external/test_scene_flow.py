@@ -12,6 +12,8 @@ import worldreel
 from tests.support import command, curation, jointed, labeling
 from worldreel.annotate import drivers
 from worldreel.curate import measure
+from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
+from worldreel.pipelines.evaluate.labels.compare import compare
 from worldreel.shared.errors import InputError
 from worldreel.shared.geometry import poses
 from worldreel.train.data.targets import from_clip
@@ -50,10 +52,10 @@ def label_externally(folder: Path, truth, arrays):
     return labeling.label(labeling.bare(truth), f"depth={{kind: external, command: {words}}}")
 
 
-def measure_target(clip, truth, start=0):
+def measure_target(clip, truth):
     """Returns the relative error of the trainer's target on all moving pixels, and on those that have a weight."""
     sample = from_clip(clip, len(clip.rgb), *clip.shape[1:])
-    true = from_clip(truth, len(clip.rgb), *truth.shape[1:], start=start)
+    true = from_clip(truth, len(clip.rgb), *truth.shape[1:])
     has_weight = sample.across_weight > 0
     errors = (sample.scene_flow * has_weight[..., None] - true.scene_flow).norm(dim=-1)
     lengths = true.scene_flow.norm(dim=-1)
@@ -86,6 +88,55 @@ def test_gap_in_the_scene_flow_over_four_frames_is_filled(truth, tmp_path):
     clip = label_externally(tmp_path, truth, arrays)
 
     assert clip.motion.key_scene_flow_valid[0][truth.motion.dynamic[0]].mean() > 0.3
+
+
+def test_missing_step_falls_back_on_the_estimate_and_missing_key_steps_on_the_chain(truth, tmp_path):
+    arrays = list_arrays(truth, "scene_flow", "key_scene_flow")
+    arrays["key_scene_flow"][:] = arrays["scene_flow"][1] = np.nan
+    estimated, chained = (
+        label_externally(tmp_path, truth, list_arrays(truth, *names)).motion for names in ((), ["scene_flow"])
+    )
+
+    motion = label_externally(tmp_path, truth, arrays).motion
+
+    assert motion.key_scene_flow_valid[0][estimated.key_scene_flow_valid[0] & truth.motion.dynamic[0]].mean() > 0.9
+    assert np.array_equal(motion.key_scene_flow[1], chained.key_scene_flow[1])
+
+
+def test_vectors_of_a_turning_camera_are_rotated_by_the_pose_of_their_own_frame(tmp_path):
+    truth = jointed.scene(1, action="walks", camera="turning", frames=17, height=96, width=144).clip
+    clip = label_externally(tmp_path, truth, list_arrays(truth, "key_scene_flow"))
+
+    assert measure_target(clip, truth)[0] < 0.01
+
+
+def test_static_pixels_with_scene_flow_over_four_frames_are_noticed(truth):
+    wrong = np.where(truth.motion.dynamic[:-4:4, ..., None], truth.motion.key_scene_flow, np.float32(0.1))
+    depth = replace(truth.depth, confidence=np.ones_like(truth.depth.z))
+
+    assert measure.scores(truth.with_(depth=depth, motion=replace(truth.motion, key_scene_flow=wrong)))["sf_static"] > 0
+
+
+def test_evaluation_measures_each_array_in_the_frame_of_the_first_camera(truth):
+    part = truth.cut(4, 8)
+    rotation = part.cameras.world_from_cam[0, :3, :3].astype(np.float32)
+    motion = replace(
+        part.motion, scene_flow=part.motion.scene_flow @ rotation, key_scene_flow=part.motion.key_scene_flow @ rotation
+    )
+    clip = part.with_(
+        motion=motion,
+        cameras=replace(part.cameras, world_from_cam=poses.relative_to_first(part.cameras.world_from_cam)),
+    )
+    halved = clip.with_(motion=replace(motion, key_scene_flow=motion.key_scene_flow / 2))
+    length = np.linalg.norm(
+        motion.key_scene_flow[0][motion.dynamic[0] & motion.key_scene_flow_valid[0]], axis=-1
+    ).mean()
+
+    exact, wrong = (compare(one, GroundTruth.from_clip(truth)) for one in (clip, halved))
+
+    assert exact["key_scene_flow.epe3d"] < 1e-4
+    assert wrong["key_scene_flow.epe3d"] == pytest.approx(length / 2, rel=0.01)
+    assert wrong["scene_flow.epe3d"] < 1e-4
 
 
 def add_camera_motion(vectors, arrays):
@@ -160,4 +211,25 @@ def test_arrays_of_an_npz_file_that_are_not_used_are_reported(truth, tmp_path):
 
     assert clip.frames.tolist() == [0, 2, 4, 6, 8]
     assert "not imported: flow" in output
-    assert "set `cut.fps` to the file's rate" in output
+    assert "set `cut.fps` to their rate" in output
+
+
+def test_clip_that_begins_between_two_key_steps_chains_the_steps_and_warns(tmp_path):
+    truth = jointed.scene(0, action="walks", camera="traveling", frames=10, height=128, width=192).clip
+
+    (_, second), output = import_npz(
+        tmp_path, truth, list_arrays(truth, "scene_flow", "key_scene_flow"), "cut.frames=5"
+    )
+
+    assert second.frames[0] == 5
+    moves = second.motion.key_scene_flow_valid[0] & second.motion.dynamic[0]
+    assert 0.3 < moves.sum() / second.motion.dynamic[0].sum() < 0.95, "unlike the file's key steps, chains lose points"
+    assert "multiple of four" in output
+
+
+def test_scene_flow_of_another_shape_is_reported_and_the_file_is_still_labeled(truth, tmp_path):
+    arrays = list_arrays(truth) | {"scene_flow": np.zeros((*truth.shape, 3))}
+
+    (_,), output = import_npz(tmp_path, truth, arrays)
+
+    assert "not imported: scene_flow" in output

@@ -185,7 +185,9 @@ def test_scene_flow_error_is_relative_to_the_speed_of_fast_objects(speed_px: flo
 
     clip = clip.with_(
         depth=replace(clip.depth, z=np.full_like(clip.depth.z, 2), valid=np.ones_like(clip.depth.valid)),
+        rgb=np.zeros_like(clip.rgb),  # the frames favor neither flow
         flow=replace(clip.flow, forward=flow),
+        key_flow=None,
         motion=moves,
     )
 
@@ -389,7 +391,9 @@ def test_reprojection_score_does_not_depend_on_the_resolution() -> None:
 
 def test_check_reports_the_most_severe_crossed_threshold_with_its_reason() -> None:
     off = dict.fromkeys(("rigid_flow_worst_px", "rigid_key_px", "rigid_outliers", "rigid_patches"))
-    off |= dict.fromkeys(("estimated_key_px", "estimated_outliers", "estimated_patches"))
+    off |= dict.fromkeys(
+        ("estimated_key_px", "estimated_outliers", "estimated_patches", "near_sky_share", "points_error")
+    )
     check = Checks().rigid_flow.changed(rigid_flow_px=Thresholds(flag_above=1, fail_above=2), **off)
     assert list(thresholds_of(check)) == ["rigid_flow_p90_px", "rigid_flow_px"]
     checks = Checks().model_copy(update={"rigid_flow": check})

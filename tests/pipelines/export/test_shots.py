@@ -35,7 +35,7 @@ def frame_numbers(clip: AnnotatedClip) -> np.ndarray:
 def test_joining_three_clips_recovers_the_true_cameras_depth_and_scene_flow(clips: list[AnnotatedClip]) -> None:
     (whole,) = joined(clips)
     truth = shot.ground_truth()
-    clip, _ = make_overview(whole, 100, frame_numbers)
+    clip = make_overview(whole, 100, frame_numbers).clip
 
     poses = clip.cameras.world_from_cam
     true_poses = truth.cameras.world_from_cam
@@ -46,7 +46,7 @@ def test_joining_three_clips_recovers_the_true_cameras_depth_and_scene_flow(clip
     moved, true_moved = (version.motion.scene_flow[12][version.motion.dynamic[12]].mean(0) for version in (clip, truth))
     assert moved == pytest.approx(true_moved, abs=0.002)
     assert np.unique(clip.motion.instances[::5]).tolist() == [0, 1]
-    subsampled, weight = make_overview(whole, 4, frame_numbers)
+    subsampled, weight, _ = make_overview(whole, 4, frame_numbers)
     assert subsampled.frames.tolist() == weight[:, 0, 0].tolist() == [0, 4, 8, 12]
 
 
