@@ -275,7 +275,7 @@ class Motion(ShortRepr):
 
     @property
     def dynamic_in_scene(self) -> Bool[np.ndarray, "T H W"]:
-        """True at the dynamic pixels that do not travel with the camera."""
+        """True at the dynamic pixels that are not `attached`."""
         return self.dynamic if self.attached is None else self.dynamic & ~self.attached
 
     def steps(self, stride: int) -> tuple[Float32[np.ndarray, "N H W 3"], Bool[np.ndarray, "N H W"]]:

@@ -54,7 +54,7 @@ class Degenerate(Check):
     is_low_parallax: Thresholds | None = None
     """1 if the camera travels very little compared with its distance from the scene."""
     is_focal_weak: NoteThresholds | None = NoteThresholds()
-    """1 if the video does not determine the focal length, so it is mostly a guess. This is typical of a camera that
+    """1 if the focal length is mostly a guess, or its sources contradict each other. This is typical of a camera that
     is fixed or drives straight ahead, unless the file states its lens or straight lines reveal it. The focal
     length then counts as untested, which lowers the quality score."""
 

@@ -26,11 +26,9 @@ from ..upgrade import FormerBodySize
 from .motion import MIN_MASK
 
 if TYPE_CHECKING:
-    from torch import Tensor
-
     from ..label_grid import View
 
-CLEARLY_BETTER = 0.75
+CLEARLY_BETTER = 0.9
 """Exact scene flow has 0.4 to 0.8 times the color error of the classical optical flow, a wrong one over 1.4."""
 SIZE_NOISE = 0.005
 """The relative change of size per frame that skin, clothes and the bias of flow cause even in correct labels.
@@ -174,6 +172,8 @@ def _reprojection_px(view: "View", stride: int) -> float | None:
 
     The error is 0 if the scene flow matches the frames' colors clearly better. The optical flow is then the wrong one.
     """
+    import torch
+
     from ...shared import camera
     from ..label_grid import median
 
@@ -195,22 +195,19 @@ def _reprojection_px(view: "View", stride: int) -> float | None:
 
     usable = view.grid(motion.dynamic[starts]) & view.grid(valid) & (view.z[starts] > 0)
     usable &= (p_static[..., 2] > 0) & (p_moved[..., 2] > 0)
-    if stride > 1:  # within four frames, much of an object is occluded, and its optical flow is then wrong
-        usable &= cycle.agrees
+
+    def sample(images: np.ndarray, uv: torch.Tensor) -> torch.Tensor:
+        pixels, weights = view.around(torch.arange(view.num_frames)[ends], uv)
+        return (weights[..., None] * torch.from_numpy(images[pixels])).sum(0)
+
+    flow_target = view.uv + cycle.forward
+    if stride > 1:  # within four frames, optical flow often loses an object, or the object gets hidden
+        usable &= cycle.agrees & (sample(motion.dynamic[..., None], flow_target)[..., 0] > 0.5)
 
     static, moved = (camera.project(p, view.intrinsics[ends, None]) for p in (p_static, p_moved))
-    flow_target = view.uv + cycle.forward
-    by_scene_flow, by_flow = (_measure_color_error(view, stride, uv, usable) for uv in (moved, flow_target))
+    colors = view.grid(view.clip.rgb[starts])
+    by_scene_flow, by_flow = ((sample(view.clip.rgb, uv) - colors)[usable].abs().mean() for uv in (moved, flow_target))
     if by_scene_flow < CLEARLY_BETTER * by_flow:
         return 0.0
     error_px, motion_px = (view.to_reference * (uv - flow_target)[usable].norm(dim=-1) for uv in (moved, static))
     return median(error_px / stride**0.5 / (motion_px / stride / FAST_PX).clamp(min=1))  # as independent errors add up
-
-
-def _measure_color_error(view: "View", stride: int, ends: "Tensor", usable: "Tensor") -> float:
-    """Returns the mean difference between the colors of the usable grid points and those at their `ends`."""
-    import torch
-
-    pixels, weights = view.around(torch.arange(stride, view.num_frames, stride), ends)
-    at_ends = (weights[..., None] * torch.from_numpy(view.clip.rgb[pixels])).sum(0)
-    return float((at_ends - view.grid(view.clip.rgb[:-stride:stride]))[usable].abs().mean())

@@ -183,9 +183,9 @@ def verdict_of(selected: ColumnValues) -> str:
 
 def lacks_object_motion(selected: ColumnValues | None) -> bool:
     """Returns whether a clip's depth and masks are usable, but its objects' scene flow is excluded in every frame."""
-    if selected is None or exclusion_columns.unusable_labels(selected) != {"scene_flow"}:
-        return False
-    return not selected.get("across_frames") and not (selected.get("trusted_frames") or {}).get("scene_flow")
+    frames = (selected and selected.get("trusted_frames")) or {}
+    has_depth_and_masks = all(frames.get(label) for label in ("depth", "dynamic"))
+    return bool(selected and has_depth_and_masks and not (frames["scene_flow"] or selected.get("across_frames")))
 
 
 def list_reasons(selected: ColumnValues) -> list[str]:

@@ -129,7 +129,7 @@ def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = 
     for clip in clips:
         if kept and clip["verdict"] != KEPT and not clip.get("kept_frames"):
             continue
-        if reason is None or _has_reason(clip["reasons"], reason):
+        if reason is None or _has_reason(list_reasons(clip), reason):
             yield clip
 
 

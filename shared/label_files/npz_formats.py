@@ -141,7 +141,7 @@ def open_export(arrays: NpzFile) -> LabelFile:
     scene_flow = {}
     for name, stride in SCENE_FLOW_STRIDES.items():
         maps = _SceneFlowArray(arrays, name)
-        shapes = [arrays.read_header(one).shape for one in maps.names]
+        shapes = [arrays.read_shape(one) for one in maps.names]
         expected = depth and ((count - 1) // stride, *depth.size)
         if expected and shapes in ([(*expected, 3)], [(*expected, 3), expected]) and name in maps.names:
             scene_flow[stride] = maps

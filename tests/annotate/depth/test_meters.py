@@ -69,3 +69,12 @@ def test_person_decides_the_scale_beside_a_larger_toy() -> None:
     depth = replace(clip.depth, z=np.where(ids == 2, np.float32(0.3), clip.depth.z))
 
     assert meters.measure_size_ratio(clip, depth) == pytest.approx(1, rel=0.02)
+
+
+def test_plausible_dog_does_not_hide_an_impossible_truck() -> None:
+    clip = align_clip_with_instance("truck", slice(6, 26), slice(3, 23), 0.6)
+    ids = clip.motion.instances.copy()
+    ids[:, 4:44, 26:60] = 2
+    clip = clip.with_(motion=replace(clip.motion, instances=ids, classes=("truck", "dog")))
+
+    assert meters.measure_size_ratio(clip, clip.depth) == pytest.approx(0.2 / 2.6, rel=0.02)

@@ -74,6 +74,19 @@ def test_exact_scene_flow_over_four_frames_gives_an_exact_target_that_passes(tru
     assert not find_objections(clip)
 
 
+@pytest.mark.parametrize("action", jointed.ACTIONS)
+@pytest.mark.parametrize(("seed", "camera"), [(0, "fixed"), (1, "traveling")])
+def test_exact_scene_flow_passes_although_the_optical_flow_loses_the_object(action, seed, camera):
+    truth = jointed.scene(seed, action=action, camera=camera, frames=9, height=128, width=192).clip
+    flows = labeling.label(labeling.bare(truth), until="flow")
+    clip = truth.with_(flow=flows.flow, key_flow=flows.key_flow)
+    halved = clip.with_(motion=replace(clip.motion, key_scene_flow=clip.motion.key_scene_flow / 2))
+
+    assert not find_objections(clip)
+    if action in ("walks", "bows", "boxes"):  # otherwise the optical flow may lose all of it, and then tests nothing
+        assert curation.judge(measure.scores(halved))["scene_flow"][0] == "fail"
+
+
 def test_exact_steps_are_chained(truth, tmp_path):
     on_all, on_valid = measure_target(label_externally(tmp_path, truth, list_arrays(truth, "scene_flow")), truth)
 
@@ -227,8 +240,9 @@ def test_clip_that_begins_between_two_key_steps_chains_the_steps_and_warns(tmp_p
     assert "multiple of four" in output
 
 
-def test_scene_flow_of_another_shape_is_reported_and_the_file_is_still_labeled(truth, tmp_path):
-    arrays = list_arrays(truth) | {"scene_flow": np.zeros((*truth.shape, 3))}
+@pytest.mark.parametrize("scene_flow", [np.zeros((9, 128, 192, 3)), None], ids=["padded", "none"])
+def test_scene_flow_of_another_shape_is_reported_and_the_file_is_still_labeled(truth, scene_flow, tmp_path):
+    arrays = list_arrays(truth) | {"scene_flow": scene_flow}
 
     (_,), output = import_npz(tmp_path, truth, arrays)
 

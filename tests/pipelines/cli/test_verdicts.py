@@ -82,7 +82,14 @@ def test_explanation_lists_scores_without_a_threshold_only_on_request(tmp_path) 
 
 
 @pytest.mark.parametrize(
-    ("scores", "is_lost"), [({"size_error": 0.9}, True), ({"sf_reproj_px": 9.0}, True), ({"size_error#1": 0.9}, False)]
+    ("scores", "is_lost"),
+    [
+        ({"size_error": 0.9}, True),
+        ({"sf_reproj_px": 9.0}, True),
+        ({"size_error#1": 0.9}, False),
+        ({"is_poor_fit": 1.0}, False),
+        ({"size_error": 0.9, "rigid_flow_px": 9.0, "rigid_flow_px@0": 9.0, "rigid_flow_px@1": 0.1}, True),
+    ],
 )
 def test_list_of_clips_says_if_the_motion_of_all_objects_is_excluded(scores, is_lost, tmp_path, monkeypatch, capsys):
     curated(tmp_path, **scores)
@@ -91,5 +98,6 @@ def test_list_of_clips_says_if_the_motion_of_all_objects_is_excluded(scores, is_
     search.show(str(tmp_path))
 
     assert len(piped.splitlines()) == 1
+    assert len(list(search.list_clips(str(tmp_path), reason="Excluded: scene flow"))) == is_lost
     for text in (piped, capsys.readouterr().out):
         assert ("Excluded: scene flow of all objects" in text) == is_lost
