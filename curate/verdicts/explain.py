@@ -183,9 +183,11 @@ def verdict_of(selected: ColumnValues) -> str:
 
 def lacks_object_motion(selected: ColumnValues | None) -> bool:
     """Returns whether a clip's depth and masks are usable, but its objects' scene flow is excluded in every frame."""
-    frames = (selected and selected.get("trusted_frames")) or {}
-    has_depth_and_masks = all(frames.get(label) for label in ("depth", "dynamic"))
-    return bool(selected and has_depth_and_masks and not (frames["scene_flow"] or selected.get("across_frames")))
+    if selected is None or not (selected.get("kept_frames") or selected.get("partial_weight")):
+        return False  # a dropped clip has lost more than that
+    frames = selected.get("trusted_frames") or {}
+    has_object_motion = frames.get("scene_flow") or selected.get("across_frames")
+    return bool(frames.get("depth") and frames.get("dynamic") and not has_object_motion)
 
 
 def list_reasons(selected: ColumnValues) -> list[str]:

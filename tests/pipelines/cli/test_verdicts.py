@@ -88,6 +88,7 @@ def test_explanation_lists_scores_without_a_threshold_only_on_request(tmp_path) 
         ({"sf_reproj_px": 9.0}, True),
         ({"size_error#1": 0.9}, False),
         ({"is_poor_fit": 1.0}, False),
+        ({"size_error": 0.9, "transition_share": 1.0}, False),
         ({"size_error": 0.9, "rigid_flow_px": 9.0, "rigid_flow_px@0": 9.0, "rigid_flow_px@1": 0.1}, True),
     ],
 )
