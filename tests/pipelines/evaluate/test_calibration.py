@@ -35,7 +35,7 @@ def test_calibration_report_counts_the_label_errors_that_curation_catches_and_mi
         for kind in ("orbit", "many_moving", "static")
     ]
     unmarked = truth[1].with_(motion=replace(truth[1].motion, dynamic=np.zeros_like(truth[1].motion.dynamic)))
-    bend = np.linspace(0.5, 2, 96, dtype=np.float32)
+    bend = np.where(truth[2].motion.dynamic, 1, np.linspace(0.5, 2, 96, dtype=np.float32))  # scene flow still fits
     bent = truth[2].with_(depth=replace(truth[2].depth, z=truth[2].depth.z * bend))
     estimated = write_scored_clips(tmp_path / "made", [truth[0], unmarked, bent], 2)
     to = tmp_path / "page.md"
@@ -62,7 +62,8 @@ def test_calibrate_compares_curation_with_ground_truth_files_and_counts_held_out
         folder.mkdir(parents=True)
         (folder / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 8.0))
         np.savez(folder / "truth.npz", frames=true.frames, depth=true.depth.z, dynamic=true.motion.dynamic)
-        depth = replace(true.depth, z=(true.depth.z * factor).astype(np.float32))
+        z = np.where(true.motion.dynamic & (kind == "static"), true.depth.z, true.depth.z * factor)
+        depth = replace(true.depth, z=z.astype(np.float32))
         clips.append(replace(true, depth=depth, source=str(folder / "video.mp4")))
     run = write_scored_clips(tmp_path / "run", clips, 2)
 
