@@ -31,6 +31,11 @@ A guessed focal length no longer flags a clip in a new selection, because most w
   - is_focal_weak_0_01.partial_weight was 0.5, is 0.0
   - is_focal_weak_0_01.trusted was ["video", "flow", "dynamic"], is ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"]
 
+Two new checks judge the sky mask and a stored pointmap, because training uses both.:
+  curate:
+  - 'recipe.checks.rigid_flow.near_sky_share was "absent", is {"fail_below": null, "flag_below": null, "flag_above": 0.25, "fail_above": null}'
+  - 'recipe.checks.rigid_flow.points_error was "absent", is {"fail_below": null, "flag_below": null, "flag_above": 0.067, "fail_above": 0.1}'
+
 Every command has --verbose, because it prints only two notes without it.:
   commands:
   - options.worldreel.clips.--verbose was "absent", is "False"
