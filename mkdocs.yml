@@ -40,4 +40,4 @@ nav:
       - reference/inputs.md
       - reference/label-formats.md
       - reference/data-format.md
-  - For contributors: [contributing/engine.md, contributing/benchmark.md, contributing/heuristics.md]
+  - For contributors: [contributing/engine.md, contributing/benchmark.md]
