@@ -45,9 +45,6 @@ class Detr(nn.Module):
 
         config = DetrConfig(
             backbone_config=ResNetConfig(out_features=["stage4"]),  # pyright: ignore[reportCallIssue]
-            use_timm_backbone=False,  # pyright: ignore[reportCallIssue]
-            use_pretrained_backbone=False,  # pyright: ignore[reportCallIssue]
-            backbone=None,  # pyright: ignore[reportCallIssue]
             id2label={number: _COCO.get(number, f"category {number}") for number in range(91)},
         )
         self.model = DetrForObjectDetection(config)

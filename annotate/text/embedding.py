@@ -81,8 +81,7 @@ class Encoder:
         from torch.nn.functional import normalize
 
         with in_network(), torch.inference_mode():
-            output = encode(**inputs.to(self._device))
-        features = getattr(output, "pooler_output", output)  # transformers 4 returns the tensor itself
+            features = encode(**inputs.to(self._device)).pooler_output
         if not features.isfinite().all():
             raise InputError("the embedding is not finite; try another embedding.model")
         return normalize(normalize(features, dim=1).mean(0), dim=0).cpu().numpy()

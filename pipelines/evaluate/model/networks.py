@@ -199,8 +199,4 @@ def _load_transformers_encoder(folder: Path) -> _Embedder:
             lambda pixels: network(pixel_values=pixels, **options).last_hidden_state[:, 0], mean, std, side
         )
 
-    def embed(pixels: Tensor) -> Tensor:
-        output = network.get_image_features(pixel_values=pixels)
-        return output if isinstance(output, Tensor) else output.pooler_output
-
-    return _Embedder(embed, mean, std, side)
+    return _Embedder(lambda pixels: network.get_image_features(pixel_values=pixels).pooler_output, mean, std, side)
