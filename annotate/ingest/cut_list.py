@@ -96,19 +96,19 @@ def write(uri: str, dataset: str, video: Video, spans: list[Span]) -> None:
     writer.close(video)
 
 
-def read(uri: str, since: int = 0) -> list[ListedClip]:
-    """Reads the complete list of a video's clips from its JSON files, beginning with clip number `since`."""
+def read(uri: str) -> list[ListedClip]:
+    """Reads the complete list of a video's clips from its JSON files."""
     last_file = _load(uri)
     num_earlier_clips = last_file["first_clip"]
     unused = last_file["video"].get("unused", "")
 
     clips: list[ListedClip] = []
     for first_clip in (0, *range(1, num_earlier_clips, _CLIPS_PER_FILE)):
-        if since < _next_file_start(first_clip) <= num_earlier_clips:
+        if _next_file_start(first_clip) <= num_earlier_clips:
             part_uri = _part_uri(uri, first_clip)
             clips += _parse_clips(part_uri, _load(part_uri))
     clips += _parse_clips(uri, last_file)
-    return [replace(clip, row={**clip.row, "unused": unused}) for clip in clips if clip.number >= since]
+    return [replace(clip, row={**clip.row, "unused": unused}) for clip in clips]
 
 
 def read_unfinished(uri: str, since: int = 0) -> Iterator[ListedClip]:

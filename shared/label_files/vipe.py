@@ -64,10 +64,6 @@ class VipeFiles:
     def phrases(self) -> str:
         return files.join(self.folder, "mask", f"{self.name}.txt")
 
-    @property
-    def video(self) -> str:
-        return files.join(self.folder, "rgb", f"{self.name}.mp4")
-
 
 def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
     """Opens ViPE's output for one video: its poses, and the intrinsics, depth and masks in the neighboring folders.

@@ -39,7 +39,6 @@ class Triangulation:
     """1 / variance of the inverse depth, if flow errors were independent. It is 0 where too few frames see a point."""
     is_outlier: Bool[np.ndarray, "K h w"]
     """True where no static point at any depth has the observed flow."""
-    median_depth: float
     residual_px: float
     """The median residual of confident flow."""
 
@@ -114,7 +113,6 @@ def triangulate(
         inverse_depth=d / np.float32(unit),
         precision=precision * np.float32(unit**2),
         is_outlier=is_outlier,
-        median_depth=unit,
         residual_px=float(np.median(noise)) / 1.2,
     )
 

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
 import numpy as np
-from jaxtyping import Bool
 from pydantic import AliasChoices, Field
 
 from ....curate.check import Side
@@ -89,13 +88,6 @@ class Usable(Config):
             Criterion("flow", "flow", "flow.fl", "above", self.flow),
         )
         return Rule(criteria)
-
-    def beyond(self, errors: Sequence[Mapping[str, float]]) -> dict[str, Bool[np.ndarray, " N"]]:
-        """Returns, for each accuracy requirement, a mask of the clips whose errors violate it."""
-        return {
-            criterion.name: np.array([criterion.fails(clip) for clip in errors], bool)
-            for criterion in self.rule.criteria
-        }
 
 
 EXACT = Usable().rule

@@ -186,7 +186,6 @@ def test_triangulation_corrects_depth_in_textured_regions_but_not_in_textureless
         inverse_depth=np.exp(-waves),
         precision=np.full(shape, 1e4, np.float32),
         is_outlier=np.zeros(shape, bool),
-        median_depth=1.0,
         residual_px=0.1,
     )
 

@@ -43,7 +43,6 @@ def test_clip_list_round_trips_through_its_json_files(count: int, tmp_path: Path
         (span.id, number, span.reason) for number, span in enumerate(spans)
     ]
     assert {clip.row["unused"] for clip in listed} <= {"1 of 17 s: damaged"}
-    assert [clip.number for clip in cut_list.read(uri, since=11)] == list(range(11, count))
 
     # Each clip can be read through the list's URI, or through that of its own file.
     for clip in listed:

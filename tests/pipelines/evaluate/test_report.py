@@ -76,9 +76,10 @@ def test_wrong_clips_are_counted_by_their_error() -> None:
 
 def test_a_missing_metric_does_not_fail_its_criterion() -> None:
     """A still camera has no error of its path."""
-    beyond = Usable().beyond([{}, {"cameras.ate_percent": 3.0}, {"static_depth.coverage": 0.1}])
-    assert beyond["position"].tolist() == [False, True, False]
-    assert beyond["cover"].tolist() == [False, False, True]
+    rule = Usable().rule
+    assert rule.failures({}) == []
+    assert rule.failures({"cameras.ate_percent": 3.0}) == ["position"]
+    assert rule.failures({"static_depth.coverage": 0.1}) == ["cover"]
 
 
 def test_the_scores_of_right_clips_are_summarized_by_a_quantile() -> None:
