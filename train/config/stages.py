@@ -33,6 +33,10 @@ class _Stage(Config):
         return tuple(sorted({*self.terms[loss].labels, *input_labels}))
 
     @property
+    def trains_transformer(self) -> bool:
+        return isinstance(self, _Denoising) or (isinstance(self, Rendering) and self.latent_weight > 0)
+
+    @property
     def decoder_input(self) -> tuple[str, ...]:
         """The labels that a geometry latent must hold for the decoder to learn from it."""
         return GEOMETRY

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ...shared.process.terminal import number
-from ..config import Generator, Joint, ModelConfig, Phase, Rendering, Stage
+from ..config import Generator, Joint, ModelConfig, Phase, Stage
 from ..inputs import augmentation
 from ..inputs.condition import Condition
 from . import prompts, reader
@@ -61,7 +61,7 @@ def measure(
         )
 
     if model.conditions.active:
-        conditioned = [phase for phase in phases if _trains_transformer(phase.stage)]
+        conditioned = [phase for phase in phases if phase.stage.trains_transformer]
         samples = _choose_samples(stream, model, conditioned, MAX_READ_SAMPLES)
         windows = {sampled.window: sampled for _, sampled in samples}
         available = {key: _find_available(stream, dataset_folder, model, sampled) for key, sampled in windows.items()}
@@ -76,10 +76,6 @@ def measure(
         for name in stream.augmentations:
             _add_augmentation(coverage, name, [sampled for _, sampled in samples])
     return coverage
-
-
-def _trains_transformer(stage: Stage) -> bool:
-    return isinstance(stage, Generator | Joint) or (isinstance(stage, Rendering) and stage.latent_weight > 0)
 
 
 def _choose_samples(stream: Stream, model: ModelConfig, phases: Sequence[Phase], count: int) -> list[_Sample]:

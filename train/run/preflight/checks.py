@@ -23,7 +23,7 @@ from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import kinds
 from ....shared.process import compiler, device, limits
 from ... import bases
-from ...config import Generator, Joint, Rendering, ScheduledPhase, Stage, TrainRecipe
+from ...config import ScheduledPhase, TrainRecipe
 from ...data import unlabeled, worker_count
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection
@@ -72,17 +72,13 @@ def check_kernels(recipe: TrainRecipe, rank_device: torch.device) -> None:
     on_gpu = rank_device.type == "cuda"
     if recipe.adam.bits == 8:  # torchao compiles the optimizer's step
         compiler.check("adam.bits=8", "adam.bits=32", on_gpu=on_gpu)
-    if not any(_trains_transformer(phase.stage) for phase in recipe.phases):
+    if not any(phase.stage.trains_transformer for phase in recipe.phases):
         return
 
     if recipe.parallel.compile:
         compiler.check("parallel.compile=true", "parallel.compile=false", on_gpu=on_gpu)
     if recipe.parallel.precision == "float8":
         parallel.check_float8(rank_device)
-
-
-def _trains_transformer(stage: Stage) -> bool:
-    return isinstance(stage, Generator | Joint) or (isinstance(stage, Rendering) and stage.latent_weight > 0)
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
