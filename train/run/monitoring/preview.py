@@ -4,7 +4,6 @@ import html
 import re
 from collections.abc import Sequence
 
-import cv2
 import numpy as np
 from jaxtyping import UInt8
 
@@ -14,6 +13,7 @@ from ....shared.files.paths import AnyPath
 from ....shared.labels import visualize
 from ....shared.output import record
 from ....shared.shards import codecs
+from . import sheet
 
 NUM_COLUMNS = 5
 
@@ -70,8 +70,7 @@ def write(clip: AnnotatedClip, path: AnyPath) -> None:
     """Saves a generated clip and its labels as the contact sheet `path`.png, and as the video grid `path`.mp4."""
     videos = draw_labels(clip)
     frame_indices = np.linspace(0, len(clip.rgb) - 1, NUM_COLUMNS).round().astype(int)
-    sheet = np.vstack([np.hstack(list(video[frame_indices])) for video in videos])
-    files.write_whole(f"{path}.png", cv2.imencode(".png", sheet[..., ::-1])[1].tobytes())
+    sheet.write(path.parent / f"{path.name}.png", [np.hstack(list(video[frame_indices])) for video in videos])
 
     left = np.concatenate(videos[0::2], axis=1)
     right = np.concatenate(videos[1::2], axis=1)
