@@ -9,7 +9,7 @@ from torch.utils.data import Dataset
 
 from ...shared.shards.kept import sampling_weights
 from .items import Item, ItemReader, Split, WindowChoice
-from .ranks import detect_rank
+from .ranks import detect_rank, is_accelerate_starting_pass
 
 
 class ClipDataset(Dataset[Item]):
@@ -32,11 +32,13 @@ class ClipDataset(Dataset[Item]):
       default is all of them.
     * `weights=True` adds a loss weight for each label, such as `depth_weight`. Unreliable values are then returned
       unchanged, with a low or zero weight, so multiply each loss by its weight.
+    * `partial_clips=True` adds the partly usable clips in which the requested labels are trusted. With `weights=True`,
+      it adds the other partly usable clips too, and their excluded labels have the weight 0.
 
     The attribute `dataset.weights` lists how often each item should be sampled, for a `WeightedRandomSampler`.
 
-    The dataset warns if it leaves clips out or enlarges them. It raises InputError if the folder has not been
-    curated since its labels last changed, or if no clip fits the arguments.
+    The dataset warns if it leaves clips out, enlarges them or crops much of them. It raises InputError if the folder
+    has not been curated since its labels last changed, or if no clip fits the arguments.
     """
 
     def __init__(
@@ -48,11 +50,12 @@ class ClipDataset(Dataset[Item]):
         size: tuple[int, int] | None = None,
         labels: Collection[str] | None = None,
         weights: bool = False,
+        partial_clips: bool = False,
         window: WindowChoice = "first",
         seed: int | None = None,
     ) -> None:
         """Loads the list of the curated dataset's usable clips. Their frames and labels are read on access."""
-        self._items = ItemReader(os.fspath(out), split, frames, size, labels, weights, window)
+        self._items = ItemReader(os.fspath(out), split, frames, size, labels, weights, window, partial_clips)
         batches = list(self._items.rows())
         self._rows = pa.Table.from_batches(batches)
         self.frames: int = self._items.frames
@@ -62,6 +65,7 @@ class ClipDataset(Dataset[Item]):
 
         self._seed = torch.initial_seed() if seed is None else seed
         self._epoch = torch.tensor(-1)
+        self._is_epoch_used = False
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         if window == "random":  # loader workers must see the epoch, and their counts must outlive them
             self._epoch.share_memory_()
@@ -72,7 +76,12 @@ class ClipDataset(Dataset[Item]):
 
         Call it before every epoch or never. Without it, each read of a clip gives the clip's next window.
         """
-        self._epoch.fill_(epoch)
+        is_automatic = is_accelerate_starting_pass()
+        if not is_automatic:
+            self._epoch.fill_(epoch)
+        elif self._is_epoch_used and self._epoch >= 0:
+            self._epoch += 1
+        self._is_epoch_used = is_automatic
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"

@@ -1,7 +1,10 @@
 """Chooses the clips of `ClipDataset` and `stream_clips`, and reads each clip as a dictionary of tensors."""
 
+import os
 import random
+import tempfile
 import warnings
+import weakref
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Literal
@@ -10,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import torch
+from torch.utils.data import get_worker_info
 
 from ...shared import files
 from ...shared.clip import AnnotatedClip, Motion
@@ -18,9 +22,12 @@ from ...shared.files import url_secrets
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import LabelWeights
-from ...shared.shards import kept
-from ...shared.shards.enlarged import UpscalingCounter
+from ...shared.process import heap
+from ...shared.process.terminal import number
+from ...shared.shards import exclusion_columns, kept
+from ...shared.shards.distinct_rows import map_rows
 from ...shared.shards.removals import removed_uri
+from ...shared.shards.resizing import ResizeCounter
 from ...shared.shards.row_types import ClipRow, SelectionRow, with_columns
 from ...shared.shards.selection import check_current, in_shards, iter_row_groups, read_schema, selection_uri
 
@@ -62,6 +69,7 @@ class ItemReader:
         labels: Collection[str] | None,
         weights: bool,
         window: str,
+        partial_clips: bool = False,
     ) -> None:
         """Scans a curated dataset's selection to choose the sample length and size, and to count the usable clips.
 
@@ -75,24 +83,28 @@ class ItemReader:
         self._labels = _parse_label_names(labels)
         out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
         self._missing_shards = check_current(out)
-        self._dataset_folder = out
+        self.dataset_folder = out
         self._split = split
         self._has_weights = weights
         self._window = window
+        self._partial_clips = partial_clips
         self._pixels = PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
-        self._identity = self._identify_selection()
+        self._identities = {uri: _identify(uri) for uri in (selection_uri(out), removed_uri(out))}
+        self._copy = ""
+        """The path of a temporary file with the usable rows, if `keep_selection` has written one."""
 
-        self.frames: int = frames or self._find_shortest_length()
+        self.frames: int = frames or 2
+        self.frames = frames or self._find_shortest_length()
         self.counts: list[int] = []
         """The number of items in each row group of the selection."""
         longest, sizes = self._count_usable_clips()
         self.size: tuple[int, int] = (size[0], size[1]) if size else sizes.most_common(1)[0][0]
 
-        enlarged = UpscalingCounter()
+        resized = ResizeCounter()
         for stored_size, count in sizes.items():
-            enlarged.add(stored_size, self.size, count)
-        if sentence := enlarged.describe("size"):
+            resized.add(stored_size, self.size, count)
+        if sentence := resized.describe("size"):
             warnings.warn(f"{out}: {sentence}", stacklevel=3)
         if frames is None and longest > self.frames:
             shortening = f"clips of up to {longest} frames are shortened to {self.frames}, the length of the shortest"
@@ -101,15 +113,36 @@ class ItemReader:
     def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the metadata of the usable clips, as one batch for each Parquet row group of `selection.parquet`.
 
-        `groups` chooses the row groups and their order, by default all. Raises InputError if the file has changed.
+        `groups` chooses the row groups and their order, by default all. Raises InputError if clips were removed, or if
+        the file has changed and no copy of it is at hand.
         """
-        if self._identify_selection() != self._identity:
+        has_copy = os.path.exists(self._copy)
+        uris = [removed_uri(self.dataset_folder)] if has_copy else self._identities
+        if any(_identify(uri) != self._identities[uri] for uri in uris):
             raise InputError(
-                f"{self._dataset_folder}: was curated again after this dataset object was created, or lost clips. "
+                f"{self.dataset_folder}: was curated again after this dataset object was created, or lost clips. "
                 "Create the object again."
             )
-        for batch in self._kept_rows(groups):
-            yield batch.filter((kept.kept_lengths(batch) >= self.frames) & self._has_required_labels(batch))
+        if has_copy:
+            with pa.OSFile(self._copy) as file:
+                copy = pa.ipc.open_file(file, options=pa.ipc.IpcReadOptions(use_threads=False))
+                yield from map(copy.get_batch, range(len(self.counts)) if groups is None else groups)
+        else:
+            yield from map(self._drop_unfit, self._kept_rows(self._partial_clips, groups))
+
+    def keep_selection(self) -> None:
+        """Copies the usable rows to a temporary file, so that `rows` gives the same after the dataset is curated again.
+
+        The file is deleted with this object, but not with its copies in other processes.
+        """
+        descriptor, path = tempfile.mkstemp(prefix="worldreel-selection-")
+        owner = os.getpid()
+        weakref.finalize(self, lambda: os.getpid() == owner and os.path.exists(path) and os.remove(path))
+        options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
+        with open(descriptor, "wb") as file, pa.ipc.new_file(file, next(self.rows()).schema, options=options) as copy:
+            for batch in self.rows():
+                copy.write_batch(batch)
+        self._copy = path
 
     def choose_window(self, row: SelectionRow, seed: int, epoch: int) -> SelectionRow:
         """Returns the row from which `read` gets a clip's frames for this epoch, as if only those had been kept."""
@@ -124,14 +157,18 @@ class ItemReader:
 
         It reads only the requested labels from the shard, and those that are needed to mask or weight them.
         """
+        if get_worker_info() is not None:  # fresh memory is slow, but the main process's allocator is the user's
+            heap.keep()
         parts = [member for name in self._labels for member in _MEMBERS[name]]
         row = with_columns(row, {"pixels": self._pixels})
         try:
-            weights = kept.read_weighted(self._dataset_folder, row, parts) if self._has_weights else None
-            clip = kept.read_kept(self._dataset_folder, row, parts) if weights is None else weights.clip
+            weights = kept.read_weighted(self.dataset_folder, row, parts) if self._has_weights else None
+            clip = kept.read_kept(self.dataset_folder, row, parts) if weights is None else weights.clip
         except InputError:
-            check_current(self._dataset_folder)  # the shard may have been replaced since the dataset was made
+            check_current(self.dataset_folder)  # the shard may have been replaced since the dataset was made
             raise
+        if weights is not None:  # an excluded label keeps its values, so that all items have the same keys
+            clip = weights.unfiltered.with_(motion=clip.motion)
         clip = clip.cut(0, self.frames - 1)
 
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
@@ -145,12 +182,7 @@ class ItemReader:
         arrays = dict(self._resize_labels(clip), source_frames=clip.frames)
         if weights is not None:
             arrays.update(self._resize_loss_weights(weights))
-        return item | {name: torch.tensor(array) for name, array in arrays.items()}
-
-    def _identify_selection(self) -> list[str]:
-        """Returns a value that changes when the dataset is curated again, or when a removal is logged."""
-        uris = (selection_uri(self._dataset_folder), removed_uri(self._dataset_folder))
-        return [files.identity(uri) for uri in uris if files.exists(uri)]
+        return item | _to_tensors(arrays)
 
     def _find_shortest_length(self) -> int:
         """Returns the default number of frames per sample: the length of the shortest clip that `curate` kept in full.
@@ -158,8 +190,8 @@ class ItemReader:
         If all clips were trimmed to the frames that passed the checks, it is the shortest trimmed length.
         """
         lengths_by_is_whole = {True: set[int](), False: set[int]()}
-        for batch in self._kept_rows():
-            rows = batch.filter((kept.kept_lengths(batch) >= 2) & self._has_required_labels(batch))
+        for batch in self._kept_rows(self._partial_clips):
+            rows = self._drop_unfit(batch)
             for is_whole, length in zip(rows["keep"].to_pylist(), kept.kept_lengths(rows).tolist()):
                 lengths_by_is_whole[is_whole].add(length)
         return min(lengths_by_is_whole[True] or lengths_by_is_whole[False], default=2)
@@ -175,7 +207,7 @@ class ItemReader:
         sizes = Counter[tuple[int, int]]()
         example_ids = list[str]()
         longest = num_kept = num_short = num_unlabeled = 0
-        for batch in self._kept_rows():
+        for batch in self._kept_rows(self._partial_clips):
             is_long = kept.kept_lengths(batch) >= self.frames
             is_labeled = self._has_required_labels(batch)
             num_kept += len(batch)
@@ -193,23 +225,46 @@ class ItemReader:
         explanation = f"of {num_kept} kept clips{in_split}, {num_short} have fewer than {self.frames} frames"
         if self._required:
             explanation += f" and {num_unlabeled} lack {' or '.join(self._required)}"
+        with_partial = () if self._partial_clips else map(self._drop_unfit, self._kept_rows(partial_clips=True))
+        num_partial = sum(map(len, with_partial)) - sizes.total()
+        if num_partial > 0:
+            explanation += f"; partial_clips=True would add {number(num_partial, 'partly usable clip')}"
         if not sizes:
             raise InputError(
-                f"{self._dataset_folder}: has no clip that fits the arguments of this ClipDataset ({explanation})"
+                f"{self.dataset_folder}: has no clip that fits the arguments of this ClipDataset ({explanation})"
             )
-        if example_ids:
-            warnings.warn(
-                f"{self._dataset_folder}: some clips are left out of this dataset, "
-                f"such as {', '.join(example_ids)} ({explanation})",
-                stacklevel=4,
-            )
+        if example_ids or num_partial > 0:
+            examples = f", such as {', '.join(example_ids)}" if example_ids else ""
+            message = f"{self.dataset_folder}: some clips are left out of this dataset{examples} ({explanation})"
+            warnings.warn(message, stacklevel=4)
         return longest, sizes
 
-    def _kept_rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
-        """Yields the rows of the split's clips that have kept frames, and whose tars are there."""
-        for rows in iter_row_groups(self._dataset_folder, _COLUMNS, groups):
+    def _kept_rows(self, partial_clips: bool, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
+        """Yields the rows of the split's clips that have usable frames, and whose tars are there."""
+        for rows in iter_row_groups(self.dataset_folder, _COLUMNS, groups):
+            if partial_clips:
+                rows = rows.filter(kept.sampling_weights(rows, partial_clips=True) > 0)
+                ranges = map_rows(rows, kept.RANGE_COLUMNS, self._find_partial_ranges)
+                rows = rows.select([name for name in rows.schema.names if name != "kept_frames"])
+                rows = rows.append_column("kept_frames", pa.array(ranges, exclusion_columns.FRAMES))
             rows = rows.filter((kept.sampling_weights(rows) > 0) & ~in_shards(rows, self._missing_shards))
             yield rows if self._split is None else rows.filter(pc.field("split") == self._split)
+
+    def _find_partial_ranges(self, row: Any) -> list[Any]:
+        """Returns the frame ranges that `partial_clips` takes from a clip, in place of those that passed every check.
+
+        It prefers the frames in which the requested labels are trusted, and then those that it gets by default.
+        """
+        requested = tuple(self._labels - {"rgb"})
+        return (
+            kept.usable_ranges(row, (requested,), self.frames, partial_clips=True)
+            or kept.usable_ranges(row, ((),), self.frames, partial_clips=False)
+            or kept.usable_ranges(row, ((),) if self._has_weights else (), self.frames, partial_clips=True)
+        )
+
+    def _drop_unfit(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        """Returns the rows of the clips that are long enough and have the required labels."""
+        return rows.filter((kept.kept_lengths(rows) >= self.frames) & self._has_required_labels(rows))
 
     def _has_required_labels(self, rows: pa.RecordBatch) -> np.ndarray:
         """Returns a boolean for each clip in `rows`: whether its shard stores all the required labels."""
@@ -272,6 +327,20 @@ class ItemReader:
             scene_flow = weights.scene_flow()
             yield "across_weight", resize(scene_flow.across[frame_pairs])
             yield "along_weight", resize(scene_flow.along[frame_pairs])
+
+
+def _identify(uri: str) -> str | None:
+    return files.identity(uri) if files.exists(uri) else None
+
+
+def _to_tensors(arrays: dict[str, np.ndarray]) -> dict[str, torch.Tensor]:
+    """Wraps arrays as tensors. It copies only an array that shares its memory, or would keep a larger one alive."""
+    tensors = dict[str, torch.Tensor]()
+    for name, array in arrays.items():
+        is_part = isinstance(array.base, np.ndarray) and array.base.nbytes > array.nbytes
+        is_shared = any(np.may_share_memory(array, arrays[earlier]) for earlier in tensors)
+        tensors[name] = torch.from_numpy(array.copy() if is_part or is_shared else np.require(array, None, "CW"))
+    return tensors
 
 
 def _parse_label_names(labels: Collection[str] | None) -> set[str]:

@@ -40,15 +40,24 @@ def detect_rank() -> RankInfo:
     return RankInfo(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared)
 
 
-def _find_prepared_loader() -> Any:
-    """Searches the call stack for an Accelerate data loader, and returns it or None.
+def is_accelerate_starting_pass() -> bool:
+    """Whether the caller is an Accelerate loader that begins a pass, and not the user's program.
+
+    Such a loader calls `set_epoch` with its own count of finished passes, which knows nothing of the user's epoch, and
+    stands still in a loop that ends its passes early. So both readers ignore that count.
+    """
+    return _find_prepared_loader(method="__iter__") is not None
+
+
+def _find_prepared_loader(method: str | None = None) -> Any:
+    """Searches the call stack for any method of an Accelerate data loader, or this one. Returns the loader or None.
 
     There is no other way to know: Accelerate does not mark a dataset, and a program with an `Accelerator` may leave a
     loader unprepared.
     """
     frame = inspect.currentframe()
     while frame is not None:
-        if frame.f_globals.get("__name__") == "accelerate.data_loader":
+        if frame.f_globals.get("__name__") == "accelerate.data_loader" and method in (None, frame.f_code.co_name):
             caller = frame.f_locals.get("self")
             if hasattr(caller, "base_dataloader"):
                 return caller

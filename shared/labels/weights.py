@@ -127,6 +127,7 @@ class LabelWeights:
         """Drops the labels that curation excluded, and prepares the masks that all loss weights share."""
         self.clip = _without_excluded(clip, exclusions.labels)
         """The clip without the labels that are excluded as a whole, so that nothing can be derived from them."""
+        self.unfiltered = clip
         self._exclusions = exclusions
         self._nowhere = np.zeros(clip.shape, bool)
         self._is_scene = np.ones(clip.shape, bool) if clip.overlay is None else ~clip.overlay

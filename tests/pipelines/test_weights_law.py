@@ -244,7 +244,8 @@ def check_masks(clips: list[AnnotatedClip], verdicts: dict[str, Verdict]) -> Non
 
 def check_dataset(out: Path, verdicts: dict[str, Verdict], *, soft: bool) -> None:
     """Asserts that `ClipDataset` gives the expected sampling weights and loss weights."""
-    dataset = worldreel.ClipDataset(out, frames=9, weights=True)
+    with pytest.warns(UserWarning, match="partial_clips=True would add"):
+        dataset = worldreel.ClipDataset(out, frames=9, weights=True)
     items = list(dataset)
     sampling_weights = {item["id"]: weight for item, weight in zip(items, dataset.weights)}
     assert sampling_weights == {name: verdict.weight for name, verdict in verdicts.items() if verdict.kept_frames()}

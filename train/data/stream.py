@@ -25,9 +25,9 @@ from ...shared.errors import InputError
 from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
-from ...shared.shards.enlarged import UpscalingCounter
 from ...shared.shards.exclusion_columns import excludes_behind_scene, further_fingerprints, unusable_labels
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
+from ...shared.shards.resizing import ResizeCounter
 from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import Frames
 from ..config import Augmentations, Conditions, Size
@@ -459,9 +459,9 @@ def _bucket_clips(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], 
 
 def _count_enlarged(
     clips: Clips, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]], sizes: Mapping[str, Size]
-) -> UpscalingCounter:
+) -> ResizeCounter:
     """Counts the clips that must be upscaled to reach their training resolution, for a warning."""
-    enlarged = UpscalingCounter()
+    enlarged = ResizeCounter()
     for (_, name), indices in sources.items():
         for shape, count in zip(*np.unique(clips.shape[indices], return_counts=True)):
             _, height, width = clips.shapes[shape]

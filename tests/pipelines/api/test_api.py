@@ -2,6 +2,7 @@
 
 import pickle
 import shutil
+import warnings
 import subprocess
 import sys
 from dataclasses import replace
@@ -119,7 +120,7 @@ def test_clip_dataset_with_a_distributed_sampler_yields_each_clip_once(out: Path
 @pytest.mark.slow
 def test_resized_depth_and_cameras_reproduce_the_resized_flow_of_static_pixels(out: Path) -> None:
     with (
-        pytest.warns(match="enlarged"),
+        pytest.warns(match="cropped.*enlarged"),
         pytest.warns(UserWarning, match="of 4 kept clips, 3 have fewer than 13 frames"),
     ):
         (item,) = worldreel.ClipDataset(out, frames=13, size=(60, 128))
@@ -147,7 +148,9 @@ def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None
         (["depth", "dynamic"], {"metric", "scale_source", "depth", "dynamic", "unknown"}),
         (["motion"], {"dynamic", "unknown", "scene_flow", "scene_flow_valid"}),
     ):
-        item = worldreel.ClipDataset(out, labels=labels)[3]
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", ".*partial_clips=True would add")  # it depends on the labels
+            item = worldreel.ClipDataset(out, labels=labels)[3]
         assert set(item) == {"id", "source", "source_frames", "caption", "fps", *names}
         assert all(np.array_equal(item[name], full_item[name]) for name in item)
 
@@ -179,7 +182,7 @@ def test_stream_gives_each_clip_to_exactly_one_worker_of_one_rank(
     assert [len(ids) for ids in seen] == [3, 3, 2, 2, 2]
     assert sorted(clip_id for ids in seen for clip_id in ids) == sorted(kept)
 
-    # A new selection invalidates the division, so an existing stream must fail.
+    # A copy of a stream that has outlived the original has no copy of the selection, so it must fail with a new one.
     write_selection(tmp_path, [table])
     with pytest.raises(InputError, match="was curated again"):
         next(iter(clips))

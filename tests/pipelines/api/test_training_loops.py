@@ -4,6 +4,7 @@ import json
 import pickle
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pyarrow as pa
@@ -13,7 +14,7 @@ from torch.utils.data import DataLoader
 import worldreel
 from tests.support import scene
 from tests.support.processes import forked
-from worldreel.pipelines.api import ranks, stream
+from worldreel.pipelines.api import ranks, row_source
 from worldreel.shared import shards
 from worldreel.shared.shards.selection import SELECTION, write_selection
 
@@ -73,7 +74,7 @@ def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkey
         sent = pickle.dumps(clips)
     assert ranks.detect_rank().num_ranks == 1
 
-    monkeypatch.setattr(stream, "get_worker_info", object)
+    monkeypatch.setattr(row_source, "get_worker_info", lambda: SimpleNamespace(id=0, num_workers=1))
     assert [item["id"] for item in pickle.loads(sent)] == ["1", "3", "5", "7"]
 
 

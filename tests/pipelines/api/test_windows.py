@@ -150,6 +150,43 @@ def test_a_set_epoch_gives_the_same_window_however_often_a_clip_is_sampled(out: 
     assert read_starts(dataset) == read_starts(dataset)
 
 
+def read_first_steps(dataset: Any, set_epoch: Callable[[Any, int], Any], count: int) -> list[dict[str, int]]:
+    """Runs a loop under Accelerate that ends each pass after one batch, which has all clips."""
+    from accelerate.data_loader import prepare_data_loader
+
+    loader = DataLoader(dataset, batch_size=NUM_CLIPS, collate_fn=read_starts)
+    loader = prepare_data_loader(loader, num_processes=1, process_index=0, dispatch_batches=False)
+    return [set_epoch(loader, epoch) or next(iter(loader)) for epoch in range(count)]
+
+
+@both_loaders
+@pytest.mark.parametrize(
+    ("set_epoch", "epochs"),
+    [
+        (lambda loader, epoch: None, [0, 1, 2]),
+        (lambda loader, epoch: loader.dataset.set_epoch(4 - epoch), [4, 3, 2]),
+        (lambda loader, epoch: loader.set_epoch(epoch + 1), [1, 2, 3]),
+        (lambda loader, epoch: None if epoch else loader.dataset.set_epoch(2), [2, 3, 4]),
+        (lambda loader, epoch: None if epoch else loader.set_epoch(2), [2, 3, 4]),
+    ],
+    ids=["never", "on the dataset", "on the loader", "once on the dataset", "once on the loader"],
+)
+def test_under_accelerate_the_users_epoch_counts_and_each_pass_has_new_windows(
+    make: Callable, out: Path, set_epoch: Callable, epochs: list[int]
+) -> None:
+    plain = worldreel.ClipDataset(out, **RANDOM)
+    expected = [read_starts(plain) for _ in STARTS]
+
+    assert read_first_steps(make(out, **RANDOM), set_epoch, 3) == [expected[epoch] for epoch in epochs]
+
+
+def test_under_accelerate_a_clip_that_is_sampled_again_has_its_next_window(out: Path) -> None:
+    from accelerate.data_loader import prepare_data_loader
+
+    loader = DataLoader(worldreel.ClipDataset(out, **RANDOM), sampler=[0] * len(STARTS), collate_fn=read_starts)
+    assert sorted(start for batch in prepare_data_loader(loader) for start in batch.values()) == STARTS
+
+
 def test_a_stream_with_a_fixed_epoch_length_changes_the_windows_after_each_pass(out: Path) -> None:
     def list_starts(dataset: Any, epochs: int) -> list[int]:
         return [int(item["source_frames"][0]) for item in read_epochs(dataset, epochs)]
@@ -195,7 +232,9 @@ def test_random_windows_avoid_failed_frames_and_have_the_documented_weights(tmp_
     verdicts, soft = law.curate(tmp_path, seed=0)
 
     starts = defaultdict(set)
-    for item in read_epochs(worldreel.ClipDataset(tmp_path, frames=9, window="random", weights=True), len(STARTS)):
+    with pytest.warns(UserWarning, match="partial_clips=True would add"):
+        dataset = worldreel.ClipDataset(tmp_path, frames=9, window="random", weights=True)
+    for item in read_epochs(dataset, len(STARTS)):
         start = int(item["source_frames"][0])
         starts[item["id"]].add(start)
         for name, expected in law.weigh(verdicts[item["id"]], slice(start, start + 9), soft=soft).items():

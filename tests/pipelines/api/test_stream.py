@@ -1,0 +1,263 @@
+"""`stream_clips` in a long job: restarts, epochs, damaged clips, chosen ranks, and a selection that changes."""
+
+import gc
+import json
+import random
+import shutil
+import tempfile
+from collections import Counter
+from itertools import islice
+from pathlib import Path
+
+import pytest
+import torch
+import webdataset
+from torch.utils.data import DataLoader
+from torchdata.stateful_dataloader import StatefulDataLoader
+
+import worldreel
+from tests.pipelines import test_weights_law as law
+from tests.pipelines.api.test_windows import write_curated
+from worldreel.pipelines.api.items import ItemReader
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import read_selection, write_selection
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:'set_vital' is deprecated"),  # torchdata 0.11 still calls it
+]
+
+IDS = [f"c{number:02}" for number in range(11)]
+PIPELINES = {
+    "plain": lambda clips: clips,
+    "batched": lambda clips: clips.listed(2),
+    "epochs": lambda clips: clips.with_epoch(4),
+    "batched epochs": lambda clips: clips.listed(3).with_epoch(2),
+    "filtered epochs": lambda clips: clips.select(lambda name: "c03" not in name).listed(2).with_epoch(2),
+    "repeated": lambda clips: clips.repeat(2),
+    "shuffle stage": lambda clips: clips.shuffle(4),
+    "shuffle stage in epochs": lambda clips: clips.shuffle(6).listed(2).with_epoch(2),
+}
+
+
+@pytest.fixture(scope="module")
+def out(tmp_path_factory):
+    """Eleven clips of 25 frames, in row groups of five, five and one."""
+    clip = law.labels().with_(depth=None, flow=None, motion=None)
+    folder = write_curated(tmp_path_factory.mktemp("stream"), (clip.with_(id=name) for name in IDS))
+    write_selection(folder, [read_selection(folder).sort_by("clip_id")], row_group=5)
+    return folder
+
+
+@pytest.fixture
+def reads(monkeypatch):
+    """The clips that this process reads."""
+    names = []
+    read = ItemReader.read
+    monkeypatch.setattr(ItemReader, "read", lambda self, row: names.append(row["clip_id"]) or read(self, row))
+    return names
+
+
+def stream(out, **options):
+    return worldreel.stream_clips(out, frames=9, labels=["cameras"], **options)
+
+
+def ids(clips):
+    return [item["id"] for item in clips]
+
+
+def windows(out, **options):
+    clips = stream(out, window="random", **options)
+    return clips.map(lambda item: f"{item['id']}@{int(item['source_frames'][0])}")
+
+
+def train(loader, first_epoch, *, sets_epoch):
+    """Yields (epoch, batch) for three epochs, and (epoch, None) after each, where a checkpoint may be saved too."""
+    for epoch in range(first_epoch, 3):
+        if sets_epoch:
+            loader.dataset.set_epoch(epoch)
+        yield from ((epoch, batch) for batch in loader)
+        yield epoch + 1, None
+
+
+@pytest.mark.parametrize("workers", [0, 1, 2])
+@pytest.mark.parametrize("pipeline", PIPELINES)
+def test_a_restart_at_any_step_gives_the_batches_of_the_uninterrupted_run(out, pipeline, workers, reads):
+    """A law. As under Lightning, every rank gets the state of the first, unless a filter lets the ranks drift apart."""
+    rng = random.Random(f"{pipeline} {workers}")
+    world_size = 1 + (list(PIPELINES).index(pipeline) + workers) % 3
+    options = {"shuffle": rng.random() < 0.7, "seed": rng.choice([None, 5]), "world_size": world_size}
+    loading = {"batch_size": rng.choice([None, 2]), "num_workers": workers, "collate_fn": str}
+    if workers:
+        loading |= {"multiprocessing_context": "fork", "persistent_workers": rng.random() < 0.5}
+    sets_epoch = rng.random() < 0.5
+
+    def make(rank):
+        return StatefulDataLoader(PIPELINES[pipeline](windows(out, rank=rank, **options)), **loading)
+
+    first_states = None
+    for rank in range(world_size):
+        loader = make(rank)
+        steps, states = [], []
+        for step in train(loader, 0, sets_epoch=sets_epoch):
+            steps.append(step)
+            states.append(loader.state_dict())
+        first_states = states if rank == 0 or "filtered" in pipeline else first_states
+        assert len(states) == len(first_states)
+
+        first_end = steps.index((1, None))
+        stops = {first_end - 1, first_end, rng.randrange(len(steps))} if workers else range(len(steps))
+        for stop in stops:
+            resumed = make(rank)
+            resumed.load_state_dict(first_states[stop])
+            reads.clear()
+            assert list(train(resumed, steps[stop][0], sets_epoch=sets_epoch)) == steps[stop + 1 :], (rank, stop)
+            if not workers and "shuffle stage" not in pipeline:
+                assert len(reads) - reads.count("c03") * ("filtered" in pipeline) == str(steps[stop + 1 :]).count("@")
+
+
+def test_a_loaded_stream_keeps_the_seed_of_the_interrupted_run(out):
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(1)
+        first = windows(out, shuffle=True)
+        torch.manual_seed(2)
+        second = windows(out, shuffle=True)
+    items = iter(first)
+    list(islice(items, 3))
+
+    second.load_state_dict(json.loads(json.dumps(first.state_dict())))
+
+    assert [*second, *second] == [*items, *first]
+
+
+def test_a_state_from_between_two_epochs_begins_the_next(out):
+    first, second = (windows(out, shuffle=True, seed=0) for _ in range(2))
+    list(first)
+    second.load_state_dict(first.state_dict())
+    assert list(second) == list(first)
+
+
+def test_a_state_for_other_ranks_gives_a_warning(out, caplog):
+    clips = stream(out, rank=0, world_size=1)
+    clips.load_state_dict(stream(out, rank=0, world_size=1).state_dict())
+    list(clips)
+    assert not caplog.text
+
+    clips.load_state_dict(stream(out, rank=0, world_size=3).state_dict())
+    list(clips)
+    assert "saved with 11 clips, 3 readers" in caplog.text
+
+
+def test_the_main_process_can_neither_save_nor_load_the_state_of_workers(out):
+    clips = stream(out)
+    loader = DataLoader(clips, None, num_workers=1, multiprocessing_context="fork")
+    state = clips.state_dict()
+    list(loader)
+    with pytest.raises(InputError, match="StatefulDataLoader"):
+        clips.state_dict()
+
+    clips.load_state_dict(state)
+    with pytest.raises(InputError, match="StatefulDataLoader"):
+        list(loader)
+
+
+@pytest.mark.parametrize("pipeline", ["epochs", "batched epochs", "shuffle stage in epochs"])
+def test_epochs_of_a_fixed_length_lose_no_clip_and_can_be_set(out, pipeline):
+    def make():
+        return PIPELINES[pipeline](stream(out).map(lambda item: item["id"]))
+
+    clips = make()
+    epochs = [list(clips) for _ in IDS]
+    counts = [str(epochs).count(name) for name in IDS]
+    assert min(counts) == max(counts) > 0
+
+    resumed = make()
+    resumed.set_epoch(3)
+    assert list(resumed) == epochs[3]
+
+
+def test_shuffled_clips_change_their_rank_although_the_ranks_have_different_torch_seeds(out, monkeypatch):
+    monkeypatch.setenv("WORLD_SIZE", "3")
+    shares = []
+    for rank in range(3):
+        monkeypatch.setenv("RANK", str(rank))
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(rank)
+            clips = stream(out, shuffle=True)
+        shares.append([ids(clips) for _ in range(20)])
+
+    assert all(sorted(a + b + c) == IDS for a, b, c in zip(*shares))
+    assert all(set().union(*passes) == set(IDS) for passes in shares)
+    assert len({frozenset(share) for share in shares[0]}) > len(IDS)  # more than a rotation of the same shares
+
+
+def test_all_clips_are_equally_frequent_if_ranks_with_fixed_epochs_do_not_divide_them(out):
+    counts = Counter(name for rank in range(8) for name in ids(stream(out, rank=rank, world_size=8).with_epoch(11)))
+    assert counts == dict.fromkeys(IDS, 8)
+
+
+def test_a_chosen_rank_overrides_the_detected_one(out, monkeypatch):
+    monkeypatch.setenv("WORLD_SIZE", "4")
+    groups = []
+    for rank in range(4):  # two ranks form a sequence-parallel group
+        monkeypatch.setenv("RANK", str(rank))
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(rank)
+            groups.append(list(windows(out, shuffle=True, rank=rank // 2, world_size=2)))
+
+    assert groups[0] == groups[1] != groups[2] == groups[3]
+    assert len(groups[0]) == len(groups[2]) == 6
+    assert {name[:3] for name in groups[0] + groups[2]} == set(IDS)
+    assert ids(stream(out, rank=0, world_size=1)) == IDS
+
+
+@pytest.mark.parametrize("options", [{"rank": 0}, {"world_size": 2}, {"rank": 2, "world_size": 2}])
+def test_an_incomplete_or_impossible_rank_is_refused(out, options):
+    with pytest.raises(InputError, match="expected both"):
+        stream(out, **options)
+
+
+def damage(out, folder, names):
+    shutil.copytree(out, folder, dirs_exist_ok=True)
+    for row in read_selection(folder).to_pylist():
+        if row["clip_id"] in names:
+            (cameras,) = (part for part in row["parts"] if part["name"].startswith("cameras"))
+            with (folder / row["shard"]).open("r+b") as tar:
+                tar.seek(cameras["offset"])
+                tar.write(bytes(64))
+    return folder
+
+
+def test_a_handler_replaces_a_damaged_clip_so_that_the_ranks_take_equal_steps(out, tmp_path):
+    folder = damage(out, tmp_path, {"c02", "c04"})
+    errors = []
+
+    shares = [ids(stream(folder, rank=rank, world_size=2, handler=lambda e: not errors.append(e))) for rank in (0, 1)]
+
+    assert [len(share) for share in shares] == [6, 6]
+    assert set(shares[0] + shares[1]) == set(IDS) - {"c02", "c04"}
+    assert "c02" in str(errors[0])
+    assert ids(stream(folder, handler=webdataset.ignore_and_stop)) == IDS[:2]
+    with pytest.raises(InputError, match=r"c02.*handler=webdataset\.warn_and_continue"):
+        list(stream(folder))
+
+
+def test_a_handler_does_not_hide_that_no_clip_can_be_read(out, tmp_path):
+    with pytest.raises(InputError, match="none of the 11 clips can be read"):
+        list(stream(damage(out, tmp_path, IDS), handler=webdataset.ignore_and_continue))
+
+
+def test_a_stream_keeps_its_selection_in_a_file_that_it_deletes(out, tmp_path, monkeypatch):
+    folder = shutil.copytree(out, tmp_path / "out")
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    clips = stream(folder)
+
+    write_selection(folder, [read_selection(folder).slice(1)])
+
+    for _ in range(2):
+        assert ids(DataLoader(clips, None, num_workers=1, multiprocessing_context="fork")) == IDS
+    assert ids(stream(folder)) == IDS[1:]
+    assert list(Path(tmp_path).glob("worldreel-selection-*"))
+    del clips
+    gc.collect()
+    assert not list(Path(tmp_path).glob("worldreel-selection-*"))
