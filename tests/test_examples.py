@@ -11,7 +11,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from tests.pipelines.api.test_windows import write_curated
+from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from worldreel import ClipDataset
 from worldreel.shared.shards import read_clips
 
 pytestmark = pytest.mark.slow
@@ -69,6 +72,38 @@ def test_robot_example_gives_each_frame_the_action_of_its_video_and_number(
     frames_by_id = {clip.id: clip.frames.tolist() for clip in read_clips(out, ["cameras"])}
     for actions, clip_id in zip(names["actions"], names["batch"]["id"], strict=True):
         assert actions[:, 0].tolist() in (frames_by_id[clip_id][:5], frames_by_id[clip_id][4:])
+
+
+def test_lightning_example_resumes_on_two_ranks_with_the_same_batches_and_losses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is interrupted within its first epoch of four steps, and at the end of its second."""
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    clip = scene.tiny("orbit", frames=13)
+    out = write_curated(tmp_path / "out", (clip.with_(id=f"c{number}") for number in range(9)))
+
+    def train(folder: str, steps: int) -> list[str]:
+        command = [sys.executable, ROOT / "examples/resume_with_lightning.py", out, tmp_path / folder, str(steps)]
+        done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path)
+        assert done.returncode == 0, done.stderr
+        return [line for line in done.stdout.splitlines() if line.startswith("step ")]
+
+    whole = train("whole", 10)
+
+    assert len(whole) == 2 * 10
+    assert sorted(train("stopped", 3) + train("stopped", 8) + train("stopped", 10)) == sorted(whole)
+
+
+def test_plucker_maps_of_the_lightning_example_pass_through_the_points_that_the_pixels_show(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit")
+    item = ClipDataset(write_curated(tmp_path, [clip]), labels=["rgb", "cameras"])[0]
+    add_plucker_maps = runpy.run_path(str(ROOT / "examples/resume_with_lightning.py"))["add_plucker_maps"]
+
+    moment, direction = np.split(add_plucker_maps(item)["plucker"].numpy(), 2, axis=-1)
+
+    assert np.abs(moment).max() > 0.1
+    np.testing.assert_allclose(np.linalg.norm(direction, axis=-1), 1, atol=1e-5)
+    np.testing.assert_allclose(np.cross(clip.pointmap(), direction), moment, atol=1e-3)
 
 
 def test_generation_example_writes_a_clip_and_an_html_page_for_each_prompt(

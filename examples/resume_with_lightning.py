@@ -1,0 +1,89 @@
+"""Trains a tiny camera-conditioned model on two CPU ranks: python examples/resume_with_lightning.py OUT RUN STEPS
+
+If the folder RUN has a checkpoint, training continues with the batches that an uninterrupted run would have had. It
+needs `pip install lightning torchdata`.
+"""
+
+import sys
+from pathlib import Path
+
+import lightning
+import torch
+import webdataset
+from lightning.pytorch.callbacks import ModelCheckpoint
+from torchdata.stateful_dataloader import StatefulDataLoader
+
+import worldreel
+
+BATCH_SIZE = 2
+WORKERS = 2
+BATCHES_PER_WORKER = 2
+"""The length of an epoch. A real job would take thousands."""
+
+
+def add_plucker_maps(item: dict) -> dict:
+    """Adds each pixel's ray in the world, as its moment and its direction. The shape is frames, height, width, 6."""
+    _, height, width, _ = item["rgb"].shape
+    v, u = torch.meshgrid(torch.arange(height) + 0.5, torch.arange(width) + 0.5, indexing="ij")
+    fx, fy, cx, cy = item["intrinsics"].T[..., None, None]
+    x, y = (u - cx) / fx, (v - cy) / fy
+    in_camera = torch.stack((x, y, torch.ones_like(x)), dim=-1)
+
+    rotation, origin = item["world_from_cam"][:, :3, :3], item["world_from_cam"][:, None, None, :3, 3]
+    direction = torch.nn.functional.normalize(torch.einsum("tij,thwj->thwi", rotation, in_camera), dim=-1)
+    return item | {"plucker": torch.cat((torch.linalg.cross(origin, direction), direction), dim=-1)}
+
+
+class Model(lightning.LightningModule):
+    """Predicts the color of each pixel from its ray and from the first frame."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.layers = torch.nn.Sequential(torch.nn.Linear(3 + 6, 16), torch.nn.ReLU(), torch.nn.Linear(16, 3))
+
+    def training_step(self, batch: dict) -> torch.Tensor:
+        video = batch["rgb"] / 127.5 - 1
+        inputs = torch.cat((video[:, :1].expand_as(video), batch["plucker"]), dim=-1)
+        loss = (self.layers(inputs) - video).square().mean()
+
+        samples = [f"{clip[:8]}@{frames[0]}" for clip, frames in zip(batch["id"], batch["source_frames"].tolist())]
+        sys.stdout.write(f"step {self.global_step}, rank {self.global_rank}: {' '.join(samples)}, loss {loss:.5f}\n")
+        sys.stdout.flush()
+        return loss
+
+    def configure_optimizers(self) -> torch.optim.Optimizer:
+        return torch.optim.Adam(self.parameters(), lr=0.01)
+
+
+def main(dataset_folder: str, run_folder: str, steps: str) -> None:
+    lightning.seed_everything(0)
+    stream = worldreel.stream_clips(
+        dataset_folder,
+        frames=5,
+        size=(32, 48),
+        labels=["rgb", "cameras"],
+        partial_clips=True,  # a clip with unreliable depth is as good as any other here
+        window="random",
+        shuffle=True,
+        seed=0,
+        handler=webdataset.warn_and_continue,
+    )
+    stream = stream.map(add_plucker_maps).with_epoch(BATCHES_PER_WORKER * BATCH_SIZE)
+
+    trainer = lightning.Trainer(
+        accelerator="cpu",
+        devices=2,
+        max_steps=int(steps),
+        # Without the length of an epoch, Lightning fetches one batch ahead, and a resumed run would skip that batch.
+        limit_train_batches=BATCHES_PER_WORKER * WORKERS,
+        callbacks=[ModelCheckpoint(run_folder, "last", every_n_train_steps=1, enable_version_counter=False)],
+        logger=False,
+        enable_progress_bar=False,
+    )
+    checkpoint = Path(run_folder, "last.ckpt")
+    loader = StatefulDataLoader(stream, batch_size=BATCH_SIZE, num_workers=WORKERS)
+    trainer.fit(Model(), loader, ckpt_path=checkpoint if checkpoint.exists() else None)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
