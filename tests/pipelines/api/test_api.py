@@ -2,9 +2,9 @@
 
 import pickle
 import shutil
-import warnings
 import subprocess
 import sys
+import warnings
 from dataclasses import replace
 from pathlib import Path
 
