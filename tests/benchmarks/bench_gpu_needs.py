@@ -35,7 +35,7 @@ from worldreel.pipelines.engine.tasks import Call
 from worldreel.pipelines.engine.workers import calls
 from worldreel.pipelines.recipes import ANNOTATE
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.process import heap
+from worldreel.shared.process import heap, system
 from worldreel.train.step.costs.activations import Peak
 
 FRAMES, HEIGHT, WIDTH = 49, 480, 720
@@ -147,7 +147,7 @@ def host() -> None:
     seconds = Counter()
     network_host = sharing.Host()
     callee = calls.Callee()
-    mailbox = calls.new_mailbox()
+    mailbox = system.anonymous_file()
 
     def load():
         return (

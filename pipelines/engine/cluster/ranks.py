@@ -175,12 +175,7 @@ def count_default_ranks(address: str | None) -> int:
     """
     if address is None:
         return int(os.environ.get("WORLD_SIZE", 1))
-    ray, must_shut_down = ray_pool.connect(address)
-    try:
-        return max(1, int(ray.cluster_resources().get("GPU", 0)))
-    finally:
-        if must_shut_down:
-            ray.shutdown()
+    return max(1, int(sum(machine.get("GPU", 0) for machine in ray_pool.list_machines(address))))
 
 
 def run_on_cluster(train: Callable[..., Outcome], address: str, ranks: int | None) -> Outcome:

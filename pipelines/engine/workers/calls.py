@@ -14,7 +14,6 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from typing import Any
 
-from ....shared.process import system
 from ....shared.process.clock import Clock
 from ..tasks import Call, Done
 
@@ -102,11 +101,6 @@ class CallerClock(Clock):
     def seconds(self) -> dict[str, Any]:
         waits = {"queued": round(self._total["queued"], 4), "network_idle": round(self._total["idle"], 4)}
         return super().seconds() | {"network_wall": self._network_wall} | waits
-
-
-def new_mailbox() -> int:
-    """Creates an empty file in memory for a worker's requests and their answers, and returns its descriptor."""
-    return system.anonymous_file()
 
 
 def _write_message(mailbox: int, message: Any) -> None:

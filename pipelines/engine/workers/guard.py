@@ -31,7 +31,6 @@ from ....shared.files import url_secrets
 from ....shared.process import heartbeat, system
 from ....shared.process.limits import memory_gib
 from ..tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
-from . import calls
 
 _MODULE_LIST = re.compile(rb"^Extension modules: .*", re.MULTILINE)
 """The line with which Python ends its report of a crash. It can be longer than the log that is kept."""
@@ -98,7 +97,7 @@ class Guard:
         self._mailboxes: list[int] = []
         """The in-memory files for inference requests: a worker's own, or those of all workers that it serves."""
         if networks is not None:
-            self._mailboxes.append(calls.new_mailbox())
+            self._mailboxes.append(system.anonymous_file())
             networks._mailboxes.append(self._mailboxes[0])
         self._waiting = queue.PriorityQueue[_QueuedCall]()
 

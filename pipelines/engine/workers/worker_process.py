@@ -5,9 +5,9 @@ An exception is sent back as a `Failure` instead of ending the process.
 
 import contextlib
 import gc
-import importlib
 import mmap
 import os
+import pkgutil
 import sys
 from collections.abc import Callable
 from dataclasses import replace
@@ -57,9 +57,8 @@ def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, 
 
     Returns (worker, `Done`), or (None, `Failure`) after an error.
     """
-    module, _, name = description.factory.partition(":")
     try:
-        return getattr(importlib.import_module(module), name)(**description.arguments), Done()
+        return pkgutil.resolve_name(description.factory)(**description.arguments), Done()
     except Exception as error:
         return None, replace(failures.explain(error), starting=True)
 
