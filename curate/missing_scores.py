@@ -80,14 +80,13 @@ class InstalledChecks:
 
     def __init__(self) -> None:
         """Lists the scores to expect from the built-in and plug-in quality checks, and hashes each check's code."""
-        checks = {name: check for name, check in Checks() if check.measure is not Check.measure}
-        self._checks = checks
-        self.versions = {name: _hash_code(check) for name, check in checks.items()}
+        self._checks = {name: check for name, check in Checks() if check.measure is not Check.measure}
+        self.versions = {name: _hash_code(check) for name, check in self._checks.items()}
         """A hash of each check's code, by the check's name."""
 
         self._built_in_scores: list[str] = []
         self._plug_in_scores: dict[str, list[str]] = {}
-        for name, check in checks.items():
+        for name, check in self._checks.items():
             scores = [score for score, value in check if isinstance(value, Thresholds | None)]
             if type(check).__module__.startswith(f"{__package__}."):
                 self._built_in_scores += [score for score in scores if score not in _NEVER_EXPECTED]

@@ -111,7 +111,7 @@ def _select(
     shard_prefix = "shards/" if files.is_folder(files.join(dataset_folder, "shards")) else ""
     may_write_cache = target == dataset_folder and not dry_run
 
-    with SortedRows() as rows, closing(Corpus(dataset_folder, recipe, may_write=may_write_cache)) as corpus:
+    with closing(SortedRows()) as rows, closing(Corpus(dataset_folder, recipe, may_write=may_write_cache)) as corpus:
         for judged in _read_and_judge(dataset_folder, recipe, marks):
             clip_hashes = hash_texts(judged.table["clip_id"])
             source_hashes = splitter.hash_sources(judged.table)

@@ -38,7 +38,7 @@ def categorize_clips(table: pa.Table, facet: Facet) -> pa.Array:
         indices = np.searchsorted(list(MOTION_AMOUNTS.values()), share, "right") - 1
         names = pa.array(list(MOTION_AMOUNTS)).take(pa.array(indices, mask=np.isnan(share)))
     elif facet == "camera_motion":
-        names = _first(table["camera_motion"])
+        names = _first(table["camera_motion"].combine_chunks())
     else:
         instances = table["object_motion"].combine_chunks()
         is_empty = pc.equal(pc.list_value_length(instances), 0).fill_null(False)  # pyright: ignore[reportAttributeAccessIssue]
@@ -47,11 +47,10 @@ def categorize_clips(table: pa.Table, facet: Facet) -> pa.Array:
     return pc.if_else(pc.equal(names, ""), UNKNOWN, names).fill_null(UNKNOWN)  # pyright: ignore[reportAttributeAccessIssue]
 
 
-def _first(lists: pa.ChunkedArray | pa.Array) -> pa.Array:
+def _first(lists: pa.ListArray) -> pa.Array:
     """Returns the first element of each list, or null for an empty list."""
-    joined = lists.combine_chunks() if isinstance(lists, pa.ChunkedArray) else lists
-    offsets = joined.offsets.to_numpy()
-    return joined.values.take(pa.array(offsets[:-1], mask=np.diff(offsets) == 0))
+    offsets = lists.offsets.to_numpy()
+    return lists.values.take(pa.array(offsets[:-1], mask=np.diff(offsets) == 0))
 
 
 def column(facet: Facet) -> str:

@@ -32,18 +32,14 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array, salt: str = "") -> Hashes:
 
 
 class SortedRows:
-    """Sorts table rows by hash, spilling to temporary files that are removed when the context ends."""
+    """Sorts table rows by hash, spilling to temporary files that are removed when it is closed."""
 
     def __init__(self) -> None:
         self._held: list[tuple[Hashes, pa.Table]] = []
-        self._num_held = 0
         self._folder: tempfile.TemporaryDirectory[str] | None = None
         self._writers: dict[int, pa.ipc.RecordBatchStreamWriter] = {}
 
-    def __enter__(self) -> "SortedRows":
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         for writer in self._writers.values():
             writer.close()
         if self._folder is not None:
@@ -51,8 +47,7 @@ class SortedRows:
 
     def add(self, hashes: Hashes, table: pa.Table) -> None:
         self._held.append((hashes, table))
-        self._num_held += len(table)
-        if self._num_held > IN_MEMORY:
+        if sum(len(held) for _, held in self._held) > IN_MEMORY:
             self._spill()
 
     def parts(self) -> Iterator[tuple[Hashes, pa.Table]]:
@@ -78,7 +73,6 @@ class SortedRows:
     def _take_held(self) -> tuple[Hashes, pa.Table]:
         held = self._held
         self._held = []
-        self._num_held = 0
         return np.concatenate([hashes for hashes, _ in held]), pa.concat_tables([table for _, table in held])
 
     def _spill(self) -> None:

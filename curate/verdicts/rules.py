@@ -183,7 +183,7 @@ class JudgedTable:
         return self.failed | is_excluded * np.int32(frame_ranges.ALL)
 
     def annotated(self) -> Bool[np.ndarray, " N"]:
-        return _annotated(self.table)
+        return pc.equal(self.table["status"], "annotated").fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
 
     def levels(self) -> Int8[np.ndarray, " N"]:
         """Returns each clip's worst outcome as a number: 0 for pass, 1 for flag and 2 for fail."""
@@ -255,7 +255,7 @@ def judge(
             Finding("removed", rows, [DUPLICATE_OF_REMOVED + original for original in originals[rows].tolist()])
         )
 
-    for finding in _apply_metadata_filters(table, recipe, lists):
+    for finding in _apply_metadata_filters(judged, recipe, lists):
         judged.reject(finding)
     for checks, rows in group_rows_by_thresholds(table, recipe):
         judged.apply_checks(checks, rows[judged.marks[rows] != "keep"])
@@ -331,12 +331,13 @@ def annotator(table: pa.Table, slot: str) -> pa.ChunkedArray:
     return pc.map_lookup(table["annotators"], slot, "first")  # pyright: ignore[reportAttributeAccessIssue]
 
 
-def _apply_metadata_filters(table: pa.Table, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
+def _apply_metadata_filters(judged: JudgedTable, recipe: CurateRecipe, lists: Sequence[ClipList]) -> Iterator[Finding]:
     """Yields the clips that each metadata filter rejects, with the reasons.
 
     The filters look at the annotation status, the user's lists, the length, frame rate, motion, dataset and licence.
     """
-    annotated = _annotated(table)
+    table = judged.table
+    annotated = judged.annotated()
     missing = np.flatnonzero(~annotated)
     causes = table.select(["status", "reason"]).take(pa.array(missing)).to_pylist()
     texts = [f"{row['status']}: {row['reason']}" if row["reason"] else row["status"] for row in causes]
@@ -377,10 +378,6 @@ def _apply_metadata_filters(table: pa.Table, recipe: CurateRecipe, lists: Sequen
 
 def _judges_licences(recipe: CurateRecipe) -> bool:
     return recipe.licences.commercial_ok or recipe.licences.allowed is not None
-
-
-def _annotated(table: pa.Table) -> Bool[np.ndarray, " N"]:
-    return pc.equal(table["status"], "annotated").fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _matches(table: pa.Table, name: str, glob: str) -> Bool[np.ndarray, " N"]:
