@@ -39,7 +39,7 @@ class ClipFilter:
         dataset has not been curated since its labels last changed.
         """
         if not self.kept:
-            return filter_index_rows(dataset_folder, None, {}, left_out, commercial=self.commercial)
+            return self._filter_rows(dataset_folder, None, {}, left_out)
 
         check_current(dataset_folder)
         pixel_filter = PixelFilter.of(read_schema(dataset_folder).metadata)
@@ -52,7 +52,7 @@ class ClipFilter:
             ranges |= {row["clip_id"]: longest_kept_range(row) for row in used.filter(~pc.field("keep")).to_pylist()}
             excluded |= {row["clip_id"]: exclusions for row in used.to_pylist() if (exclusions := _exclusions_of(row))}
         tars = _read_kept_tars(dataset_folder)
-        rows = filter_index_rows(dataset_folder, tars.keys(), tars, left_out, commercial=self.commercial)
+        rows = self._filter_rows(dataset_folder, tars.keys(), tars, left_out)
 
         def make_kept_row(row: IndexRow) -> IndexRow:
             return _add_exclusions(
@@ -64,7 +64,32 @@ class ClipFilter:
     def rows_with_dropped(self, dataset_folder: str) -> Iterator[IndexRow]:
         """Iterates like `rows`, and in the same order, but with the clips, frames and pixels that `curate` dropped."""
         tars = _read_kept_tars(dataset_folder) if self.kept else {}
-        return filter_index_rows(dataset_folder, None, tars, Counter(), commercial=self.commercial)
+        return self._filter_rows(dataset_folder, None, tars, Counter())
+
+    def _filter_rows(
+        self, dataset_folder: str, kept: Container[int] | None, tars: Mapping[int, str | None], left_out: Counter[str]
+    ) -> Iterator[IndexRow]:
+        """Yields the index row of each labeled clip that passes the curation and licence filters, once per clip ID.
+
+        `kept` holds the ID hashes of the clips that `curate` kept, or is None to accept all. A clip that is in several
+        shards comes from the one that `tars` names, or else from the first. `left_out` counts the rejected clips by
+        reason.
+        """
+        rule = Licences(commercial_ok=self.commercial)
+        seen = set[int]()
+        for table in shards.iter_index(dataset_folder):
+            for row, id_hash in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
+                if row["status"] != "annotated" or id_hash in seen:
+                    continue
+                if tars.get(id_hash) not in (None, row["shard"]):
+                    continue  # `curate` chose the labels that another shard has for this clip
+                seen.add(id_hash)
+                if kept is not None and id_hash not in kept:
+                    left_out["not kept by `worldreel curate`"] += 1
+                elif reason := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
+                    left_out[reason] += 1
+                else:
+                    yield row
 
 
 ALL_CLIPS = ClipFilter()
@@ -120,36 +145,6 @@ def _add_exclusions(
             "work_key": f"{row['work_key']}:{frames.first}-{frames.last}",
         },
     )
-
-
-def filter_index_rows(
-    dataset_folder: str,
-    kept: Container[int] | None,
-    tars: Mapping[int, str | None],
-    left_out: Counter[str],
-    *,
-    commercial: bool,
-) -> Iterator[IndexRow]:
-    """Yields the index row of each labeled clip that passes the curation and licence filters, once per clip ID.
-
-    `kept` holds the ID hashes of the clips that `curate` kept, or is None to accept all. A clip that is in several
-    shards comes from the one that `tars` names, or else from the first. `left_out` counts the rejected clips by reason.
-    """
-    rule = Licences(commercial_ok=commercial)
-    seen = set[int]()
-    for table in shards.iter_index(dataset_folder):
-        for row, id_hash in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
-            if row["status"] != "annotated" or id_hash in seen:
-                continue
-            if tars.get(id_hash) not in (None, row["shard"]):
-                continue  # `curate` chose the labels that another shard has for this clip
-            seen.add(id_hash)
-            if kept is not None and id_hash not in kept:
-                left_out["not kept by `worldreel curate`"] += 1
-            elif reason := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
-                left_out[reason] += 1
-            else:
-                yield row
 
 
 def describe_left_out(left_out: Counter[str]) -> str:
