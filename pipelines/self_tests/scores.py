@@ -91,3 +91,4 @@ DEPTH = SelfTest(
 )
 MASK = SelfTest(score=_mask_iou, name="the IoU of its mask of a ball", at_least=0.5)
 BOX = SelfTest(score=_box_iou, name="the IoU of its box of a person", at_least=0.5)
+BY_LABEL = {"flow": FLOW, "depth": DEPTH, "mask": MASK, "box": BOX}

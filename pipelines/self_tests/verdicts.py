@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TextIO
+from typing import Any, Literal, TextIO
 
 from ...annotate.instances import detector, segmenter
 from ...annotate.motion.options import Motion
@@ -23,9 +23,6 @@ from ...shared import config
 from ...shared.errors import InputError
 from ...shared.process import heap, system
 from ...shared.version import version
-
-if TYPE_CHECKING:
-    from .scores import SelfTest
 
 log = logging.getLogger(__name__)
 
@@ -172,7 +169,9 @@ def run_self_test(subject: NetworkUnderTest, *, can_reuse: Callable[[Verdict], b
         if (cached := _read_verdict(cache_file)) and can_reuse(cached):
             return cached
 
-        self_test = _self_test_of(subject)
+        from . import scores  # not at the top: a remembered verdict needs none of its imports
+
+        self_test = scores.BY_LABEL[subject.label]
         model = model or subject.load()
         try:
             score = self_test.score(model)
@@ -193,12 +192,6 @@ def _load_cached_verdict(subject: NetworkUnderTest) -> Verdict | None:
     with contextlib.suppress(OSError), open(_verdict_cache_path(subject)) as cache_file:
         return _read_verdict(cache_file)
     return None
-
-
-def _self_test_of(subject: NetworkUnderTest) -> "SelfTest":
-    from . import scores  # not at the top: a remembered verdict needs none of its imports
-
-    return {"flow": scores.FLOW, "depth": scores.DEPTH, "mask": scores.MASK, "box": scores.BOX}[subject.label]
 
 
 @contextlib.contextmanager
