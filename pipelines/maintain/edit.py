@@ -107,13 +107,12 @@ class DatasetEdit:
 
         Marked clips stay readable. Clips that are not in a shard yet are ignored.
         """
-        by_tar: dict[str | None, set[str]] = defaultdict(set)
+        by_tar: dict[str, set[str]] = defaultdict(set)
         for row in rows:
-            by_tar[row.get("tar")].add(row["clip_id"])
+            if "tar" in row:
+                by_tar[row["tar"]].add(row["clip_id"])
 
         for key, clip_ids in by_tar.items():
-            if key is None:  # the clips are not packed into a shard yet
-                continue
             result = self.result(key)
             if result is not None:
                 marked = set(result.facts.get("replaced", ()))
