@@ -6,8 +6,9 @@ The first release called the manifest `plan`, the artifacts `spool`, and a batch
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any
+from typing import Any, get_args
 
+from ..annotate.ingest.options import Cut
 from ..shared import files, shards
 from ..shared.old_names import OldOptions
 from ..shared.shards.clip_formats import ClipFormats
@@ -30,7 +31,7 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool": "fleet.scratch",
     "fleet.spool_gib": "fleet.scratch_gib",
 }
-RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False, "bridge_drops": False}}
+RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False, "bridge_drops": False, "keep_fps": False}}
 """The defaults for recipe files of `annotate`. A file that predates these options must still give the same clips."""
 TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
@@ -57,18 +58,8 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the stored options of `cut` that later releases added. Each is off in a folder that is older than it."""
-    names = (
-        "transitions",
-        "edits",
-        "confirm",
-        "upright",
-        "whole_shots",
-        "soft_bars",
-        "keep_rest",
-        "import_labels",
-        "bridge_drops",
-    )
+    """Returns the stored switches of `cut` that may be null. Later releases added them, so each is off if absent."""
+    names = (name for name, field in Cut.model_fields.items() if bool in get_args(field.annotation))
     return {name: options.get("cut", {}).get(name, False) for name in names}
 
 

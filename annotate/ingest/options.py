@@ -29,7 +29,8 @@ class Cut(Config):
     The recipes `open` and `paper` set it to `false`, because training skips clips that are shorter than its samples."""
     fps: Annotated[float, Field(gt=0)] = 8.0
     """Lowest frame rate to which videos are subsampled, in fps. Clips take every n-th frame, so with a value of 8, a
-    30 fps video gives 10 fps clips. Short or fast-moving shots get a higher rate. A slower video keeps its own rate."""
+    30 fps video gives 10 fps clips. Fast-moving shots get a higher rate, and so can short ones (see `keep_fps`). A
+    slower video keeps its own rate."""
     max_fps: Annotated[float, Field(gt=0)] | None = None
     """Highest frame rate of a clip, in fps. With null, the video's own rate is the limit. Set it equal to `fps` to
     give every clip exactly that rate. Slower videos are then skipped, and frames are unevenly spaced unless the video's
@@ -75,6 +76,10 @@ class Cut(Config):
     """Whether clips continue across dropped frames and changes of frame rate, so that only a cut or a pause ends a
     shot. It has no effect if `max_fps` equals `fps`. With null, this is on for a new dataset folder, and an existing
     folder keeps its setting. It is off in a recipe file that does not mention it."""
+    keep_fps: bool | None = None
+    """Whether a short shot of a video gets a higher rate only if it would not reach `min_frames`. Otherwise, or if
+    `keep_rest` is false, the rate is raised to reach `frames`. With null, this is on for a new dataset folder, and an
+    existing folder keeps its setting. It is off in a recipe file that does not mention it."""
     import_labels: bool | None = None
     """Whether to import the label files that a list names in its column `poses`, and pose files beside videos. With
     null, they are imported, except into a dataset folder that an earlier release began without them."""
@@ -107,6 +112,13 @@ class Cut(Config):
     def bridges_drops(self) -> bool:
         """Whether a clip may span dropped frames. It could then not have exactly the rate that `max_fps` may demand."""
         return self.bridge_drops is not False and self.max_fps != self.fps
+
+    @property
+    def required_frames(self) -> int:
+        """The length of a clip for which a short shot gets a higher frame rate."""
+        if self.keep_fps is False or not self.rest_mode:
+            return self.frames
+        return min(self.min_frames + (1 - self.min_frames) % 4, self.frames)  # a shorter clip has 4k + 1 frames
 
     @property
     def rest_mode(self) -> RestMode:

@@ -30,6 +30,8 @@ NEXT_CUT, NEXT_PAUSE = "next_cut_frame", "next_pause_frame"
 """The scores of the last row before a cut or a pause: the number in the source of the first frame after it."""
 NEXT_STEP = "frames_to_next_clip"
 """The number of source frames from a clip's last frame to the clip that continues it, unless that is its own stride."""
+FAST_MOTION, SHORT_SHOT = "is_fps_raised_for_motion", "is_fps_raised_for_length"
+"""The scores that say why a clip has a higher frame rate than the lowest that its video allows."""
 
 _SAME_RATE = 0.02
 """Frame rates that differ by less than this share count as equal, such as 23.976 and 24."""
@@ -77,8 +79,8 @@ def choose_clips(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: fl
     The shot is first split at pauses in its timestamps `seconds`. Without `cut.bridge_drops`, it is also split at
     dropped frames and at changes of frame rate.
 
-    Each frame range is sampled at the lowest allowed rate at which `cut.frames` frames fit into it. A range that is too
-    short at every rate gives a shorter clip, or none below `cut.min_frames`. If a shot has several ranges, their
+    Each frame range is sampled at the lowest allowed rate at which `cut.required_frames` fit into it. A range that is
+    too short at every rate gives a shorter clip, or none below `cut.min_frames`. If a shot has several ranges, their
     leftover frames give shorter clips too, because every gap could otherwise cost the length of a clip.
 
     `least_fps` is the lowest rate at which optical flow between frames is reliable.
@@ -161,11 +163,12 @@ def _cut_at_one_rate(
     if is_constant:
         times = np.arange(len(times)) / source_fps  # without the jitter of the clock
 
-    # Take the lowest rate at which a full clip fits, or else the highest.
+    # Take the lowest rate at which a clip fits, or else the highest.
     usable_rates = [fps for fps in rates if fps >= least_fps] or rates[-1:]
     pickers = [_FramePicker(times, fps, source_fps, cut) for fps in usable_rates]
-    picker = next((picker for picker in pickers if picker.pick_clip(0, cut.frames) is not None), pickers[-1])
-    return [Window(frames=frames, fps=picker.fps) for frames in picker.pick_clips(rest_mode)]
+    picker = next((picker for picker in pickers if picker.pick_clip(0, cut.required_frames) is not None), pickers[-1])
+    scores = _score_raised_rate(rates, picker.fps, least_fps)
+    return [Window(frames=frames, fps=picker.fps, scores=scores) for frames in picker.pick_clips(rest_mode)]
 
 
 def _cut_uneven_range(times: Seconds, cut: Cut, least_fps: float, rest_mode: RestMode) -> list[Window]:
@@ -173,19 +176,20 @@ def _cut_uneven_range(times: Seconds, cut: Cut, least_fps: float, rest_mode: Res
 
     Each clip is sampled at a rate that suits its part of the footage, and states the mean rate of its frames.
     """
-    # Take the lowest rate at which a full clip fits, or else the highest.
+    # Take the lowest rate at which a clip fits, or else the highest.
     rates = _list_candidate_rates(frame_ranges.usual_fps(times), cut)
     for min_fps in (least_fps, *(fps * (1 - _SAME_RATE) for fps in rates if fps > least_fps), np.inf):
         frames = _sample_by_time(times, 0, cut, min_fps)
-        if len(frames) >= cut.frames:
+        if len(frames) >= cut.required_frames:
             break
+    scores = _score_raised_rate(rates, min_fps, least_fps)
 
     clips = [frames[: cut.frames]]
     while len(frames) > cut.frames:
         frames = _sample_by_time(times, int(frames[-1]), cut, min_fps)
         clips.append(frames[: cut.frames])
     return [
-        Window(frames=frames, fps=mean_fps(times[frames], cut.fps), has_uneven_source=True)
+        Window(frames=frames, fps=mean_fps(times[frames], cut.fps), scores=scores, has_uneven_source=True)
         for frames in _settle_leftover(clips, cut, rest_mode)
     ]
 
@@ -251,6 +255,13 @@ def _list_candidate_rates(source_fps: float, cut: Cut) -> list[float]:
     max_fps = cut.max_fps or source_fps
     rates += [fps for fps in strided_rates if cut.fps * (1 + _SAME_RATE) < fps <= max_fps * (1 + _SAME_RATE)]
     return rates or [cut.fps]
+
+
+def _score_raised_rate(rates: list[float], min_fps: float, least_fps: float) -> dict[str, float]:
+    """Records why a clip takes none of the ascending `rates` below `min_fps`, unless it takes the lowest anyway."""
+    if not (rejected_rates := [fps for fps in rates[:-1] if fps < min_fps]):
+        return {}
+    return {FAST_MOTION if rejected_rates[-1] < least_fps else SHORT_SHOT: 1.0}
 
 
 class _FramePicker:
@@ -375,7 +386,7 @@ def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Windo
         scores = {name: values[index] for name, values in sums.items() if values[index] >= ROUNDING_SECONDS}
         if not window.reason and (unevenness := measure_unevenness(seconds[window.frames])):
             scores[UNEVEN] = unevenness
-        scored_windows.append(replace(window, scores=scores))
+        scored_windows.append(replace(window, scores={**scores, **window.scores}))
     return Windows(scored_windows)
 
 

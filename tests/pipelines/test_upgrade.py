@@ -33,6 +33,20 @@ def test_old_dataset_keeps_its_original_way_of_cutting_shots(keep_rest: bool, tm
     assert not cut.bridges_drops
 
 
+def test_only_a_new_dataset_keeps_the_frame_rate_of_a_short_shot(tmp_path: Path) -> None:
+    def required_frames(name_or_file: str, *overrides: str) -> int:
+        recipe = recipes.annotate_recipe(name_or_file, overrides)
+        return recipes.with_saved_cut_options(recipe, str(tmp_path)).cut.required_frames
+
+    (tmp_path / "my.yaml").write_text("cut: {keep_rest: true}")
+    assert required_frames("embedded") == 17
+    assert required_frames(str(tmp_path / "my.yaml")) == 49
+
+    (tmp_path / "recipe.yaml").write_text("cut: {keep_rest: null, whole_shots: null}")
+    assert required_frames("embedded") == 49
+    assert required_frames("embedded", "cut.keep_fps=true") == 17
+
+
 def test_old_recipe_file_keeps_its_original_way_of_cutting_shots(tmp_path: Path) -> None:
     (tmp_path / "my.yaml").write_text("cut: {frames: 33}")
 

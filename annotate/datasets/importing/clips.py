@@ -39,8 +39,9 @@ def cut_scene(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str
     video = as_video(facts, cut.fps, known_as)
     for numbers in facts.shots:
         seconds = numbers / (video.fps * facts.step)
-        # A dataset has no flow across a missing frame, and its clips store no timestamps.
-        windows = sampling.choose_clips(seconds, 0, len(numbers), cut.changed(bridge_drops=False))
+        # A dataset has no flow across a missing frame, and its clips store no timestamps. Many scenes are short,
+        # and would lose most of their ground truth at a low frame rate.
+        windows = sampling.choose_clips(seconds, 0, len(numbers), cut.changed(bridge_drops=False, keep_fps=False))
         clip_spans += build_spans(video, windows, numbers, cut)
 
     if scene.facts.is_scale_guessed:

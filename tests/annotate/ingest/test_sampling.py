@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from worldreel.annotate.ingest.options import Cut
-from worldreel.annotate.ingest.sampling import TIME_SCORES, UNEVEN, Windows, choose_clips
+from worldreel.annotate.ingest.sampling import FAST_MOTION, SHORT_SHOT, TIME_SCORES, UNEVEN, Windows, choose_clips
 
 
 def sum_scores(shot: Windows, *names: str) -> float:
@@ -214,3 +214,43 @@ def test_short_frame_range_between_two_timestamp_gaps_is_reported_as_skipped() -
         (60, ""),
     ]
     assert sum_scores(shot, "gap_seconds") == pytest.approx(40 / 24, abs=0.01)
+
+
+def make_times(seconds: float, rate: int, *, drops_a_frame: bool) -> np.ndarray:
+    times = np.arange(round(seconds * rate)) / rate
+    return np.delete(times, 4) if drops_a_frame else times
+
+
+@pytest.mark.parametrize("drops_a_frame", [False, True])
+@pytest.mark.parametrize("rate", [24, 25, 30, 60])
+def test_a_shorter_shot_has_the_rate_of_a_longer_one_and_no_more_frames(rate: int, drops_a_frame: bool) -> None:
+    shots = [make_times(seconds, rate, drops_a_frame=drops_a_frame) for seconds in (2.5, 3, 4, 5, 8)]
+    shots = [choose_clips(times, 0, len(times), Cut()) for times in shots]
+
+    num_frames = [sum(map(len, shot.frames)) for shot in shots]
+    assert num_frames == sorted(num_frames)
+    assert [shot.parts[0].fps for shot in shots] == pytest.approx([shots[-1].parts[0].fps] * 5, rel=0.02)
+
+
+@pytest.mark.parametrize(
+    ("options", "lengths"),
+    [({}, [29]), ({"keep_fps": False}, [49, 41]), ({"keep_rest": False}, [49]), ({"min_frames": 30}, [45])],
+)
+def test_three_seconds_get_a_higher_rate_only_if_a_shorter_clip_is_not_wanted(options: dict, lengths: list) -> None:
+    clips = choose_clips(np.arange(90) / 30, 0, 90, Cut(**options)).frames
+
+    assert [len(clip) for clip in clips] == lengths
+
+
+@pytest.mark.parametrize("drops_a_frame", [False, True])
+@pytest.mark.parametrize(
+    ("seconds", "least_fps", "causes"),
+    [(6, 0.0, set()), (6, 9.0, set()), (6, 12.0, {FAST_MOTION}), (1, 0.0, {SHORT_SHOT}), (1, 99.0, {FAST_MOTION})],
+)
+def test_a_clip_records_why_its_rate_was_raised(
+    seconds: int, least_fps: float, causes: set[str], drops_a_frame: bool
+) -> None:
+    times = make_times(seconds, 30, drops_a_frame=drops_a_frame)
+
+    for window in choose_clips(times, 0, len(times), Cut(), least_fps).parts:
+        assert window.scores.keys() & {FAST_MOTION, SHORT_SHOT} == causes
