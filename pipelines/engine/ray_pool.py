@@ -23,7 +23,7 @@ from typing import Any
 import worldreel_old_imports
 
 from ...shared.errors import InputError
-from .tasks import Failure, Outcome, Task, Worker
+from .tasks import Done, Failure, Outcome, Task, Worker
 from .workers.pool import LocalPool, completed_future, groups
 from .workers.sizing import Machine
 
@@ -98,6 +98,8 @@ class RayPool:
         self.workers = workers
         self._actors: dict[int, _Actor] = {}
         """For each worker, the actor in which it was started last."""
+        self._stages: dict[int, tuple[str, Future[Outcome] | None]] = {}
+        """For each worker, the last known stage of its task, and the request for the next one."""
 
     def machines(self) -> list[Machine]:
         """Resources of every machine that is alive."""
@@ -119,6 +121,14 @@ class RayPool:
             # This counts as a failed start, so the task does not use up an attempt.
             return completed_future(replace(_describe_lost_worker("it was idle"), starting=True))
         return self._call(actor, "run", number, task)
+
+    def read_stage(self, number: int) -> str:
+        """Returns the last known stage of a worker's task without waiting, and asks its actor for the next one."""
+        stage, request = self._stages.get(number, ("", None))
+        if (request is None or request.done()) and (actor := self._actors.get(number)) and not actor.is_lost:
+            stage = answer.value["stage"] if request and isinstance(answer := request.result(), Done) else ""
+            self._stages[number] = stage, self._call(actor, "wait_for_stage", number, stage)
+        return stage
 
     def close(self) -> None:
         with contextlib.suppress(ConnectionError):
@@ -147,7 +157,7 @@ class RayPool:
         remote = self._ray.remote(_WorkerGroupActor).options(
             num_cpus=reserved.cpus,
             num_gpus=reserved.gpus,
-            max_concurrency=len(numbers),
+            max_concurrency=2 * len(numbers),  # each worker has a task and a request for its stage
             max_restarts=0,
             max_task_retries=0,
         )
@@ -227,6 +237,11 @@ class _WorkerGroupActor:
 
     def run(self, number: int, task: Task) -> Outcome:
         return _with_node(self._pool.submit(number, task).result())
+
+    def wait_for_stage(self, number: int, known_stage: str) -> Outcome:
+        while (stage := self._pool.read_stage(number)) == known_stage:
+            time.sleep(0.2)
+        return Done(value={"stage": stage})
 
 
 def _with_node(outcome: Outcome) -> Outcome:

@@ -53,7 +53,7 @@ class Display:
     ) -> None:
         """Updates the labeling progress bar, and stores the current throughput in `progress`.
 
-        `doing` has a phrase for each busy worker, such as "labeling a.mp4". `stage_of` returns a worker's stage, or "".
+        `doing` has a phrase for each busy worker, such as "cutting a.mp4". `stage_of` returns a worker's stage, or "".
         """
         now = time.monotonic()
         if self._labeled_before is None:
@@ -71,7 +71,7 @@ class Display:
             messages.status(f"The first clip is ready. To view it now, run {look} in another terminal.")
 
         stages = {worker: stage for worker in doing if (stage := stage_of(worker))}
-        details = [f"{task}, stage {stages[worker]}" if worker in stages else task for worker, task in doing.items()]
+        details = [f"{task}: {stages[worker]}" if worker in stages else task for worker, task in doing.items()]
         if len(doing) > _MAX_LISTED_TASKS:
             details = [f"{len(doing)} of {workers} workers busy"]
             details += [f"{count} in stage {stage}" for stage, count in Counter(stages.values()).most_common(2)]
@@ -79,7 +79,7 @@ class Display:
             details = ["starting workers"]
         if num_labeled and num_labeled >= 2 * workers:  # the first clip of each worker includes its start
             details += [f"{progress.clips_per_second * 60:.1f} clips/min", progress.time_left()]
-        activity = self.trouble or ", ".join(details)
+        activity = self.trouble or "; ".join(details)
         text = _describe_counts(progress) + (f" ({activity})" if activity else "")
         self._bar.update(text, progress.clips_settled, progress.clips_expected or None)
 

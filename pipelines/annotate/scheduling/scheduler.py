@@ -32,7 +32,7 @@ from ...dataset.progress import Progress, describe_left_out
 from ...dataset.tars import Tars
 from ...engine.config import Fleet
 from ...engine.tasks import RULES, Device, Done, Failure, FailureKind, Outcome, PendingTask, TaskKind, wait_before
-from ...engine.workers.pool import InlinePool, LocalPool, WorkerPool
+from ...engine.workers.pool import InlinePool, WorkerPool
 from .background import RESUME, Background
 from .commits import Commits
 from .display import Display
@@ -257,7 +257,8 @@ class Scheduler:
             task = pending.task
             pending.began = time.monotonic()
             subject = "a shard" if task.kind == "pack" else pending.uri.rpartition("/")[2] or "a video"
-            self._doing[worker] = f"{_ACTIVITY[task.kind]} {subject}"
+            activity = f"clip {task.arguments['number'] + 1} of" if task.kind == "annotate" else _ACTIVITY[task.kind]
+            self._doing[worker] = f"{activity} {subject}"
             if task.kind == "cut":
                 self._cutting.add(pending)
             self.background.watch(self._pool.submit(worker, task), partial(self._handle_outcome, worker, pending))
@@ -586,8 +587,8 @@ class Scheduler:
     # Reports
 
     def _show_progress(self) -> None:
-        """Updates the progress bar. It names the stages of the workers, unless those run on a cluster."""
-        stage_of = self._pool.read_stage if isinstance(self._pool, InlinePool | LocalPool) else lambda worker: ""
+        """Updates the progress bar. It names the stages of the workers, if their pool reports them."""
+        stage_of = getattr(self._pool, "read_stage", lambda worker: "")
         self._display.update(self._progress, self._doing, len(self._placement.workers), stage_of)
 
     def _report_storage_trouble(self, message: str) -> None:

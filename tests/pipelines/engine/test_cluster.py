@@ -118,6 +118,22 @@ def test_annotate_works_through_a_remote_ray_client_with_input_and_output_in_a_b
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("address", [0, 1], ids=["on the cluster", "remote client"])
+def test_ray_reports_the_stage_of_each_busy_worker(cluster: tuple[str, str], address: int, tmp_path: Path) -> None:
+    with closing(RayPool(cluster[address], group(2))) as pool:
+        assert all(isinstance(future.result(), Done) for future in list(map(pool.start, (0, 1))))
+        assert pool.read_stage(0) == pool.read_stage(1) == ""
+
+        running = pool.submit(1, task("depth", between=tmp_path))
+        wait_for(lambda: pool.read_stage(1) == "depth")
+        assert pool.read_stage(0) == ""
+        assert isinstance(pool.submit(0, task("flow")).result(), Done), "a request for a stage delays no task"
+
+        (tmp_path / "in_worker.go").touch()
+        assert isinstance(running.result(), Done)
+
+
+@pytest.mark.slow
 def test_ray_actor_of_two_workers_survives_a_worker_restart_and_is_replaced_if_killed(
     cluster: tuple[str, str], tmp_path: Path
 ) -> None:

@@ -16,6 +16,7 @@ from worldreel.pipelines.engine.config import Fleet
 from worldreel.pipelines.engine.tasks import Task, Worker
 from worldreel.pipelines.engine.workers import calls
 from worldreel.shared.errors import InputError
+from worldreel.shared.process import heartbeat
 from worldreel.shared.process.clock import in_network
 
 
@@ -80,6 +81,7 @@ class Asking:
 
     def __call__(self, task: Task) -> dict[str, Any]:
         """Calls the shared model twice, to embed and to query, and returns both process IDs and the timings."""
+        heartbeat.report_stage(task.key)
         clock = calls.CallerClock(self._caller)
         ask = self._embed(task.key)
         if folder := task.arguments.get("between"):
