@@ -48,9 +48,9 @@ def explain_unit(row: Mapping[str, Any], *, with_score: bool = False) -> str:
     elif row.get("score.has_imported_cameras"):
         cause = "the imported labels do not state that they are in meters"
     elif dict(row["annotators"] or ()).get("depth", "").startswith("multiview"):
-        cause = "the depth was triangulated without a depth network, so moving objects have no depth"
+        cause = "no depth network was used (moving objects have no depth)"
     elif {"planar", "drawn"}.intersection((row["degenerate"] or "").split(",")):
-        cause = "the scene is flat or drawn, so it has no real size"
+        cause = "a flat or drawn scene has no real size"
     else:
         cause = "neither the depth nor the cameras came in meters"
     return f"an arbitrary unit, because {cause}"

@@ -1,10 +1,11 @@
 """Decides with which options `worldreel annotate` labels a dataset."""
 
+import os
 from collections.abc import Sequence
 
 from ...shared import files
 from ...shared.process import messages
-from .. import recipes
+from .. import recipes, sources
 from ..dataset import manifest
 from . import given_labels, overview
 
@@ -33,9 +34,12 @@ def resolve_recipe(
     Args:
         name_or_file: The value of `--recipe`.
         on_cluster: Whether other machines do the work, so that this one needs no GPU.
-        fetch: Whether `auto` may download and test networks.
+        fetch: Whether `auto` may download and test networks. A local source must then exist.
         video_folder: The folder at which the relative paths of a list start.
     """
+    if fetch and (place := sources.place(source)).startswith("/") and not os.path.lexists(place):
+        raise files.NotFound(f"{place}: no such file or folder")
+
     base, network_warning = name_or_file, ""
     if name_or_file == "auto":
         source_labels = _predict_labels_for_auto(source, dataset_folder, overrides, video_folder)

@@ -241,6 +241,7 @@ def _summarize(
         bad_rows=listing.left_out.num_bad_rows,
         leftover_note=describe_leftover(source_time, recipe.cut, can_redo=can_redo),
         formats=describe_formats(*shard_statistics.count_formats(target.folder, target.results)),
+        cut=recipe.cut,
     )
 
 

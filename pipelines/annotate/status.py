@@ -15,7 +15,7 @@ from .. import upgrade
 from ..dataset import manifest, shard_statistics, source_time, tars
 from ..dataset.progress import Progress, describe_left_out
 from ..sources import left_out
-from .summary import RETRY_ADVICE, describe_formats
+from .summary import RETRY_ADVICE, describe_formats, is_curated
 
 _SATURATED_SHARE = 0.8
 """Shared networks that are busy for this share of the time are the bottleneck."""
@@ -186,7 +186,9 @@ def _print_advice(dataset_folder: str, progress: Progress, time: source_time.Sou
 
     if is_running:
         return
-    if progress.complete:
-        messages.next_step(f"{messages.command('curate', dataset_folder)} to select the clips for training")
-    else:
+    if not progress.complete:
         messages.next_step("repeat the `annotate` command to resume")
+    elif is_curated(dataset_folder, progress.annotated):
+        messages.next_step(f"{messages.command('clips', dataset_folder)} to see which clips `curate` has kept")
+    else:
+        messages.next_step(f"{messages.command('curate', dataset_folder)} to select the clips for training")

@@ -5,15 +5,23 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from ...annotate.ingest.options import Cut
+from ...annotate.ingest.sampling import FAST_MOTION, SHORT_SHOT
 from ...shared import scale, shards
 from ...shared.errors import InputError, StorageError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ...shared.shards.clip_formats import ClipFormats
+from ...shared.shards.clip_formats import SAME_RATE, ClipFormats
+from ...shared.shards.index import SCORE
+from ...shared.shards.row_types import IndexRow
+from ...shared.shards.selection import is_current, iter_row_groups
 from ..dataset.source_time import SourceTime
 
 RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--retry failed`."
 _SEARCHED_SHARDS = 8
+_RATE_CAUSES = {
+    SCORE + FAST_MOTION: "the motion is too fast for optical flow at a lower rate",
+    SCORE + SHORT_SHOT: "the shot is too short for a clip at a lower rate",
+}
 _NOTABLE_LEFTOVER = 0.15
 """Leftover frames are reported if they are more than this share of the footage."""
 
@@ -35,6 +43,7 @@ class Summary:
     """The text of `describe_leftover`."""
     formats: list[tuple[str, str]] = field(default_factory=list, compare=False)
     """The table rows of `describe_formats`."""
+    cut: Cut = field(default=Cut(), compare=False)
     new_clips: int = field(default=0, compare=False)
     """The number of clips that this command labeled itself."""
     seconds: float = field(default=0.0, compare=False)
@@ -52,8 +61,8 @@ class Summary:
 
     def report(self) -> None:
         """Prints the final counts of `annotate`, followed by warnings about failed, skipped and unused footage."""
-        units = messages.titled_rows("Unit", self._describe_units() if self.new_clips else [])
-        messages.result(str(self), *messages.table([*self.formats, *units]))
+        explanations = self._explain_clips() if self.new_clips else []
+        messages.result(str(self), *messages.table([*self.formats, *explanations]))
 
         status_command = messages.command("status", self.out)
         if self.failed:
@@ -70,24 +79,27 @@ class Summary:
             messages.warning(
                 f"{videos} could be read only in part. Run {status_command} to see which frames are missing."
             )
-
         if self.screened:
             skipped = number(self.screened, "clip")
-            messages.note(f"Skipped {skipped} as unsuitable for labeling. Run {status_command} to see why.")
+            messages.warning(f"Skipped {skipped} as unsuitable for labeling. Run {status_command} to see why.")
         if self.leftover_note:
-            messages.note(self.leftover_note)
+            messages.warning(self.leftover_note)
 
-    def _describe_units(self) -> list[str]:
-        """Says in which units the depth and cameras are, and why. To stay quick, it reads only the first shards."""
-        tables = itertools.islice(shards.iter_index(self.out, scale.EXPLAINING_COLUMNS), _SEARCHED_SHARDS)
+    def _explain_clips(self) -> list[tuple[str, str]]:
+        """Returns table rows that explain the clips' rates and units. To stay quick, it reads only the first shards."""
         try:
-            rows = [row for table in tables for row in table.to_pylist() if row["metric"] is not None]
+            rows = _read_first_clips(self.out, [*scale.EXPLAINING_COLUMNS, "fps", *_RATE_CAUSES])
         except (InputError, StorageError):  # the work is done, and must not fail because of its description
             return []
 
-        counts = Counter(map(scale.explain_unit, rows))
         sample = f" of {len(rows):,} sampled" if len(rows) < self.annotated else ""
-        return [f"{number(count, 'clip')}{sample} in {unit}" for unit, count in counts.most_common()]
+        rates = Counter(_explain_rate(row, self.cut.fps) for row in rows)
+        units = Counter(scale.explain_unit(row) for row in rows if row["metric"] is not None)
+        table_rows = []
+        for title, counts in (("Rate", rates), ("Unit", units)):
+            lines = [f"{number(count, 'clip')}{sample}: {text}" for text, count in counts.most_common() if text]
+            table_rows += messages.titled_rows(title, lines)
+        return table_rows
 
     def suggest_next_step(self) -> None:
         """Prints the commands with which users usually continue."""
@@ -95,7 +107,8 @@ class Summary:
             look = f"{messages.command('look', self.out, '--shot')} to view a whole video"
         else:
             look = f"{messages.command('look', self.out)} to view a clip"
-        messages.next_step(f"{look}, then {messages.command('curate', self.out)}")
+        curate = "" if is_curated(self.out, self.annotated) else f", then {messages.command('curate', self.out)}"
+        messages.next_step(look + curate)
 
     def _has_long_video(self) -> bool:
         """Checks whether any video was cut into several clips, to decide which viewing command to suggest.
@@ -104,27 +117,39 @@ class Summary:
         """
         if self.annotated > self.videos:
             return True
-        if self.annotated < 2:
-            return False
         try:
             return bool(find_long_videos(self.out))
         except (InputError, StorageError):  # the work is done, and must not fail because of a hint
             return False
 
 
+def _explain_rate(row: IndexRow, wanted_fps: float) -> str:
+    """Says why the clip with this index row has another frame rate than `cut.fps`, or returns "" if it has that."""
+    if abs(row["fps"] / wanted_fps - 1) <= SAME_RATE:
+        return ""
+    if row["fps"] < wanted_fps:
+        return f"below cut.fps={wanted_fps:g}, because the video has too few frames per second"
+    causes = (cause for score, cause in _RATE_CAUSES.items() if row.get(score))
+    return f"above cut.fps={wanted_fps:g}, because {next(causes, 'a clip takes every n-th frame of its video')}"
+
+
+def is_curated(dataset_folder: str, num_labeled: int) -> bool:
+    """Checks whether a dataset has an up-to-date selection, which covers all its `num_labeled` clips."""
+    counts = (len(rows["work_key"].drop_null()) for rows in iter_row_groups(dataset_folder, ["work_key"]))
+    return is_current(dataset_folder, warn=False) and sum(counts) >= num_labeled
+
+
 def find_long_videos(dataset_folder: str) -> dict[str, str]:
-    """Maps each video that gave several clips to one of its clip IDs. To stay quick, it reads only the first shards."""
-    seen_sources = set()
-    long_videos = {}
-    tables = shards.iter_index(dataset_folder, ["clip_id", "source", "status"])
-    for table in itertools.islice(tables, _SEARCHED_SHARDS):
-        for row in table.to_pylist():
-            if row["status"] != "annotated":
-                continue
-            if row["source"] in seen_sources:
-                long_videos.setdefault(row["source"], row["clip_id"])
-            seen_sources.add(row["source"])
-    return long_videos
+    """Maps each video that gave several clips to its first clip's ID. To stay quick, it reads only the first shards."""
+    rows = _read_first_clips(dataset_folder, ["clip_id", "source"])
+    counts = Counter(row["source"] for row in rows)
+    return {row["source"]: row["clip_id"] for row in reversed(rows) if counts[row["source"]] > 1}
+
+
+def _read_first_clips(dataset_folder: str, columns: list[str]) -> list[IndexRow]:
+    """Reads these columns of the index for the labeled clips of the first few shards."""
+    tables = itertools.islice(shards.iter_index(dataset_folder, ["status", *columns]), _SEARCHED_SHARDS)
+    return [row for table in tables for row in table.to_pylist() if row["status"] == "annotated"]
 
 
 def describe_formats(formats: ClipFormats, is_sample: bool) -> list[tuple[str, str]]:
@@ -136,7 +161,7 @@ def describe_formats(formats: ClipFormats, is_sample: bool) -> list[tuple[str, s
 
 
 def describe_leftover(time: SourceTime, cut: Cut, *, can_redo: bool) -> str:
-    """Returns a note on how much footage was too short for another clip and how to use it, or "" if it is little."""
+    """Returns a warning on how much footage was too short for another clip and how to use it, or "" if it is little."""
     if time.leftover <= _NOTABLE_LEFTOVER * time.total:
         return ""
     finding = f"{time.leftover / time.total:.0%} of the footage was left over after cutting {cut.frames}-frame clips."

@@ -91,7 +91,7 @@ def test_joined_clips_get_the_least_reliable_scale_source() -> None:
     [
         ({"score.depth_size_ratio": 0.22}, "0.22 times their usual height (the score depth_size_ratio)"),
         ({"score.has_imported_cameras": 1.0}, "imported labels"),
-        ({"annotators": {"depth": "multiview(dis)"}}, "without a depth network"),
+        ({"annotators": {"depth": "multiview(dis)"}}, "no depth network"),
         ({"degenerate": "low_parallax,planar"}, "flat"),
         ({}, "neither the depth nor the cameras"),
     ],

@@ -13,10 +13,13 @@ from tests.support.command import terminal_output, worldreel
 from tests.support.workers import quick
 from worldreel.annotate.datasets import reading
 from worldreel.annotate.ingest.options import Cut
+from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import sources
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import status
 from worldreel.pipelines.annotate.scheduling.display import Display
+from worldreel.pipelines.annotate.summary import Summary
 from worldreel.pipelines.dataset import manifest, shard_statistics
 from worldreel.pipelines.dataset.progress import Progress
 from worldreel.pipelines.engine.tasks import Done
@@ -201,8 +204,32 @@ def test_progress_display_logs_a_line_only_when_the_progress_changes(
         "Labeling 2 videos (starting workers)",
         "Labeling 2 videos: 0 of about 4 clips done (cutting film.mp4)",
         "The first clip is ready. To view it now, run `worldreel look out` in another terminal.",
-        "Labeling 2 videos: 1 of 4 clips done (3 of 3 workers busy, 2 in stage flow)",
+        "Labeling 2 videos: 1 of 4 clips done (3 of 3 workers busy; 2 in stage flow)",
     ]
+
+
+@pytest.mark.slow
+def test_curate_is_suggested_only_while_some_clips_are_not_curated(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def suggests_curate(summary: Summary) -> set[bool]:
+        capsys.readouterr()
+        summary.suggest_next_step()
+        printed = capsys.readouterr().err, terminal_output("status", summary.out)
+        return {"worldreel curate" in text for text in printed}
+
+    recipe = quick.recipe()
+    for seed in range(2):
+        quick.video(tmp_path / "in" / f"{seed}.mp4", seed)
+        summary = annotation.annotate(
+            str(tmp_path / "in"),
+            str(tmp_path / "out"),
+            recipe,
+            start_pool=lambda: InlinePool(quick.quick_worker(recipe)),
+        )
+        assert suggests_curate(summary) == {True}
+        select.curate(summary.out, CurateRecipe())
+        assert suggests_curate(summary) == {False}
 
 
 def test_video_total_is_shown_as_at_least_until_the_source_is_fully_listed(

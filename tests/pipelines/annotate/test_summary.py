@@ -8,10 +8,12 @@ import pytest
 
 from tests.support import disturbances
 from tests.support.command import KNOWN_FOCAL, TINY, terminal_output
+from tests.support.curation import row, write
 from tests.support.miniatures import drawing
 from tests.support.workers import quick
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.shared import shards
+from worldreel.shared.process import messages
 from worldreel.shared.shards import codecs
 
 OPTIONS = ("--recipe=embedded", *TINY, KNOWN_FOCAL, "--set=cut.layout.crop=false")
@@ -24,6 +26,60 @@ def test_the_summary_says_how_to_retry_only_if_clips_failed(failed: int, capsys:
     assert ("--retry failed" in capsys.readouterr().err) == bool(failed)
 
 
+def test_the_limit_on_notes_hides_no_skipped_or_leftover_footage(capsys: pytest.CaptureFixture[str]) -> None:
+    summary = Summary(videos=2, annotated=1, screened=1, failed=0, videos_partly_used=0, out="o", leftover_note="36%")
+    with messages.few_notes():
+        messages.note("one")
+        messages.note("two")
+        summary.report()
+
+    printed = capsys.readouterr().err
+    assert "Skipped 1 clip" in printed
+    assert "36%" in printed
+
+
+@pytest.mark.parametrize(
+    ("columns", "explanation"),
+    [
+        ({"fps": 7.992}, None),
+        ({"fps": 5.0}, "below cut.fps=8, because the video has too few frames"),
+        ({"fps": 10.0}, "above cut.fps=8, because a clip takes every n-th frame"),
+        ({"fps": 24.0, "score_is_fps_raised_for_motion": 1.0}, "above cut.fps=8, because the motion is too fast"),
+        ({"fps": 24.0, "score_is_fps_raised_for_length": 1.0}, "above cut.fps=8, because the shot is too short"),
+    ],
+)
+def test_the_summary_says_why_a_clip_has_another_frame_rate(
+    columns: dict, explanation: str | None, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    out = write(tmp_path, [row("a", **columns), row("b", status="screened", fps=30.0)])
+    Summary(videos=1, annotated=1, screened=0, failed=0, videos_partly_used=0, out=out, new_clips=1).report()
+
+    printed = capsys.readouterr().out
+    assert printed.count("cut.fps") == bool(explanation)
+    assert explanation is None or f"Rate  1 clip: {explanation}" in printed
+
+
+@pytest.mark.slow
+def test_annotate_explains_the_rate_of_a_very_short_video(tmp_path: Path) -> None:
+    (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(disturbances.panning(9, 48, 64), 24.0))
+
+    printed = terminal_output(
+        "annotate", tmp_path / "a.mp4", tmp_path / "out", *OPTIONS, "--set=cut.fps=12", "--inline"
+    )
+
+    assert "above cut.fps=12, because the shot is too short" in printed
+
+
+@pytest.mark.parametrize("source", ["nope.mp4", "nope/*.mp4", "sintel:nope"])
+def test_a_missing_source_is_refused_before_networks_are_chosen(
+    source: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    printed = terminal_output("annotate", source, "out", "--inline", "--recipe=embedded", code=1)
+    assert "no such file or folder" in printed
+    assert "Recipe" not in printed
+
+
 @pytest.mark.slow
 def test_annotate_reports_leftover_frames_and_its_suggested_option_turns_them_into_a_clip(tmp_path: Path) -> None:
     texture = np.random.default_rng(0).integers(0, 256, (12, 20, 3), np.uint8).repeat(4, 0).repeat(4, 1)
@@ -34,11 +90,11 @@ def test_annotate_reports_leftover_frames_and_its_suggested_option_turns_them_in
     command.append("--set=cut.keep_rest=false")
 
     printed = terminal_output(*command)
-    result, _, unit, note, next_step = printed.splitlines()[-5:]
+    result, _, unit, warning, next_step = printed.splitlines()[-5:]
     assert result.startswith("Labeled 1 clip from 1 video in ")
-    assert "1 clip in an arbitrary unit, because the depth was triangulated without a depth network" in unit
-    assert note.startswith("note: 40% of the footage was left over after cutting 9-frame clips.")
-    assert "`--redo --set cut.keep_rest=all`" in note
+    assert "1 clip: an arbitrary unit, because no depth network was used" in unit
+    assert warning.startswith("warning: 40% of the footage was left over after cutting 9-frame clips.")
+    assert "`--redo --set cut.keep_rest=all`" in warning
     assert next_step.startswith("Next: `worldreel look ")
     assert "No clip is new" in terminal_output(*command)
     (first,) = shards.read_clips(tmp_path / "out")
@@ -58,9 +114,9 @@ def test_the_progress_names_the_running_stage(option: str, tmp_path: Path, monke
 
     printed = terminal_output("annotate", tmp_path / "a.mp4", tmp_path / "out", *OPTIONS, option)
 
-    stages = set(re.findall(r"labeling a.mp4, stage (\w+)", printed))
+    stages = set(re.findall(r"clip 1 of a.mp4: (\w+)", printed))
     assert stages >= {"flow", "cameras", "scores"} if option == "--inline" else stages
-    assert not re.search("packing a shard, stage", printed)
+    assert not re.search("packing a shard:", printed)
     assert "crop" not in printed.replace(str(tmp_path), "")
 
 
