@@ -4,6 +4,7 @@ import functools
 import shutil
 import tempfile
 import zipfile
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -125,9 +126,7 @@ FORMAT = Format(
     write=functools.partial(write, with_motion=True),
     requires=("cameras",),
     has_video=False,
-    version=4,
+    version=5,
     recaption=recaption,
 )
-WITHOUT_MOTION = Format(
-    write=functools.partial(write, with_motion=False), requires=("cameras",), has_video=False, recaption=recaption
-)
+WITHOUT_MOTION = replace(FORMAT, write=functools.partial(write, with_motion=False))
