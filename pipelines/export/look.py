@@ -103,7 +103,10 @@ def look(
     clips = {"": shown}
     if beside is not None:
         counterpart = find_shot(beside, main_piece.rows[0]["clip_id"], join=shot)
-        clips = {Path(dataset_folder).name: shown, Path(beside).name: _as_clip(beside, counterpart)}
+        title, other_title = Path(dataset_folder).name, Path(beside).name
+        if title == other_title:
+            title, other_title = dataset_folder, f"{beside} (--beside)"
+        clips = {title: shown, other_title: _as_clip(beside, counterpart)}
     pages[MAIN_PAGE] = _render_shot_page(dataset_folder, main_piece, clips, links)
     page = write_pages(pages, to)
 
@@ -112,10 +115,11 @@ def look(
     if rerun is not None:
         write_rerun(clip, rerun)
 
-    messages.result(str(page))
+    frames = f"frames {main_piece.rows[0]['first_frame']} to {main_piece.rows[-1]['last_frame']}"
+    messages.result_path(str(page), f"Wrote {page}, which shows {frames} of {row['source']} ({main_piece.name}).")
     if len(pieces) > 1:
         messages.note(f"The video is in {len(pieces)} pieces, each with its own world. The page links to all of them.")
-    messages.next_step("open that file in a browser.")
+    messages.next_step("open that file in a browser." + ("" if clip_id else " To see another clip, add its ID."))
     return page
 
 

@@ -89,3 +89,23 @@ def test_viewer_defaults_to_the_kept_clip_with_the_fewest_warnings(truth: Annota
         shards.write_shard(f"{folder}/{flagged_id}/shards", "a-000000", rows)
         assert select.curate(f"{folder}/{flagged_id}", CurateRecipe()).kept == 2
         assert look.find_clip(f"{folder}/{flagged_id}", None)[1].id != flagged_id
+
+
+@pytest.mark.parametrize("other", ["v2/out", "v2/truth", "v1/out"])
+def test_both_folders_are_shown_side_by_side_whatever_their_names(run: str, tmp_path: Path, other: str) -> None:
+    for name in {"v1/out", other}:
+        shutil.copytree(run, tmp_path / name)
+
+    page = look.look(str(tmp_path / "v1/out"), "blind", str(tmp_path / "page"), beside=str(tmp_path / other))
+
+    assert len(re.findall(r'"frames": \d', page.read_text())) == 2
+
+
+def test_look_says_which_clip_it_shows_but_gives_a_pipe_only_the_path(
+    run: str, truth: AnnotatedClip, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    page = look.look(run, None, str(tmp_path))
+
+    printed = capsys.readouterr()
+    assert printed.out == f"{page}\n"
+    assert f"shows frames 0 to {truth.frames[-1]} of {truth.source} ({truth.id})" in printed.err
