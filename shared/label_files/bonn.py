@@ -1,5 +1,6 @@
 """The calibration of the Bonn RGB-D Dynamic dataset, whose files otherwise look like those of TUM RGB-D."""
 
+import re
 from pathlib import PurePath
 
 import numpy as np
@@ -21,4 +22,4 @@ def is_ground_truth(uri: str, first_time: float) -> bool:
     path = PurePath(uri)
     start, end = _RECORDED_UNIX_SECONDS
     is_bonn = path.parent.name.startswith("rgbd_bonn") or start < float(first_time) < end
-    return is_bonn and path.name.startswith("groundtruth")
+    return is_bonn and bool(re.fullmatch(r"groundtruth(_\d+)?\.txt", path.name))  # excerpts add their length

@@ -19,6 +19,7 @@ _MIN_GAIN = 2.0
 """A convention is better if it divides the product of the errors in rotation and translation by this factor."""
 _SIDES = (("predicted", "files.poses_convention"), ("true", "files.true_poses_convention"))
 _BONN = "follow Bonn's markers, which fits far better. Name the file groundtruth.txt, in a folder rgbd_bonn_*"
+_BONN_TWICE = "be converted twice from Bonn's markers to the camera. Rename the file to groundtruth_camera.txt"
 
 
 def check_conventions(
@@ -43,6 +44,7 @@ def check_conventions(
             readings[side, advice] = assumed.reread(paths[side], other)
     if truth.pose_convention:
         readings[1, _BONN] = paths[1] @ bonn.MARKERS_FROM_CAMERA
+        readings[1, _BONN_TWICE] = paths[1] @ np.linalg.inv(bonn.MARKERS_FROM_CAMERA)
 
     better = {}
     for (side, advice), reread in readings.items():

@@ -289,7 +289,25 @@ def test_bonns_ground_truth_under_another_name_is_refused_with_the_name_that_rea
     assert score(tmp_path / "pred", tmp_path / "truth", "vggt")["total"]["cameras.rpe_rotation_deg"] < 0.01
 
 
-@pytest.mark.parametrize(("name", "is_markers"), [("crowd/groundtruth.txt", True), ("rgbd_bonn_crowd/ours.txt", False)])
+def test_bonns_converted_poses_are_refused_with_the_name_that_reads_them(tmp_path: Path) -> None:
+    write_trajectory(path := tmp_path / "truth/rgbd_bonn_crowd/groundtruth.txt", range(12), POSES)
+    write_trajectory(tmp_path / "pred/rgbd_bonn_crowd/traj.txt", range(12), POSES)
+    with pytest.raises(InputError, match=r"converted twice.*groundtruth_camera\.txt"):
+        score(tmp_path / "pred", tmp_path / "truth", "vggt")
+
+    path.rename(path.with_name("groundtruth_camera.txt"))
+    assert score(tmp_path / "pred", tmp_path / "truth", "vggt")["total"]["cameras.rpe_rotation_deg"] < 0.01
+
+
+@pytest.mark.parametrize(
+    ("name", "is_markers"),
+    [
+        ("crowd/groundtruth.txt", True),
+        ("crowd/groundtruth_110.txt", True),
+        ("crowd/groundtruth_camera.txt", False),
+        ("rgbd_bonn_crowd/ours.txt", False),
+    ],
+)
 def test_the_importer_turns_bonns_ground_truth_but_not_an_estimate(tmp_path: Path, name: str, is_markers: bool) -> None:
     write_trajectory(tmp_path / name, 1548339819 + np.arange(12) / 30, to_bonns_markers(POSES) if is_markers else POSES)
     np.testing.assert_allclose(label_files.open_labels(str(tmp_path / name)).world_from_cam, POSES, atol=2e-4)
