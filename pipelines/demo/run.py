@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ...annotate.depth.multiview import Multiview
 from ...curate import select
-from ...curate.report import gallery
+from ...curate.report import gallery, terminal_summary
 from ...shared import output
 from ...shared.errors import InputError
 from ...shared.output import kinds
@@ -47,7 +47,7 @@ def run_demo(folder: str) -> None:
         page.cards = _curate(demo_folder, log, when_selected=trainer.begin)
         page.write()
 
-        messages.result("Step 3 of 4, train: fitting a small geometry decoder to the labels, in the background")
+        _announce("Step 3 of 4, train: fitting a small geometry decoder to the labels, in the background", log)
         _generate_room(demo_folder, log)
         page.write()
 
@@ -68,7 +68,7 @@ def _annotate(demo_folder: Path, log: Path) -> Page:
     """Labels the demo's videos, and returns the results page, which is written as soon as one clip has its labels."""
     dataset_folder = str(demo_folder / "data")
     video_list = demo_folder / footage.LIST
-    messages.result("Step 1 of 4, annotate: estimating the depth, cameras and motion of short real videos")
+    _announce("Step 1 of 4, annotate: estimating the depth, cameras and motion of short real videos", log)
     footage.write_video_list(video_list)
 
     auto_recipe, warning = recipes.choose_auto_recipe(dataset_folder)
@@ -125,8 +125,10 @@ def _curate(demo_folder: Path, log: Path, when_selected: Callable[[], None]) -> 
     """
     dataset_folder = str(demo_folder / "data")
     recipe = recipes.curate_recipe("default", [])
-    with _step("Step 2 of 4, curate: checking which clips and labels are reliable enough for training", log):
+    _announce("Step 2 of 4, curate: checking which clips and labels are reliable enough for training", log)
+    with _redirect_output_to(log):
         summary = select.curate(dataset_folder, recipe)
+        terminal_summary.show(summary, dataset_folder)
         when_selected()
         report(dataset_folder, summary, recipe)
         with selection.write(dataset_folder) as target:
@@ -148,7 +150,8 @@ def _showing_order(card: gallery.Card) -> tuple[bool, bool, int]:
 
 
 def _generate_room(demo_folder: Path, log: Path) -> None:
-    with _step("Step 4 of 4, generate: making two videos of a synthetic room with the included model", log):
+    _announce("Step 4 of 4, generate: making two videos of a synthetic room with the included model", log)
+    with _redirect_output_to(log):
         from . import room  # a slow import, which must not delay the first clip
 
         room.generate_room(demo_folder)
@@ -170,13 +173,11 @@ def _describe_training(run_folder: Path) -> TrainingSummary:
     )
 
 
-@contextlib.contextmanager
-def _step(title: str, log: Path) -> Iterator[None]:
-    """Prints the title, and appends what the step itself prints to the log."""
+def _announce(title: str, log: Path) -> None:
+    """Prints the title of a step, and appends it to the log."""
     messages.result(title)
     with _redirect_output_to(log):
         messages.result("", title)
-        yield
 
 
 @contextlib.contextmanager

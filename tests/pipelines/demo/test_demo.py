@@ -2,6 +2,7 @@
 
 import contextlib
 import io
+import re
 import threading
 from dataclasses import replace
 from pathlib import Path
@@ -116,7 +117,9 @@ def test_demo_prints_the_path_of_its_page_before_annotation_returns(
 
     with contextlib.redirect_stdout(Terminal()):
         run._annotate(tmp_path, tmp_path / "log.txt")
+        run._curate(tmp_path, tmp_path / "log.txt", when_selected=lambda: None)
 
+    assert re.search(r"(?s)Step 1 of 4.*Labeled \d.*Step 2 of 4.*Kept \d", (tmp_path / "log.txt").read_text())
     assert "look/index.html" in (tmp_path / "index.html").read_text()
     assert (tmp_path / "look" / "index.html").is_file()
 
