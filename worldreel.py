@@ -54,6 +54,8 @@ _MODULES = {
 
 
 def __getattr__(name: str) -> Any:
+    if name == "__version__":  # computed late, because a checkout must ask git
+        return import_module(".shared.version", __name__).version()
     if name not in _MODULES:
         raise AttributeError(f"module 'worldreel' has no attribute {name!r}")
     return getattr(import_module(_MODULES[name], __name__), name)

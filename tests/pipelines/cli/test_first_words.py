@@ -1,5 +1,6 @@
 """A command speaks before it loads its libraries, and its `--help` is readable and has a valid example."""
 
+import importlib
 import re
 import shlex
 import subprocess
@@ -48,3 +49,8 @@ def test_help_has_a_valid_example_and_no_python_types(name: str, monkeypatch: py
     assert not re.search(r"\{[A-Z]|<\w", text)
     (arguments,) = re.findall(rf"Example: worldreel {name}(.*)", text)
     COMMANDS[name].make_context(name, shlex.split(arguments))
+
+
+def test_python_gets_the_version_that_the_command_prints() -> None:
+    package = importlib.import_module("worldreel")
+    assert worldreel("--version") == f"worldreel {package.__version__}\n"
