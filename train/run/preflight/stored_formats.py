@@ -65,12 +65,11 @@ class StoredFormats:
         if not self._shortened:
             return ""
 
-        (clip_frames, sample_frames), _ = self._shortened.most_common(1)[0]
-        qualifier = "most often " if len(self._shortened) > 1 else ""
+        clip_lengths, sample_lengths = zip(*self._shortened)
         clips = some_of(self._shortened.total(), self._formats.num_clips, "clip")
         return (
-            f"Samples are shorter than {clips}: "
-            f"training {qualifier}takes {sample_frames} consecutive frames from a clip of {clip_frames}. "
+            f"Training uses at most {max(sample_lengths)} frames at a time from {clips}, "
+            f"although the longest has {max(clip_lengths)}. "
             "To train on longer videos, raise `frames` in the option `sizes`."
         )
 

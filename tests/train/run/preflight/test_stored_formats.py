@@ -16,7 +16,7 @@ def dry_run(folder, sample_frames, *options, **columns):
 
 
 def test_the_overview_says_that_samples_are_shorter_than_the_clips(tmp_path):
-    assert "shorter than the 6 clips: training takes 9 consecutive frames from a clip of 17" in dry_run(tmp_path, 9)
+    assert "at most 9 frames at a time from the 6 clips, although the longest has 17" in dry_run(tmp_path, 9)
 
 
 def test_the_overview_counts_mixed_frame_rates(tmp_path):
@@ -36,7 +36,7 @@ def test_dry_run_reports_frame_rates_only_of_the_clips_used_for_training(tmp_pat
     )
 
     assert "17 frames of 16x32 pixels at 30 fps" in printed
-    assert "Samples are shorter" not in printed
+    assert "frames at a time" not in printed
     assert "--set fps" not in printed
 
 
