@@ -89,6 +89,18 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
             "from training because it looks wrong. Inspect the objects in the report."
         )
 
+    if summary.jittering:
+        yield (
+            f"The imported cameras of {number(summary.jittering, 'clip')} are excluded because they jitter from frame "
+            "to frame. To refine them, repeat `annotate` with `--redo --set source.refine_cameras=true`."
+        )
+
+    if unlabeled := summary.found - summary.status["annotated"]:
+        yield (
+            f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "
+            f"See why with {messages.command('clips', out)}."
+        )
+
     if summary.outdated:
         yield (
             f"Some checks were skipped for {number(summary.outdated, 'clip')} that an earlier release labeled. "
@@ -98,18 +110,8 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
 
 def notes(summary: Summary, out: str) -> Iterator[str]:
     """Yields the notes that `curate` prints, beginning with those that say how to get better labels."""
-    if summary.jittering:
-        yield (
-            f"The imported cameras of {number(summary.jittering, 'clip')} are excluded because they jitter from frame "
-            "to frame. To refine them, repeat `annotate` with `--redo --set source.refine_cameras=true`."
-        )
     gates = [key.partition(" ")[2] for key in sorted(summary.complaints)]  # failures, then flags, then exclusions
     yield from dict.fromkeys(filter(None, map(advice, gates)))
-    if unlabeled := summary.found - summary.status["annotated"]:
-        yield (
-            f"`annotate` skipped or failed to label {number(unlabeled, 'other clip')}. "
-            f"See why with {messages.command('clips', out)}."
-        )
     if repeated := summary.found - summary.outcome.total():
         yield (
             "Some clips are stored in several shards. "

@@ -1,5 +1,6 @@
 """`worldreel clips`: prints one line for each clip of the dataset folder, or for each that a search finds."""
 
+import itertools
 import json
 import logging
 import sys
@@ -20,6 +21,8 @@ from ...shared.shards.selection import USABILITY, check_current, is_current, ite
 
 log = logging.getLogger(__name__)
 
+_MAX_ORDERED = 1000
+
 
 def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
     """Prints the ID, verdict, source and reasons of each clip, for `worldreel clips`.
@@ -27,14 +30,27 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
     A pipe gets exactly one line per clip, which scripts rely on. Raises InputError if only `kept` clips are wanted and
     the dataset has not been curated since its labels last changed.
     """
-    for clip in list_clips(dataset_folder, kept=kept, reason=reason):
+    clips = list_clips(dataset_folder, kept=kept, reason=reason)
+    for clip in clips if as_json else _add_frames(dataset_folder, clips):
         if as_json:
             print(json.dumps(clip, ensure_ascii=False))
         elif sys.stdout.isatty():
             messages.result(*_format_for_terminal(clip))
         else:
             reasons = "; ".join(_format_reasons(list_reasons(clip), as_stored=True))
-            messages.result("  ".join((clip["clip_id"], f"{clip['verdict']:<13}", clip["source"] or "-", reasons)))
+            fields = clip["clip_id"], f"{clip['verdict']:<13}", clip["source"] or "-", reasons
+            messages.result("  ".join(fields) + clip.get("frames", ""))
+
+
+def _add_frames(dataset_folder: str, clips: Iterator[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Orders a short list of clips as in their videos, and adds their frame ranges. A long list is only streamed."""
+    by_id = {clip["clip_id"]: clip for clip in itertools.islice(clips, _MAX_ORDERED + 1)}
+    if len(by_id) <= _MAX_ORDERED:
+        for table in shards.iter_index(dataset_folder, ["clip_id", "first_frame", "last_frame"]):
+            for row in table.drop_null().to_pylist():
+                if clip := by_id.pop(row["clip_id"], None):
+                    yield clip | {"frames": f"  frames {row['first_frame']} to {row['last_frame']}"}
+    yield from itertools.chain(by_id.values(), clips)
 
 
 def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
@@ -44,7 +60,7 @@ def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
         state = FLAGGED
     source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
     return [
-        f"{clip['clip_id']}  {state:<13}  {source}",
+        f"{clip['clip_id']}  {state:<13}  {source}{clip.get('frames', '')}",
         *(f"  {reason}" for reason in _format_reasons(list_reasons(clip))),
     ]
 

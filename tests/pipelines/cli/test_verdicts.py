@@ -10,8 +10,11 @@ import pytest
 from tests.support.command import worldreel
 from tests.support.curation import ALL, curate_recipe, row, write
 from worldreel.curate import select
+from worldreel.curate.config import CurateRecipe
+from worldreel.curate.report import terminal_summary
 from worldreel.curate.verdicts.explain import explain
 from worldreel.pipelines.curate import search
+from worldreel.shared.process import messages
 
 VERDICTS = {"good": "kept", "drifting": "kept, flagged", "wrong": "partly usable", "fading": "dropped"}
 LABELS = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
@@ -102,3 +105,32 @@ def test_list_of_clips_says_if_the_motion_of_all_objects_is_excluded(scores, is_
     assert len(list(search.list_clips(str(tmp_path), reason="Excluded: scene flow"))) == is_lost
     for text in (piped, capsys.readouterr().out):
         assert ("Excluded: scene flow of all objects" in text) == is_lost
+
+
+@pytest.mark.parametrize("is_curated", [False, True])
+def test_clips_are_listed_in_the_order_of_their_frames(is_curated, tmp_path):
+    rows = [row(f"clip{n}", source="a.mp4", first_frame=49 * n, last_frame=49 * n + 48) for n in range(6)]
+    write(tmp_path, [*rows, row("broken", status="failed", first_frame=None, last_frame=None)])
+    if is_curated:
+        select.curate(str(tmp_path), CurateRecipe())
+
+    *lines, broken = worldreel("clips", tmp_path).splitlines()
+
+    assert [line.split()[0] for line in lines] == [f"clip{n}" for n in range(6)]
+    assert lines[1].endswith("  frames 49 to 97")
+    assert broken.startswith("broken")
+    assert "frames" not in broken
+
+
+def test_a_long_list_of_clips_is_complete(tmp_path):
+    write(tmp_path, [row(f"clip{n}") for n in range(1003)])
+    assert len(set(worldreel("clips", tmp_path).splitlines())) == 1003
+
+
+def test_the_limit_on_notes_hides_no_clip_that_annotate_left_out(tmp_path, capsys):
+    out = write(tmp_path, [row("a"), row("b", status="screened")])
+    with messages.few_notes():
+        messages.note("one")
+        messages.note("two")
+        terminal_summary.show(select.curate(out, CurateRecipe()), out)
+    assert "skipped or failed to label 1 other clip" in capsys.readouterr().err
