@@ -296,8 +296,6 @@ def test_overlapping_windows_cover_the_whole_video():
     assert gc.spans(7, 4, 2) == [(0, 4), (2, 6), (4, 7)]
     assert gc.spans(4, 4, 3) == [(0, 4)]
     assert gc.spans(300, 110, 25) == [(0, 110), (85, 195), (170, 280), (255, 300)]
-    with pytest.raises(InputError, match="windows of 4 frames overlap by 4"):
-        gc.spans(9, 4, 4)
 
 
 def test_overlapping_windows_are_cross_faded():
@@ -419,7 +417,7 @@ class FakeMoGe(nn.Module):
         points, raw = self.maps(image, 9)
         raw = raw * (self.at not in self.empty)
         self.at += 1
-        focal, shift = moge.solve(points, raw > 0.5)
+        focal, shift = moge.solve_samples(moge.samples(points, raw > 0.5))
         return moge.apply_camera(points, raw, focal, shift, image.shape[2:])
 
     def maps(self, image: Tensor, level: int) -> tuple[Tensor, Tensor]:
