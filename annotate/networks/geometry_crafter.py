@@ -14,7 +14,6 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float
 from torch import Tensor, nn
 
-from ...shared.errors import InputError
 from .batches import in_batches
 from .weights import release_gpu_memory
 
@@ -126,14 +125,10 @@ def sigmas(steps: int) -> Float[Tensor, " S"]:
 def spans(frames: int, window: int, overlap: int) -> list[tuple[int, int]]:
     """Divides a video into overlapping windows, and returns the `(start, end)` of each. The last may be shorter.
 
-    Raises InputError if several windows are needed and the overlap is not smaller than a window.
+    The overlap must be smaller than a window.
     """
     if frames <= window:
         return [(0, frames)]
-    if overlap >= window:
-        raise InputError(
-            f"windows of {window} frames overlap by {overlap}, but the overlap must be smaller than the window"
-        )
     return [(start, min(start + window, frames)) for start in range(0, frames - overlap, window - overlap)]
 
 
@@ -188,9 +183,6 @@ def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int
     It consists of CLIP embeddings, VAE latents of the frames, and latents of per-frame point maps (the prior). The
     video is processed at `size`, whose sides must be multiples of 64.
     """
-    if size[0] % 64 or size[1] % 64:
-        raise InputError(f"GeometryCrafter was asked to process {size[0]}×{size[1]}, expected sides that divide by 64")
-
     points, valid = networks["prior"](frames)
     maps = prior_maps(points, valid).stacked(size)
     if frames.shape[2:] != size:
