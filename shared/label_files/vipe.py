@@ -5,7 +5,7 @@ The files in its subfolder `vipe/` are pickles and previews, and are never read.
 
 import math
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import numpy as np
 from jaxtyping import Float64, Int64
@@ -27,42 +27,22 @@ _NUMBERED_LINE = re.compile(r"(?P<number>\d{1,9})[\s:,;]+(?P<text>.*)")
 _MAX_FRAME_NUMBER = 1_000_000_000
 
 
-@dataclass(frozen=True)
 class VipeFiles:
     """The URIs of the files that ViPE may write for the video `name`."""
 
-    folder: str
-    name: str
+    def __init__(self, folder: str, name: str) -> None:
+        self.pose = files.join(folder, "pose", f"{name}.npz")
+        self.intrinsics = files.join(folder, "intrinsics", f"{name}.npz")
+        self.camera_models = files.join(folder, "intrinsics", f"{name}_camera.txt")
+        self.depth = files.join(folder, "depth", f"{name}.zip")
+        self.masks = files.join(folder, "mask", f"{name}.zip")
+        self.phrases = files.join(folder, "mask", f"{name}.txt")
 
     @classmethod
     def from_pose_file(cls, uri: str) -> "VipeFiles | None":
         """Returns the files that belong to `FOLDER/pose/NAME.npz`, or None for a file in any other place."""
         match = _POSE_PATH.fullmatch(uri)
         return cls(match["folder"] or ".", match["name"]) if match else None
-
-    @property
-    def pose(self) -> str:
-        return files.join(self.folder, "pose", f"{self.name}.npz")
-
-    @property
-    def intrinsics(self) -> str:
-        return files.join(self.folder, "intrinsics", f"{self.name}.npz")
-
-    @property
-    def camera_models(self) -> str:
-        return files.join(self.folder, "intrinsics", f"{self.name}_camera.txt")
-
-    @property
-    def depth(self) -> str:
-        return files.join(self.folder, "depth", f"{self.name}.zip")
-
-    @property
-    def masks(self) -> str:
-        return files.join(self.folder, "mask", f"{self.name}.zip")
-
-    @property
-    def phrases(self) -> str:
-        return files.join(self.folder, "mask", f"{self.name}.txt")
 
 
 def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:

@@ -5,7 +5,7 @@ import hashlib
 import itertools
 import statistics
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
@@ -118,7 +118,7 @@ class _CaptureScene(Scene):
         shots, num_frames = _number_views(uri, views)
         self._views = {number: view for shot in shots for number, view in shot.items()}
         self._has_depth = config.depth and any(view.depth for view in self._views.values())
-        self._get_undistorter = functools.lru_cache(maxsize=4)(_Undistorter.for_camera)
+        self._get_undistorter = functools.lru_cache(maxsize=4)(_Undistorter)
         caption_file = f"{uri}.txt"
         self._caption = exported.get("caption", "")
         if files.exists(caption_file):
@@ -234,28 +234,24 @@ _DEPTH_READERS: dict[str, Callable[[str], np.ndarray]] = {
 }
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
 class _Undistorter:
     """Undistorts the images and depth maps of one camera, and resizes them to the size that all frames share.
 
     Even undistorted images may need resizing, because COLMAP's undistorter gives each camera its own size.
     """
 
-    intrinsics: Float64[np.ndarray, " 4"]
-    resample_rgb: Callable[[np.ndarray], np.ndarray]
-    mapping: SourceMap
-    size: Size
-
-    @classmethod
-    def for_camera(cls, camera: Camera, source_size: Size, size: Size) -> "_Undistorter":
+    def __init__(self, camera: Camera, source_size: Size, size: Size) -> None:
         """Creates the undistorter that maps a camera's images of `source_size` to pinhole images of `size`."""
         fx, fy, cx, cy = (np.array(camera.intrinsics) * np.tile(source_size[::-1], 2)).tolist()
         mapping = replace(SourceMap.centered(source_size, size), intrinsics=(fx, fy, cx, cy))
         if camera.model is not None:
             mapping = mapping.undistorted(camera.model, camera.distortion, size)
-        resample = (lambda rgb: rgb) if camera.model is None and source_size == size else mapping.resampler(size)
-        intrinsics = mapping.clip_intrinsics((fx, fy, cx, cy), size)
-        return cls(intrinsics=intrinsics, resample_rgb=resample, mapping=mapping, size=size)
+
+        self.mapping = mapping
+        self.size = size
+        self.intrinsics = mapping.clip_intrinsics((fx, fy, cx, cy), size)
+        is_unchanged = camera.model is None and source_size == size
+        self.resample_rgb = (lambda rgb: rgb) if is_unchanged else mapping.resampler(size)
 
     def resample_depth(self, z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "H W"]:
         """Resamples a depth map of any resolution by nearest neighbor, so that no two surfaces are blended."""

@@ -8,11 +8,11 @@ are annotated.
 import io
 import zipfile
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, ClassVar, Literal
 
 import numpy as np
-from jaxtyping import Bool, Float32, Float64, Int64
+from jaxtyping import Bool, Float32, Int64
 
 from ....shared import files, tables
 from ....shared.clip import AnnotatedClip, Cameras, Motion
@@ -85,7 +85,7 @@ class SpatialVID(Choice):
         yield from files.list_files(videos if files.exists(videos) else root, (".mp4",))
 
     def describe(self, uri: str) -> Note:
-        paths = _AnnotationPaths.for_video(uri)
+        paths = _AnnotationPaths(uri)
         caption = files.join(paths.annotations, "caption.json")
         text = _select_caption(tables.read_json(caption)) if files.exists(caption) else ""
         return Note(caption=clean_caption(caption, text), scores=_read_scores(paths))
@@ -100,13 +100,13 @@ class SpatialVID(Choice):
         from ...cameras.given.pose_fit import TrackedClip, check_poses
         from ..importing import estimates
 
-        paths = _AnnotationPaths.for_video(clip.source)
+        paths = _AnnotationPaths(clip.source)
         if self.labels is False:
             return clip
         pose_file = files.join(paths.annotations, "poses.npy")
         if not files.exists(pose_file):
             return _report_missing("labels", "videos without a poses.npy", clip)
-        annotated = _AnnotatedFrames.read(paths, video)
+        annotated = _AnnotatedFrames(paths, video)
         if clip.frames[0] < annotated.frames[0] or clip.frames[-1] > annotated.frames[-1]:
             return _report_missing("labels", "clips that reach beyond the annotated frames", clip)
 
@@ -126,41 +126,23 @@ class SpatialVID(Choice):
         )
 
 
-@dataclass(frozen=True, kw_only=True)
 class _AnnotationPaths:
     """The locations of one SpatialVID video's annotation folder and depth archive."""
 
-    root: str
-    annotations: str
-    depth: str
-    uuid: str
-
-    @classmethod
-    def for_video(cls, uri: str) -> "_AnnotationPaths":
+    def __init__(self, uri: str) -> None:
         """Derives the annotation paths from a video's URI, which has the form `ROOT/videos/GROUP/UUID.mp4`."""
         folder, _, name = uri.rpartition("/")
-        uuid = name.rpartition(".")[0]
         above, _, group = folder.rpartition("/")
-        root = above.removesuffix("/videos")
-        return cls(
-            root=root,
-            annotations=files.join(root, "annotations", group, uuid),
-            depth=files.join(root, "depths", group, f"{uuid}.zip"),
-            uuid=uuid,
-        )
+        self.uuid = name.rpartition(".")[0]
+        self.root = above.removesuffix("/videos")
+        self.annotations = files.join(self.root, "annotations", group, self.uuid)
+        self.depth = files.join(self.root, "depths", group, f"{self.uuid}.zip")
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
 class _AnnotatedFrames:
     """The frames of a video that SpatialVID annotates (about five per second), in order, with their cameras."""
 
-    frames: Int64[np.ndarray, " N"]
-    world_from_cam: Float64[np.ndarray, "N 4 4"]
-    intrinsics: Float64[np.ndarray, "N 4"]
-    """fx, fy, cx, cy as fractions of width and height."""
-
-    @classmethod
-    def read(cls, paths: _AnnotationPaths, video: Video) -> "_AnnotatedFrames":
+    def __init__(self, paths: _AnnotationPaths, video: Video) -> None:
         """Reads a video's poses, intrinsics and annotated frame numbers. Raises InputError if they do not match."""
         folder = paths.annotations
         rows = reading.read_array(files.join(folder, "poses.npy")).astype(np.float64)
@@ -176,7 +158,11 @@ class _AnnotatedFrames:
         cam_from_world = poses.from_quaternions(f"{folder}/poses.npy", rows[:, [6, 3, 4, 5]], rows[:, :3])
         if (np.diff(frames) <= 0).any():
             raise InputError(f"{folder}/indexes.txt: frame numbers are not increasing")
-        return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
+
+        self.frames = frames
+        self.world_from_cam = poses.inverse(cam_from_world)
+        self.intrinsics = intrinsics
+        """fx, fy, cx, cy as fractions of width and height."""
 
 
 def _read_frame_numbers(paths: _AnnotationPaths, video: Video, num_poses: int) -> Int64[np.ndarray, " N"]:
@@ -207,7 +193,7 @@ def _read_frame_numbers(paths: _AnnotationPaths, video: Video, num_poses: int) -
 def _report_missing(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
     """Reports labels that the dataset lacks, and returns the clip. No video is named, as millions may be affected."""
     report_unread(
-        f"{_AnnotationPaths.for_video(clip.source).root}: for {which}, "
+        f"{_AnnotationPaths(clip.source).root}: for {which}, "
         f"the {labels} are estimated instead of taken from the dataset"
     )
     return clip
