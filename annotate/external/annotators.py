@@ -124,7 +124,44 @@ class External(_ExternalModel):
 
     def load(self, needed: str | None = None) -> Annotate:
         """Starts the script, which must write the array `needed` for each clip. Raises InputError if it cannot load."""
-        return _ExternalLabeler(self.start_model(), self.name(), needed, self)
+        return partial(self._label, self.start_model(), needed)
+
+    def _label(self, model: _Model, needed: str | None, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+        """Runs the external model on the clip's frames, and converts the arrays that it writes into labels.
+
+        The conversion runs in each worker, even if several workers share the model. Raises InputError if the array
+        `needed` is missing, and warns about arrays that are not used.
+        """
+        unlabeled_clip = Clip(
+            id=clip.id,
+            rgb=clip.rgb,
+            fps=clip.fps,
+            source=clip.source,
+            frames=clip.frames,
+            known_intrinsics=clip.known_intrinsics,
+        )
+        source = self.name()
+        arrays = model(unlabeled_clip, self.timeout_s, {})
+        if needed is not None and needed not in arrays:
+            raise InputError(f"{clip.id}: {source} wrote {', '.join(arrays) or 'nothing'}, expected {needed}")
+
+        used_names = {*_MAIN_ARRAYS.values(), *SCENE_FLOW_STRIDES}
+        used_names.update(name for name, others in _READ_WITH.items() if arrays.keys() & others)
+        _warn_of_unread(source, [name for name in arrays if name not in used_names])
+
+        output = _ModelOutput(clip, arrays, source)
+        raw_depth = output.depth() if "z" in arrays else None
+        instances = output.instances() if "instances" in arrays else None
+        cameras = None
+        if "world_from_cam" in arrays:
+            cameras = RawCameras(cameras=output.cameras(), refine=self.refine_cameras, is_trusted=self.trust_poses)
+        return Labels(
+            raw_depth=raw_depth,
+            raw_cameras=cameras,
+            instances=instances,
+            dynamic=output.dynamic(instances) if "dynamic" in arrays else None,
+            raw_scene_flow=output.scene_flow(raw_depth) if arrays.keys() & SCENE_FLOW_STRIDES else None,
+        )
 
 
 class ExternalFlow(_ExternalModel):
@@ -153,54 +190,6 @@ def _warn_of_unread(source: str, names: list[str]) -> None:
     if names:
         problem = f"{source} wrote arrays that are not read: {', '.join(sorted(names))}"
         report_unread(f"{problem}; docs/external-models.md lists the accepted array names and their requirements")
-
-
-@dataclass
-class _ExternalLabeler:
-    """Runs an external model on a clip, and converts the arrays that it wrote to labels.
-
-    The conversion runs in each worker, even if several workers share the model. `needed` names an array that must be
-    present.
-    """
-
-    model: _Model
-    source: str
-    needed: str | None
-    options: External
-
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """Runs the external model on the clip's frames, and converts the arrays that it writes into labels.
-
-        Raises InputError if the required array is missing, and warns about arrays that are not used.
-        """
-        unlabeled_clip = Clip(
-            id=clip.id,
-            rgb=clip.rgb,
-            fps=clip.fps,
-            source=clip.source,
-            frames=clip.frames,
-            known_intrinsics=clip.known_intrinsics,
-        )
-        arrays = self.model(unlabeled_clip, self.options.timeout_s, {})
-        if self.needed is not None and self.needed not in arrays:
-            raise InputError(f"{clip.id}: {self.source} wrote {', '.join(arrays) or 'nothing'}, expected {self.needed}")
-
-        used_names = {*_MAIN_ARRAYS.values(), *SCENE_FLOW_STRIDES}
-        used_names.update(name for name, others in _READ_WITH.items() if arrays.keys() & others)
-        _warn_of_unread(self.source, [name for name in arrays if name not in used_names])
-
-        output = _ModelOutput(clip, arrays, self.source)
-        raw_depth = output.depth() if "z" in arrays else None
-        instances = output.instances() if "instances" in arrays else None
-        cameras = output.cameras() if "world_from_cam" in arrays else None
-        refine, is_trusted = self.options.refine_cameras, self.options.trust_poses
-        return Labels(
-            raw_depth=raw_depth,
-            raw_cameras=cameras and RawCameras(cameras=cameras, refine=refine, is_trusted=is_trusted),
-            instances=instances,
-            dynamic=output.dynamic(instances) if "dynamic" in arrays else None,
-            raw_scene_flow=output.scene_flow(raw_depth) if arrays.keys() & SCENE_FLOW_STRIDES else None,
-        )
 
 
 @dataclass
