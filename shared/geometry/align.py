@@ -97,32 +97,23 @@ def sim3(source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]) -> Simi
 
     If all points lie on a line, one of the many equally good rotations is returned. If they coincide, the scale is 0.
     """
-    rotation, trace = _best_rotation(source, target)
-    spread = float((source - source.mean(0)).square().sum() / len(source))
-    scale = trace / spread if spread > 0 else 0.0
-    return Similarity(scale=scale, rotation=rotation, translation=target.mean(0) - scale * rotation @ source.mean(0))
-
-
-def se3(source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]) -> Similarity:
-    """Fits the rigid motion that maps `source` to `target` points by least squares."""
-    rotation, _ = _best_rotation(source, target)
-    return Similarity(scale=1.0, rotation=rotation, translation=target.mean(0) - rotation @ source.mean(0))
-
-
-def _best_rotation(
-    source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]
-) -> tuple[Float64[Tensor, "3 3"], float]:
-    """Finds the rotation, never a reflection, that best aligns the centered `source` points with `target`.
-
-    It also returns the sum of the signed singular values (Umeyama's trace(D S)), from which the scale follows.
-    """
     _check_not_empty(source)
     covariance = (target - target.mean(0)).T @ (source - source.mean(0)) / len(source)
     u, singular, vt = torch.linalg.svd(covariance)
     sign = torch.ones(3, dtype=source.dtype)
     if torch.linalg.det(u) * torch.linalg.det(vt) < 0:
-        sign[2] = -1
-    return u @ torch.diag(sign) @ vt, float((singular * sign).sum())
+        sign[2] = -1  # never a reflection
+    rotation = u @ torch.diag(sign) @ vt
+
+    spread = float((source - source.mean(0)).square().sum() / len(source))
+    scale = float((singular * sign).sum()) / spread if spread > 0 else 0.0
+    return Similarity(scale=scale, rotation=rotation, translation=target.mean(0) - scale * rotation @ source.mean(0))
+
+
+def se3(source: Float64[Tensor, "N 3"], target: Float64[Tensor, "N 3"]) -> Similarity:
+    """Fits the rigid motion that maps `source` to `target` points by least squares."""
+    rotation = sim3(source, target).rotation
+    return Similarity(scale=1.0, rotation=rotation, translation=target.mean(0) - rotation @ source.mean(0))
 
 
 def _check_not_empty(values: Tensor) -> None:
