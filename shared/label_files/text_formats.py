@@ -125,8 +125,9 @@ def open_rows(uri: str, rows: Float64[np.ndarray, "N C"]) -> LabelFile:
 def _open_tum(uri: str, rows: Float64[np.ndarray, "N 8"]) -> LabelFile:
     """Reads a TUM trajectory. Its header is believed if it puts the real part of the quaternions first."""
     _check_quaternions(uri, rows[:, 4:])
-    poses.check_positions(uri, rows[:, 1:4])
-    timestamps, world_from_cam = _parse_tum(rows)
+    timestamps = rows[:, 0]
+    quaternions_wxyz = rows[:, [7, 4, 5, 6]]
+    world_from_cam = poses.from_quaternions(uri, quaternions_wxyz, rows[:, 1:4])
     if bonn.is_ground_truth(uri, timestamps[0]):
         world_from_cam = world_from_cam @ bonn.MARKERS_FROM_CAMERA
     ticks_per_second = clocks.find_ticks_per_second(timestamps)
@@ -168,12 +169,6 @@ def check_fractions(uri: str, intrinsics: Float64[np.ndarray, "N 4"]) -> None:
     """Raises InputError if the intrinsics of a RealEstate10K file are in pixels."""
     if (intrinsics[:, 2:] > 1).any():
         raise InputError(f"{uri}: has intrinsics in pixels; divide fx and cx by the width, and fy and cy by the height")
-
-
-def _parse_tum(rows: Float64[np.ndarray, "N 8"]) -> tuple[Float64[np.ndarray, " N"], Float64[np.ndarray, "N 4 4"]]:
-    """Converts lines of a TUM trajectory to their times and camera-to-world matrices. It normalizes the quaternions."""
-    quaternions_wxyz = rows[:, [7, 4, 5, 6]]
-    return rows[:, 0], poses.pose(poses.rotation(quaternions_wxyz), rows[:, 1:4])
 
 
 def _check_quaternions(uri: str, quaternions: Float64[np.ndarray, "N 4"]) -> None:

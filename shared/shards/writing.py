@@ -131,16 +131,14 @@ class _HashingFile:
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        self._position = 0
         self.digest = hashlib.sha256()
 
     def write(self, data: bytes) -> int:
         self.digest.update(data)
-        self._position += len(data)
         return self._file.write(data)
 
     def tell(self) -> int:
-        return self._position
+        return self._file.tell()
 
 
 def _add_clips(

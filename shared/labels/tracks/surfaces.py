@@ -6,7 +6,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int, Int32
 
 from ... import camera
-from ...clip import AnnotatedClip
+from ...clip import AnnotatedClip, depth_maps
 from ...errors import InputError
 
 Points = Float32[np.ndarray, "N 3"]
@@ -101,13 +101,10 @@ class Surfaces:
         self._cam_from_world = camera.invert(clip.cameras.world_from_cam).astype(np.float32)
         self.owners = _find_owners(clip)
 
-        if clip.depth is not None:
-            self._z = clip.depth.z
-            self.has_depth = clip.depth.valid
-        else:
-            assert clip.points is not None
-            self._z = np.ascontiguousarray(clip.points.p_cam[..., 2])
-            self.has_depth = clip.points.valid & (self._z > 0)
+        depth = depth_maps(clip)
+        assert depth is not None
+        self._z = np.ascontiguousarray(depth[0])
+        self.has_depth = depth[1]
 
     def project(self, t: int, p_world: Points) -> tuple[Pixels, Values]:
         """Projects world points into frame `t`, and returns their pixel coordinates and depths."""
