@@ -167,10 +167,8 @@ class _OmniWorldScene(Scene):
             world_from_cam = poses.inverse(poses.pose(poses.rotation(quats[i]), trans[i] * unit))
             self._cameras[numbers[i]] = (world_from_cam, np.array([focals[i], focals[i], cx[i], cy[i]]))
 
-        masks_uri = (
-            files.join(self._paths["subject_masks"], f"split_{k}.json") if "subject_masks" in self._paths else ""
-        )
-        if masks_uri and files.exists(masks_uri):
+        masks_folder = self._paths.get("subject_masks")
+        if masks_folder and files.exists(masks_uri := files.join(masks_folder, f"split_{k}.json")):
             masks = reading.read_json_object(masks_uri)
             self._subjects |= {int(name.partition(".")[0]): mask for name, mask in masks.items()}
 
@@ -230,17 +228,12 @@ class _OmniWorldScene(Scene):
         # Caption files are named after their first and last frame.
         first = int(numbers[0])
         last = int(numbers[-1])
-        best_name = ""
-        best_overlap = 0
-        for name in reading.folder(self._paths["text"]):
-            match = re.match(r"^(\d+)_(\d+)\.json$", name)
-            overlap = min(last, int(match[2])) - max(first, int(match[1])) + 1 if match else 0
-            if overlap > best_overlap:
-                best_name = name
-                best_overlap = overlap
-        if not best_name:
+        matches = filter(None, (re.match(r"^(\d+)_(\d+)\.json$", name) for name in reading.folder(self._paths["text"])))
+        overlaps = {match.string: min(last, int(match[2])) - max(first, int(match[1])) + 1 for match in matches}
+        if max(overlaps.values(), default=0) <= 0:
             return ""
 
+        best_name = max(overlaps, key=lambda name: overlaps[name])
         text = reading.read_json_object(files.join(self._paths["text"], best_name))
         captions = text.get("captions", text)
         return str(captions.get("Video_Caption") or captions.get("Short_Caption") or "")
