@@ -158,7 +158,7 @@ def _prepare_frames(
         t = allowed[np.abs(np.subtract(allowed, source)).argmin()]
         (z,) = warping.resized_mask((raw.z[source] * raw.valid[source])[None], views.size)
         if t != source:
-            z = warping.nearest_values(z, warping.trace(flow, source, t).coordinates)
+            z = warping.nearest_values(z, warping.trace(flow, source, t))
         if z.any():
             depths[t] = z
 
@@ -194,7 +194,7 @@ def _has_parallax(region: Mask, views: PosedFrames, flow: Flow, t: int) -> bool:
     The photometric error decides. Flow alone would not tell, because a plain sky takes on the flow of the foreground.
     """
     for other in {max(t - KEY_STRIDE, 0), min(t + KEY_STRIDE, len(views.rgb) - 1)} - {t}:
-        by_flow = warping.trace(flow, other, t).coordinates
+        by_flow = warping.trace(flow, other, t)
         by_rotation, is_inside = far_masks.project_at_infinity(views, t, other)
         is_plain = find_plain(views.rgb[other]).view(np.uint8)
         stays_plain = warping.nearest_values(is_plain, by_flow) & warping.nearest_values(is_plain, by_rotation)

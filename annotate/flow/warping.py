@@ -42,14 +42,6 @@ The stages ask for each step about ten times.
 """
 
 
-class Origins(NamedTuple):
-    """The pixels of one frame, traced along optical flow to their positions in the frame where tracking began."""
-
-    frame: int
-    coordinates: Coordinates
-    trust: Trust
-
-
 class Neighbor(NamedTuple):
     """An earlier or later frame from which depth or masks are interpolated to a target frame along optical flow.
 
@@ -140,7 +132,7 @@ def track_points(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordi
     return (u, v), inside * np.exp(-squared_error / (0.5 + 0.01 * squared_length))
 
 
-def origins(flow: Flow, start: int, end: int) -> Iterator[Origins]:
+def origins(flow: Flow, start: int, end: int) -> Iterator[tuple[int, Coordinates, Trust]]:
     """Traces the pixels of each frame back to frame `start` along the flow, for all frames after it up to `end`.
 
     Yields each frame's number, its pixels' coordinates in `start`, and the consistency of their tracks. `end` may also
@@ -159,12 +151,13 @@ def origins(flow: Flow, start: int, end: int) -> Iterator[Origins]:
         u = read(u, *previous_uv)
         v = read(v, *previous_uv)
         trust = read(trust, *previous_uv) * consistency
-        yield Origins(t, (u, v), trust)
+        yield t, (u, v), trust
 
 
-def trace(flow: Flow, start: int, end: int) -> Origins:
+def trace(flow: Flow, start: int, end: int) -> Coordinates:
     """Returns where the pixels of frame `end` are in another frame `start`."""
-    return deque(origins(flow, start, end), maxlen=1).pop()
+    _, at, _ = deque(origins(flow, start, end), maxlen=1).pop()
+    return at
 
 
 def upsample_coordinates(at: Coordinates, size: Sequence[int]) -> Coordinates:

@@ -149,8 +149,7 @@ class Tracker:
         origins = {t: warping.pixel_grid(self.size)}
         for other in self.keyframes:
             if 0 < abs(other - t) <= STEADY_FRAMES:
-                at = warping.trace(self._flow, other, t).coordinates
-                origins[other] = warping.upsample_coordinates(at, self.size)
+                origins[other] = warping.upsample_coordinates(warping.trace(self._flow, other, t), self.size)
         if len(origins) < 3:
             return {k: track.logits[t] for k, track in enumerate(tracks, 1) if t in track.logits}
 
@@ -173,8 +172,7 @@ class Tracker:
         """Warps the masks of keyframe `start` into keyframe t along the flow."""
         if not tracks:
             return {}
-        at = warping.trace(self._flow, start, t).coordinates
-        at = warping.upsample_coordinates(at, self.size)
+        at = warping.upsample_coordinates(warping.trace(self._flow, start, t), self.size)
         return {track: read(track.logits[start], *at) > 0 for track in tracks}
 
     def _extend_tracks(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, occupied: Mask) -> None:

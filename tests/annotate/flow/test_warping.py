@@ -32,8 +32,8 @@ def test_a_track_stays_unreliable_after_one_inconsistent_step() -> None:
     forward[0] = 3  # the backward flow of the first step does not undo this
     flow = Flow(forward=forward, backward=backward, source="test")
 
-    _, _, over_second_step = warping.trace(flow, 1, 2)
-    _, _, over_both_steps = warping.trace(flow, 0, 2)
+    [(_, _, over_second_step)] = warping.origins(flow, 1, 2)
+    _, (_, _, over_both_steps) = warping.origins(flow, 0, 2)
 
     assert over_second_step.min() > 0.99
     assert over_both_steps.max() < 0.01
