@@ -13,7 +13,7 @@ from torch import Tensor
 
 from ...shared.clip import KEY_STRIDE, Flow
 from ..annotator import FlowModel, PairFlow
-from . import photometric
+from . import photometric, warping
 from .dis import Dis, DisFlow
 from .fields import Field, length, read, read_along, resized_field
 from .photometric import Map
@@ -117,10 +117,10 @@ class PairFlows:
     def get(self, pairs: Int64[np.ndarray, "N 2"]) -> Float32[np.ndarray, "N H W 2"]:
         """Returns the flow field of each pair of two different frames, in pixels of `rgb`."""
         requested_pairs = [(int(i), int(j)) for i, j in pairs]
-        if requested_pairs and self._larger is None and not self._fields and all(map(_is_adjacent, requested_pairs)):
-            return self._ask_model(requested_pairs)  # without a copy: a clip's flow labels are hundreds of megabytes
         if not requested_pairs:
             return np.zeros((0, *self.size, 2), np.float32)
+        if self._larger is None and not self._fields and all(abs(j - i) == 1 for i, j in requested_pairs):
+            return self._ask_model(requested_pairs)  # without a copy: a clip's flow labels are hundreds of megabytes
         return np.stack([self._field(pair) for pair in requested_pairs])
 
     def with_stride(self, stride: int) -> Flow:
@@ -234,10 +234,7 @@ class PairFlows:
         scale = min(1.0, long_side / max(self.size))
         small = (round(self.size[0] * scale), round(self.size[1] * scale))
         if small not in self._smaller:
-            resized = (cv2.resize(frame, small[::-1], interpolation=cv2.INTER_AREA) for frame in self.rgb)
-            self._smaller[small] = PairFlows(
-                self.rgb if scale == 1 else np.stack(list(resized)), self.flow, larger=self
-            )
+            self._smaller[small] = PairFlows(warping.resized(self.rgb, small), self.flow, larger=self)
         return self._smaller[small]
 
     def at_points(
@@ -331,7 +328,3 @@ def certainty(uncertainty: Float[Tensor, "E N"]) -> Float[Tensor, "E N"] | None:
 
 def _sample(image: np.ndarray, uv: Float32[np.ndarray, "N 2"]) -> np.ndarray:
     return read(image, *(uv - 0.5).T[:, None])[0]
-
-
-def _is_adjacent(pair: Pair) -> bool:
-    return abs(pair[1] - pair[0]) == 1

@@ -76,10 +76,7 @@ def add_moving_instances(
     # The new IDs follow the existing ones, and never overwrite them.
     ids = tracker.ids(tracks, detected.ids.shape[1:])
     for new_ids, old_ids in zip(ids, detected.ids):
-        if new_ids.any():
-            new_ids[...] = np.where((old_ids == 0) & (new_ids > 0), new_ids + count, old_ids)
-        else:
-            new_ids[...] = old_ids
+        new_ids[...] = np.where((old_ids == 0) & (new_ids > 0), new_ids + count, old_ids)
     classes = (*detected.classes, *[""] * (count + len(tracks) - len(detected.classes)))
     return replace(detected, ids=ids, classes=classes), [*range(count + 1), *parents]
 
