@@ -3,7 +3,8 @@
 The clip has one focal length unless it zooms. The scale of the translations is arbitrary.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 from typing import Annotated, ClassVar, Literal
 
 import numpy as np
@@ -35,58 +36,52 @@ class FlowBA(Annotator):
     clip. Intrinsics in a list of videos take precedence."""
 
     def load(self) -> Annotate:
-        return _LoadedFlowBA(self)
+        return partial(_estimate_cameras, self)
 
 
-@dataclass(frozen=True)
-class _LoadedFlowBA:
-    """Estimates a clip's cameras by dense bundle adjustment, with the options of `FlowBA`."""
+def _estimate_cameras(config: FlowBA, clip: Inputs, flow: FlowModel) -> Labels:
+    """Estimates the clip's camera poses up to scale, and its intrinsics unless they are known.
 
-    config: FlowBA
+    Regions that clearly travel with the camera, such as a car's hood, are left out of the bundle adjustment.
+    """
+    from ...shared import camera
+    from .given.adopt import adopt_cameras
+    from .inputs import attached
+    from .inputs.focal import Focal, calibrate, warn_if_tag_is_refuted
+    from .inputs.views import Views
+    from .solver.estimate import estimate
 
-    def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
-        """Estimates the clip's camera poses up to scale, and its intrinsics unless they are known.
+    device = device_of(config.gpus)
+    clip = calibrate(clip, config.horizontal_fov_deg)
+    known_intrinsics = clip.known_intrinsics
+    if clip.raw_cameras is not None:
+        return adopt_cameras(clip, flow, config.long_side_px, device)
 
-        Regions that clearly travel with the camera, such as a car's hood, are left out of the bundle adjustment.
-        """
-        from ...shared import camera
-        from .given.adopt import adopt_cameras
-        from .inputs import attached
-        from .inputs.focal import Focal, calibrate, warn_if_tag_is_refuted
-        from .inputs.views import Views
-        from .solver.estimate import estimate
+    views = Views.of(clip, flow, config.long_side_px, device)
+    size = views.pairs.size
+    assert clip.attached is not None
+    if clip.attached.is_certain:
+        views = attached.without_attached(views, clip.attached)
+    if known_intrinsics is not None:
+        views = replace(views, known_intrinsics=camera.resized(known_intrinsics, clip.shape[1:], size))
 
-        device = device_of(self.config.gpus)
-        clip = calibrate(clip, self.config.horizontal_fov_deg)
-        known_intrinsics = clip.known_intrinsics
-        if clip.raw_cameras is not None:
-            return adopt_cameras(clip, flow, self.config.long_side_px, device)
+    # The solver works on downscaled frames.
+    prior = Focal.choose_prior(clip, scale=size[1] / clip.shape[2])
+    estimated = estimate(views, prior)
 
-        views = Views.of(clip, flow, self.config.long_side_px, device)
-        size = views.pairs.size
-        assert clip.attached is not None
-        if clip.attached.is_certain:
-            views = attached.without_attached(views, clip.attached)
-        if known_intrinsics is not None:
-            views = replace(views, known_intrinsics=camera.resized(known_intrinsics, clip.shape[1:], size))
-
-        # The solver works on downscaled frames.
-        prior = Focal.choose_prior(clip, scale=size[1] / clip.shape[2])
-        estimated = estimate(views, prior)
-
-        if known_intrinsics is None:
-            centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in estimated.focal.px * estimated.zoom])
-            intrinsics = camera.resized(centered, size, clip.shape[1:])
-        else:
-            intrinsics = np.tile(known_intrinsics, (len(clip.rgb), 1))
-        cameras = Cameras(
-            world_from_cam=estimated.world_from_cam,
-            intrinsics=intrinsics,
-            metric=False,
-            source=f"flow_ba({flow.source})",
-            degenerate=",".join(estimated.flags) or None,
-            focal_source=estimated.focal.source,
-            focal_rel_ci=estimated.focal.rel_sigma,
-        )
-        warn_if_tag_is_refuted(clip, cameras)
-        return Labels(cameras=cameras)
+    if known_intrinsics is None:
+        centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in estimated.focal.px * estimated.zoom])
+        intrinsics = camera.resized(centered, size, clip.shape[1:])
+    else:
+        intrinsics = np.tile(known_intrinsics, (len(clip.rgb), 1))
+    cameras = Cameras(
+        world_from_cam=estimated.world_from_cam,
+        intrinsics=intrinsics,
+        metric=False,
+        source=f"flow_ba({flow.source})",
+        degenerate=",".join(estimated.flags) or None,
+        focal_source=estimated.focal.source,
+        focal_rel_ci=estimated.focal.rel_sigma,
+    )
+    warn_if_tag_is_refuted(clip, cameras)
+    return Labels(cameras=cameras)

@@ -5,6 +5,7 @@ The scale may vary between frames. `annotate.depth.align` makes it consistent.
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import numpy as np
@@ -98,7 +99,7 @@ class MoGe2(Annotator):
 
     def load(self) -> Annotate:
         """Loads MoGe-2. Raises InputError if the weights are unavailable, or belong to another variant."""
-        return LoadedMoGe(self, self._load_network())
+        return partial(estimate_depth, self, self._load_network())
 
     @shareable
     def _load_network(self) -> "Predict":
@@ -111,35 +112,23 @@ class MoGe2(Annotator):
 Predict = Callable[[UInt8[np.ndarray, "K H W 3"]], "list[FramePrediction]"]
 
 
-class LoadedMoGe:
-    """Runs MoGe-2 on a clip to predict its metric depth and one focal length.
+def estimate_depth(config: MoGe2, predict: Predict, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+    """Runs MoGe-2 on some or all of the clip's frames, and returns their depth in meters and one focal length.
 
     The focal length is solved outside the network call, so that it does not block a network that workers share.
     """
+    from ..networks.moge import focal_px
+    from .frame_selection import choose_depth_frames
 
-    def __init__(self, config: MoGe2, net: "moge2.MoGe2 | Predict") -> None:
-        from torch import nn
+    num_frames = len(clip.rgb)
+    frames = choose_depth_frames(clip, config.every, config.gpus)
+    z, focal = _solve_depth_with_shared_focal(predict(clip.rgb[frames]))
 
-        self._config = config
-        self._predict = MoGePredictor(config, net) if isinstance(net, nn.Module) else net
-
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """Runs MoGe-2 on some or all of the clip's frames, and returns their depth in meters and one focal length."""
-        from ..networks.moge import focal_px
-        from .frame_selection import choose_depth_frames
-
-        config = self._config
-        num_frames = len(clip.rgb)
-        frames = choose_depth_frames(clip, config.every, config.gpus)
-        z, focal = _solve_depth_with_shared_focal(self._predict(clip.rgb[frames]))
-
-        focal = focal_px(focal, *clip.shape[1:]) if focal else None
-        source = f"moge2-{config.variant}"
-        return Labels(
-            raw_depth=RawDepth.of_frames(
-                z, frames, num_frames, metric=True, marks_sky=True, source=source, focal_px=focal
-            )
-        )
+    focal = focal_px(focal, *clip.shape[1:]) if focal else None
+    source = f"moge2-{config.variant}"
+    return Labels(
+        raw_depth=RawDepth.of_frames(z, frames, num_frames, metric=True, marks_sky=True, source=source, focal_px=focal)
+    )
 
 
 class MoGePredictor:

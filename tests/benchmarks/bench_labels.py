@@ -28,7 +28,7 @@ from jaxtyping import Int32
 
 from tests.benchmarks.motion_unet.train_motion_unet import compressed
 from tests.support import labeling, scene
-from tests.support.networks.stand_in import StandIn
+from tests.support.networks.stand_in import StandIn, load_moge
 from worldreel.annotate.datasets.importing import dynamics
 from worldreel.annotate.datasets.synthetic.simulated import Mujoco
 from worldreel.annotate.depth import moge2
@@ -116,7 +116,7 @@ def label(clip: AnnotatedClip, *options: str, network: Any = None) -> tuple[Anno
     if network is None:
         run = labeling.runner(*options)
     else:
-        run = labeling.runner("depth={kind: moge2}", *options, depth=moge2.LoadedMoGe(moge2.MoGe2(), network))
+        run = labeling.runner("depth={kind: moge2}", *options, depth=load_moge(moge2.MoGe2(), network))
     start = time.process_time()
     return run(clip), time.process_time() - start
 

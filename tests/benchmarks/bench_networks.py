@@ -14,6 +14,7 @@ import torch
 import torch.nn.functional as F
 
 from tests.support.networks import filling
+from tests.support.networks.stand_in import load_moge
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.depth import geometry_crafter, moge2
 from worldreel.annotate.flow import sea_raft
@@ -87,7 +88,7 @@ class Still:
 
 
 def moge_of(config: moge2.MoGe2) -> Callable[[AnnotatedClip], object]:
-    model = moge2.LoadedMoGe(config, MoGe2(config.variant).load_checkpoint(filling.state(MoGe2(config.variant))))
+    model = load_moge(config, MoGe2(config.variant).load_checkpoint(filling.state(MoGe2(config.variant))))
     return lambda clip: model(clip, Still())
 
 

@@ -8,9 +8,9 @@ import pytest
 
 from tests.support import scene
 from tests.support.labeling import bare, label
-from tests.support.networks.stand_in import StandIn
+from tests.support.networks.stand_in import StandIn, load_moge
 from worldreel.annotate.depth import frame_selection
-from worldreel.annotate.depth.moge2 import LoadedMoGe, MoGe2
+from worldreel.annotate.depth.moge2 import MoGe2
 from worldreel.curate.checks.depth_error import HeldOut
 from worldreel.shared.clip import AnnotatedClip, Flow, RawDepth
 
@@ -28,7 +28,7 @@ def label_with_noisy_network(kind: str, every: int) -> tuple[AnnotatedClip, Anno
     world_from_cam[:, :3, 3] /= 2
     cameras = replace(ground_truth.cameras, world_from_cam=world_from_cam, metric=False, degenerate=FLAGS.get(kind))
     network = StandIn(ground_truth.rgb, ground_truth.depth.z, 150.0)
-    clip = label(bare(ground_truth, cameras=cameras), "depth.kind=moge2", depth=LoadedMoGe(MoGe2(every=every), network))
+    clip = label(bare(ground_truth, cameras=cameras), "depth.kind=moge2", depth=load_moge(MoGe2(every=every), network))
     return ground_truth, clip, network.answer()
 
 

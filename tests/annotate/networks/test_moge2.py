@@ -10,12 +10,11 @@ from torch import nn
 from tests.annotate.networks import official
 from tests.support import scene
 from tests.support.networks import filling
-from tests.support.networks.stand_in import StandIn
+from tests.support.networks.stand_in import StandIn, load_moge
 from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.cameras.inputs import rough_depth
 from worldreel.annotate.depth import frame_selection
 from worldreel.annotate.depth import moge2 as annotator
-from worldreel.annotate.depth.moge2 import LoadedMoGe
 from worldreel.annotate.networks import moge
 from worldreel.annotate.networks.moge2 import BACKBONES, VALID_THRESHOLD, MoGe2, grid
 from worldreel.shared.clip import AnnotatedClip
@@ -146,7 +145,7 @@ def without_depth(frames: int = 9, **labels) -> tuple[AnnotatedClip, AnnotatedCl
 def test_moge2_annotator_recovers_metric_depth_and_the_focal_length():
     truth, unlabeled = without_depth()
 
-    clip = LoadedMoGe(annotator.MoGe2(every=1), StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0))(
+    clip = load_moge(annotator.MoGe2(every=1), StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0))(
         unlabeled, NoFlow()
     )
 
@@ -160,7 +159,7 @@ def test_depth_of_every_eighth_frame_is_propagated_by_flow_to_the_frames_between
     truth, unlabeled = without_depth()
     exact = StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0, focal_error=0, soft_px=0.1)
 
-    clip = LoadedMoGe(annotator.MoGe2(every=8), exact)(unlabeled, NoFlow())
+    clip = load_moge(annotator.MoGe2(every=8), exact)(unlabeled, NoFlow())
     assert clip.raw_depth.valid.any((1, 2)).tolist() == [t in (0, 8) for t in range(9)]
 
     ratio = rough_depth.inverse_depth(clip.raw_depth, truth.flow, truth.shape[1:]) * truth.depth.z
@@ -175,10 +174,10 @@ def test_moge2_gives_no_depth_for_frames_or_clips_without_valid_pixels():
     z = truth.depth.z.copy()
     z[3] = 0
 
-    clip = LoadedMoGe(annotator.MoGe2(every=1), StandIn(truth.rgb, z, 150.0))(unlabeled, NoFlow())
+    clip = load_moge(annotator.MoGe2(every=1), StandIn(truth.rgb, z, 150.0))(unlabeled, NoFlow())
     assert clip.raw_depth.valid.any((1, 2)).tolist() == [t != 3 for t in range(9)]
 
-    clip = LoadedMoGe(annotator.MoGe2(), StandIn(truth.rgb, 0 * z, 150.0))(unlabeled, NoFlow())
+    clip = load_moge(annotator.MoGe2(), StandIn(truth.rgb, 0 * z, 150.0))(unlabeled, NoFlow())
     assert not clip.raw_depth.valid.any()
     assert clip.raw_depth.focal_px is None
 
@@ -203,9 +202,9 @@ def test_moge2_retries_with_smaller_batches_after_running_out_of_memory():
     config = annotator.MoGe2(every=1, frames_at_once=9)
 
     whole, parts = (
-        LoadedMoGe(config, net)(unlabeled, NoFlow()) for net in (network, MemoryLimitedNetwork(network, room=2))
+        load_moge(config, net)(unlabeled, NoFlow()) for net in (network, MemoryLimitedNetwork(network, room=2))
     )
     assert np.array_equal(whole.raw_depth.z, parts.raw_depth.z)
 
     with pytest.raises(torch.OutOfMemoryError):
-        LoadedMoGe(config, MemoryLimitedNetwork(network, room=0))(unlabeled, NoFlow())
+        load_moge(config, MemoryLimitedNetwork(network, room=0))(unlabeled, NoFlow())

@@ -1,12 +1,21 @@
 """In a depth network's place: the exact depth of a known clip with the errors that real networks make."""
 
+from functools import partial
+
 import cv2
 import numpy as np
 import torch
 from jaxtyping import Float32
 from torch import Tensor, nn
 
+from worldreel.annotate.annotator import Annotate
+from worldreel.annotate.depth.moge2 import MoGe2, MoGePredictor, estimate_depth
 from worldreel.annotate.networks import moge
+
+
+def load_moge(config: MoGe2, net: nn.Module) -> Annotate:
+    """Returns what `MoGe2.load` does, with this network in place of the published one."""
+    return partial(estimate_depth, config, MoGePredictor(config, net))
 
 
 class StandIn(nn.Module):
