@@ -5,7 +5,6 @@ same, so the solver may settle on that, and triangulation then flattens the scen
 """
 
 import math
-from dataclasses import replace
 
 import torch
 from jaxtyping import Float
@@ -15,7 +14,7 @@ from ..geometry import bundle, planar, residuals
 from ..geometry.bundle import State
 from ..inputs.focal import Focal
 from ..inputs.views import Views
-from . import initialization, search
+from . import search, zoom
 from .search import TIE_RATIO, Solution
 
 MAX_WALL_RELIEF = 1.25
@@ -49,8 +48,8 @@ def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal)
     if planar.is_planar(views.far, None):  # the wall is real: no plausible lens bends the image so little in a pan
         return None
 
-    tripods = (_fit_tripod(views, focal, factor * focal.px) for factor in START_FOCAL_FACTORS)
-    tripod = search.best_of(views.coarse, tripods)
+    fits = (zoom.solve_on_tripod(views, focal, factor * focal.px) for factor in START_FOCAL_FACTORS)
+    tripod = search.best_of(views.coarse, (Solution.of(views.coarse, *second_pass) for _, second_pass in fits))
     if search.explained_share(views.coarse, tripod.state) < min_explained:
         return None
     if not residuals.only_rotates(views.far, tripod.state, travel.state, travel.fit.sigma_px):
@@ -73,16 +72,6 @@ def _measure_relief(views: Views, travel: Solution, inverse_depth: Float[Tensor,
     usable = torch.where(is_usable, inverse_depth, torch.nan)
     far, near = usable.nanquantile(usable.new_tensor([0.1, 0.9]), dim=1)
     return float((near / far).nanmedian())
-
-
-def _fit_tripod(views: Views, focal: Focal, start_px: float) -> Solution:
-    """Fits a camera that only rotates and zooms, starting from the focal length `start_px`."""
-    problem = views.coarse
-    settings = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
-    state, _ = initialization.solve_roughly(problem, State.start(problem, len(views.keys), start_px), settings)
-    return Solution.of(
-        problem, *initialization.solve_roughly(problem, state, focal.free_in(replace(settings, iterations=30)))
-    )
 
 
 def _mainly_pans(state: State, long_side_px: int) -> bool:

@@ -3,10 +3,11 @@
 It looks much like a step forward, so it is accepted only if it is large and fits the flow clearly better.
 """
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from ..geometry import bundle, epipolar, residuals
-from ..geometry.bundle import SolverSettings
+from ..geometry.bundle import Fit, SolverSettings, State
 from ..inputs.focal import Focal
 from ..inputs.views import Views
 from . import initialization, search
@@ -29,20 +30,23 @@ def fit_on_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solutio
     """
     if focal.is_given:
         return None
-    problem = views.coarse
-    settings = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
-    state = bundle.State.start(problem, len(views.keys), focal.px)
-
-    # A pan and zoom over a photo fits only with a very long lens, so the second pass frees the focal length.
-    for is_free in (False, True):
-        state, fit = initialization.solve_roughly(
-            problem, state, focal.free_in(replace(settings, iterations=30)) if is_free else settings
-        )
+    for is_free, (state, fit) in zip((False, True), solve_on_tripod(views, focal, focal.px)):
         if state.zoom < MIN_ZOOM:
             break
         if residuals.only_rotates(views.far, state, moving.state, moving.fit.sigma_px):
-            return Solution.of(problem, state, fit), Focal.of_zoom(state.focal) if is_free else focal
+            return Solution.of(views.coarse, state, fit), Focal.of_zoom(state.focal) if is_free else focal
     return None
+
+
+def solve_on_tripod(views: Views, focal: Focal, start_px: float) -> Iterator[tuple[State, Fit]]:
+    """Yields two fits of a camera that only rotates and zooms, starting from the focal length `start_px`."""
+    problem = views.coarse
+    settings = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
+    state, fit = initialization.solve_roughly(problem, State.start(problem, len(views.keys), start_px), settings)
+    yield state, fit
+
+    # A pan and zoom over a photo fits only with a very long lens, so the second pass frees the focal length.
+    yield initialization.solve_roughly(problem, state, focal.free_in(replace(settings, iterations=30)))
 
 
 def fit_while_moving(views: Views, constant: Solution, focal: Focal, settings: SolverSettings) -> Solution | None:
