@@ -1,6 +1,5 @@
 """Scores cameras against the flow between their keyframes, and flags the scores that are beyond a threshold."""
 
-import math
 from dataclasses import replace
 
 import numpy as np
@@ -145,12 +144,8 @@ def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State
     assert views.known_intrinsics is not None
     unit = triangulate.median_depth(views.pairs, cameras.world_from_cam, views.known_intrinsics)
     poses = torch.from_numpy(camera.invert(cameras.world_from_cam[views.keys]))
-    state = State(
-        rotation=poses[:, :3, :3],
-        translation=poses[:, :3, 3] / unit,
-        inverse_depth=torch.ones(len(poses), len(views.coarse.points)),
-        log_focal=poses.new_full((len(poses),), math.log(focal_px)),
-    )
+    state = State.start(views.coarse, len(poses), focal_px)
+    state = replace(state, rotation=poses[:, :3, :3], translation=poses[:, :3, 3] / unit)
 
     settings = SolverSettings(iterations=6, free=torch.zeros(len(poses), dtype=torch.bool))
     state, _ = bundle.solve(views.coarse, state, settings)

@@ -134,12 +134,7 @@ def _linearize(graph: KeyframeGraph, estimate: ShotEstimate, free: FreeUnknowns)
         for keyframes in (degrees == degree).nonzero()[:, 0].split(BATCH_KEYFRAMES):
             heartbeat.report_progress()
             edge_indices = edges_by_source[starts[keyframes, None] + torch.arange(degree)].flatten()
-            edges = replace(
-                problem,
-                edges=problem.edges[edge_indices],
-                target=problem.target[edge_indices],
-                weight=problem.weight[edge_indices],
-            )
+            edges = problem.only(edge_indices)
             linear = _linearize_edges(edges, estimate, free, noise_px)
             batches.append(_eliminate_depths(graph, estimate, linear, keyframes, edges.edges[:, 1].view(-1, degree)))
     return batches

@@ -79,8 +79,8 @@ class Problem:
             self, **{name: value.to(device) for name, value in vars(self).items() if isinstance(value, Tensor)}
         )
 
-    def only(self, keep: Bool[Tensor, " E"]) -> "Problem":
-        """Returns the problem with only the edges for which `keep` is true."""
+    def only(self, keep: Bool[Tensor, " E"] | Int[Tensor, " kept"]) -> "Problem":
+        """Returns the problem with only the edges that `keep` selects, as a mask or as indices."""
         certainty = None if self.certainty is None else self.certainty[keep]
         return replace(
             self, edges=self.edges[keep], target=self.target[keep], weight=self.weight[keep], certainty=certainty

@@ -207,7 +207,7 @@ def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution
     """
     problem = views.coarse
     num_keys = len(views.keys)
-    focals = _initial_focal_lengths(focal)
+    focals = [focal.px] if focal.is_given else [ratio * focal.px for ratio in START_FOCAL_FACTORS]
     initializations = [
         (initialization.from_plane, focals[0]),
         *((initialization.from_essential_matrices, f) for f in (*focals[1:], focals[0])),
@@ -219,7 +219,8 @@ def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution
         yield solution
         static = epipolar.static_by_residual(problem, solution.state, COMMON_NOISE_PX)
         is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in earlier_inliers)
-        if is_repeated and not _agreement(views, solution).is_unreliable(MIN_EXPLAINED):
+        agreement = residuals.measure_agreement(views.far, solution.state, solution.fit.sigma_px)
+        if is_repeated and not agreement.is_unreliable(MIN_EXPLAINED):
             return
         earlier_inliers.append(static)
 
@@ -235,11 +236,3 @@ def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State
     if focal.is_given:
         return state, fit
     return bundle.solve(problem, state, focal.free_in(SolverSettings(iterations=8, tolerance=1e-3)))
-
-
-def _agreement(views: Views, solution: Solution) -> residuals.Agreement:
-    return residuals.measure_agreement(views.far, solution.state, solution.fit.sigma_px)
-
-
-def _initial_focal_lengths(focal: Focal) -> list[float]:
-    return [focal.px] if focal.is_given else [ratio * focal.px for ratio in START_FOCAL_FACTORS]
