@@ -3,6 +3,7 @@
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
 import numpy as np
 import torch
@@ -68,22 +69,18 @@ class Adjustment:
     held_out_errors_px: Sequence[float] | None
     """The errors of the chain and of the estimate; None if the frames have too few features."""
 
-    def find_objection(self, *, is_chain_whole: bool, has_conflicting_clips: bool) -> str:
+    def find_objection(self, links: Sequence[ChainLink]) -> str:
         """Returns why this multi-clip bundle adjustment should be discarded, or "" if it should be used.
 
         It is compared, on held-out feature tracks, with simply chaining the clips' own camera paths end to end.
-
-        Args:
-            is_chain_whole: Whether chaining found the relative pose at every boundary between two clips.
-            has_conflicting_clips: Whether, at a boundary where it found none, the two clips disagree on the focal
-                length or on whether the camera translates.
         """
         if self.held_out_errors_px is None:
             return "the frames have too few features to test a joint solution"
-        if not self.reveals_lens and not has_conflicting_clips:
+        if not self.reveals_lens and not _has_conflicting_clips(links):
             return "the camera turns too little to constrain a joint solution"
 
         # Closing a loop or bridging a seam is a gain that tracks between nearby keyframes cannot show.
+        is_chain_whole = all(link.join is not None for link in links[1:])
         has_other_gain = self.reveals_lens and (self.num_loops > 0 or not is_chain_whole)
         max_ratio = 1 + HELD_OUT_MARGIN if has_other_gain else 1 - HELD_OUT_MARGIN
         chain_px, adjusted_px = self.held_out_errors_px
@@ -106,6 +103,22 @@ class Adjustment:
             f"held-out features are off by {adjusted_px:.2f} px in a joint solution, "
             f"and by {chain_px:.2f} px in the chain"
         )
+
+
+def _has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
+    """Returns whether any two consecutive clips that failed to align have contradictory camera estimates.
+
+    Either their focal lengths differ too much, or the camera translates in only one of them. One whole clip is then
+    probably wrong, so a better relative pose would not help.
+    """
+    for earlier, later in pairwise(links):
+        if later.join is not None:
+            continue
+        if not seam_pose.focal_lengths_agree(earlier.cameras, later.cameras):
+            return True
+        if seam_pose.has_translation(earlier.cameras) != seam_pose.has_translation(later.cameras):
+            return True
+    return False
 
 
 def adjust_clips(links: Sequence[ChainLink], tracks: Sequence[ClipTracks], *, is_undistorted: bool) -> Adjustment:

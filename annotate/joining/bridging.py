@@ -8,26 +8,9 @@ from itertools import pairwise
 from ...shared import camera
 from ...shared.clip import Cameras
 from . import seam_pose
-from .chain import ChainLink
 from .reading import ClipSummary
 from .result import Placement
 from .seam_pose import Join
-
-
-def has_conflicting_clips(links: Sequence[ChainLink]) -> bool:
-    """Returns whether any two consecutive clips that failed to align have contradictory camera estimates.
-
-    Either their focal lengths differ too much, or the camera translates in only one of them. One whole clip is then
-    probably wrong, so a better relative pose would not help.
-    """
-    for earlier, later in pairwise(links):
-        if later.join is not None:
-            continue
-        if not seam_pose.focal_lengths_agree(earlier.cameras, later.cameras):
-            return True
-        if seam_pose.has_translation(earlier.cameras) != seam_pose.has_translation(later.cameras):
-            return True
-    return False
 
 
 def bridge_seams(

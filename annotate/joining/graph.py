@@ -95,13 +95,6 @@ class ShotEstimate:
         """Returns the reprojection error of every measurement."""
         return bundle.predict(self.undistort(problem), self.state).squared_error().sqrt()
 
-    def world_from_cam(self) -> Float[np.ndarray, "K 4 4"]:
-        return camera.invert(self.state.cam_from_world().numpy())
-
-    def pinhole_intrinsics(self) -> Float[np.ndarray, " 4"]:
-        height, width = self.lens.size
-        return np.array([self.state.focal, self.state.focal, width / 2, height / 2])
-
 
 def make_problem(edges: Sequence[Edge], frames: Sequence[int], size: tuple[int, int]) -> Problem:
     """Builds a bundle adjustment problem from the point tracks (`edges`) that connect two of the given `frames`.

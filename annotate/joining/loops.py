@@ -49,8 +49,9 @@ class LoopFinder:
         self._graph = graph
         self._matcher = matcher
         self._lens = estimate.lens
-        self._intrinsics = estimate.pinhole_intrinsics()
-        self._world_from_cam = estimate.world_from_cam()
+        height, width = estimate.lens.size
+        self._intrinsics = np.array([estimate.state.focal, estimate.state.focal, width / 2, height / 2])
+        self._world_from_cam = camera.invert(estimate.state.cam_from_world().numpy())
         self._cam_from_world = camera.invert(self._world_from_cam)
         self._inverse_depth = estimate.state.inverse_depth.numpy().reshape(-1, *graph.problem.grid)
 

@@ -59,7 +59,11 @@ def estimate_join(earlier: AnnotatedClip, later: AnnotatedClip, flow: Flow, matc
         InputError: If the clips' focal lengths or depths disagree, or if too few points match or fit the pose.
     """
     assert earlier.cameras and earlier.depth and later.cameras and later.depth  # noqa: PT018
-    _check_focal_lengths(earlier.cameras, later.cameras)
+    if not focal_lengths_agree(earlier.cameras, later.cameras):
+        raise InputError(
+            f"the two clips' focal lengths are {earlier.cameras.intrinsics[-1, 0]:.0f} and "
+            f"{later.cameras.intrinsics[0, 0]:.0f} px, expected a ratio of at most {MAX_FOCAL_RATIO}"
+        )
 
     # A camera on a tripod needs no depth to be joined.
     translates = has_translation(earlier.cameras) or has_translation(later.cameras)
@@ -109,14 +113,6 @@ def is_fixed(cameras: Cameras) -> bool:
 def focal_lengths_agree(earlier: Cameras, later: Cameras) -> bool:
     ratio = later.intrinsics[0, 0] / earlier.intrinsics[-1, 0]
     return bool(max(ratio, 1 / ratio) <= MAX_FOCAL_RATIO)
-
-
-def _check_focal_lengths(earlier: Cameras, later: Cameras) -> None:
-    if not focal_lengths_agree(earlier, later):
-        raise InputError(
-            f"the two clips' focal lengths are {earlier.intrinsics[-1, 0]:.0f} and {later.intrinsics[0, 0]:.0f} px, "
-            f"expected a ratio of at most {MAX_FOCAL_RATIO}"
-        )
 
 
 def _intrinsics_after_seam(earlier: Cameras, later: Cameras) -> Float64[np.ndarray, " 4"]:

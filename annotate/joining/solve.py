@@ -47,10 +47,7 @@ def _solve_group(clips: Sequence[ClipSummary]) -> list[Piece]:
 
     adjustment = adjust_clips(links, _tracks(clips), is_undistorted=clips[0].is_undistorted)
 
-    objection = adjustment.find_objection(
-        is_chain_whole=all(link.join is not None for link in links[1:]),
-        has_conflicting_clips=bridging.has_conflicting_clips(links),
-    )
+    objection = adjustment.find_objection(links)
 
     # A cut has also disturbed the lens and the poses around it, so the parts are solved again.
     is_split = [
