@@ -42,7 +42,7 @@ def count_pixels(
         return {}
 
     counts = {}
-    for row in _sample_rows(selection, recipe):
+    for row, _ in _sample_rows(selection, recipe):
         key = moving_pixels.fingerprint(row, pixels)
         if key in counts:
             continue
@@ -54,30 +54,15 @@ def count_pixels(
     return counts
 
 
-def describe(recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]) -> list[str]:
-    """Tabulates how much of the data supervises each loss. `counts` comes from `count_pixels`, or is empty."""
-    return _tabulate(recipe, selection, stream, counts)[1]
-
-
-def describe_with_warning(
+def describe(
     recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
 ) -> tuple[str, list[str]]:
-    """Reports how much of the data supervises each loss, and warns if a loss sees almost no moving pixels.
-
-    Returns the warning, which may be empty, and the lines of a table.
-    """
-    outcomes, table = _tabulate(recipe, selection, stream, counts)
-    starved_losses = {name: pixels for name, pixels in outcomes.items() if pixels[REACHED] < LOW_SHARE * pixels.total()}
-    return _describe_least_supervised_loss(starved_losses), table
-
-
-def _tabulate(
-    recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
-) -> tuple[dict[str, Counter[str]], list[str]]:
-    """Builds a text table that shows how much of the training data each loss can use.
+    """Tabulates how much of the data supervises each loss, and warns if a loss sees almost no moving pixels.
 
     A row gives the usable share of the samples, and of the pixels on moving objects. A loss that occurs in several
-    training stages is shown for the first. Returns the pixel counts behind the table, and the table's lines.
+    training stages is shown for the first. `counts` comes from `count_pixels`, or is empty.
+
+    Returns the warning, which may be empty, and the lines of the table.
     """
     stages = _find_first_stage_of_each_loss(recipe)
     pixel_outcomes = _sum_pixel_outcomes(recipe, selection, stream, stages, counts)
@@ -101,15 +86,15 @@ def _tabulate(
 
     if len(counts) == NUM_CLIPS:
         lines.append(f"Moving pixels were counted in a sample of {NUM_CLIPS} clips.")
-    return pixel_outcomes, [*lines, *_describe_captions(selection, recipe)]
+    return _describe_least_supervised_loss(pixel_outcomes), [*lines, *_describe_captions(selection, recipe)]
 
 
 def _describe_least_supervised_loss(pixels: Mapping[str, Counter[str]]) -> str:
-    """Returns a sentence on which loss uses the fewest moving pixels, and why, or "" if all use nearly all of them.
+    """Returns a sentence on which loss uses the fewest moving pixels, and why, or "" if each uses enough of them.
 
     `pixels` counts, for each loss, the moving pixels that it uses and those that it misses for each reason.
     """
-    losses = [name for name, outcomes in pixels.items() if name != ALONG and _largest_cause(outcomes)]
+    losses = [name for name, counts in pixels.items() if name != ALONG and counts[REACHED] < LOW_SHARE * counts.total()]
     if not losses:
         return ""
     loss = min(reversed(losses), key=lambda name: pixels[name][REACHED])
@@ -164,30 +149,22 @@ def _in_splits(batch: pa.RecordBatch, recipe: TrainRecipe) -> np.ndarray:
     return np.isin(batch["split"].to_numpy(zero_copy_only=False), recipe.splits)
 
 
-class _PickedRow(SelectionRow):
-    is_sampled: bool
-
-
-def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[_PickedRow]:
+def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[tuple[SelectionRow, bool]]:
     """Picks up to `NUM_CLIPS` random labeled clips of the training splits, and returns their rows of the clip table.
 
-    Rejected clips can be picked too. Each row gets the entry `is_sampled`, which says whether training uses the clip.
+    Rejected clips can be picked too. Each row comes with a flag that says whether training uses the clip.
     """
     is_candidate = []
     is_sampled = []
     for batch in selection.batches(["split", "work_key"]):
-        sampled = sampling_weights(batch, recipe.partial_clips) > 0
         is_annotated = batch["work_key"].is_valid().to_numpy(zero_copy_only=False)
         has_labels = is_annotated & map_unusable_labels(batch, lambda labels: "video" not in labels)
         is_candidate.append(has_labels & _in_splits(batch, recipe))
-        is_sampled.append(sampled)
+        is_sampled.append(sampling_weights(batch, recipe.partial_clips) > 0)
 
     candidates = np.flatnonzero(np.concatenate(is_candidate))
     row_numbers = np.random.default_rng(0).choice(candidates, min(NUM_CLIPS, len(candidates)), replace=False)
-    return [
-        _PickedRow(**selection.row(int(row)), is_sampled=sampled)
-        for row, sampled in zip(row_numbers, np.concatenate(is_sampled)[row_numbers])
-    ]
+    return list(zip(map(selection.row, row_numbers.tolist()), np.concatenate(is_sampled)[row_numbers].tolist()))
 
 
 def _sum_pixel_outcomes(
@@ -206,14 +183,14 @@ def _sum_pixel_outcomes(
         return outcomes
 
     supervised = {name: target for name, target in TARGETS.items() if target.loss in stages}
-    for row in _sample_rows(selection, recipe):
+    for row, is_sampled in _sample_rows(selection, recipe):
         clip_counts = counts.get(moving_pixels.fingerprint(row, stream.pixel_filter))
         if clip_counts is None:
             continue
         for name, target in supervised.items():
             stage = stages[target.loss]
             labels = (*stage.labels_of(target.loss, recipe.model), *target.labels)
-            windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if row["is_sampled"] else []
+            windows = stream.with_labels(stage.needs(recipe.model)).windows_of(row) if is_sampled else []
             windows = [window for window in windows if exclusions_in(row, window).labels.isdisjoint(labels)]
             outcomes[name].update(moving_pixels.count_outcomes(name, clip_counts, row, windows))
     return outcomes

@@ -95,7 +95,7 @@ def report(
 
     rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
     counts = supervision.count_pixels(recipe, dataset_folders[0], data.selection) if has_shards else {}
-    warning, losses = supervision.describe_with_warning(recipe, data.selection, data.stream, counts)
+    warning, losses = supervision.describe(recipe, data.selection, data.stream, counts)
     if warning:
         advice = "" if messages.is_verbose() else " Add `--verbose` to see every loss."
         findings.insert(0, overview.Finding("few_moving_pixels", f"{warning}.{advice}"))
