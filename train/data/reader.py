@@ -426,20 +426,16 @@ def _decode_or_substitute(
     size = (sampled.size.frames, sampled.size.height, sampled.size.width)
     cached = fetched.cached
     first_frame = fetched.first_frame
+    # If the latent cache gave the first frame, only the latent frames are decoded.
+    frames = range(sampled.start, sampled.start + sampled.size.frames, 1 if first_frame is None else KEY_STRIDE)
     try:
-        sample = _decode_window(stream, sampled, fetched, first_frame)
+        sample = _cut_sample(stream, sampled, _decode_clip(stream, sampled, fetched, frames), first_frame)
         if cached is not None:
             sample = replace(sample, has_depth=cached.has_depth, has_flow=cached.has_flow)
         return sample, None
     except DATA_ERRORS as error:
         failure = Failure(position=sampled.position, clip_id=sampled.clip_id, reason=str(error))
         return placeholder(*size, id=sampled.clip_id, first_frame=first_frame), failure
-
-
-def _decode_window(stream: Stream, sampled: SampledWindow, fetched: SampleBytes, first_frame: Tensor | None) -> Sample:
-    """Decodes the frames of one sample. If the latent cache gave `first_frame`, only the latent frames are decoded."""
-    frames = range(sampled.start, sampled.start + sampled.size.frames, 1 if first_frame is None else KEY_STRIDE)
-    return _cut_sample(stream, sampled, _decode_clip(stream, sampled, fetched, frames), first_frame)
 
 
 def _cut_sample(
@@ -461,23 +457,21 @@ def _cut_sample(
     )
 
 
-def _decode_clip(
-    stream: Stream, sampled: SampledWindow, fetched: SampleBytes, frames: range | None = None
-) -> AnnotatedClip:
+def _decode_clip(stream: Stream, sampled: SampledWindow, fetched: SampleBytes, frames: range) -> AnnotatedClip:
     """Decodes a training sample's fetched files into a clip, or raises the error that occurred in reading them.
 
-    `frames` are the frames that are needed; None means all. Corrections from curation are applied: the clip gets its
-    latest caption, and moving pixels whose depth lies behind the background may be marked as unreliable.
+    `frames` are the frames that are needed. Corrections from curation are applied: the clip gets its latest caption,
+    and moving pixels whose depth lies behind the background may be marked as unreliable.
     """
     if fetched.error is not None:
         raise fetched.error
     if sampled.unlabeled:
-        return unlabeled.decode(sampled.clip_id, fetched.members, pixels=frames is None or frames.step == 1)
+        return unlabeled.decode(sampled.clip_id, fetched.members, pixels=frames.step == 1)
 
     row = stream.row(sampled)
-    if excludes_behind_scene(row):
-        frames = None  # any frame may show the hidden background, or that an object starts to move
-    clip = mark_behind_scene(shards.decode(sampled.clip_id, fetched.members, frames), row)
+    # Any frame may show the hidden background, or that an object starts to move.
+    decoded_frames = None if excludes_behind_scene(row) else frames
+    clip = mark_behind_scene(shards.decode(sampled.clip_id, fetched.members, decoded_frames), row)
     if clip.source_map and not row.get("seconds"):  # a run on an earlier release's selection keeps its prompts
         clip = clip.with_(source_map=replace(clip.source_map, seconds=None))
 

@@ -100,7 +100,8 @@ def _cross_entropy(logit: Float[Tensor, "B K H W"], target: Bool[Tensor, "B K H 
 
 def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> Float[Tensor, " B"]:
     """Computes the L1 loss of the scene flow, in which a moving pixel counts `1 + foreground` times."""
-    error = scene_flow_error(predicted, batch)
+    error = predicted.scene_flow - batch.scene_flow
+    error = weigh_by_ray(error, viewing_rays(batch), batch.across_weight, batch.along_weight)
     pixel_weight = (batch.across_weight > 0) * (1 + foreground * batch.dynamic.to(error.dtype))
     return masked_mean(error.abs().sum(-1), pixel_weight)
 
@@ -151,12 +152,6 @@ def flow(predicted: Float[Tensor, "B Q H W 2"], batch: Batch) -> Float[Tensor, "
     )
     error = predicted / length.view(-1, 1, 1, 1, 1) - target / target_length.view(-1, 1, 1, 1, 1)
     return weighted_mean(error.abs().sum(-1), weight) + (length / target_length).log().abs() / 2
-
-
-def scene_flow_error(predicted: Predicted, batch: Batch) -> Float[Tensor, "B K H W 3"]:
-    """Returns the scene flow's error vectors, weighted separately across and along the viewing ray."""
-    error = predicted.scene_flow - batch.scene_flow
-    return weigh_by_ray(error, viewing_rays(batch), batch.across_weight, batch.along_weight)
 
 
 def weigh_by_ray(
