@@ -52,7 +52,11 @@ class RunState:
             before_commit=lambda: self.log.upload(),
         )
         self.checkpoints.healthy_step = self.record.healthy_step
-        newest_step = self._prepare_folder()
+
+        # Roll the run folder back to the step of `--back-to`, if any. Only the first rank learns the newest step.
+        self.world.on_first(self._discard_abandoned_results)
+        self.checkpoints.start_at(self.step, goes_back=self.start.goes_back)
+        newest_step = self.world.on_first(self._record_start) or 0
 
         with self.world.together():
             self.log = Log(
@@ -108,16 +112,6 @@ class RunState:
         self.record.spans[-1].skipped += step.is_skipped
         self.is_stopping = step.stops_run
 
-    def _prepare_folder(self) -> int:
-        """Prepares the run folder for training: rolls it back to the step of `--back-to`, if any, and saves the recipe.
-
-        On rank 0, it returns the step of the latest checkpoint that should exist, so that the caller can notice a
-        missing or damaged one. Other ranks return 0.
-        """
-        self.world.on_first(self._discard_abandoned_results)
-        self.checkpoints.start_at(self.step, goes_back=self.start.goes_back)
-        return self.world.on_first(self._record_start) or 0
-
     def _discard_abandoned_results(self) -> None:
         if self.start.goes_back:
             preview.abandon_after(self.folder / "samples", self.step)
@@ -139,7 +133,7 @@ class RunState:
             pins.delete_others(self.folder, self.record.pins)
         files.write_whole(self.folder / "recipe.yaml", config.save(self.record.recipe))
         if goes_back:
-            self.checkpoints.release(self.step)
+            files.remove(checkpoints.keep_file(self.checkpoints.folder, self.step))  # so that it can be pruned
         self.request.remember()  # last: if the process is killed before, the same command completes the way back
         return newest_step
 

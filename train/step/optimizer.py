@@ -1,6 +1,5 @@
 """The optimizer of a phase: AdamW with 32-bit or 8-bit state, or Muon, with its learning rates and the EMA."""
 
-from collections.abc import Iterable
 from contextlib import nullcontext
 from typing import Any
 
@@ -90,15 +89,14 @@ def set_rate(optimizer: torch.optim.Optimizer, learning_rate: float) -> None:
             group["lr"] = learning_rate
 
 
-def create_state(optimizer: torch.optim.Optimizer, parameters: Iterable[nn.Parameter]) -> None:
+def create_state(optimizer: torch.optim.Optimizer, parameters: list[nn.Parameter]) -> None:
     """Makes the optimizer allocate its state for these parameters, by a dummy step with a learning rate of 0."""
-    parameter_list = list(parameters)
     learning_rate = float(optimizer.param_groups[0]["lr"])
     set_rate(optimizer, 0.0)
-    for parameter in parameter_list:
+    for parameter in parameters:
         parameter.grad = torch.zeros_like(parameter)
     optimizer.step()
-    for parameter in parameter_list:
+    for parameter in parameters:
         parameter.grad = None
     set_rate(optimizer, learning_rate)
 

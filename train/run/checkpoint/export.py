@@ -274,17 +274,10 @@ def _delete(old: Path) -> None:
     """Deletes a model folder, after moving the files that the user added or edited to `from-model-STEP`."""
     metadata = _read_metadata(old)
     if metadata:
-        for name in _find_users_files(old, metadata):
+        find_users_files = _find_changed if "checksums" in metadata else upgrade.find_users_files
+        for name in find_users_files(old, metadata, integrity.list_files(old)):
             os.renames(old / name, _find_backup_path(old, metadata, name))
     shutil.rmtree(old, ignore_errors=True)
-
-
-def _find_users_files(model: Path, metadata: dict[str, Any]) -> list[str]:
-    """Lists the files in a model folder that were added or edited after the model was exported."""
-    names = integrity.list_files(model)
-    if "checksums" in metadata:
-        return _find_changed(model, metadata, names)
-    return upgrade.find_users_files(model, metadata, names)
 
 
 def _find_changed(model: AnyPath, metadata: dict[str, Any], names: Iterable[str]) -> list[str]:

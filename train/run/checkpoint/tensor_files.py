@@ -5,8 +5,7 @@ bias and step counter.
 """
 
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import nullcontext
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
@@ -35,14 +34,9 @@ def write(path: Path, tensors: dict[str, Tensor], metadata: dict[str, str]) -> N
         files.make_weights_readable(path.parent)
 
 
-@contextmanager
-def open_file(path: AnyPath) -> Iterator[Any]:
-    """Opens a safetensors file on a disk or in a bucket, and yields a reader like that of `safetensors.safe_open`."""
-    if isinstance(path, BucketPath):
-        yield _BucketFile(path)
-    else:
-        with safe_open(path, "pt") as file:
-            yield file
+def open_file(path: AnyPath) -> Any:
+    """Opens a safetensors file on a disk or in a bucket, as a context manager like `safetensors.safe_open`."""
+    return nullcontext(_BucketFile(path)) if isinstance(path, BucketPath) else safe_open(path, "pt")
 
 
 class _BucketFile:

@@ -100,7 +100,8 @@ def checkpoint_activations(module: nn.Module, mode: str) -> None:
     """
     if mode == "none":
         return
-    options: dict[str, Any] = {"context_fn": _selective_contexts} if mode == "selective" else {}
+    selective_contexts = partial(recomputation.create_selective_checkpoint_contexts, _save_or_recompute)
+    options: dict[str, Any] = {"context_fn": selective_contexts} if mode == "selective" else {}
 
     def run_checkpointed(function: Callable[..., Any], *inputs: Any, **kwargs: Any) -> Any:
         if not torch.is_grad_enabled():
@@ -116,10 +117,6 @@ def checkpoint_activations(module: nn.Module, mode: str) -> None:
         for submodule in module.modules():
             if hasattr(submodule, "gradient_checkpointing"):
                 submodule.gradient_checkpointing = True  # pyright: ignore[reportArgumentType]
-
-
-def _selective_contexts() -> tuple[Any, Any]:
-    return recomputation.create_selective_checkpoint_contexts(_save_or_recompute)
 
 
 def _save_or_recompute(_context: Any, operator: Any, *inputs: Any, **_: Any) -> recomputation.CheckpointPolicy:
