@@ -79,13 +79,11 @@ def add_training_history(state: dict[str, Any], run_folder: AnyPath) -> dict[str
     data = next((Path(str(event["data"])).name for event in reversed(events) if "data" in event), "unknown data")
 
     spans = []
-    first_step = 0
-    for phase in state["recipe"].phases:
-        steps = range(first_step, min(first_step + phase.steps, state["step"]))
-        if steps:
-            counts = {"first": first_step, "steps": len(steps), "skipped": len(skipped.intersection(steps))}
-            spans.append(counts | {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "data": data})
-        first_step += phase.steps
+    for phase in state["recipe"].schedule:
+        if steps := range(phase.steps.start, min(phase.steps.stop, state["step"])):
+            counts = {"first": steps.start, "steps": len(steps), "skipped": len(skipped.intersection(steps))}
+            facts = {"stage": phase.stage.kind, "learning_rate": phase.options.learning_rate, "data": data}
+            spans.append(counts | facts)
     return state | {"spans": spans, "healthy_step": state["step"]}
 
 

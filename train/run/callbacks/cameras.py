@@ -21,8 +21,7 @@ class CameraStatistics(Callback):
     _extents: list[camera_range.Extent] = field(default_factory=list)
 
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
-        trains_transformer = "dit" in stages.networks([phase.options], self.models)
-        self._range = self.state.record.camera_range if trains_transformer else None
+        self._range = self.state.record.camera_range if phase.stage.trains_transformer else None
 
     def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
         if self._range is not None:

@@ -42,7 +42,7 @@ class DamagedClips(Callback):
         The limit is the fraction `reading.max_corrupt` of the clips read so far, but a few clips are always tolerated.
         """
         num_clips = self.data.stream.num_clips
-        num_read = min(sum(phase.num_samples_before(self.state.step) for phase in self.state.schedule), num_clips)
+        num_read = min(self.state.record.recipe.num_samples(self.state.step), num_clips)
         max_corrupt = self.data.reading.max_corrupt
         if num_damaged > max(min(NUM_TOLERATED, num_clips // 2), max_corrupt * num_read):
             # So many failures probably have a common cause, so let a resumed run try these clips again.
