@@ -19,13 +19,13 @@ from ....annotate.datasets.importing import conventions
 from ....annotate.datasets.importing.conventions import Correction, Geometry
 from ....curate.checks.occlusion import MAX_BEHIND_SHARE
 from ....shared.clip import AnnotatedClip
-from ....shared.errors import InputError
 from ....shared.labels import occlusion
 from ..thresholds import edits
 from .evidence import MEDIUM_GAP, MIN_PIXELS, OUTLIER_SHARE, UNMARKED_SHARE, EdgeMatch, Flow, FramePair
 
 Repair = Callable[[AnnotatedClip], AnnotatedClip]
 Verdict = Literal["sound", "not determined", "doubtful", "wrong"]
+KEPT_VERDICTS = ("sound", "not determined")
 
 MAX_DISAGREEMENT = 0.25
 """Labels are doubtful if their mean disagreement with the measured flow (0 to 1) exceeds this at any frame."""
@@ -161,10 +161,9 @@ def find_object_behind_scene(clip: AnnotatedClip) -> Finding | None:
 
 
 def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:
-    """Returns the clip with every error repaired. Raises InputError at the first error that has no repair."""
+    """Returns the clip with every error repaired. Each of the findings must have a repair."""
     for finding in findings:
-        if finding.repair is None:
-            raise InputError(f"{clip.id}: {finding.cause}: this kind of error cannot be repaired")
+        assert finding.repair is not None
         clip = finding.repair(clip)
     return clip
 

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any, NamedTuple
 
 import pyarrow as pa
 
@@ -16,48 +15,25 @@ from ....shared.output import Output
 from ....shared.process import messages
 from ....shared.process.terminal import number
 from ....shared.shards import selection
-from .diagnose import AuditResult
+from .diagnose import KEPT_VERDICTS, AuditResult
 from .parts import AuditPart
 
 _OUTCOMES = {"sound": "pass", "not determined": "flag", "doubtful": "flag", "wrong": "fail"}
-_KEPT = ("sound", "not determined")
 _NUM_NAMED = 3
 """The summary names this many scenes that have incomplete frames."""
 PAGE = "report/index.html"
 _SEPARATOR = " | "
 
 
-class StoredVerdict(NamedTuple):
-    """The result of checking a clip's labels against its video: a verdict such as "sound" or "wrong", with reasons.
+def format_verdict(audit: AuditResult) -> str:
+    """Formats the result of checking a clip's labels against its video: a verdict such as "wrong", with reasons.
 
     It is saved as text in the Parquet column `reason`, for people to read and for resuming an interrupted check.
     """
-
-    name: str
-    reasons: list[str]
-
-    @staticmethod
-    def from_audit(audit: AuditResult) -> "StoredVerdict":
-        reasons = [f"{finding.cause} ({finding.evidence})" for finding in audit.findings]
-        if not reasons and audit.remark:
-            reasons = [audit.remark]
-        return StoredVerdict(audit.verdict, reasons)
-
-    @staticmethod
-    def from_columns(row: dict[str, Any]) -> "StoredVerdict":
-        name, *reasons = row["reason"].split(_SEPARATOR)
-        return StoredVerdict(name, reasons)
-
-    def to_columns(self) -> dict[str, str]:
-        return {"reason": _SEPARATOR.join((self.name, *self.reasons))}
-
-    @property
-    def outcome(self) -> str:
-        return _OUTCOMES[self.name]
-
-    @property
-    def is_kept(self) -> bool:
-        return self.name in _KEPT
+    reasons = [f"{finding.cause} ({finding.evidence})" for finding in audit.findings]
+    if not reasons and audit.remark:
+        reasons = [audit.remark]
+    return _SEPARATOR.join((audit.verdict, *reasons))
 
 
 def write(target: Output, audited: Sequence[AuditPart], extent: str) -> tuple[Summary, Counter[str]]:
@@ -97,17 +73,18 @@ def _build_selection_rows(index: pa.Table, summary: Summary, verdicts: Counter[s
             summary.not_annotated = summary.not_annotated or row["reason"]
             continue
 
-        verdict = StoredVerdict.from_columns(row)
-        causes = summary.failed_by if verdict.outcome == "fail" else summary.flagged_by
-        causes.update(reason.partition(":")[0] for reason in verdict.reasons)
-        summary.outcome[verdict.outcome] += 1
-        verdicts[verdict.name] += 1
-        if verdict.is_kept:
+        verdict, *reasons = row["reason"].split(_SEPARATOR)
+        outcome = _OUTCOMES[verdict]
+        causes = summary.failed_by if outcome == "fail" else summary.flagged_by
+        causes.update(reason.partition(":")[0] for reason in reasons)
+        summary.outcome[outcome] += 1
+        verdicts[verdict] += 1
+        if is_kept := verdict in KEPT_VERDICTS:
             summary.kept += 1
             summary.kept_frames[row["fps"]] += row["num_frames"]
 
-        decision = {"keep": verdict.is_kept, "weight": 1.0, "outcome": verdict.outcome, "split": "test"}
-        rows.append({**row, **decision, "reasons": verdict.reasons, "shard": f"shards/{row['shard']}"})
+        decision = {"keep": is_kept, "weight": 1.0, "outcome": outcome, "split": "test"}
+        rows.append({**row, **decision, "reasons": reasons, "shard": f"shards/{row['shard']}"})
     return pa.Table.from_pylist(rows, selection.SELECTION)
 
 

@@ -15,9 +15,9 @@ from ....shared.config import digest
 from ....shared.process import heartbeat
 from ...engine import tasks as engine_tasks
 from . import dependents, diagnose, evidence, parts
-from .diagnose import AuditResult
+from .diagnose import KEPT_VERDICTS, AuditResult
 from .parts import AuditPart
-from .report import StoredVerdict
+from .report import format_verdict
 
 WIDTH = 160
 """Frames and labels are reduced to about this width in pixels."""
@@ -57,7 +57,7 @@ def examine(clip: AnnotatedClip) -> AuditResult:
     audit = diagnose.audit(small, evidence.measure_flow(small.rgb), evidence.match_edges(clip))
 
     # Other errors, such as a jump in the scale of depth, also put objects behind the scene, and are the better cause.
-    if StoredVerdict.from_audit(audit).is_kept and (finding := diagnose.find_object_behind_scene(clip)):
+    if audit.verdict in KEPT_VERDICTS and (finding := diagnose.find_object_behind_scene(clip)):
         return AuditResult(verdict="wrong", findings=(finding,), agreement=audit.agreement)
     return audit
 
@@ -121,7 +121,7 @@ def _audit_clips(part: AuditPart, report_items: list[_Item]) -> Iterator[_Audite
 
         result = examine(clip)
         scored = clip.with_(scores={} if result.agreement is None else {"audit_agreement": result.agreement})
-        row = shards.index_row(scored) | columns | StoredVerdict.from_audit(result).to_columns()
+        row = shards.index_row(scored) | columns | {"reason": format_verdict(result)}
 
         # Frames and labels are stored only for suspect clips and a few examples, up to a limit for long scenes.
         is_shown = result.verdict != "sound" or number < _NUM_SOUND_SHOWN
@@ -139,17 +139,14 @@ def _repair_clips(examined: Iterable[_AuditedClip]) -> Iterator[_Item]:
     A repaired clip is included only if a second audit finds it sound. Doubtful clips and those with an error that
     cannot be repaired are left out. All other clips keep their labels.
     """
-    for original, columns, result in examined:
-        clip = original
-        is_kept = StoredVerdict.from_audit(result).is_kept
+    for clip, columns, result in examined:
         if result.findings and all(finding.repair for finding in result.findings):
-            clip = diagnose.apply_repairs(clip, result.findings)
-            is_kept = examine(clip).verdict == "sound"
-        if not is_kept:
+            repaired = diagnose.apply_repairs(clip, result.findings)
+            if examine(repaired).verdict != "sound":
+                continue
+            clip = dependents.update(repaired, clip)
+        elif result.verdict not in KEPT_VERDICTS:
             continue
-
-        if result.findings:
-            clip = dependents.update(clip, original)
 
         # Even a sound clip is compressed again, so no cache may take it for the original.
         work_key = digest([columns.get("work_key"), parts.VERSION, [finding.cause for finding in result.findings]])
