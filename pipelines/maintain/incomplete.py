@@ -15,7 +15,7 @@ from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import IndexRow
 from ..dataset.tars import batch_key
-from ..sources.imports import stamping
+from ..sources import stamping
 from .edit import DatasetEdit, with_replaced
 from .stored import EVERY_ROW, DatasetContents, StoredRow, StoredVideo
 
@@ -38,7 +38,7 @@ def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
         video for video in stored.videos() if video.batch in unreadable_by_batch and video.entry.is_change_tracked
     ]
     uris = [video.entry.signed or video.entry.uri for video in videos]
-    all_label_stamps = stamping.LabelStamper().read([video.entry for video in videos])
+    all_label_stamps = stamping.Stamper().read_labels([video.entry for video in videos])
     for video, stamp, label_stamps in zip(videos, stamps.Reader().read(uris), all_label_stamps):
         lost_label_file = stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps)
         if lost_label_file or stamp in (stamps.ABSENT, stamps.UNREACHABLE):

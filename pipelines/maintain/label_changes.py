@@ -4,8 +4,7 @@ from dataclasses import replace
 
 from ...shared.errors import InputError
 from ...shared.files import stamps
-from ..sources import Entry, origins
-from ..sources.imports import stamping
+from ..sources import Entry, origins, stamping
 from .stored import DatasetContents, StoredVideo
 
 HASH_SEPARATOR = "-"

@@ -18,8 +18,7 @@ from ...shared.process import terminal
 from ..dataset import tars
 from ..dataset.batch import failure_files, read_failures, remove_leftovers, video_key
 from ..dataset.manifest import LabelingSetup, batch_name
-from ..sources import Entry
-from ..sources.imports import stamping
+from ..sources import Entry, stamping
 from . import incomplete
 from .edit import DatasetEdit, with_replaced
 from .stored import DatasetContents, StoredRow, StoredVideo
@@ -206,14 +205,14 @@ def _find_unreadable_input(stored: DatasetContents, videos: Iterable[StoredVideo
     """
     videos = (video for video in videos if video.entry.dataset == "video")
     reader = stamps.Reader()
-    label_stamper = stamping.LabelStamper()
+    label_stamper = stamping.Stamper()
     while group := list(itertools.islice(videos, 1000)):
         for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):
             is_gone = stamp in (stamps.ABSENT, stamps.UNREACHABLE)
             if is_gone and stored.clips(video):
                 return video.entry.uri
 
-        for video, label_stamps in zip(group, label_stamper.read([video.entry for video in group])):
+        for video, label_stamps in zip(group, label_stamper.read_labels([video.entry for video in group])):
             lost_file = stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps)
             if lost_file and stored.clips(video):
                 return lost_file

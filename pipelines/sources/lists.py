@@ -24,7 +24,7 @@ from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
 from .imports.entries import warn_not_imported
 from .left_out import MAX_ABSENT_NAMED, LeftOut
-from .presence import MissingFileFinder
+from .stamping import Stamper
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
 """Suffixes of lists. Those of spreadsheet programs are included, so that they are refused with advice."""
@@ -54,7 +54,7 @@ class VideoList:
         self.prompts_uri = _find_prompts(folder) if name == "videos.txt" else None
         self._video_folder = video_folder or _folder_of(uri)
         self._is_recorded = is_recorded
-        self._presence = MissingFileFinder()
+        self._stamper = Stamper()
 
         expected = f"a column that names the video: {_VIDEO_COLUMNS}"
         self._table = tables.Table(uri, lambda column: meaning_of(column) != "", expected)
@@ -169,7 +169,7 @@ class VideoList:
         """Yields each row, the URIs that its video may have (one for a valid row), and whether all are absent."""
         located_rows = map(self._locate_row, self._read_rows())
         while group := list(itertools.islice(located_rows, _ROWS_AT_ONCE)):
-            absent = self._presence.find_absent(video for _, videos in group for video in videos)
+            absent = self._stamper.find_absent(video for _, videos in group for video in videos)
             yield from ((row, videos, absent.issuperset(videos)) for row, videos in group)
 
     def _read_rows(self) -> Iterator[AnyRow]:

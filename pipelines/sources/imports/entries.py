@@ -10,8 +10,8 @@ from ....shared.files import url_secrets
 from ....shared.files.read_errors import left_to_worker
 from .. import rows
 from ..entry import Entry
+from ..stamping import Stamper
 from .exports import ExportRecords
-from .stamping import LabelStamper
 
 _ENTRIES_AT_ONCE = 1000
 _REQUESTS = 32
@@ -25,7 +25,7 @@ def add_label_file_metadata(entries: Iterator[Entry]) -> Iterator[Entry]:
     `worldreel export`, its `exported/` folder fills in a missing caption, licence and split. An `.npz` video is its own
     label file, unless it names another.
     """
-    stamper = LabelStamper()
+    stamper = Stamper()
     records = ExportRecords()
 
     # An `.npz` video can hold its own labels.
@@ -39,7 +39,7 @@ def add_label_file_metadata(entries: Iterator[Entry]) -> Iterator[Entry]:
         with ThreadPoolExecutor(_REQUESTS) as requests:
             apply = requests.map if files.is_remote(first.label_file) else map
             group = list(apply(records.describe, group))
-        for entry, label_stamps in zip(group, stamper.read(group)):
+        for entry, label_stamps in zip(group, stamper.read_labels(group)):
             signed = url_secrets.signed(entry.label_file)
             signed = "" if signed == entry.label_file else signed
             yield replace(entry, label_stamps=label_stamps, signed_label_file=signed)

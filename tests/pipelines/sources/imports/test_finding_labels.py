@@ -9,7 +9,7 @@ import pytest
 from tests.support import label_writers
 from tests.support.labeled_videos import ground_truth, write_video_with_pose_file, write_vipe
 from worldreel.pipelines import sources
-from worldreel.pipelines.sources.imports import stamping
+from worldreel.pipelines.sources import stamping
 from worldreel.shared import files, label_files
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import stamps
@@ -192,7 +192,7 @@ def test_checking_many_label_files_in_a_bucket_needs_no_request_per_file(bucket,
     files.write_whole(entries[0].label_file, b"poses")
     monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"asked for {uri}"))
 
-    present, absent, *_ = stamping.LabelStamper().read(entries)
+    present, absent, *_ = stamping.Stamper().read_labels(entries)
 
     assert present[0] not in (stamps.ABSENT, stamps.UNREACHABLE)
     assert {*present[1:], *absent} == {stamps.ABSENT}
