@@ -4,6 +4,7 @@ import ast
 import contextlib
 import logging
 import re
+import unicodedata
 from collections.abc import Mapping
 from typing import Any
 
@@ -11,8 +12,9 @@ from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.process import terminal
+from ...shared.shards.index import SPLIT_FOLDERS
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
-from . import columns, ranges, splits
+from . import columns, ranges
 from .entry import Entry
 
 log = logging.getLogger(__name__)
@@ -21,6 +23,7 @@ _TEXT_FIELDS = {"uri": ("path",), "caption": (*tables.CAPTIONS, "en"), "licence"
 """The fields that hold the text if a cell is an object, such as `{"text": "A door."}`."""
 _PLACEHOLDER = re.compile(r"True|False|TRUE|FALSE|true|false|\{\}|\[object Object\]|#(REF!|VALUE!|NAME\?|DIV/0!)")
 """Matches what programs write into a CSV file for a value that is no text."""
+_SPLITS = SPLIT_FOLDERS | {"dev": "validation", "eval": "validation", "": ""}
 _reported: set[str] = set()
 """The lists, columns and folders that a warning has been printed for."""
 
@@ -42,7 +45,7 @@ def read_entry(origin: str, row: tables.Row, video: str) -> Entry:
         caption=check_caption(row.where, read_text(origin, row, "caption")),
         licence=read_text(origin, row, "licence"),
         dataset_name=read_text(origin, row, "dataset").strip(),
-        split=splits.parse_cell(origin, read_text(origin, row, "split")),
+        split=_parse_split(origin, read_text(origin, row, "split")),
         scores=columns.read_scores(row, names),
     )
 
@@ -131,6 +134,19 @@ def _parse_literal(text: str) -> Any:
             is_json_prompt = isinstance(value, dict) and len(value) > 1 and not text.startswith("{'")
             return text if is_json_prompt else value
     return text
+
+
+def _parse_split(origin: str, cell: str) -> str:
+    """Parses a table's `split` cell to `train`, `validation` or `test`.
+
+    An unknown value gives "" and a warning instead of an error, because the column may mean something else.
+    """
+    name = unicodedata.normalize("NFKC", cell).strip().rstrip(".").lower()
+    if name not in _SPLITS:
+        problem = f"{origin}: the column split holds {cell[:40] if name.isalpha() else 'other values'}"
+        expected = "expected train, validation or test; correct it, or those videos may be trained on"
+        warn_once(problem, f"{problem}, {expected}")
+    return _SPLITS.get(name, "")
 
 
 def check_caption(where: str, caption: str) -> str:

@@ -66,10 +66,7 @@ def _filter_videos(members: list[Member]) -> list[Member]:
 def _choose_video(videos: dict[str, Member], is_recorded: IsRecorded) -> str:
     """Picks a sample's main video: `0.mp4` rather than `0.side.mp4`, and `0.rgb.mp4` rather than `0.depth.mp4`."""
     uris = sorted(videos, key=lambda uri: videos[uri]["name"].count("."))
-    for uri in uris:
-        if not is_label_name(videos[uri]["name"]) or is_recorded(uri):
-            return uri
-    return uris[0]
+    return next((uri for uri in uris if not is_label_name(videos[uri]["name"]) or is_recorded(uri)), uris[0])
 
 
 def _read_entry(uri: str, key: str, video_uri: str, video_name: str, members: list[Member]) -> Entry:
