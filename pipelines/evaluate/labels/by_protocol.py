@@ -300,7 +300,7 @@ def _score_depth(
         true_z = np.asarray(truth.depth[frame], np.float32)
         z, valid = prediction.depth(frame, true_z.shape, cubic=rule.resize == "cubic")
         score.add(z, true_z, valid, disparity=options.disparity)
-    return {} if score.is_unlabeled else score.compute_metrics()
+    return score.compute_metrics()
 
 
 def _format_table(results: Mapping[str, dict[str, Any]]) -> str:

@@ -237,11 +237,6 @@ class DepthScore:
         self._frames: list[tuple[Values, Values]] = []
         self._true_pixels = 0
 
-    @property
-    def is_unlabeled(self) -> bool:
-        """Whether there are pixels to score, but the prediction has no depth at them."""
-        return self._true_pixels > 0 and not self._frames
-
     def add(
         self,
         predicted: Float32[np.ndarray, "h w"],
@@ -279,10 +274,12 @@ class DepthScore:
     def compute_metrics(self) -> dict[str, float]:
         """Aligns the predicted depth with the ground truth, and returns the depth metrics of the sequence.
 
-        `pixels` is the number of scored pixels, and `coverage` their share of those with ground truth. Raises
-        InputError if there are none.
+        `pixels` is the number of scored pixels, and `coverage` their share of those with ground truth. The result is
+        empty if the prediction has no depth at those pixels. Raises InputError if there are none.
         """
         if not self._frames:
+            if self._true_pixels:
+                return {}
             raise InputError("no frame has ground-truth depth within the protocol's range")
 
         frames = [self._align(frame) for frame in self._frames] if self._rule.per_frame else self._align_together()

@@ -223,11 +223,6 @@ def _report_matching(result: dict[str, Any]) -> None:
 
 def _format_cells(values: Mapping[str, Any]) -> list[str]:
     """Formats one clip's metrics, or their means, as table cells. A missing metric becomes a dash."""
-    cells = []
-    for name in COLUMNS.values():
-        value = values.get(name)
-        if value is None:
-            cells.append("-")
-        else:
-            cells.append(f"{value:.3g}" if abs(value) >= 1e-6 else "0")
-    return cells
+    measured = values.keys() & COLUMNS.values()
+    without_noise = {name: values[name] if abs(values[name]) >= 1e-6 else 0 for name in measured}
+    return tables.cells(without_noise, COLUMNS.values(), ".3g")

@@ -70,10 +70,7 @@ def _name_baselines(references: Mapping[str, Results]) -> Results:
     """
     rows = {}
     for baseline in (baselines.REPEATED, baselines.TRUE):
-        by_model = {}
-        for model, results in references.items():
-            if baseline in results:
-                by_model[f"{baseline} of {model}"] = results[baseline]
+        by_model = {f"{baseline} of {model}": own[baseline] for model, own in references.items() if baseline in own}
         if not by_model:
             continue
 

@@ -62,11 +62,8 @@ class ReferenceVerdicts:
         """
         marks = []
         for clip_errors in errors:
-            wrong_labels = [label for label, is_right in rule.labels(clip_errors).items() if not is_right]
-            if wrong_labels:
-                marks.append(_MARKS.get(wrong_labels[0], f"wrong {wrong_labels[0]}"))
-            else:
-                marks.append("keep")
+            wrong = next((label for label, is_right in rule.labels(clip_errors).items() if not is_right), None)
+            marks.append("keep" if wrong is None else _MARKS.get(wrong, f"wrong {wrong}"))
         return cls(name="the ground truth", marks=np.array(marks), errors=errors, rule=rule)
 
     @property
