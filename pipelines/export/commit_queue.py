@@ -6,20 +6,12 @@ batch, so batches grow with the number of workers, and a slow export still commi
 
 import os
 from collections.abc import Mapping
-from typing import TypedDict, cast
 
 from ...shared import files, output
 from ...shared.output import Output, RecordEntry, StagedFile
 from ...shared.process import heartbeat
 from ..engine.cpu_workers import make_task
 from ..engine.tasks import Done, Outcome, Task
-
-
-class MoveArguments(TypedDict):
-    """Asks a worker to move the committed files of one clip or shot into place."""
-
-    moves: dict[str, str]
-    """The final URI of each file, by the URI at which it is staged."""
 
 
 class CommitQueue:
@@ -55,7 +47,7 @@ class CommitQueue:
         for key, staged_files in self._files_by_key.items():
             contents |= staged_files
             moves = {staged.uri: self._target.uri(name) for name, staged in staged_files.items()}
-            tasks.append(make_task(key, MoveArguments(moves=moves), num_clips=0))
+            tasks.append(make_task(key, {"moves": moves}, num_clips=0))
         self._target.begin_commit(self._results, contents)
 
         self._results = {}
@@ -78,7 +70,7 @@ def is_move(task: Task) -> bool:
 
 def move_files(task: Task) -> None:
     """Moves exported files from their staging folder to their final paths. It runs in a worker."""
-    moves = cast(MoveArguments, task.arguments)["moves"]
+    moves: dict[str, str] = task.arguments["moves"]
     for staged_uri, destination in moves.items():
         heartbeat.report_progress()
         output.move_into_place(staged_uri, destination)

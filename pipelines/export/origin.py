@@ -102,11 +102,7 @@ class SourceDataset:
 
         It comes from the journal of this dataset or of its original. A merged or downloaded dataset has none.
         """
-        return config.digest(self.first_event, 8) if self.first_event else self._lineage.history
-
-    @functools.cached_property
-    def _lineage(self) -> lineage.Lineage:
-        return lineage.read(self.folder)
+        return config.digest(self.first_event, 8) if self.first_event else lineage.read(self.folder).history
 
     @functools.cached_property
     def dropped_ids(self) -> set[str]:
