@@ -64,11 +64,16 @@ class PosedFrames:
         Returns their coordinates and their log depth in that camera. Points out of view get (0, 0) and NaN.
         """
         far, by_depth = self._homographies(t, other)
-        x, y, z_ratio = (far @ self._pixels + by_depth[:, 2:] * np.exp(-log_z).ravel()).reshape(3, *self.size)
-        z_ratio = np.where(z_ratio > NEAR_Z, z_ratio, np.float32(np.nan))
-        u, v = x / z_ratio, y / z_ratio
-        inside = (u > -0.5) & (u < self.size[1] - 0.5) & (v > -0.5) & (v < self.size[0] - 0.5)
-        return (np.where(inside, u, 0), np.where(inside, v, 0)), np.where(inside, log_z + np.log(z_ratio), np.nan)
+        projected = far @ self._pixels
+        projected += by_depth[:, 2:] * np.exp(-log_z).ravel()
+        u, v, z_ratio = projected.reshape(3, *self.size)
+        z_ratio[~(z_ratio > NEAR_Z)] = np.nan
+        u /= z_ratio
+        v /= z_ratio
+        outside = ~((u > -0.5) & (u < self.size[1] - 0.5) & (v > -0.5) & (v < self.size[0] - 0.5))
+        u[outside] = v[outside] = 0
+        z_ratio[outside] = np.nan
+        return (u, v), log_z + np.log(z_ratio)
 
     def warp(self, log_z: Map, t: int, other: int) -> Map:
         """Forward-warps the log depth map of frame t into the camera of frame `other`, with a z-buffer."""

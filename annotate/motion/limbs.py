@@ -3,9 +3,8 @@
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8, UInt16
-from scipy import ndimage
 
-from ...shared.geometry.nearest import nearest
+from ...shared.geometry.nearest import box_of, nearest
 from ..depth.far_masks import COLOR_BINS, color_bins
 from .evidence import DYNAMIC_LOGIT, MotionLogits
 
@@ -38,7 +37,11 @@ def add_limbs(
         # Keep only the moving pixels that are connected to a mask.
         moves = dynamic[t].copy()
         moves[around] = (by_motion + COLOR_WEIGHT * cv2.blur(by_color, (3, 3)))[around] > DYNAMIC_LOGIT
-        dynamic[t] = ndimage.binary_propagation(dynamic[t], mask=moves)
+        moves |= dynamic[t]
+        box = box_of(moves)
+        count, regions = cv2.connectedComponents(moves[box].view(np.uint8), connectivity=4)
+        has_mask = np.bincount(regions[dynamic[t][box]], minlength=count) > 0
+        dynamic[t][box] = has_mask[regions]
         ids[t][around] = ids[t][source] * dynamic[t][around]
 
 

@@ -8,7 +8,7 @@ strict (`err_detect=explode`).
 import contextlib
 import hashlib
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import replace
 from fractions import Fraction
 from typing import Any
@@ -195,12 +195,17 @@ def decode_all(
 
 
 def _decode_skipping_damage(
-    container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
+    container: av.container.InputContainer,
+    stream: av.VideoStream,
+    on_damage: Callable[[], Any],
+    unneeded: Container[int | None] = (),
 ) -> Iterator[av.VideoFrame]:
     """Yields the frames of a stream. At damaged data, it calls `on_damage` and resumes at the next keyframe.
 
     In an open GOP, leading frames are stored after a keyframe but shown before it, and may depend on earlier frames. So
     they do not count as damage if they fail where decoding begins, and they are skipped after damage.
+
+    Frames with the `unneeded` timestamps may be left out, if no other frame depends on them.
     """
     color_tags = colors.tags(stream.codec_context)
     key_pts: int | None = None
@@ -212,6 +217,8 @@ def _decode_skipping_damage(
         elif needs_keyframe:
             continue
 
+        if stream.codec_context.name == "h264":  # in HEVC, other layers may depend on a "non-reference" frame
+            stream.codec_context.skip_frame = "NONREF" if packet.pts in unneeded else "DEFAULT"
         try:
             decoded = packet.decode()
         except av.FFmpegError:
@@ -231,21 +238,23 @@ def _decode_skipping_damage(
 
 
 def decode_window(
-    uri: str, index: Int64[np.ndarray, " N"], first: int, last: int, take: Callable[[int, av.VideoFrame], Any]
+    uri: str, index: Int64[np.ndarray, " N"], numbers: Sequence[int], take: Callable[[int, av.VideoFrame], Any]
 ) -> bool:
-    """Seeks to the frames `first` to `last` of a video file, and calls `take(number, frame)` for each of them.
+    """Seeks to the frames of a video file with these increasing `numbers`, and calls `take(number, frame)` for each.
 
     The frames are checked against `index`, the timestamps of all frames. A failed attempt is repeated from an earlier
     position, so `take` may get a number again; the last call counts. Returns False if no attempt gives exactly these
     frames.
     """
-    wanted = index[first : last + 1]
+    wanted = index[list(numbers)]
+    unneeded = set(index[numbers[0] : numbers[-1]].tolist()) - set(wanted.tolist())
     for back_seconds in _BACK_OFF_SECONDS:
         with open_video(uri) as (container, stream), contextlib.suppress(av.FFmpegError, _LATE_STREAM):
             if back_seconds is not None:
                 start = int(wanted[0]) - round(back_seconds / (stream.time_base or 1))
                 container.seek(max(int(index[0]), start), stream=stream)
-            if _take_exactly(_decode_skipping_damage(container, stream, lambda: None), wanted, first, take):
+            frames = _decode_skipping_damage(container, stream, lambda: None, unneeded)
+            if _take_exactly((frame for frame in frames if frame.pts not in unneeded), wanted, numbers, take):
                 return True
     return False
 
@@ -271,10 +280,10 @@ def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.V
 def _take_exactly(
     frames: Iterator[av.VideoFrame],
     wanted: Int64[np.ndarray, " N"],
-    first: int,
+    numbers: Sequence[int],
     take: Callable[[int, av.VideoFrame], Any],
 ) -> bool:
-    """Calls `take(number, frame)` for the decoded frames that have the `wanted` timestamps, numbered from `first`.
+    """Calls `take(number, frame)` for the decoded frames that have the `wanted` timestamps and these `numbers`.
 
     Returns False as soon as one of them is missing or out of order, and True once all have arrived.
     """
@@ -284,7 +293,7 @@ def _take_exactly(
             continue
         if frame.pts != wanted[count]:
             return False
-        take(first + count, frame)
+        take(numbers[count], frame)
         count += 1
         if count == len(wanted):
             return True

@@ -66,12 +66,11 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
                 raise InputError(f"{video.uri}: frame {number} is {size}, expected {video.width} x {video.height}")
             images[number] = fit(rgb) if fit else rgb
 
-    first, last = min(needed), max(needed)
     if video.is_folder:
         for number, frame in read_images(video, sorted(needed)):
             take(number, frame)
-    elif video.sequential or not decoding.decode_window(video.uri, video.pts, first, last, take):
-        _decode_up_to(video, first, last, take)
+    elif video.sequential or not decoding.decode_window(video.uri, video.pts, sorted(needed), take):
+        _decode_up_to(video, min(needed), max(needed), take)
     return np.stack([images[number] for number in wanted.tolist()])
 
 

@@ -103,7 +103,8 @@ def _remove_flying_pixels(log_z: Map) -> Map:
         far = np.maximum(rows[:-2], rows[2:])
         between = rows[1:-1]
         is_flying = np.minimum(between - near, far - between) > EDGE_STEP / 2
-        between[is_flying] = np.where(2 * between < near + far, near, far)[is_flying]
+        near, far = near[is_flying], far[is_flying]
+        between[is_flying] = np.where(2 * between[is_flying] < near + far, near, far)
     return log_z
 
 

@@ -114,6 +114,19 @@ def test_reading_late_frames_seeks_instead_of_decoding_from_the_start(
     assert 2 <= len(decoded) <= 27
 
 
+def test_reading_every_fourth_frame_skips_the_frames_that_no_other_depends_on(
+    write: Write, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    probed = video.probe(str(write("h264_b_frames.mp4")))
+    expected = [rgb for number, rgb in video.frames(probed) if number % 4 == 1][:10]
+    decoded = []
+    decode = decoding._decode_skipping_damage
+    monkeypatch.setattr(decoding, "_decode_skipping_damage", lambda *a: (decoded.append(f) or f for f in decode(*a)))
+
+    assert np.array_equal(video.read(probed, np.arange(1, 40, 4)), expected)
+    assert len(decoded) < 30
+
+
 def test_probe_reports_the_encoded_frame_rates_and_timestamps(write: Write) -> None:
     assert video.probe(str(write("h264_b_frames.mp4"))).fps == 24
     assert video.probe(str(write("ntsc.mp4"))).fps == pytest.approx(24000 / 1001)
