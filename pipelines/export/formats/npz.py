@@ -129,4 +129,5 @@ FORMAT = Format(
     version=5,
     recaption=recaption,
 )
-WITHOUT_MOTION = replace(FORMAT, write=functools.partial(write, with_motion=False))
+WITHOUT_MOTION = replace(FORMAT, write=functools.partial(write, with_motion=False), version=6)
+"""Only the version tells the two variants apart in a fingerprint, so neither may get a number that the other had."""
