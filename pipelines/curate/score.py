@@ -217,9 +217,9 @@ class _Scoring:
         """Names the plug-in checks that have left clips without a score, and says how to try them again."""
         advice = f"To try again, run {messages.command('tools', 'score', dataset_folder, '--retry')}."
         for check, num_clips in self._unmeasured_clips_by_plug_in.items():
-            messages.note(f"The check {check} could not measure a score for {number(num_clips, 'clip')}. {advice}")
+            messages.warning(f"The check {check} could not measure a score for {number(num_clips, 'clip')}. {advice}")
         for check, num_clips in self._skipped_clips_by_plug_in.items():
-            messages.note(
+            messages.warning(
                 f"The check {check} was skipped for {number(num_clips, 'clip')}, where it could not measure a score "
                 f"earlier. {advice}"
             )

@@ -289,7 +289,7 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
     log.debug(models.describe_origin())
 
     if state.start.goes_back:
-        state.log.note("went_back", f"The run went back to step {step}, and all later steps were discarded.", step=step)
+        state.log.warn("went_back", f"The run went back to step {step}, and all later steps were discarded.", step=step)
     elif request.back_to is not None:
         state.log.note("repeated_command", request.describe_repetition(), step=step)
     if state.start.changes:

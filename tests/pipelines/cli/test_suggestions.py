@@ -145,7 +145,10 @@ PROMISES: dict[str, tuple[str, Callable[[Outcome], Any]]] = {
     ),
     r"only on the clips of about.*`--set fps": ("curate", lambda o: len(set(o.after.kept("fps"))) == 1),
     r"`worldreel train": ("", lambda o: " run2 " in o.message and "Next: repeat the command without" in o.printed),
-    r"remaining labels.*`--set partial_clips": ("same", lambda o: "Training skips" not in o.printed),
+    r"remaining labels.*`--set partial_clips": (
+        "same",
+        lambda o: o.message.startswith("warning: ") and "Training skips" not in o.printed,
+    ),
     r"add captions.*`worldreel tools caption": ("", lambda o: all(c["caption"] for c in o.after.clips if c["parts"])),
     r"without `--dry-run": ("same", lambda o: Path("forecast/model").exists()),
     r"To see \d+ more note.*`--verbose": ("same", lists_all_notes),
@@ -253,6 +256,11 @@ def live_through(seed: int, history: History) -> None:
     else:
         sizes = "--set=sizes=[{frames: 9, height: 32, width: 48}]"
         history.run(shlex.join(["train", "out", "forecast", "--dry-run", sizes, *ONE_STEP_EACH]))
+
+        # The unread column `split` adds a note, so that there can be too many.
+        rows = (f"{clip['clip_id']},train" for clip in State.read().clips)
+        Path("../keep.csv").write_text("\n".join(["clip_id,split", *rows]))
+        history.run("curate out --set keep_list=../keep.csv")
 
 
 def test_every_suggested_command_keeps_its_promise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

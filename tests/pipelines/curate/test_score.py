@@ -159,7 +159,7 @@ def test_the_user_learns_why_a_plug_in_is_not_tried_again(tmp_path: Path, monkey
     install(Unmeasurable(), monkeypatch)
     score.add_scores(str(tmp_path))
 
-    assert "The check plug_in was skipped for 1 clip" in terminal_output("tools", "score", tmp_path)
+    assert "warning: The check plug_in was skipped for 1 clip" in terminal_output("tools", "score", tmp_path)
 
 
 def test_scoring_retries_an_unmeasurable_score_after_the_caption_changes(

@@ -72,8 +72,8 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
     if recipe.reading.workers is None and not data.reading.workers and data.how_to_add_workers:
         yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
     yield Finding("unused_clips", stream.describe_unused())
-    yield Finding("partial_clips", stream.describe_partial(), is_warning=False)
-    yield Finding("short_partial_clips", stream.short_partial, is_warning=False)
+    yield Finding("partial_clips", stream.describe_partial(), is_warning=not recipe.partial_clips)
+    yield Finding("short_partial_clips", stream.short_partial)
     yield Finding("enlarged_clips", stream.enlarged.describe("sizes", is_annotated=not recipe.unlabeled))
 
     for phase in recipe.phases:
@@ -111,6 +111,6 @@ def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterato
         if len(first_prompts) == MAX_COUNTED_PROMPTS:
             caveat = f" Only the first {len(first_prompts):,} prompts were checked."
         if text := prompts.describe_long(set(first_prompts), models.text.fits):
-            yield Finding("long_prompts", text + caveat, is_warning=False)
+            yield Finding("long_prompts", text + caveat)
         if text := prompts.describe_unknown(set(first_prompts), models.text.unknown_words):
             yield Finding("unknown_words", text + caveat)
