@@ -6,6 +6,7 @@ import shutil
 from collections import Counter
 from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 
 from tests.support import living, manual
@@ -69,6 +70,23 @@ def test_merged_folder_delivers_every_clip_once(pixel_sums: dict[str, int]) -> N
     worldreel("publish", "merged", "published", "--kept", "--workers=1")
     for clips in (read_clips("merged", kept=True), read_clips("published")):
         assert sorted((clip.id, int(clip.rgb.sum())) for clip in clips) == sorted(pixel_sums.items())
+
+
+def test_merge_accepts_a_selection_with_fewer_columns(pixel_sums: dict[str, int]) -> None:
+    path = "first/selection.parquet"
+    pq.write_table(pq.read_table(path).drop_columns(["seconds", "jumps", "untested"]), path)
+    splits = {clip_id: clip["split"] for clip_id, clip in (selected("first") | selected("second")).items()}
+
+    merge()
+
+    assert read_kept_ids("merged") == pixel_sums.keys()
+    assert {clip_id: clip["split"] for clip_id, clip in selected("merged").items()} == splits
+
+
+def test_merge_stops_at_a_selection_that_is_too_old_to_keep_its_splits(pixel_sums: dict[str, int]) -> None:
+    pq.write_table(pq.read_table("first/selection.parquet").drop_columns("split_key"), "first/selection.parquet")
+    with pytest.raises(AssertionError, match="Curate both folders again"):
+        merge()
 
 
 def test_merge_stops_at_a_video_that_was_removed_from_only_one_dataset(pixel_sums: dict[str, int]) -> None:
