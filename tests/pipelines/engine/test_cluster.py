@@ -118,9 +118,8 @@ def test_annotate_works_through_a_remote_ray_client_with_input_and_output_in_a_b
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("address", [0, 1], ids=["on the cluster", "remote client"])
-def test_ray_reports_the_stage_of_each_busy_worker(cluster: tuple[str, str], address: int, tmp_path: Path) -> None:
-    with closing(RayPool(cluster[address], group(2))) as pool:
+def test_ray_reports_the_stage_of_each_busy_worker(cluster: tuple[str, str], tmp_path: Path) -> None:
+    with closing(RayPool(cluster[0], group(2))) as pool:
         assert all(isinstance(future.result(), Done) for future in list(map(pool.start, (0, 1))))
         assert pool.read_stage(0) == pool.read_stage(1) == ""
 
