@@ -29,7 +29,7 @@ from worldreel.shared import files, video
 from worldreel.shared.errors import InputError
 
 TABLES = ("edits", "commit", "rules")
-SHORT_CLIPS = ("cut.frames=17", "cut.min_frames=5")
+SHORT_CLIPS = ("cut.frames=17", "cut.min_frames=5", "cut.keep_rest=false")
 SEARCHED_SECONDS, SEARCHED_IMAGES = 20.0, 150
 """The beginning of a video, or of a sequence of images, in which its first clip is sought."""
 LONG_SIDE_PX = 640
