@@ -1,6 +1,8 @@
-"""Detects how a user's training loop is distributed: the process's rank, and whether Accelerate splits the data."""
+"""Detects how a user's training loop is distributed: the process's rank, and which framework reads the data."""
 
 import inspect
+import math
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -49,20 +51,29 @@ def is_accelerate_starting_pass() -> bool:
     return _find_prepared_loader(method="__iter__") is not None
 
 
+def is_lightning_fetching_ahead() -> bool:
+    """Whether Lightning is starting a loader of unknown length, which it always reads one batch ahead of training."""
+    fetchers = _find_callers("loops.fetchers", method="__iter__")
+    return any(math.inf in (fetcher.combined_loader.limits or ()) for fetcher in fetchers)
+
+
 def _find_prepared_loader(method: str | None = None) -> Any:
-    """Searches the call stack for any method of an Accelerate data loader, or this one. Returns the loader or None.
+    """Returns the Accelerate data loader that is calling, from this method or from any, or None.
 
     There is no other way to know: Accelerate does not mark a dataset, and a program with an `Accelerator` may leave a
     loader unprepared.
     """
+    callers = _find_callers("accelerate.data_loader", method)
+    return next((caller for caller in callers if hasattr(caller, "base_dataloader")), None)
+
+
+def _find_callers(module_suffix: str, method: str | None) -> Iterator[Any]:
+    """Yields the objects of a module whose methods are on the call stack, which a forked worker inherits."""
     frame = inspect.currentframe()
     while frame is not None:
-        if frame.f_globals.get("__name__") == "accelerate.data_loader" and method in (None, frame.f_code.co_name):
-            caller = frame.f_locals.get("self")
-            if hasattr(caller, "base_dataloader"):
-                return caller
+        if frame.f_globals.get("__name__", "").endswith(module_suffix) and method in (None, frame.f_code.co_name):
+            yield frame.f_locals.get("self")
         frame = frame.f_back
-    return None
 
 
 def _inspect_accelerate_loader(loader: Any) -> AccelerateLoaderInfo:

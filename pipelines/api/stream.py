@@ -1,5 +1,6 @@
 """Implements `worldreel.stream_clips`, which streams a dataset's kept clips as a `webdataset` pipeline."""
 
+import logging
 import math
 import os
 import random
@@ -15,8 +16,10 @@ from webdataset.compat import FluidWrapper
 from ...shared.errors import InputError
 from ...shared.shards.selection import check_current
 from .items import Item, ItemReader, Split, WindowChoice
-from .ranks import is_accelerate_starting_pass
+from .ranks import is_accelerate_starting_pass, is_lightning_fetching_ahead
 from .row_source import Progress, Rows, RowSource
+
+log = logging.getLogger(__name__)
 
 Handler = Callable[[Exception], bool]
 _UNBUFFERED = (filters.map, filters.map_dict, filters.map_tuple, filters.to_tuple, filters.select, filters.batched)
@@ -98,6 +101,11 @@ class _ClipPipeline(FluidWrapper):
     def __iter__(self) -> Iterator[Any]:
         # This is no generator, because a loader may ask for the state before it takes the first item.
         saved, self._loaded = self._loaded, None
+        if saved and saved.steps and saved.worker <= 1 and is_lightning_fetching_ahead():
+            log.warning(
+                "Lightning fetches one batch ahead, so a run that resumes within an epoch skips one batch. "
+                "To resume exactly, give the Trainer the length of an epoch as `limit_train_batches`."
+            )
         rewinds = not all(any(_is_filter(stage, kind) for kind in _UNBUFFERED) for stage in self.pipeline[1:])
         self._progress, rows = self._begin(saved, rewinds)
 

@@ -78,6 +78,46 @@ def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkey
     assert [item["id"] for item in pickle.loads(sent)] == ["1", "3", "5", "7"]
 
 
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore")  # Lightning's advice on workers and on existing checkpoints
+@pytest.mark.parametrize("limit", [None, 7])
+def test_lightning_resumes_exactly_if_it_knows_the_length_of_an_epoch_and_otherwise_warns(
+    out: Path, tmp_path: Path, limit: int | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    import lightning
+    import torch
+    from torchdata.stateful_dataloader import StatefulDataLoader
+
+    seen = []
+
+    class Model(lightning.LightningModule):
+        def __init__(self) -> None:
+            super().__init__()
+            self.weight = torch.nn.Parameter(torch.ones(()))
+
+        def training_step(self, batch: list[str]) -> torch.Tensor:
+            seen.append(batch)
+            return self.weight * 1
+
+        def configure_optimizers(self) -> torch.optim.Optimizer:
+            return torch.optim.SGD(self.parameters())
+
+    def fit(checkpoint: Path | None) -> None:
+        clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True, seed=0)
+        saver = lightning.pytorch.callbacks.ModelCheckpoint(tmp_path, "stopped", every_n_train_steps=9)
+        trainer = lightning.Trainer(
+            accelerator="cpu", max_steps=16, limit_train_batches=limit, callbacks=[saver], logger=False
+        )
+        trainer.fit(Model(), StatefulDataLoader(clips, batch_size=2, collate_fn=ids), ckpt_path=checkpoint)
+
+    fit(None)
+    fit(tmp_path / "stopped.ckpt")
+
+    whole, resumed = seen[:16], seen[16:]
+    assert resumed[:6] == (whole[9:15] if limit else whole[10:16])
+    assert ("skips one batch" in caplog.text) == (limit is None)
+
+
 def ids(items: list[dict]) -> list[str]:
     return [item["id"] for item in items]
 
