@@ -1,5 +1,6 @@
 """The Python code of docs/use-labels.md runs, and prints what the page shows."""
 
+import glob
 import os
 import re
 import shutil
@@ -9,8 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.pipelines import test_weights_law as law
+from tests.pipelines.api.test_windows import curate_without_checks
 from tests.support import manual
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from worldreel.shared import shards
 
 
 def find_blocks(language: str) -> str:
@@ -33,3 +37,23 @@ def test_python_examples_in_the_manual_print_their_documented_output(annotated: 
     process = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=offline, capture_output=True, text=True)
     assert process.returncode == 0, process.stderr
     assert manual.matches(find_blocks("text"), process.stdout), process.stdout
+
+
+@pytest.mark.slow
+def test_the_manuals_table_has_every_score_although_the_indexes_have_different_columns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in "ab":
+        clip = law.labels().with_(id=name)
+        row = shards.index_row(clip) | {f"score.only_{name}": 1.0}
+        shards.write_shard(tmp_path / "out" / "shards", name, [(name, shards.encode(clip, shards.Store()), row)])
+    curate_without_checks(tmp_path / "out")
+    monkeypatch.chdir(tmp_path)
+    names = {"glob": glob.glob}
+
+    exec(re.search(r"^import pandas\n\n(.+\n){3}", find_blocks("python"), re.MULTILINE)[0], names)
+
+    table = names["table"].set_index("clip_id")
+    assert table.loc["a", "score.only_a"] == table.loc["b", "score.only_b"] == 1
+    assert table["keep"].all()
+    assert table["split"].notna().all()
