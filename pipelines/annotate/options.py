@@ -37,11 +37,10 @@ def resolve_recipe(
         fetch: Whether `auto` may download and test networks. A local source must then exist.
         video_folder: The folder at which the relative paths of a list start.
     """
-    if fetch and (place := sources.place(source)).startswith("/") and not os.path.lexists(place):
-        raise files.NotFound(f"{place}: no such file or folder")
-
     base, network_warning = name_or_file, ""
     if name_or_file == "auto":
+        if fetch and (place := sources.place(source)).startswith("/") and not os.path.lexists(place):
+            raise files.NotFound(f"{place}: no such file or folder")
         source_labels = _predict_labels_for_auto(source, dataset_folder, overrides, video_folder)
         base, network_warning = recipes.choose_auto_recipe(dataset_folder, fetch=fetch, given_labels=source_labels)
 

@@ -75,7 +75,7 @@ def test_a_missing_source_is_refused_before_networks_are_chosen(
     source: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    printed = terminal_output("annotate", source, "out", "--inline", "--recipe=embedded", code=1)
+    printed = terminal_output("annotate", source, "out", "--inline", code=1)
     assert "no such file or folder" in printed
     assert "Recipe" not in printed
 
