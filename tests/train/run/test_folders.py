@@ -49,7 +49,7 @@ def test_user_file_in_a_model_subfolder_is_backed_up_when_the_model_is_replaced(
 @pytest.mark.slow
 @pytest.mark.parametrize("is_of_earlier_release", [False, True])
 def test_repeated_back_to_command_rewinds_only_once_even_with_differently_spelled_paths(
-    small, tmp_path, monkeypatch, is_of_earlier_release
+    small, tmp_path, monkeypatch, caplog, is_of_earlier_release
 ):
     monkeypatch.chdir(small.parent)
     loop.train(ONE_STEP, small.name, str(tmp_path), back_to=0)
@@ -60,6 +60,7 @@ def test_repeated_back_to_command_rewinds_only_once_even_with_differently_spelle
     loop.train(ONE_STEP, f"{small}/", ".", back_to=0)
 
     assert len(events(tmp_path, "went_back")) == 1
+    assert [record.levelname for record in caplog.records if "were discarded" in record.message] == ["WARNING"]
 
 
 @pytest.mark.slow
