@@ -339,7 +339,8 @@ def _to_tensors(arrays: dict[str, np.ndarray]) -> dict[str, torch.Tensor]:
     for name, array in arrays.items():
         is_part = isinstance(array.base, np.ndarray) and array.base.nbytes > array.nbytes
         is_shared = any(np.may_share_memory(array, arrays[earlier]) for earlier in tensors)
-        tensors[name] = torch.from_numpy(array.copy() if is_part or is_shared else np.require(array, requirements=["C", "W"]))
+        own = array.copy() if is_part or is_shared else np.require(array, requirements=["C", "W"])
+        tensors[name] = torch.from_numpy(own)
     return tensors
 
 
