@@ -5,6 +5,7 @@ needs `pip install lightning torchdata`.
 """
 
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import lightning
@@ -17,8 +18,21 @@ import worldreel
 
 BATCH_SIZE = 2
 WORKERS = 2
-BATCHES_PER_WORKER = 2
-"""The length of an epoch. A real job would take thousands."""
+
+
+class LightningLoader(StatefulDataLoader):
+    """Saves its state from before the latest batch, which Lightning has fetched ahead but not trained on yet."""
+
+    def __iter__(self) -> Iterator[dict]:
+        batches = super().__iter__()
+        self.trained_state = super().state_dict()
+        for batch in batches:
+            yield batch
+            self.trained_state = super().state_dict()
+        self.trained_state = super().state_dict()
+
+    def state_dict(self) -> dict:
+        return self.trained_state
 
 
 def add_plucker_maps(item: dict) -> dict:
@@ -47,7 +61,8 @@ class Model(lightning.LightningModule):
         loss = (self.layers(inputs) - video).square().mean()
 
         samples = [f"{clip[:8]}@{frames[0]}" for clip, frames in zip(batch["id"], batch["source_frames"].tolist())]
-        sys.stdout.write(f"step {self.global_step}, rank {self.global_rank}: {' '.join(samples)}, loss {loss:.5f}\n")
+        step = f"step {self.global_step}, epoch {self.current_epoch}, rank {self.global_rank}"
+        sys.stdout.write(f"{step}: {' '.join(samples)}, loss {loss:.5f}\n")
         sys.stdout.flush()
         return loss
 
@@ -68,20 +83,17 @@ def main(dataset_folder: str, run_folder: str, steps: str) -> None:
         seed=0,
         handler=webdataset.warn_and_continue,
     )
-    stream = stream.map(add_plucker_maps).with_epoch(BATCHES_PER_WORKER * BATCH_SIZE)
+    loader = LightningLoader(stream.map(add_plucker_maps), batch_size=BATCH_SIZE, num_workers=WORKERS)
 
     trainer = lightning.Trainer(
         accelerator="cpu",
         devices=2,
         max_steps=int(steps),
-        # Without the length of an epoch, Lightning fetches one batch ahead, and a resumed run would skip that batch.
-        limit_train_batches=BATCHES_PER_WORKER * WORKERS,
         callbacks=[ModelCheckpoint(run_folder, "last", every_n_train_steps=1, enable_version_counter=False)],
         logger=False,
         enable_progress_bar=False,
     )
     checkpoint = Path(run_folder, "last.ckpt")
-    loader = StatefulDataLoader(stream, batch_size=BATCH_SIZE, num_workers=WORKERS)
     trainer.fit(Model(), loader, ckpt_path=checkpoint if checkpoint.exists() else None)
 
 

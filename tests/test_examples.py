@@ -77,7 +77,7 @@ def test_robot_example_gives_each_frame_the_action_of_its_video_and_number(
 def test_lightning_example_resumes_on_two_ranks_with_the_same_batches_and_losses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is interrupted within its first epoch of four steps, and at the end of its second."""
+    """It is interrupted within its first epoch of three steps, and at the end of its second."""
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
     clip = scene.tiny("orbit", frames=13)
     out = write_curated(tmp_path / "out", (clip.with_(id=f"c{number}") for number in range(9)))
@@ -91,7 +91,7 @@ def test_lightning_example_resumes_on_two_ranks_with_the_same_batches_and_losses
     whole = train("whole", 10)
 
     assert len(whole) == 2 * 10
-    assert sorted(train("stopped", 3) + train("stopped", 8) + train("stopped", 10)) == sorted(whole)
+    assert sorted(train("stopped", 2) + train("stopped", 6) + train("stopped", 10)) == sorted(whole)
 
 
 def test_plucker_maps_of_the_lightning_example_pass_through_the_points_that_the_pixels_show(tmp_path: Path) -> None:

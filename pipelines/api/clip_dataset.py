@@ -66,6 +66,7 @@ class ClipDataset(Dataset[Item]):
         self._seed = torch.initial_seed() if seed is None else seed
         self._epoch = torch.tensor(-1)
         self._is_epoch_used = False
+        """Whether Accelerate has begun a pass with the present epoch, so that its next pass needs the next epoch."""
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         if window == "random":  # loader workers must see the epoch, and their counts must outlive them
             self._epoch.share_memory_()

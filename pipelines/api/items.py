@@ -1,5 +1,6 @@
 """Chooses the clips of `ClipDataset` and `stream_clips`, and reads each clip as a dictionary of tensors."""
 
+import contextlib
 import os
 import random
 import tempfile
@@ -7,9 +8,11 @@ import warnings
 import weakref
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Literal
 
 import numpy as np
+import psutil
 import pyarrow as pa
 import pyarrow.compute as pc
 import torch
@@ -94,7 +97,7 @@ class ItemReader:
         self._copy = ""
         """The path of a temporary file with the usable rows, if `keep_selection` has written one."""
 
-        self.frames: int = frames or 2
+        self.frames: int = frames or 2  # the search for the default length considers clips of any length
         self.frames = frames or self._find_shortest_length()
         self.counts: list[int] = []
         """The number of items in each row group of the selection."""
@@ -133,11 +136,16 @@ class ItemReader:
     def keep_selection(self) -> None:
         """Copies the usable rows to a temporary file, so that `rows` gives the same after the dataset is curated again.
 
-        The file is deleted with this object, but not with its copies in other processes.
+        The file is deleted with this object, but not with its copies in other processes. If the process is killed, the
+        next stream on this machine deletes it.
         """
-        descriptor, path = tempfile.mkstemp(prefix="worldreel-selection-")
+        for leftover in Path(tempfile.gettempdir()).glob("worldreel-[0-9]*-selection-*"):
+            if not psutil.pid_exists(int(leftover.name.split("-")[1])):
+                with contextlib.suppress(OSError):  # it may be another user's
+                    leftover.unlink()
         owner = os.getpid()
-        weakref.finalize(self, lambda: os.getpid() == owner and os.path.exists(path) and os.remove(path))
+        descriptor, path = tempfile.mkstemp(prefix=f"worldreel-{owner}-selection-")
+        weakref.finalize(self, lambda: os.getpid() == owner and Path(path).unlink(missing_ok=True))
         options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
         with open(descriptor, "wb") as file, pa.ipc.new_file(file, next(self.rows()).schema, options=options) as copy:
             for batch in self.rows():
@@ -227,16 +235,16 @@ class ItemReader:
             explanation += f" and {num_unlabeled} lack {' or '.join(self._required)}"
         with_partial = () if self._partial_clips else map(self._drop_unfit, self._kept_rows(partial_clips=True))
         num_partial = sum(map(len, with_partial)) - sizes.total()
-        if num_partial > 0:
-            explanation += f"; partial_clips=True would add {number(num_partial, 'partly usable clip')}"
+        advice = f"partial_clips=True would add {number(num_partial, 'partly usable clip')}" if num_partial > 0 else ""
         if not sizes:
+            reasons = "; ".join(filter(None, [explanation, advice]))
             raise InputError(
-                f"{self.dataset_folder}: has no clip that fits the arguments of this ClipDataset ({explanation})"
+                f"{self.dataset_folder}: has no clip that fits the arguments of this ClipDataset ({reasons})"
             )
-        if example_ids or num_partial > 0:
-            examples = f", such as {', '.join(example_ids)}" if example_ids else ""
-            message = f"{self.dataset_folder}: some clips are left out of this dataset{examples} ({explanation})"
-            warnings.warn(message, stacklevel=4)
+        if example_ids or advice:
+            examples = f", such as {', '.join(example_ids)} ({explanation})" if example_ids else ""
+            message = f"{self.dataset_folder}: some clips are left out of this dataset{examples}"
+            warnings.warn("; ".join(filter(None, [message, advice])), stacklevel=4)
         return longest, sizes
 
     def _kept_rows(self, partial_clips: bool, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
@@ -253,13 +261,18 @@ class ItemReader:
     def _find_partial_ranges(self, row: Any) -> list[Any]:
         """Returns the frame ranges that `partial_clips` takes from a clip, in place of those that passed every check.
 
-        It prefers the frames in which the requested labels are trusted, and then those that it gets by default.
+        It prefers the frames in which the requested labels are trusted, and then those that it gets by default. A clip
+        without a long enough range keeps its short ones, so that it counts as too short.
         """
-        requested = tuple(self._labels - {"rgb"})
+
+        def find(labels: Collection[str], min_frames: int, *, partial_clips: bool) -> list[Any]:
+            return kept.usable_ranges(row, (tuple(labels),), min_frames, partial_clips=partial_clips)
+
         return (
-            kept.usable_ranges(row, (requested,), self.frames, partial_clips=True)
-            or kept.usable_ranges(row, ((),), self.frames, partial_clips=False)
-            or kept.usable_ranges(row, ((),) if self._has_weights else (), self.frames, partial_clips=True)
+            find(self._labels - {"rgb"}, self.frames, partial_clips=True)
+            or find((), self.frames, partial_clips=False)
+            or (self._has_weights and find((), self.frames, partial_clips=True))
+            or find((), 2, partial_clips=False)
         )
 
     def _drop_unfit(self, rows: pa.RecordBatch) -> pa.RecordBatch:

@@ -52,9 +52,12 @@ def is_accelerate_starting_pass() -> bool:
 
 
 def is_lightning_fetching_ahead() -> bool:
-    """Whether Lightning is starting a loader of unknown length, which it always reads one batch ahead of training."""
-    fetchers = _find_callers("loops.fetchers", method="__iter__")
-    return any(math.inf in (fetcher.combined_loader.limits or ()) for fetcher in fetchers)
+    """Whether Lightning is starting a plain StatefulDataLoader of unknown length, which it reads one batch ahead."""
+    for fetcher in _find_callers("loops.fetchers", method="__iter__"):
+        for loader, limit in zip(fetcher.combined_loader.flattened, fetcher.combined_loader.limits or ()):
+            if type(loader).__name__ == "StatefulDataLoader" and limit == math.inf:
+                return True
+    return False
 
 
 def _find_prepared_loader(method: str | None = None) -> Any:

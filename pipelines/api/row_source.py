@@ -1,4 +1,9 @@
-"""Divides the clips of `stream_clips` among ranks and loader workers, and remembers how far each of them has read."""
+"""Divides the clips of `stream_clips` among ranks and loader workers, and remembers how far each of them has read.
+
+A *pass* has each clip once, at one of its numbered *places*. A *reader* is a loader worker, or a rank's main process.
+The readers take the places in turns, and a reader's *position* counts only its own places. An *epoch* is one iteration
+over the stream. It is one pass, unless `with_epoch` or `repeat` gives it another length.
+"""
 
 import logging
 import math
@@ -38,8 +43,7 @@ Rows = Iterator[tuple[SelectionRow, int]]
 class _Share:
     """The places that one reader gets when all workers of all ranks take turns at the clips of consecutive passes.
 
-    The reader is number `number` of `num_readers`, and takes `block` consecutive places in each turn. Its *position*
-    counts only its own places.
+    The reader is number `number` of `num_readers`, and takes `block` consecutive places in each turn.
     """
 
     number: int
@@ -79,6 +83,8 @@ class Progress:
     """The loader worker, counted from 1. The main process has 0."""
     division: str
     """What was divided among whom. The positions mean other clips if that changes."""
+    is_finished: bool = False
+    """Whether the epoch is over, so that a resumed reader begins the next one."""
 
 
 class RowSource:
@@ -104,6 +110,10 @@ class RowSource:
         """The seed that each reader uses if none was given. A resumed reader takes that of the interrupted run."""
         self._epoch: int | None = None
         """The epoch that was last set."""
+        self.progress: Progress | None = None
+        """That of this process's latest epoch. It is kept here, because each new stage makes a copy of the pipeline."""
+        self.loaded: Progress | None = None
+        """The saved progress from which the next iteration continues."""
         self._senders: dict[int, RankInfo] = {}
         """The rank of the process that pickled this object, by the ID of the process that unpickled it."""
 
@@ -125,9 +135,11 @@ class RowSource:
         `has_length` says whether `with_epoch` has set the length of an epoch. The readers then continue into the next
         epoch from where they are, because a stage that drops clips may have read further than that length.
         """
-        rank = detect_rank().rank % MAX_LOCAL_RANKS
-        is_next = has_length and self._epoch == epoch - 1
-        self._pending_epochs[rank, (self._pending_epochs[rank] >= 0) | (not is_next)] = epoch
+        pending = self._pending_epochs[detect_rank().rank % MAX_LOCAL_RANKS]
+        if has_length and self._epoch == epoch - 1:
+            pending[pending >= 0] = epoch  # only the readers that have not begun the previous epoch
+        else:
+            pending[:] = epoch
         self._epoch = epoch
 
     @property
@@ -135,14 +147,23 @@ class RowSource:
         """Whether loader workers have read from this source."""
         return bool(self._positions[:, 1:].any())
 
-    def begin(
-        self, epoch_rows: int | None, passes: int, saved: Progress | None, rewinds: bool
-    ) -> tuple[Progress, Rows]:
-        """Begins an epoch of the calling reader, or continues a `saved` one. Returns its progress and its rows.
+    def has_pending_epoch(self, progress: Progress) -> bool:
+        return bool(self._pending_epochs[progress.rank % MAX_LOCAL_RANKS, progress.worker] >= 0)
 
-        `epoch_rows` is the epoch length from `with_epoch`. With it, the reader continues where it stopped, and without
-        it, the reader begins a new pass. A preceding `set_epoch` overrides both. The rows end after `passes` passes.
-        With `rewinds`, they include those that the saved epoch has read already.
+    def begin(
+        self, epoch_rows: int | None, repetitions: int, *, multiple_of: int, rewinds: bool
+    ) -> tuple[Progress, Iterator[Rows]]:
+        """Begins an epoch of the calling reader, or continues the loaded one.
+
+        Args:
+            epoch_rows: The epoch length from `with_epoch`. With it, the reader continues where it stopped, and without
+                it, the reader begins a new pass. A preceding `set_epoch` overrides both.
+            repetitions: How often webdataset would run the stages in this epoch, each time on a pass's worth of rows.
+            multiple_of: The number of rows of a repetition is rounded up to a multiple of this.
+            rewinds: Whether to include the rows that the loaded epoch has read already.
+
+        Returns:
+            The epoch's progress, and the rows of each repetition.
         """
         rank_info = self.find_rank_info()
         worker = info.id + 1 if (info := get_worker_info()) else 0
@@ -150,29 +171,38 @@ class RowSource:
         pass_length = math.ceil(share.period / share.num_readers)
 
         slot = rank_info.rank % MAX_LOCAL_RANKS, worker
+        division = f"{self.num_items} clips, {share.num_readers} readers and seed={self._seed}"
+        saved, self.loaded = self.loaded, None
+        if saved:
+            _check_state(saved, worker, division)
+            self._positions[slot] = saved.position
+            self._pending_epochs[slot] = -1
+            if saved.rank == rank_info.rank:
+                self._torch_seeds[slot] = saved.seed % 2**63
+
         start = int(self._positions[slot])
         if self._pending_epochs[slot] >= 0:
-            epoch_passes = passes if passes < sys.maxsize else 1  # an endless `repeat` has no epochs but its passes
+            epoch_passes = repetitions if repetitions < sys.maxsize else 1  # an endless `repeat` has only its passes
             start = int(self._pending_epochs[slot]) * (epoch_rows or epoch_passes * pass_length)
         elif epoch_rows is None:
             start += -start % pass_length
 
         # Ranks that read the same clips need the same seed, and the seeds of torch often differ between them.
-        seed = 0 if rank_info.prepared or self._ranks else int(self._torch_seeds[slot])
+        default_seed = 0 if rank_info.prepared or self._ranks else int(self._torch_seeds[slot])
+        seed = default_seed if self._seed is None else self._seed
         progress = Progress(
-            start=start,
-            position=start,
-            seed=seed if self._seed is None else self._seed,
-            rank=rank_info.rank,
-            worker=worker,
-            division=f"{self.num_items} clips, {share.num_readers} readers and seed={self._seed}",
+            start=start, position=start, seed=seed, rank=rank_info.rank, worker=worker, division=division
         )
-        progress = _resume(progress, saved) if saved else progress
+        if saved and not saved.is_finished:
+            progress = replace(progress, start=saved.start, position=saved.position, steps=saved.steps)
+        self.progress = progress
         self._positions[slot] = progress.position
         self._pending_epochs[slot] = -1
-        self._torch_seeds[slot] = progress.seed % 2**63
+
+        length = pass_length + -pass_length % multiple_of
         first = progress.start if rewinds else progress.position
-        return progress, self._iterate(share, progress, first, end=progress.start + passes * pass_length)
+        starts = range(first - (first - progress.start) % length, progress.start + repetitions * length, length)
+        return progress, (self._iterate(share, progress, max(start, first), start + length) for start in starts)
 
     def _divide(self, rank_info: RankInfo, *, has_length: bool) -> _Share:
         """Gives the calling reader its round-robin share of the clips, among all workers of all ranks.
@@ -207,13 +237,12 @@ class RowSource:
                 f"so each pass repeats {share.num_filled - self.num_items} of the clips. "
                 "This gives every rank the same number of steps, so that distributed training does not hang."
             )
-        if share.period % (share.num_readers * share.block) == 0 and not share.count(share.num_filled):
-            return  # every pass gives this reader the same places, and they are empty
 
         while position < end:
             pass_number = share.find_pass(position)
             num_read = position - share.count(pass_number * share.period)
-            for row in islice(self._iterate_pass(share, progress.seed, pass_number), num_read, None):
+            rows = self._iterate_pass(share, progress.seed, pass_number)
+            for row in islice(rows, num_read, num_read + end - position):
                 position += 1
                 if position > progress.position:
                     progress.position = self._positions[progress.rank % MAX_LOCAL_RANKS, progress.worker] = position
@@ -240,12 +269,12 @@ class RowSource:
     def _place_clips(self, group: int, pass_number: int) -> Int64[np.ndarray, " N"]:
         """Returns the place in a pass of each clip of a row group, which decides the clip's reader.
 
-        All ranks must agree on these places, so they do not depend on the seed of torch.
+        All ranks must agree on these places, so they depend on no seed.
         """
         places = np.arange(self._first_items[group], self._first_items[group + 1])
         if not self._shuffle:
             return places
-        rng = random.Random(f"{self._seed} {pass_number}")
+        rng = random.Random(pass_number)
         shift = rng.randrange(self.num_items)  # the same for all groups, so that even a group of one clip moves
         return (np.random.default_rng([rng.getrandbits(64), group]).permutation(places) + shift) % self.num_items
 
@@ -255,17 +284,15 @@ class RowSource:
         return rows.slice(item - self._first_items[group], 1).to_pylist()[0]
 
 
-def _resume(new: Progress, saved: Progress) -> Progress:
-    """Moves a reader to a saved position, which may be that of another rank: Lightning saves only the first rank's."""
-    if saved.worker != new.worker:
+def _check_state(saved: Progress, worker: int, division: str) -> None:
+    """Checks that a saved state suits a reader. It may be that of another rank: Lightning saves only the first's."""
+    if saved.worker != worker:
         raise InputError(
             "the stream's state was not saved by this loader worker; "
             "to resume with workers, save and load the state of torchdata's StatefulDataLoader"
         )
-    if saved.division != new.division:
+    if saved.division != division:
         log.warning(
-            f"The stream's state was saved with {saved.division}, but the stream has {new.division}. "
+            f"The stream's state was saved with {saved.division}, but the stream has {division}. "
             "The present pass may therefore repeat some clips, and miss others."
         )
-    seed = saved.seed if (saved.rank, saved.division) == (new.rank, new.division) else new.seed
-    return replace(new, start=saved.start, position=saved.position, steps=saved.steps, seed=seed)

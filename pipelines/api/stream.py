@@ -4,12 +4,12 @@ import logging
 import math
 import os
 import random
+import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict
 from itertools import chain, islice
 from typing import Any
 
-from torch.utils.data import get_worker_info
 from webdataset import filters
 from webdataset.compat import FluidWrapper
 
@@ -80,8 +80,6 @@ class _ClipPipeline(FluidWrapper):
         self._items = items
         self._source = source
         self._handler = handler
-        self._progress: Progress | None = None
-        self._loaded: Progress | None = None
 
     def set_epoch(self, epoch: int) -> None:
         """Makes the next iteration start at this epoch, also in a new process."""
@@ -89,43 +87,68 @@ class _ClipPipeline(FluidWrapper):
             self._source.set_epoch(epoch, has_length=self.nsamples > 0)
 
     def state_dict(self) -> dict[str, Any]:
-        """Returns how far this process has read, as a few numbers."""
-        if get_worker_info() is None and self._source.has_workers and self._progress is None:
+        """Returns how far this process has read, as a few numbers. It is empty before the first iteration."""
+        progress = self._source.loaded or self._source.progress
+        if progress is None and self._source.has_workers:
             raise InputError("loader workers read this stream, so save the state of torchdata's StatefulDataLoader")
-        return asdict(self._loaded or self._progress or self._begin()[0])
+        return asdict(progress) if progress else {}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Makes the next iteration continue from a state that `state_dict` returned."""
-        self._loaded = Progress(**state)
+        self._source.loaded = Progress(**state) if state else None
 
     def __iter__(self) -> Iterator[Any]:
         # This is no generator, because a loader may ask for the state before it takes the first item.
-        saved, self._loaded = self._loaded, None
-        if saved and saved.steps and saved.worker <= 1 and is_lightning_fetching_ahead():
+        epoch_rows = self._count_epoch_inputs(self.pipeline)
+        is_predictable = self._has_only(*_UNBUFFERED, filters.shuffle) and self.repetitions == sys.maxsize
+        rewinds = not self._has_only(*_UNBUFFERED)
+        multiple_of = epoch_rows if epoch_rows and is_predictable else 1  # so that no batch is cut within an epoch
+        progress, repetitions = self._source.begin(
+            epoch_rows, self.repetitions, multiple_of=multiple_of, rewinds=rewinds
+        )
+        if progress.steps and progress.worker <= 1 and is_lightning_fetching_ahead():
             log.warning(
                 "Lightning fetches one batch ahead, so a run that resumes within an epoch skips one batch. "
-                "To resume exactly, give the Trainer the length of an epoch as `limit_train_batches`."
+                "To resume exactly, use the loader of examples/resume_with_lightning.py."
             )
-        rewinds = not all(any(_is_filter(stage, kind) for kind in _UNBUFFERED) for stage in self.pipeline[1:])
-        self._progress, rows = self._begin(saved, rewinds)
 
-        outputs = self._read(rows, self._progress.seed)
-        for index in range(1, len(self.pipeline)):
-            outputs = self._run_stage(index, outputs, self._progress)
+        outputs = islice(self._repeat_stages(repetitions, progress), progress.steps if rewinds else 0, None)
         prepared = self._source.find_rank_info().prepared
-        outputs = map(_refuse_text, outputs) if prepared and prepared.needs_tensors else outputs
-        return self._count_steps(islice(outputs, self._progress.steps if rewinds else 0, None), self._progress)
+        return self._count_steps(
+            map(_refuse_text, outputs) if prepared and prepared.needs_tensors else outputs, progress
+        )
 
-    def _begin(self, saved: Progress | None = None, rewinds: bool = False) -> tuple[Progress, Rows]:
-        return self._source.begin(self._count_epoch_inputs(self.pipeline), self.repetitions, saved, rewinds)
+    def iterator(self) -> Iterator[Any]:
+        return iter(self)
+
+    def _has_only(self, *kinds: Any) -> bool:
+        return all(any(_is_filter(stage, kind) for kind in kinds) for stage in self.pipeline[1:])
+
+    def _repeat_stages(self, repetitions: Iterator[Rows], progress: Progress) -> Iterator[Any]:
+        """Runs all stages anew for each repetition, and stops after one without any output, as webdataset does."""
+        has_progressed = progress.steps > 0  # a resumed epoch may have read all of its present repetition
+        for number, rows in enumerate(repetitions):
+            outputs = self._read(rows, progress.seed)
+            for index in range(1, len(self.pipeline)):
+                outputs = self._run_stage(
+                    index, outputs, f"{progress.seed} {progress.worker} {progress.start} {number}"
+                )
+            for output in outputs:
+                has_progressed = True
+                yield output
+            if not has_progressed:
+                return
+            has_progressed = False
 
     def _count_steps(self, outputs: Iterator[Any], progress: Progress) -> Iterator[Any]:
         """Yields the rest of an epoch, and counts its steps in `progress`."""
+        if not progress.steps and self._source.has_pending_epoch(progress):  # `set_epoch` came after `iter`
+            yield from self
+            return
         for output in islice(outputs, max(self.nsamples - progress.steps, 0) if self.nsamples > 0 else None):
             progress.steps += 1
             yield output
-        if not progress.worker:  # a worker's state stays at the end, because the other workers may not have finished
-            self._progress = None
+        progress.is_finished = not progress.worker  # a worker's epoch lasts until the other workers have finished too
 
     def _read(self, rows: Rows, seed: int) -> Iterator[Item]:
         """Reads the clip of each row. A clip that the handler skips is replaced, so that all ranks take equal steps."""
@@ -148,7 +171,7 @@ class _ClipPipeline(FluidWrapper):
                 raise InputError(f"none of the {num_items} clips can be read; the handler has received the reasons")
             yield item | {"__key__": candidate["clip_id"]}
 
-    def _run_stage(self, index: int, inputs: Iterator[Any], progress: Progress) -> Iterator[Any]:
+    def _run_stage(self, index: int, inputs: Iterator[Any], seed: str) -> Iterator[Any]:
         """Runs a stage. One that reads ahead gets its input in chunks, so that it loses no clip when an epoch ends."""
         stage = self.pipeline[index]
         if _is_filter(stage, filters.batched):
@@ -158,8 +181,7 @@ class _ClipPipeline(FluidWrapper):
 
         # webdataset would seed the order by the clock. Under Accelerate, all ranks must see the same order.
         if stage.kw.get("rng") is None and stage.kw.get("seed") is None:
-            rng = random.Random(f"{progress.seed} {progress.worker} from {progress.start}")
-            stage = filters.shuffle(*stage.args, **stage.kw | {"rng": rng})
+            stage = filters.shuffle(*stage.args, **stage.kw | {"rng": random.Random(seed)})
         chunk_size = self._count_epoch_inputs(self.pipeline[index:])
         return stage(inputs) if chunk_size is None else _run_in_chunks(stage, inputs, chunk_size)
 

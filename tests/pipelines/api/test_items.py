@@ -67,6 +67,23 @@ def test_partial_clips_with_weights_gives_every_usable_clip_and_no_weight_to_an_
         assert np.array_equal(item["depth"], law.labels().depth.z[frames])
 
 
+def test_partial_clips_keeps_the_default_clips_and_still_warns_of_short_ones(tmp_path):
+    """A clip's kept frames may lack a requested label, which then arrives masked."""
+    verdicts, _ = law.curate(tmp_path, 0)
+    lengths = {name: len(range(25)[v.kept_frames()]) for name, v in verdicts.items() if v.kept_frames()}
+
+    def read(frames, weights):
+        dataset = worldreel.ClipDataset(tmp_path, frames=frames, weights=weights, partial_clips=True)
+        return {item["id"]: item for item in dataset}
+
+    with pytest.warns(UserWarning, match="have fewer than 21 frames"):
+        assert read(21, False).keys() == {name for name, length in lengths.items() if length >= 21}
+    for name, item in read(9, True).items():
+        assert name not in lengths or (
+            item["depth_weight"].any() == verdicts[name].has("depth", verdicts[name].kept_frames())
+        )
+
+
 @pytest.mark.parametrize("weights", [False, True])
 def test_the_tensors_of_an_item_can_be_changed_one_by_one(weights, tmp_path):
     """Without motion labels, several of them would otherwise be one array of zeros."""
@@ -103,4 +120,5 @@ def test_a_portrait_clip_in_a_landscape_item_gives_a_warning_about_the_crop(tmp_
     assert "cropped" in warn((32, 48))
     assert "cut.height" not in warn((32, 48))
     assert "cut.height=64" in warn((64, 96))
-    assert not warn((24, 18))
+    assert not warn((32, 32))
+    assert "enlarged" in warn((48, 48))

@@ -35,6 +35,7 @@ PIPELINES = {
     "batched epochs": lambda clips: clips.listed(3).with_epoch(2),
     "filtered epochs": lambda clips: clips.select(lambda name: "c03" not in name).listed(2).with_epoch(2),
     "repeated": lambda clips: clips.repeat(2),
+    "sliced epochs": lambda clips: clips.slice(2).with_epoch(5),
     "shuffle stage": lambda clips: clips.shuffle(4),
     "shuffle stage in epochs": lambda clips: clips.shuffle(6).listed(2).with_epoch(2),
 }
@@ -64,6 +65,11 @@ def stream(out, **options):
 
 def ids(clips):
     return [item["id"] for item in clips]
+
+
+def started(clips):
+    next(iter(clips))
+    return clips
 
 
 def windows(out, **options):
@@ -112,7 +118,7 @@ def test_a_restart_at_any_step_gives_the_batches_of_the_uninterrupted_run(out, p
             resumed.load_state_dict(first_states[stop])
             reads.clear()
             assert list(train(resumed, steps[stop][0], sets_epoch=sets_epoch)) == steps[stop + 1 :], (rank, stop)
-            if not workers and "shuffle stage" not in pipeline:
+            if not workers and "shuffle stage" not in pipeline and "sliced" not in pipeline:
                 assert len(reads) - reads.count("c03") * ("filtered" in pipeline) == str(steps[stop + 1 :]).count("@")
 
 
@@ -139,11 +145,11 @@ def test_a_state_from_between_two_epochs_begins_the_next(out):
 
 def test_a_state_for_other_ranks_gives_a_warning(out, caplog):
     clips = stream(out, rank=0, world_size=1)
-    clips.load_state_dict(stream(out, rank=0, world_size=1).state_dict())
+    clips.load_state_dict(started(stream(out, rank=0, world_size=1)).state_dict())
     list(clips)
     assert not caplog.text
 
-    clips.load_state_dict(stream(out, rank=0, world_size=3).state_dict())
+    clips.load_state_dict(started(stream(out, rank=0, world_size=3)).state_dict())
     list(clips)
     assert "saved with 11 clips, 3 readers" in caplog.text
 
@@ -151,7 +157,7 @@ def test_a_state_for_other_ranks_gives_a_warning(out, caplog):
 def test_the_main_process_can_neither_save_nor_load_the_state_of_workers(out):
     clips = stream(out)
     loader = DataLoader(clips, None, num_workers=1, multiprocessing_context="fork")
-    state = clips.state_dict()
+    state = started(stream(out)).state_dict()
     list(loader)
     with pytest.raises(InputError, match="StatefulDataLoader"):
         clips.state_dict()
@@ -176,14 +182,44 @@ def test_epochs_of_a_fixed_length_lose_no_clip_and_can_be_set(out, pipeline):
     assert list(resumed) == epochs[3]
 
 
-def test_shuffled_clips_change_their_rank_although_the_ranks_have_different_torch_seeds(out, monkeypatch):
+def test_stages_start_anew_for_each_pass_as_in_webdataset(out):
+    def names():
+        return stream(out).map(lambda item: item["id"])
+
+    assert len(list(names().slice(3).with_epoch(8))) == 8
+    assert list(islice(names().slice(3).repeat(), 9)) == 3 * IDS[:3]
+    assert not list(names().select(lambda name: False).with_epoch(4))
+    assert list(names().compose(lambda inputs: sorted(inputs, reverse=True)).with_epoch(2)) == ["c10", "c09"]
+    assert sorted(islice(names().shuffle(1000).repeat(), 11)) == IDS
+    assert list(names().iterator()) == IDS
+
+
+def test_a_stream_shares_its_state_with_the_pipelines_that_extend_it(out):
+    first, second = stream(out), stream(out)
+    list(islice(first.map(dict), 5))
+    extended = second.map(dict)
+
+    second.load_state_dict(first.state_dict())
+
+    assert ids(extended) == IDS[5:]
+
+
+def test_an_epoch_that_is_set_before_the_first_item_counts(out):
+    clips = stream(out).with_epoch(2)
+    items = iter(clips)
+    clips.set_epoch(2)
+    assert ids(items) == IDS[4:6]
+
+
+@pytest.mark.parametrize("passes_seed", [False, True])
+def test_shuffled_clips_change_their_rank_although_the_ranks_have_different_seeds(out, monkeypatch, passes_seed):
     monkeypatch.setenv("WORLD_SIZE", "3")
     shares = []
     for rank in range(3):
         monkeypatch.setenv("RANK", str(rank))
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(rank)
-            clips = stream(out, shuffle=True)
+            clips = stream(out, shuffle=True, seed=rank if passes_seed else None)
         shares.append([ids(clips) for _ in range(20)])
 
     assert all(sorted(a + b + c) == IDS for a, b, c in zip(*shares))
@@ -250,6 +286,7 @@ def test_a_handler_does_not_hide_that_no_clip_can_be_read(out, tmp_path):
 def test_a_stream_keeps_its_selection_in_a_file_that_it_deletes(out, tmp_path, monkeypatch):
     folder = shutil.copytree(out, tmp_path / "out")
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    Path(tmp_path, "worldreel-999999999-selection-of_a_killed_process").touch()
     clips = stream(folder)
 
     write_selection(folder, [read_selection(folder).slice(1)])
@@ -257,7 +294,7 @@ def test_a_stream_keeps_its_selection_in_a_file_that_it_deletes(out, tmp_path, m
     for _ in range(2):
         assert ids(DataLoader(clips, None, num_workers=1, multiprocessing_context="fork")) == IDS
     assert ids(stream(folder)) == IDS[1:]
-    assert list(Path(tmp_path).glob("worldreel-selection-*"))
+    assert list(Path(tmp_path).glob("worldreel-*-selection-*"))
     del clips
     gc.collect()
-    assert not list(Path(tmp_path).glob("worldreel-selection-*"))
+    assert not list(Path(tmp_path).glob("worldreel-*-selection-*"))

@@ -2,6 +2,7 @@
 
 import json
 import pickle
+import runpy
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -80,42 +81,54 @@ def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkey
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")  # Lightning's advice on workers and on existing checkpoints
-@pytest.mark.parametrize("limit", [None, 7])
-def test_lightning_resumes_exactly_if_it_knows_the_length_of_an_epoch_and_otherwise_warns(
-    out: Path, tmp_path: Path, limit: int | None, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize(
+    ("stop", "workers", "length", "is_corrected"),
+    [(9, 0, None, False), (9, 0, None, True), (7, 0, None, True), (6, 0, 6, True), (8, 2, None, True), (7, 2, 4, True)],
+)
+def test_lightning_resumes_exactly_with_the_examples_loader_and_otherwise_warns(
+    out: Path, tmp_path: Path, stop: int, workers: int, length: int | None, is_corrected: bool, caplog
 ) -> None:
+    """It stops within an epoch or at its last step. The model sets the epoch, which is too late but must do no harm."""
     import lightning
     import torch
     from torchdata.stateful_dataloader import StatefulDataLoader
 
+    example = runpy.run_path(str(Path(__file__).parents[3] / "examples" / "resume_with_lightning.py"))
+    make_loader = example["LightningLoader"] if is_corrected else StatefulDataLoader
     seen = []
 
     class Model(lightning.LightningModule):
         def __init__(self) -> None:
             super().__init__()
             self.weight = torch.nn.Parameter(torch.ones(()))
+            self.clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True, seed=0)
+            self.clips = self.clips.with_epoch(length) if length else self.clips
+
+        def on_train_epoch_start(self) -> None:
+            self.clips.set_epoch(self.current_epoch)
 
         def training_step(self, batch: list[str]) -> torch.Tensor:
-            seen.append(batch)
+            seen.append((self.current_epoch, batch))
             return self.weight * 1
 
         def configure_optimizers(self) -> torch.optim.Optimizer:
             return torch.optim.SGD(self.parameters())
 
-    def fit(checkpoint: Path | None) -> None:
-        clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True, seed=0)
-        saver = lightning.pytorch.callbacks.ModelCheckpoint(tmp_path, "stopped", every_n_train_steps=9)
-        trainer = lightning.Trainer(
-            accelerator="cpu", max_steps=16, limit_train_batches=limit, callbacks=[saver], logger=False
-        )
-        trainer.fit(Model(), StatefulDataLoader(clips, batch_size=2, collate_fn=ids), ckpt_path=checkpoint)
+    def fit(steps: int, checkpoint: Path | None = None) -> list[tuple[int, list[str]]]:
+        seen.clear()
+        model = Model()
+        saver = lightning.pytorch.callbacks.ModelCheckpoint(tmp_path, "{step}", every_n_train_steps=stop, save_top_k=-1)
+        trainer = lightning.Trainer(accelerator="cpu", max_steps=steps, callbacks=[saver], logger=False)
+        context = "fork" if workers else None
+        loader = make_loader(model.clips, 2, num_workers=workers, collate_fn=ids, multiprocessing_context=context)
+        trainer.fit(model, loader, ckpt_path=checkpoint)
+        return list(seen)
 
-    fit(None)
-    fit(tmp_path / "stopped.ckpt")
+    whole = fit(21)
+    resumed = fit(20, tmp_path / f"step={stop}.ckpt")
 
-    whole, resumed = seen[:16], seen[16:]
-    assert resumed[:6] == (whole[9:15] if limit else whole[10:16])
-    assert ("skips one batch" in caplog.text) == (limit is None)
+    assert resumed == (whole[stop:20] if is_corrected else whole[stop + 1 :])
+    assert ("skips one batch" in caplog.text) != is_corrected
 
 
 def ids(items: list[dict]) -> list[str]:
