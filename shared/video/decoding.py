@@ -254,7 +254,7 @@ def decode_window(
                 start = int(wanted[0]) - round(back_seconds / (stream.time_base or 1))
                 container.seek(max(int(index[0]), start), stream=stream)
             frames = _decode_skipping_damage(container, stream, lambda: None, unneeded)
-            if _take_exactly((frame for frame in frames if frame.pts not in unneeded), wanted, numbers, take):
+            if _take_exactly(frames, wanted, numbers, take):
                 return True
     return False
 
@@ -288,11 +288,15 @@ def _take_exactly(
     Returns False as soon as one of them is missing or out of order, and True once all have arrived.
     """
     count = 0
+    previous_pts = wanted[0]
     for frame in frames:
         if frame.pts is not None and frame.pts < wanted[0]:
             continue
-        if frame.pts != wanted[count]:
+        if frame.pts is None or not previous_pts <= frame.pts <= wanted[count]:
             return False
+        previous_pts = frame.pts
+        if frame.pts < wanted[count]:
+            continue
         take(numbers[count], frame)
         count += 1
         if count == len(wanted):
