@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from ..geometry.resize import Size
 from ..process.terminal import number
 
-MAX_CROPPED_SHARE = 1 / 3
+MAX_CROPPED_SHARE = 0.35
 """The share of a clip's image that the crop to another shape may remove without a warning."""
 
 
@@ -24,8 +24,8 @@ class ResizeCounter:
         is_cropped = _find_cropped_share(stored, size) > MAX_CROPPED_SHARE
         if is_cropped:
             self.cropped[stored, size] += count
-        # If only the crop enlarges a clip, as with a portrait clip at a landscape size, new labels would not help.
-        if (size[0] > stored[0] or size[1] > stored[1]) and (not is_cropped or max(size) > max(stored)):
+        # A portrait clip that would fit a landscape size if it were turned gains nothing from new labels.
+        if _is_larger(size, stored) and (not is_cropped or _is_larger(size, (stored[1], stored[0]))):
             self.enlarged[stored, size] += count
 
     def describe(self, option: str, *, is_annotated: bool = True) -> str:
@@ -37,7 +37,7 @@ class ResizeCounter:
         sentences = []
         if self.cropped:
             loss = f"which removes {_find_cropped_share(*self.cropped.most_common()[0][0]):.0%} of the image"
-            advice = f"choose a `{option}` with the shape of the clips"
+            advice = f"choose a `{option}` closer to their shape, or label portrait and landscape videos separately"
             sentences.append(f"{self._count(self.cropped, 'cropped')}, {loss}: {advice}")
         if self.enlarged:
             (_, size), _ = self.enlarged.most_common()[0]
@@ -53,6 +53,10 @@ class ResizeCounter:
         case = f"{'for example ' if others else ''}from {stored[0]}x{stored[1]} to {size[0]}x{size[1]}"
         count = by_sizes.total()
         return f"{count} of {number(self.num_clips, 'clip')} {'is' if count == 1 else 'are'} {change} ({case})"
+
+
+def _is_larger(size: Size, stored: Size) -> bool:
+    return size[0] > stored[0] or size[1] > stored[1]
 
 
 def _find_cropped_share(stored: Size, size: Size) -> float:

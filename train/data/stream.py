@@ -129,7 +129,7 @@ class Stream:
         self._schedule(clips, sources, mixture)
         self.num_too_short = len(clips.row) - self.num_clips
         self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
-        self.enlarged = _count_enlarged(clips, {source: sources[source] for source in self._rows}, self._sizes)
+        self.enlarged = _count_resized(clips, {source: sources[source] for source in self._rows}, self._sizes)
         self.fps = _most_sampled_fps(clips, mixture, sources)
         """The frame rate that is sampled most often."""
         filter_key = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
@@ -457,10 +457,10 @@ def _bucket_clips(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], 
     return sources
 
 
-def _count_enlarged(
+def _count_resized(
     clips: Clips, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]], sizes: Mapping[str, Size]
 ) -> ResizeCounter:
-    """Counts the clips that must be upscaled to reach their training resolution, for a warning."""
+    """Counts the clips that must be upscaled or cropped much to reach their training resolution, for a warning."""
     enlarged = ResizeCounter()
     for (_, name), indices in sources.items():
         for shape, count in zip(*np.unique(clips.shape[indices], return_counts=True)):
