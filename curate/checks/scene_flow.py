@@ -29,7 +29,10 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 CLEARLY_BETTER = 0.9
-"""Exact scene flow has 0.4 to 0.8 times the color error of the classical optical flow, a wrong one over 1.4."""
+"""The ratio of color errors below which scene flow beats optical flow.
+
+Exact scene flow has 0.4 to 0.8 times the color error of the classical optical flow, a wrong one over 1.4.
+"""
 SIZE_NOISE = 0.005
 """The relative change of size per frame that skin, clothes and the bias of flow cause even in correct labels.
 
@@ -51,7 +54,8 @@ class SceneFlow(Check):
     sf_reproj_px: Thresholds | None = error_above(2.5)
     """The median difference between the projected scene flow and the optical flow of moving objects, in pixels at an
     image size of 720. It is scaled down for motion faster than 20 pixels per frame. If half the difference over four
-    frames is larger, that counts. Scene flow that matches the frames clearly better than the optical flow gets 0."""
+    frames is larger, that counts. Scene flow that matches the frames clearly better than the optical flow gets 0.
+    Over four frames, an object that the optical flow loses is not tested."""
     sf_static: Thresholds | None = Thresholds(fail_above=0)
     """The largest scene flow of any static pixel, divided by the scene's median depth. In correct labels it is
     exactly 0."""

@@ -139,7 +139,7 @@ def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = 
 
     Args:
         kept: Yields only clips that were kept, wholly or in part. This needs up-to-date results of `curate`.
-        reason: Yields only clips that were flagged or rejected for a reason that contains this text.
+        reason: Yields only clips that were flagged, rejected or had a label excluded for a reason with this text.
     """
     clips = _read_selection(dataset_folder) if kept or is_current(dataset_folder) else _read_indexes(dataset_folder)
     for clip in clips:
