@@ -133,6 +133,7 @@ def find_clips(
     requested_frames = video_options.frames_between(video, start, end)
     if labeled_frames is not None:
         requested_frames = video_options.narrow_to_labels(video, requested_frames, labeled_frames)
+        cut = cut.changed(keep_fps=False)  # a low frame rate would discard most of a short video's labels
         steps = np.diff(labeled_frames)
         if np.count_nonzero(steps > 1) > len(steps) / 2:
             # The labels skip frames, so a labeled frame is needed even if it duplicates the frame before it.

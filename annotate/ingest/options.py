@@ -77,9 +77,10 @@ class Cut(Config):
     shot. It has no effect if `max_fps` equals `fps`. With null, this is on for a new dataset folder, and an existing
     folder keeps its setting. It is off in a recipe file that does not mention it."""
     keep_fps: bool | None = None
-    """Whether a short shot of a video gets a higher rate only if it would not reach `min_frames`. Otherwise, or if
-    `keep_rest` is false, the rate is raised to reach `frames`. With null, this is on for a new dataset folder, and an
-    existing folder keeps its setting. It is off in a recipe file that does not mention it."""
+    """Whether a shot that is too short for `frames` keeps the usual frame rate, and gives a shorter clip of at least
+    `min_frames`. If this is false, the rate is raised to fill a whole clip. That also happens if `keep_rest` is false,
+    and for datasets and imported labels. With null, this is on for a new dataset folder, and an existing folder keeps
+    its setting. It is off in a recipe file that does not mention it."""
     import_labels: bool | None = None
     """Whether to import the label files that a list names in its column `poses`, and pose files beside videos. With
     null, they are imported, except into a dataset folder that an earlier release began without them."""
@@ -115,7 +116,7 @@ class Cut(Config):
 
     @property
     def required_frames(self) -> int:
-        """The length of a clip for which a short shot gets a higher frame rate."""
+        """The number of frames that a shot must give. If it gives fewer, its frame rate is raised."""
         if self.keep_fps is False or not self.rest_mode:
             return self.frames
         return min(self.min_frames + (1 - self.min_frames) % 4, self.frames)  # a shorter clip has 4k + 1 frames

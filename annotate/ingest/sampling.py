@@ -258,7 +258,10 @@ def _list_candidate_rates(source_fps: float, cut: Cut) -> list[float]:
 
 
 def _score_raised_rate(rates: list[float], min_fps: float, least_fps: float) -> dict[str, float]:
-    """Records why a clip takes none of the ascending `rates` below `min_fps`, unless it takes the lowest anyway."""
+    """Returns the score that says why a clip needs the rate `min_fps`, or no score if the lowest of `rates` suffices.
+
+    `rates` are the allowed rates in ascending order, and `least_fps` is the lowest at which optical flow is reliable.
+    """
     if not (rejected_rates := [fps for fps in rates[:-1] if fps < min_fps]):
         return {}
     return {FAST_MOTION if rejected_rates[-1] < least_fps else SHORT_SHOT: 1.0}

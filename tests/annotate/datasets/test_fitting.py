@@ -49,6 +49,13 @@ def _import_clip(scene: Scene, height: int, width: int) -> AnnotatedClip:
     return importing.load(scene, span, cut, "x")
 
 
+def test_a_short_scene_keeps_the_frame_rate_of_its_ground_truth() -> None:
+    scene = RenderedScene(36, 48)
+    cut = imported.cut(4.0).changed(min_frames=1, keep_fps=True)
+
+    assert [span.frames.tolist() for span in importing.cut_scene(scene, cut, {})] == [[0, 1, 2, 3, 4]]
+
+
 def _find_interior_pixels(ids: Int64[np.ndarray, "T H W"], z: np.ndarray) -> np.ndarray:
     """Marks the pixels whose four neighbors have the same instance ID and nearly the same depth."""
     same = np.ones(z.shape, bool)

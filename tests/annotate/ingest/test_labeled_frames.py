@@ -50,6 +50,15 @@ def test_clips_of_a_partly_labeled_video_contain_exactly_its_labeled_frames(
     assert {(span.fps, span.reason) for span in spans} == {(fps, "")}
 
 
+def test_a_short_video_keeps_the_frame_rate_of_its_labels(tmp_path: Path) -> None:
+    film = write_video(tmp_path, list(panning(49, pace=(1, 0))))  # too slow to need a high rate
+    spans: list[Span] = []
+    cut = CUT.changed(frames=49, fps=8, keep_rest=True, keep_fps=True)
+    find_clips(film, cut, Screen(), spans.extend, labeled_frames=np.arange(49))
+
+    assert [span.frames.tolist() for span in spans] == [list(range(49))]
+
+
 def test_unlabeled_time_is_counted(film: video.Video) -> None:
     spans = cut_to_labels(film, np.arange(20, 38, 2))
 
