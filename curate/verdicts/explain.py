@@ -17,7 +17,7 @@ from ...shared.shards.index import SCORE
 from ...shared.shards.row_types import ColumnValues, SelectionRow
 from ...shared.shards.selection import find_selected, is_current
 from .. import frame_ranges
-from ..check import INSTANCE_SEPARATOR, Check, RegionThresholds, describe_failure, thresholds_of
+from ..check import INSTANCE_SEPARATOR, Check, RegionThresholds, Thresholds, describe_failure, thresholds_of
 from ..checks import Checks
 from ..config import CurateRecipe
 from ..find import find_row
@@ -28,7 +28,7 @@ from .licences import NO_LICENCE
 
 KEPT, FLAGGED, PARTLY_USABLE, DROPPED = "kept", "kept, flagged", "partly usable", "dropped"
 """The four verdicts of `curate`. Every command and page takes them from here."""
-_OUTCOMES = ("pass", "exclude", "flag", "fail")
+_OUTCOMES = ("pass", "exclude", "flag", "flag and exclude", "fail")
 """The outcomes that are shown for a score, from best to worst. `exclude` keeps the clip without a part of a label."""
 
 _COMPLAINTS = {
@@ -129,8 +129,7 @@ def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[Exp
     checks = next(checks for checks, rows in rules.group_rows_by_thresholds(table, recipe) if len(rows))
     judged = rules.JudgedTable(table)
     judged.apply_checks(checks, np.arange(1))
-    # Only an exclusion has a finding that lets the clip pass.
-    outcomes = {finding.gate: finding.outcome.replace("pass", "exclude") for finding in judged.findings}
+    outcomes = {finding.gate: finding.outcome for finding in judged.findings}
 
     not_judged = {name for name in scores if frame_ranges.SEPARATOR not in name}
     for name, check in checks:
@@ -142,7 +141,7 @@ def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[Exp
             ExplainedScore(
                 name=score,
                 value=scores.get(score),
-                outcome=outcomes.get(f"{name}.{score}", "pass") if score in scores else None,
+                outcome=_name_outcome(outcomes.get(f"{name}.{score}", "pass"), scores.get(score), thresholds),
                 thresholds=", ".join(
                     f"{effect} {side} {threshold:g}" for effect, side, threshold in thresholds.active()
                 ),
@@ -159,6 +158,16 @@ def explain_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[Exp
     if not_judged:
         rest = tuple(ExplainedScore(name=name, value=scores[name]) for name in sorted(not_judged))
         yield ExplainedCheck(name="not judged", about="These scores have no threshold.", outcome=None, scores=rest)
+
+
+def _name_outcome(outcome: str, value: float | None, thresholds: Thresholds) -> str | None:
+    """Adds a crossed `exclude_above` to a score's outcome. Returns None if the score was not measured."""
+    if value is None:
+        return None
+    limit = thresholds.exclude_above if isinstance(thresholds, RegionThresholds) else None
+    if outcome == "fail" or limit is None or np.float32(value) <= np.float32(limit):
+        return outcome
+    return "flag and exclude" if outcome == "flag" else "exclude"
 
 
 def _explain_excluded_instances(scores: Mapping[str, float], check: Check) -> Iterator[ExplainedScore]:

@@ -27,6 +27,11 @@ def curated(folder: Path, **scores: float) -> str:
     return explain(out, "clip", ALL)
 
 
+@pytest.mark.parametrize(("score", "outcome"), [(0.7, "pass"), (0.8, "flag and exclude")])
+def test_explain_names_both_effects_of_a_score_that_flags_and_excludes(score, outcome, tmp_path) -> None:
+    assert f"body_size: {outcome}\n" in curated(tmp_path, size_error=score)
+
+
 def test_all_commands_use_the_same_four_verdicts(tmp_path, monkeypatch, capsys) -> None:
     faults = [{}, {"score_scale_drift": 0.025}, {"score_is_poor_fit": 1.0}, {"score_transition_share": 1.0}]
     out = write(tmp_path, [row(name, annotators=LABELS, **fault) for name, fault in zip(VERDICTS, faults)])
