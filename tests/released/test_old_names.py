@@ -140,6 +140,10 @@ DOCUMENTED = {
     "53de6f2": """
         annotate.annotator: PairFlow
     """,
+    "5667d73": """
+        shared.files: list_files open_input
+        worldreel: ClipDataset stream_clips
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
