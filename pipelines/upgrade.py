@@ -58,7 +58,7 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the stored switches of `cut` that may be null. Later releases added them, so each is off if absent."""
+    """Returns a dataset folder's settings of the newer rules for cutting videos. A rule that it predates is off."""
     names = (name for name, field in Cut.model_fields.items() if bool in get_args(field.annotation))
     return {name: options.get("cut", {}).get(name, False) for name in names}
 

@@ -2,6 +2,7 @@
 
 import itertools
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ...annotate.ingest.options import Cut
@@ -20,7 +21,7 @@ RETRY_ADVICE = "After fixing the cause, repeat the `annotate` command with `--re
 _SEARCHED_SHARDS = 8
 _RATE_CAUSES = {
     SCORE + FAST_MOTION: "the motion is too fast for optical flow at a lower rate",
-    SCORE + SHORT_SHOT: "the shot is too short for a clip at a lower rate",
+    SCORE + SHORT_SHOT: "the shot would give too few frames at a lower rate",
 }
 _NOTABLE_LEFTOVER = 0.15
 """Leftover frames are reported if they are more than this share of the footage."""
@@ -107,7 +108,9 @@ class Summary:
             look = f"{messages.command('look', self.out, '--shot')} to view a whole video"
         else:
             look = f"{messages.command('look', self.out)} to view a clip"
-        curate = "" if is_curated(self.out, self.annotated) else f", then {messages.command('curate', self.out)}"
+        curate = f", then {messages.command('curate', self.out)}"
+        with suppress(InputError, StorageError):  # the work is done, and must not fail because of a hint
+            curate = "" if is_curated(self.out, self.annotated) else curate
         messages.next_step(look + curate)
 
     def _has_long_video(self) -> bool:
@@ -129,8 +132,10 @@ def _explain_rate(row: IndexRow, wanted_fps: float) -> str:
         return ""
     if row["fps"] < wanted_fps:
         return f"below cut.fps={wanted_fps:g}, because the video has too few frames per second"
-    causes = (cause for score, cause in _RATE_CAUSES.items() if row.get(score))
-    return f"above cut.fps={wanted_fps:g}, because {next(causes, 'a clip takes every n-th frame of its video')}"
+    causes = [cause for score, cause in _RATE_CAUSES.items() if row.get(score)]
+    if row["fps"] < 2 * wanted_fps:  # a higher rate was raised by an earlier release, which did not record why
+        causes.append("a clip takes every n-th frame of its video")
+    return f"above cut.fps={wanted_fps:g}" + (f", because {causes[0]}" if causes else "")
 
 
 def is_curated(dataset_folder: str, num_labeled: int) -> bool:
@@ -164,10 +169,10 @@ def describe_leftover(time: SourceTime, cut: Cut, *, can_redo: bool) -> str:
     """Returns a warning on how much footage was too short for another clip and how to use it, or "" if it is little."""
     if time.leftover <= _NOTABLE_LEFTOVER * time.total:
         return ""
-    finding = f"{time.leftover / time.total:.0%} of the footage was left over after cutting {cut.frames}-frame clips."
+    finding = f"{time.leftover / time.total:.0%} of the footage was left over at the ends of shots."
 
     # Only `all` helps however few frames are left. It divides them and the last clip into two clips of `min_frames`.
     would_help = cut.rest_mode != "all" and not cut.max_clips_per_shot and 2 * cut.min_frames <= cut.frames + 1
     if not (would_help and can_redo):
         return finding
-    return f"{finding} To use it, add `--redo --set cut.keep_rest=all`, which can shorten a shot's last full clip."
+    return f"{finding} To use it, add `--redo --set cut.keep_rest=all`, which gives clips of more varied lengths."

@@ -187,7 +187,7 @@ def _describe_uncut_footage(spans: Sequence["Span"], recipe: "AnnotateRecipe") -
     if leftover_seconds:
         keeps_all_leftovers = recipe.cut.rest_mode == "all"
         remedy = "lower cut.min_frames" if keeps_all_leftovers else "set cut.keep_rest=all and a low cut.min_frames"
-        yield f"{leftover_seconds:.2f} s are left over after cutting {recipe.cut.frames}-frame clips: {remedy}"
+        yield f"{leftover_seconds:.2f} s are left over at the ends of shots: {remedy}"
 
     skipped_seconds = sum(span.scores.get(sampling.SKIPPED, 0.0) for span in spans)
     if skipped_seconds:

@@ -43,7 +43,10 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
 
 
 def _add_frames(dataset_folder: str, clips: Iterator[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Orders a short list of clips as in their videos, and adds their frame ranges. A long list is only streamed."""
+    """Adds the frame range to each clip, and yields the clips in the order of the index.
+
+    A list of more than `_MAX_ORDERED` clips is passed on unchanged, so that it need not fit into memory.
+    """
     by_id = {clip["clip_id"]: clip for clip in itertools.islice(clips, _MAX_ORDERED + 1)}
     if len(by_id) <= _MAX_ORDERED:
         for table in shards.iter_index(dataset_folder, ["clip_id", "first_frame", "last_frame"]):

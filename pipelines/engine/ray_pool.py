@@ -123,7 +123,10 @@ class RayPool:
         return self._call(actor, "run", number, task)
 
     def read_stage(self, number: int) -> str:
-        """Returns the last known stage of a worker's task without waiting, and asks its actor for the next one."""
+        """Returns the labeling stage that a worker reported last, for the progress display.
+
+        It never waits. Instead, it keeps one request open, which the worker's actor answers when the stage changes.
+        """
         stage, request = self._stages.get(number, ("", None))
         if (request is None or request.done()) and (actor := self._actors.get(number)) and not actor.is_lost:
             stage = answer.value["stage"] if request and isinstance(answer := request.result(), Done) else ""

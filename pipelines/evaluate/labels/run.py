@@ -218,7 +218,7 @@ def _report_matching(result: dict[str, Any]) -> None:
     if result["unmatched"]:
         messages.warning(f"These clips have no ground truth, and were not measured: {', '.join(result['unmatched'])}")
     if result["unused_truth"]:
-        messages.note(f"These videos have ground truth, but no labeled clip: {', '.join(result['unused_truth'])}")
+        messages.warning(f"These videos have ground truth, but no labeled clip: {', '.join(result['unused_truth'])}")
 
 
 def _format_cells(values: Mapping[str, Any]) -> list[str]:

@@ -13,6 +13,7 @@ from tests.support.miniatures import drawing
 from tests.support.workers import quick
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.shared import shards
+from worldreel.shared.errors import StorageError
 from worldreel.shared.process import messages
 from worldreel.shared.shards import codecs
 
@@ -45,7 +46,8 @@ def test_the_limit_on_notes_hides_no_skipped_or_leftover_footage(capsys: pytest.
         ({"fps": 5.0}, "below cut.fps=8, because the video has too few frames"),
         ({"fps": 10.0}, "above cut.fps=8, because a clip takes every n-th frame"),
         ({"fps": 24.0, "score_is_fps_raised_for_motion": 1.0}, "above cut.fps=8, because the motion is too fast"),
-        ({"fps": 24.0, "score_is_fps_raised_for_length": 1.0}, "above cut.fps=8, because the shot is too short"),
+        ({"fps": 12.0, "score_is_fps_raised_for_length": 1.0}, "above cut.fps=8, because the shot would give too few"),
+        ({"fps": 24.0}, "above cut.fps=8\n"),
     ],
 )
 def test_the_summary_says_why_a_clip_has_another_frame_rate(
@@ -59,6 +61,16 @@ def test_the_summary_says_why_a_clip_has_another_frame_rate(
     assert explanation is None or f"Rate  1 clip: {explanation}" in printed
 
 
+def test_the_next_step_is_suggested_even_if_storage_fails(monkeypatch, capsys) -> None:
+    def fail(*_):
+        raise StorageError("throttled")
+
+    monkeypatch.setattr("worldreel.pipelines.annotate.summary.is_curated", fail)
+    Summary(videos=1, annotated=2, screened=0, failed=0, videos_partly_used=0, out="out").suggest_next_step()
+
+    assert "worldreel curate out" in capsys.readouterr().err
+
+
 @pytest.mark.slow
 def test_annotate_explains_the_rate_of_a_very_short_video(tmp_path: Path) -> None:
     (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(disturbances.panning(9, 48, 64), 24.0))
@@ -67,7 +79,7 @@ def test_annotate_explains_the_rate_of_a_very_short_video(tmp_path: Path) -> Non
         "annotate", tmp_path / "a.mp4", tmp_path / "out", *OPTIONS, "--set=cut.fps=12", "--inline"
     )
 
-    assert "above cut.fps=12, because the shot is too short" in printed
+    assert "above cut.fps=12, because the shot would give too few frames" in printed
 
 
 @pytest.mark.parametrize("source", ["nope.mp4", "nope/*.mp4", "sintel:nope"])
@@ -93,7 +105,7 @@ def test_annotate_reports_leftover_frames_and_its_suggested_option_turns_them_in
     result, _, unit, warning, next_step = printed.splitlines()[-5:]
     assert result.startswith("Labeled 1 clip from 1 video in ")
     assert "1 clip: an arbitrary unit, because no depth network was used" in unit
-    assert warning.startswith("warning: 40% of the footage was left over after cutting 9-frame clips.")
+    assert warning.startswith("warning: 40% of the footage was left over at the ends of shots.")
     assert "`--redo --set cut.keep_rest=all`" in warning
     assert next_step.startswith("Next: `worldreel look ")
     assert "No clip is new" in terminal_output(*command)

@@ -77,7 +77,7 @@ def test_requesting_depth_confidence_also_loads_the_depth(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 def test_label_function_gives_the_same_cameras_as_the_annotate_command(annotated: Path) -> None:
-    with pytest.warns(UserWarning, match="0.08 s are left over after cutting 9-frame clips"):
+    with pytest.warns(UserWarning, match="0.08 s are left over at the ends of shots"):
         clips = worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=SMALL)
     for clip, stored in zip(clips, worldreel.read_clips(annotated / "data"), strict=True):
         assert clip.id == stored.id

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from tests.support import labeling, scene, shot
-from tests.support.command import worldreel
+from tests.support.command import terminal_output, worldreel
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.pipelines.export import look, shots
 from worldreel.pipelines.export.shots.overview import make_overview
@@ -107,7 +107,8 @@ def test_joining_a_long_shot_reads_each_clip_once_and_keeps_at_most_three_in_mem
 @pytest.mark.slow
 def test_look_shows_the_shot_of_a_clip(clips: list[AnnotatedClip], tmp_path: Path) -> None:
     out = shot.store(clips, tmp_path / "out")
-    worldreel("look", out, "clip1", "--shot", "--beside", out, "--to", tmp_path / "look")
+    printed = terminal_output("look", out, "clip1", "--shot", "--beside", out, "--to", tmp_path / "look")
+    assert "shows frames 0 to 14 of" in printed
     page = (tmp_path / "look" / "index.html").read_text()
     assert "video.mp4, frames 0 to 14" in page
     assert '"frames": 15' in page
