@@ -104,26 +104,18 @@ class Summary:
 
     def suggest_next_step(self) -> None:
         """Prints the commands with which users usually continue."""
-        if self._has_long_video():
+        has_long_video = self.annotated > self.videos
+        has_selection = False
+        with suppress(InputError, StorageError):  # the work is done, and must not fail because of a hint
+            has_long_video = has_long_video or bool(find_long_videos(self.out))
+            has_selection = is_curated(self.out, self.annotated)
+
+        if has_long_video:
             look = f"{messages.command('look', self.out, '--shot')} to view a whole video"
         else:
             look = f"{messages.command('look', self.out)} to view a clip"
-        curate = f", then {messages.command('curate', self.out)}"
-        with suppress(InputError, StorageError):  # the work is done, and must not fail because of a hint
-            curate = "" if is_curated(self.out, self.annotated) else curate
+        curate = "" if has_selection else f", then {messages.command('curate', self.out)}"
         messages.next_step(look + curate)
-
-    def _has_long_video(self) -> bool:
-        """Checks whether any video was cut into several clips, to decide which viewing command to suggest.
-
-        It may miss such a video, because it reads at most the first few shards.
-        """
-        if self.annotated > self.videos:
-            return True
-        try:
-            return bool(find_long_videos(self.out))
-        except (InputError, StorageError):  # the work is done, and must not fail because of a hint
-            return False
 
 
 def _explain_rate(row: IndexRow, wanted_fps: float) -> str:
