@@ -285,7 +285,7 @@ def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str
     if effect == "exclude" and "depth" in labels:
         return "keeps the clip, and excludes its low-confidence depth"
     if effect == "exclude":
-        return "keeps the clip, and excludes the 3-D motion of the objects that exceed the threshold"
+        return "keeps the clip, and excludes the motion in depth of the objects that exceed the threshold"
 
     label_names = ", ".join(label for label in labels if label != ACROSS)
     return f"excludes {label_names} from training; the other labels stay usable"
