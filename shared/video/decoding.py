@@ -243,13 +243,15 @@ def decode_window(
     """Seeks to the frames of a video file with these increasing `numbers`, and calls `take(number, frame)` for each.
 
     The frames are checked against `index`, the timestamps of all frames. A failed attempt is repeated from an earlier
-    position, so `take` may get a number again; the last call counts. Returns False if no attempt gives exactly these
-    frames.
+    position, so `take` may get a number again; the last call counts. It may also get the frames in between. Returns
+    False if no attempt gives exactly these frames.
     """
-    wanted = index[list(numbers)]
-    unneeded = set(index[numbers[0] : numbers[-1]].tolist()) - set(wanted.tolist())
     for back_seconds in _BACK_OFF_SECONDS:
         with open_video(uri) as (container, stream), contextlib.suppress(av.FFmpegError, _LATE_STREAM):
+            if container.format.name == "avi":  # its timestamps may be in decoding order, so check every frame
+                numbers = range(numbers[0], numbers[-1] + 1)
+            wanted = index[list(numbers)]
+            unneeded = set(index[numbers[0] : numbers[-1]].tolist()) - set(wanted.tolist())
             if back_seconds is not None:
                 start = int(wanted[0]) - round(back_seconds / (stream.time_base or 1))
                 container.seek(max(int(index[0]), start), stream=stream)

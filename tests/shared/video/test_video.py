@@ -1,5 +1,6 @@
 """Seeking gives the same pixels as a full decode in every format, and damaged files are reported clearly."""
 
+import contextlib
 import gc
 import os
 import re
@@ -482,3 +483,13 @@ def test_fuzzed_videos_give_frames_of_the_right_size_or_a_one_line_error(kind: s
     assert "torn" not in outcomes
     assert not any("\n" in outcome for outcome in outcomes)
     assert len(set(outcomes)) > 3, "the mutations are not felt"
+
+
+def test_strided_reads_of_h264_in_avi_are_right_although_its_timestamps_are_in_decoding_order(tmp_path: Path) -> None:
+    options = {"x264-params": "bframes=3:b-adapt=0:keyint=24"}
+    probed = video.probe(str(videos.write(tmp_path / "a.avi", videos.numbered(48), options=options)))
+
+    for first in range(30):
+        for wanted in ([first, first + 3], [first, first + 4]):
+            with contextlib.suppress(InputError):  # a refusal is better than another frame
+                assert [identify_frame(rgb) for rgb in video.read(probed, np.array(wanted))] == wanted
