@@ -130,7 +130,7 @@ class LabelImporter:
 
         if labels.unread:
             report_unread(
-                f"These arrays of npz files are not imported: {', '.join(labels.unread)}. "
+                f"These arrays of npz files are not imported: `{'`, `'.join(labels.unread)}`. "
                 "docs/reference/label-formats.md lists the accepted names and shapes."
             )
 

@@ -30,8 +30,6 @@ _KNOWN_ARRAYS = {
     *npz_frames.ARRAY_NAMES,
     *_MASK_ARRAYS,
 }
-_RECOMPUTED_ARRAYS = {"flow", "unknown", "tracks", "tracks_visible", "tracks_valid"}
-"""worldreel computes these arrays of its own exports again. In other files, they are reported as not imported."""
 _MAX_INSTANCE_ID = 1 << 20
 _OTHER_DYNAMIC_ID = _MAX_INSTANCE_ID + 1
 _SKY_ID = _MAX_INSTANCE_ID + 2
@@ -151,14 +149,12 @@ def open_export(arrays: NpzFile) -> LabelFile:
     scale_source = arrays.read_scalar("scale_source")
     if scale_source is not None and scale_source not in SCALE_SOURCES:
         raise InputError(f"{arrays.uri}: `scale_source` is not one of {', '.join(SCALE_SOURCES)}")
-    unread = arrays.names.difference(_KNOWN_ARRAYS, *(maps.names for maps in scene_flow.values()))
-    is_own_export = "source_frames" in arrays.names
     return replace(
         labels,
         depth=depth,
         masks=_ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None,
         scene_flow=scene_flow,
-        unread=sorted(unread - _RECOMPUTED_ARRAYS if is_own_export else unread),
+        unread=sorted(arrays.names.difference(_KNOWN_ARRAYS, *(maps.names for maps in scene_flow.values()))),
         phrases={_SKY_ID: SKY},
         fps=npz_frames.read_fps(arrays),
         caption=read_export_caption(arrays),

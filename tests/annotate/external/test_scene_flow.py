@@ -223,7 +223,7 @@ def test_arrays_of_an_npz_file_that_are_not_used_are_reported(truth, tmp_path):
     (clip,), output = import_npz(tmp_path, truth, arrays, "cut.frames=5", "cut.max_fps=8", fps=16)
 
     assert clip.frames.tolist() == [0, 2, 4, 6, 8]
-    assert "not imported: flow" in output
+    assert "not imported: `flow`" in output
     assert "set `cut.fps` to their rate" in output
 
 
@@ -246,4 +246,4 @@ def test_scene_flow_of_another_shape_is_reported_and_the_file_is_still_labeled(t
 
     (_,), output = import_npz(tmp_path, truth, arrays)
 
-    assert "not imported: scene_flow" in output
+    assert "not imported: `scene_flow`" in output

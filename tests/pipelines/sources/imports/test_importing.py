@@ -80,9 +80,8 @@ def test_missing_or_unusable_vipe_file_fails_the_whole_video_and_is_named_in_the
 def test_an_export_is_imported_with_its_labels_caption_and_licences(imported, tmp_path, export_format, source):
     worldreel("export", imported, "--format", export_format, "--to", tmp_path / "export")
 
-    output = annotate(source.format(tmp_path / "export"), tmp_path / "out")
+    annotate(source.format(tmp_path / "export"), tmp_path / "out")
 
-    assert "not imported" not in output
     original, reimported = only_clip(imported), only_clip(tmp_path / "out")
     if export_format == "realestate10k":
         assert_same_path_up_to_scale(reimported, original.cameras.world_from_cam)
