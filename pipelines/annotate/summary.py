@@ -124,10 +124,9 @@ def _explain_rate(row: IndexRow, wanted_fps: float) -> str:
         return ""
     if row["fps"] < wanted_fps:
         return f"below cut.fps={wanted_fps:g}, because the video has too few frames per second"
-    causes = [cause for score, cause in _RATE_CAUSES.items() if row.get(score)]
-    if row["fps"] < 2 * wanted_fps:  # a higher rate was raised by an earlier release, which did not record why
-        causes.append("a clip takes every n-th frame of its video")
-    return f"above cut.fps={wanted_fps:g}" + (f", because {causes[0]}" if causes else "")
+    if causes := [cause for score, cause in _RATE_CAUSES.items() if row.get(score)]:
+        return f"above cut.fps={wanted_fps:g}, because {causes[0]}"
+    return f"above cut.fps={wanted_fps:g}, which is a lower limit; a clip takes every n-th frame of its video"
 
 
 def is_curated(dataset_folder: str, num_labeled: int) -> bool:

@@ -179,11 +179,8 @@ def _describe_uncut_footage(spans: Sequence["Span"], recipe: "AnnotateRecipe") -
     from ...annotate.ingest import sampling
 
     # A clip takes every n-th frame, so less than one such step after its last frame is no loss.
-    leftover_seconds = 0.0
-    for span in spans:
-        seconds = span.scores.get(sampling.LEFTOVER, 0.0)
-        if seconds + sampling.ROUNDING_SECONDS >= 1 / span.fps:
-            leftover_seconds += seconds
+    leftovers = [(span.scores.get(sampling.LEFTOVER, 0.0), 1 / span.fps) for span in spans]
+    leftover_seconds = sum(seconds for seconds, step in leftovers if seconds + sampling.ROUNDING_SECONDS >= step)
     if leftover_seconds:
         keeps_all_leftovers = recipe.cut.rest_mode == "all"
         remedy = "lower cut.min_frames" if keeps_all_leftovers else "set cut.keep_rest=all and a low cut.min_frames"

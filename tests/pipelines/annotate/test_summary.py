@@ -44,10 +44,9 @@ def test_the_limit_on_notes_hides_no_skipped_or_leftover_footage(capsys: pytest.
     [
         ({"fps": 7.992}, None),
         ({"fps": 5.0}, "below cut.fps=8, because the video has too few frames"),
-        ({"fps": 10.0}, "above cut.fps=8, because a clip takes every n-th frame"),
+        ({"fps": 10.0}, "above cut.fps=8, which is a lower limit; a clip takes every n-th frame"),
         ({"fps": 24.0, "score_is_fps_raised_for_motion": 1.0}, "above cut.fps=8, because the motion is too fast"),
         ({"fps": 12.0, "score_is_fps_raised_for_length": 1.0}, "above cut.fps=8, because the shot would give too few"),
-        ({"fps": 24.0}, "above cut.fps=8\n"),
     ],
 )
 def test_the_summary_says_why_a_clip_has_another_frame_rate(

@@ -32,6 +32,11 @@ def test_explain_names_both_effects_of_a_score_that_flags_and_excludes(score, ou
     assert f"body_size: {outcome}\n" in curated(tmp_path, size_error=score)
 
 
+def test_explain_calls_a_score_failed_although_it_also_excludes(tmp_path) -> None:
+    out = write(tmp_path, [row("clip", annotators=LABELS, score_size_error=3.0)])
+    assert "body_size: fail\n" in explain(out, "clip", curate_recipe(ALL, ["checks.body_size.size_error.fail_above=2"]))
+
+
 def test_all_commands_use_the_same_four_verdicts(tmp_path, monkeypatch, capsys) -> None:
     faults = [{}, {"score_scale_drift": 0.025}, {"score_is_poor_fit": 1.0}, {"score_transition_share": 1.0}]
     out = write(tmp_path, [row(name, annotators=LABELS, **fault) for name, fault in zip(VERDICTS, faults)])
