@@ -32,7 +32,8 @@ class LightningLoader(StatefulDataLoader):
         self.trained_state = super().state_dict()
 
     def state_dict(self) -> dict:
-        return self.trained_state
+        has_length = hasattr(self.dataset, "__len__")  # Lightning then does not fetch ahead
+        return super().state_dict() if has_length else self.trained_state
 
 
 def add_plucker_maps(item: dict) -> dict:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import platform
 import random
 import tempfile
 import warnings
@@ -139,12 +140,13 @@ class ItemReader:
         The file is deleted with this object, but not with its copies in other processes. If the process is killed, the
         next stream on this machine deletes it.
         """
-        for leftover in Path(tempfile.gettempdir()).glob("worldreel-[0-9]*-selection-*"):
+        suffix = f"@{platform.node()}"  # machines may share the folder, but not their process IDs
+        for leftover in Path(tempfile.gettempdir()).glob(f"worldreel-[0-9]*-selection-*{suffix}"):
             if not psutil.pid_exists(int(leftover.name.split("-")[1])):
                 with contextlib.suppress(OSError):  # it may be another user's
                     leftover.unlink()
         owner = os.getpid()
-        descriptor, path = tempfile.mkstemp(prefix=f"worldreel-{owner}-selection-")
+        descriptor, path = tempfile.mkstemp(suffix, prefix=f"worldreel-{owner}-selection-")
         weakref.finalize(self, lambda: os.getpid() == owner and Path(path).unlink(missing_ok=True))
         options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
         with open(descriptor, "wb") as file, pa.ipc.new_file(file, next(self.rows()).schema, options=options) as copy:

@@ -81,6 +81,7 @@ class Progress:
     rank: int
     worker: int
     """The loader worker, counted from 1. The main process has 0."""
+    num_readers: int
     division: str
     """What was divided among whom. The positions mean other clips if that changes."""
     is_finished: bool = False
@@ -190,9 +191,8 @@ class RowSource:
         # Ranks that read the same clips need the same seed, and the seeds of torch often differ between them.
         default_seed = 0 if rank_info.prepared or self._ranks else int(self._torch_seeds[slot])
         seed = default_seed if self._seed is None else self._seed
-        progress = Progress(
-            start=start, position=start, seed=seed, rank=rank_info.rank, worker=worker, division=division
-        )
+        reader = {"rank": rank_info.rank, "worker": worker, "num_readers": share.num_readers}
+        progress = Progress(start=start, position=start, seed=seed, division=division, is_finished=False, **reader)
         if saved and not saved.is_finished:
             progress = replace(progress, start=saved.start, position=saved.position, steps=saved.steps)
         self.progress = progress

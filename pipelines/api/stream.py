@@ -10,6 +10,7 @@ from dataclasses import asdict
 from itertools import chain, islice
 from typing import Any
 
+from torch.utils.data import get_worker_info
 from webdataset import filters
 from webdataset.compat import FluidWrapper
 
@@ -24,6 +25,8 @@ log = logging.getLogger(__name__)
 Handler = Callable[[Exception], bool]
 _UNBUFFERED = (filters.map, filters.map_dict, filters.map_tuple, filters.to_tuple, filters.select, filters.batched)
 """The stages that hold no clip back between two steps, so that a stream can resume at the next unread clip."""
+_MAX_EMPTY_PASSES = 20
+"""A filter may drop a reader's whole share by chance. So a reader tries the clips of about this many whole passes."""
 
 
 def stream_clips(
@@ -51,7 +54,7 @@ def stream_clips(
     * `seed` determines these orders and the random windows, and must be the same on all ranks. By default, it is the
       seed of `torch.manual_seed`, or 0 under Accelerate or with `rank`.
     * `handler` gets the InputError of a damaged clip, as in webdataset. If it returns True, another clip takes that
-      clip's place. If it returns False, the epoch ends. By default, the error is raised.
+      clip's place. If it returns False, the present pass ends. By default, the error is raised.
     * `rank` and `world_size` choose this process's share of the clips, as for PyTorch's `DistributedSampler`. By
       default, they are those of the process group, or of the environment variables `RANK` and `WORLD_SIZE`.
 
@@ -88,6 +91,8 @@ class _ClipPipeline(FluidWrapper):
 
     def state_dict(self) -> dict[str, Any]:
         """Returns how far this process has read, as a few numbers. It is empty before the first iteration."""
+        if get_worker_info() and not (self._source.loaded or self._source.progress):
+            iter(self)  # begins the worker's epoch, which a generator around this stream has not done yet
         progress = self._source.loaded or self._source.progress
         if progress is None and self._source.has_workers:
             raise InputError("loader workers read this stream, so save the state of torchdata's StatefulDataLoader")
@@ -118,15 +123,14 @@ class _ClipPipeline(FluidWrapper):
             map(_refuse_text, outputs) if prepared and prepared.needs_tensors else outputs, progress
         )
 
-    def iterator(self) -> Iterator[Any]:
-        return iter(self)
+    iterator = __iter__
 
     def _has_only(self, *kinds: Any) -> bool:
         return all(any(_is_filter(stage, kind) for kind in kinds) for stage in self.pipeline[1:])
 
     def _repeat_stages(self, repetitions: Iterator[Rows], progress: Progress) -> Iterator[Any]:
-        """Runs all stages anew for each repetition, and stops after one without any output, as webdataset does."""
-        has_progressed = progress.steps > 0  # a resumed epoch may have read all of its present repetition
+        """Runs all stages anew for each repetition, as webdataset does. It gives up if they drop every clip."""
+        last_with_output = 0
         for number, rows in enumerate(repetitions):
             outputs = self._read(rows, progress.seed)
             for index in range(1, len(self.pipeline)):
@@ -134,11 +138,10 @@ class _ClipPipeline(FluidWrapper):
                     index, outputs, f"{progress.seed} {progress.worker} {progress.start} {number}"
                 )
             for output in outputs:
-                has_progressed = True
+                last_with_output = number
                 yield output
-            if not has_progressed:
+            if number - last_with_output > _MAX_EMPTY_PASSES * progress.num_readers:
                 return
-            has_progressed = False
 
     def _count_steps(self, outputs: Iterator[Any], progress: Progress) -> Iterator[Any]:
         """Yields the rest of an epoch, and counts its steps in `progress`."""
@@ -147,6 +150,7 @@ class _ClipPipeline(FluidWrapper):
             return
         for output in islice(outputs, max(self.nsamples - progress.steps, 0) if self.nsamples > 0 else None):
             progress.steps += 1
+            self._source.progress = progress  # another iterator, such as a preview, may have replaced it
             yield output
         progress.is_finished = not progress.worker  # a worker's epoch lasts until the other workers have finished too
 

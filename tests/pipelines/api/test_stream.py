@@ -2,6 +2,7 @@
 
 import gc
 import json
+import platform
 import random
 import shutil
 import tempfile
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 import torch
 import webdataset
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, IterableDataset
 from torchdata.stateful_dataloader import StatefulDataLoader
 
 import worldreel
@@ -194,6 +195,55 @@ def test_stages_start_anew_for_each_pass_as_in_webdataset(out):
     assert list(names().iterator()) == IDS
 
 
+@pytest.mark.parametrize("rank", range(4))
+def test_an_endless_stream_continues_if_a_filter_drops_all_clips_of_a_pass(out, rank):
+    clips = stream(out, shuffle=True, seed=0, rank=rank, world_size=4).select(lambda item: item["id"] < "c02")
+    assert len(list(islice(clips.repeat(), 10))) == 10
+
+
+def test_batches_are_full_although_an_epoch_spans_two_passes(out):
+    batches = stream(out).listed(4).with_epoch(4)
+    assert [len(batch) for batch in batches] == [4, 4, 4, 4]
+
+
+def test_a_preview_does_not_change_the_state_of_a_running_epoch(out):
+    clips, resumed = stream(out), stream(out)
+    items = iter(clips)
+    next(items)
+    started(clips)
+    next(items)
+
+    resumed.load_state_dict(clips.state_dict())
+
+    assert ids(resumed) == IDS[2:]
+
+
+class Wrapper(IterableDataset):
+    """A user's own dataset around the stream. Its generator begins only when the first item is taken."""
+
+    def __init__(self, clips):
+        self.clips = clips
+        self.state_dict, self.load_state_dict = clips.state_dict, clips.load_state_dict
+
+    def __iter__(self):
+        yield from self.clips
+
+
+def test_a_stream_inside_another_dataset_resumes_in_a_later_epoch(out):
+    def make():
+        clips = Wrapper(windows(out, shuffle=True, seed=0))
+        return StatefulDataLoader(clips, None, num_workers=2, multiprocessing_context="fork")
+
+    loader, resumed = make(), make()
+    list(loader)
+    items = iter(loader)
+    next(items)  # the second worker has given no item of this epoch yet
+
+    resumed.load_state_dict(loader.state_dict())
+
+    assert list(resumed) == list(items)
+
+
 def test_a_stream_shares_its_state_with_the_pipelines_that_extend_it(out):
     first, second = stream(out), stream(out)
     list(islice(first.map(dict), 5))
@@ -286,7 +336,9 @@ def test_a_handler_does_not_hide_that_no_clip_can_be_read(out, tmp_path):
 def test_a_stream_keeps_its_selection_in_a_file_that_it_deletes(out, tmp_path, monkeypatch):
     folder = shutil.copytree(out, tmp_path / "out")
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    Path(tmp_path, "worldreel-999999999-selection-of_a_killed_process").touch()
+    Path(tmp_path, f"worldreel-999999999-selection-of_a_killed_process@{platform.node()}").touch()
+    foreign = Path(tmp_path, "worldreel-999999999-selection-of_a_live_process@another-machine")
+    foreign.touch()
     clips = stream(folder)
 
     write_selection(folder, [read_selection(folder).slice(1)])
@@ -294,7 +346,7 @@ def test_a_stream_keeps_its_selection_in_a_file_that_it_deletes(out, tmp_path, m
     for _ in range(2):
         assert ids(DataLoader(clips, None, num_workers=1, multiprocessing_context="fork")) == IDS
     assert ids(stream(folder)) == IDS[1:]
-    assert list(Path(tmp_path).glob("worldreel-*-selection-*"))
+    assert len(list(Path(tmp_path).glob("worldreel-*-selection-*"))) > 1
     del clips
     gc.collect()
-    assert not list(Path(tmp_path).glob("worldreel-*-selection-*"))
+    assert list(Path(tmp_path).glob("worldreel-*-selection-*")) == [foreign]

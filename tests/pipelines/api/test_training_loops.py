@@ -82,11 +82,19 @@ def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkey
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")  # Lightning's advice on workers and on existing checkpoints
 @pytest.mark.parametrize(
-    ("stop", "workers", "length", "is_corrected"),
-    [(9, 0, None, False), (9, 0, None, True), (7, 0, None, True), (6, 0, 6, True), (8, 2, None, True), (7, 2, 4, True)],
+    ("stop", "workers", "stages", "is_corrected"),
+    [
+        (9, 0, lambda clips: clips, False),
+        (9, 0, lambda clips: clips, True),
+        (7, 0, lambda clips: clips, True),
+        (6, 0, lambda clips: clips.with_epoch(6), True),
+        (4, 0, lambda clips: clips.with_epoch(6).with_length(6), True),
+        (8, 2, lambda clips: clips, True),
+        (7, 2, lambda clips: clips.with_epoch(4), True),
+    ],
 )
 def test_lightning_resumes_exactly_with_the_examples_loader_and_otherwise_warns(
-    out: Path, tmp_path: Path, stop: int, workers: int, length: int | None, is_corrected: bool, caplog
+    out: Path, tmp_path: Path, stop: int, workers: int, stages, is_corrected: bool, caplog
 ) -> None:
     """It stops within an epoch or at its last step. The model sets the epoch, which is too late but must do no harm."""
     import lightning
@@ -101,8 +109,7 @@ def test_lightning_resumes_exactly_with_the_examples_loader_and_otherwise_warns(
         def __init__(self) -> None:
             super().__init__()
             self.weight = torch.nn.Parameter(torch.ones(()))
-            self.clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True, seed=0)
-            self.clips = self.clips.with_epoch(length) if length else self.clips
+            self.clips = stages(worldreel.stream_clips(out, labels=["cameras"], shuffle=True, seed=0))
 
         def on_train_epoch_start(self) -> None:
             self.clips.set_epoch(self.current_epoch)
