@@ -89,7 +89,7 @@ def main(dataset_folder: str, run_folder: str, steps: str) -> None:
     trainer = lightning.Trainer(
         accelerator="cpu",
         devices=2,
-        max_steps=int(steps),
+        max_steps=int(steps),  # without it, Lightning ignores the stream's state at the end of an epoch
         callbacks=[ModelCheckpoint(run_folder, "last", every_n_train_steps=1, enable_version_counter=False)],
         logger=False,
         enable_progress_bar=False,

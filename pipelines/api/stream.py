@@ -10,7 +10,6 @@ from dataclasses import asdict
 from itertools import chain, islice
 from typing import Any
 
-from torch.utils.data import get_worker_info
 from webdataset import filters
 from webdataset.compat import FluidWrapper
 
@@ -25,6 +24,7 @@ log = logging.getLogger(__name__)
 Handler = Callable[[Exception], bool]
 _UNBUFFERED = (filters.map, filters.map_dict, filters.map_tuple, filters.to_tuple, filters.select, filters.batched)
 """The stages that hold no clip back between two steps, so that a stream can resume at the next unread clip."""
+_SAVING_ADVICE = "save the state of torchdata's StatefulDataLoader, and do not wrap the stream in a generator"
 _MAX_EMPTY_PASSES = 20
 """A filter may drop a reader's whole share by chance. So a reader tries the clips of about this many whole passes."""
 
@@ -91,11 +91,9 @@ class _ClipPipeline(FluidWrapper):
 
     def state_dict(self) -> dict[str, Any]:
         """Returns how far this process has read, as a few numbers. It is empty before the first iteration."""
-        if get_worker_info() and not (self._source.loaded or self._source.progress):
-            iter(self)  # begins the worker's epoch, which a generator around this stream has not done yet
         progress = self._source.loaded or self._source.progress
         if progress is None and self._source.has_workers:
-            raise InputError("loader workers read this stream, so save the state of torchdata's StatefulDataLoader")
+            raise InputError(f"loader workers read this stream, so {_SAVING_ADVICE}")
         return asdict(progress) if progress else {}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -140,6 +138,8 @@ class _ClipPipeline(FluidWrapper):
             for output in outputs:
                 last_with_output = number
                 yield output
+            if number - last_with_output == progress.num_readers:
+                log.warning("The stream's stages have dropped every clip for a whole pass. Check their filters.")
             if number - last_with_output > _MAX_EMPTY_PASSES * progress.num_readers:
                 return
 

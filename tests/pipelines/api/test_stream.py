@@ -183,13 +183,15 @@ def test_epochs_of_a_fixed_length_lose_no_clip_and_can_be_set(out, pipeline):
     assert list(resumed) == epochs[3]
 
 
-def test_stages_start_anew_for_each_pass_as_in_webdataset(out):
+def test_stages_start_anew_for_each_pass_as_in_webdataset(out, caplog):
     def names():
         return stream(out).map(lambda item: item["id"])
 
     assert len(list(names().slice(3).with_epoch(8))) == 8
     assert list(islice(names().slice(3).repeat(), 9)) == 3 * IDS[:3]
+    assert not caplog.text
     assert not list(names().select(lambda name: False).with_epoch(4))
+    assert caplog.text.count("dropped every clip") == 1
     assert list(names().compose(lambda inputs: sorted(inputs, reverse=True)).with_epoch(2)) == ["c10", "c09"]
     assert sorted(islice(names().shuffle(1000).repeat(), 11)) == IDS
     assert list(names().iterator()) == IDS
@@ -219,20 +221,23 @@ def test_a_preview_does_not_change_the_state_of_a_running_epoch(out):
 
 
 class Wrapper(IterableDataset):
-    """A user's own dataset around the stream. Its generator begins only when the first item is taken."""
+    """A user's own dataset around the stream. As the manual asks, its `__iter__` is no generator."""
 
     def __init__(self, clips):
         self.clips = clips
         self.state_dict, self.load_state_dict = clips.state_dict, clips.load_state_dict
 
     def __iter__(self):
-        yield from self.clips
+        return map(str.upper, self.clips)
 
 
-def test_a_stream_inside_another_dataset_resumes_in_a_later_epoch(out):
+@pytest.mark.parametrize("is_persistent", [False, True])
+def test_a_stream_inside_another_dataset_resumes_in_a_later_epoch(out, is_persistent):
     def make():
         clips = Wrapper(windows(out, shuffle=True, seed=0))
-        return StatefulDataLoader(clips, None, num_workers=2, multiprocessing_context="fork")
+        return StatefulDataLoader(
+            clips, None, num_workers=2, multiprocessing_context="fork", persistent_workers=is_persistent
+        )
 
     loader, resumed = make(), make()
     list(loader)
