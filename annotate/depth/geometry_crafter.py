@@ -276,7 +276,7 @@ class MoGePrior:
     def __init__(self, net: "moge.MoGe") -> None:
         self._net = net
 
-    def __call__(self, frames: "Tensor") -> "tuple[Tensor, Tensor]":
+    def __call__(self, frames: "Tensor") -> "geometry_crafter.Points":
         """Predicts each frame's point map and validity mask with MoGe.
 
         A frame whose focal length cannot be recovered borrows the focal length and depth shift of the nearest frame

@@ -14,6 +14,7 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float
 from torch import Tensor, nn
 
+from ...shared.errors import InputError
 from .batches import in_batches
 from .weights import release_gpu_memory
 
@@ -27,6 +28,8 @@ DETERM_TIMESTEP = 1.6378
 MAX_LOG_Z = 10.0
 MIN_Z = 1e-3
 QUANTILE = 0.01
+
+Points = tuple[Float[Tensor, "T H W 3"], Bool[Tensor, "T H W"]]
 
 
 class PriorMaps(NamedTuple):
@@ -125,10 +128,14 @@ def sigmas(steps: int) -> Float[Tensor, " S"]:
 def spans(frames: int, window: int, overlap: int) -> list[tuple[int, int]]:
     """Divides a video into overlapping windows, and returns the `(start, end)` of each. The last may be shorter.
 
-    The overlap must be smaller than a window.
+    Raises InputError if several windows are needed and the overlap is not smaller than a window.
     """
     if frames <= window:
         return [(0, frames)]
+    if overlap >= window:
+        raise InputError(
+            f"windows of {window} frames overlap by {overlap}, but the overlap must be smaller than the window"
+        )
     return [(start, min(start + window, frames)) for start in range(0, frames - overlap, window - overlap)]
 
 
@@ -183,6 +190,9 @@ def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int
     It consists of CLIP embeddings, VAE latents of the frames, and latents of per-frame point maps (the prior). The
     video is processed at `size`, whose sides must be multiples of 64.
     """
+    if size[0] % 64 or size[1] % 64:
+        raise InputError(f"GeometryCrafter was asked to process {size[0]}×{size[1]}, expected sides that divide by 64")
+
     points, valid = networks["prior"](frames)
     maps = prior_maps(points, valid).stacked(size)
     if frames.shape[2:] != size:
@@ -274,10 +284,15 @@ class Geometry(NamedTuple):
 
     z: Float[Tensor, "T H W"]
     valid: Bool[Tensor, "T H W"]
-    focal_x: Float[Tensor, "T 1 1"]
-    focal_y: Float[Tensor, "T 1 1"]
+    focal_x: Float[Tensor, " T #H #W"]
+    focal_y: Float[Tensor, " T #H #W"]
     chunk: int
     """The number of frames that were decoded together; the fewest, if memory ran out."""
+
+    def points(self) -> Float[Tensor, "T H W 3"]:
+        """Unprojects the depth to camera-frame points (fx·g_x·z, fy·g_y·z, z), with g the pixel grid in -1..1."""
+        x, y = grid(self.z.shape[1], self.z.shape[2], self.z)
+        return torch.stack((self.focal_x * x * self.z, self.focal_y * y[:, None] * self.z, self.z), dim=-1)
 
 
 @torch.inference_mode()
@@ -287,16 +302,20 @@ def decode(
     size: tuple[int, int],
     chunk: int,
     *,
+    projection: bool = True,
     fixed_focal: bool = True,
+    nearest: bool = False,
 ) -> Geometry:
-    """Decodes GeometryCrafter's latents to depth, validity and the field of view of a pinhole camera.
+    """Decodes GeometryCrafter's latents to depth, validity and field of view.
 
     Args:
         networks: The networks, of which the point-map VAE is used.
         latents: The point-map latents.
         size: The height and width of the output.
         chunk: The number of frames to decode together. They influence each other, so the result depends on it.
-        fixed_focal: Whether all frames share one camera. Turn it off for zooms.
+        projection: Whether to assume a pinhole camera. Otherwise, every pixel has its own focal length.
+        fixed_focal: With `projection`, whether all frames share one camera. Turn it off for zooms.
+        nearest: Whether to resize depth and validity without blending across edges.
     """
     vae = networks["pointmap_vae"]
     decoded = in_batches(lambda batch: vae.decode(latents[batch]), len(latents), chunk)
@@ -304,13 +323,22 @@ def decode(
     smallest_chunk = min(len(part.theta) for part in decoded[:-1] or decoded)
     if theta.shape[2:] != size:
         theta = F.interpolate(theta, size=size, mode="bilinear")
-        log_z = F.interpolate(log_z.clamp(max=MAX_LOG_Z).exp(), size=size, mode="bilinear").log()
-        logit = F.interpolate(logit, size=size, mode="bilinear")
+        log_z, logit = _resize_depth(log_z, logit, size, nearest)
 
     valid = logit[:, 0] > 0
     diagonal = math.hypot(*size)
-    focal_x, focal_y = (_mean_focal(theta[:, 0] * side / diagonal, valid, fixed_focal) for side in size[::-1])
+    focal_x, focal_y = (theta[:, 0] * side / diagonal for side in size[::-1])
+    if projection:
+        focal_x, focal_y = (_mean_focal(focal, valid, fixed_focal) for focal in (focal_x, focal_y))
     return Geometry(log_z[:, 0].clamp(max=MAX_LOG_Z).exp(), valid, focal_x, focal_y, smallest_chunk)
+
+
+def _resize_depth(log_z: Tensor, logit: Tensor, size: tuple[int, int], nearest: bool) -> tuple[Tensor, Tensor]:
+    if nearest:
+        log_z, logit = (F.interpolate(maps, size=size, mode="nearest-exact") for maps in (log_z, logit))
+        return log_z, logit
+    z = F.interpolate(log_z.clamp(max=MAX_LOG_Z).exp(), size=size, mode="bilinear")
+    return z.log(), F.interpolate(logit, size=size, mode="bilinear")
 
 
 def _mean_focal(focal: Float[Tensor, "T H W"], valid: Bool[Tensor, "T H W"], fixed: bool) -> Float[Tensor, "T 1 1"]:

@@ -87,13 +87,20 @@ class MoGe(nn.Module):
         return torch.cat((xy * z, z), dim=-1), raw_valid
 
     @torch.inference_mode()
-    def infer(self, image: Float[Tensor, "B 3 H W"], *, level: int = 9) -> MoGePrediction:
+    def infer(
+        self,
+        image: Float[Tensor, "B 3 H W"],
+        *,
+        level: int = 9,
+        focal: Float[np.ndarray, " B"] | float | None = None,
+    ) -> MoGePrediction:
         """Predicts each image's point map, depth and focal length, assuming a pinhole camera with a centered axis.
 
-        Each image has its own unknown scale. `level`, from 0 to 9, sets the network's resolution.
+        Each image has its own unknown scale. `level`, from 0 to 9, sets the network's resolution. With a known `focal`,
+        in units of half the image diagonal, only the shift of z is solved for.
         """
         points, raw_valid = self.maps(image, level)
-        focals, shifts = solve_samples(samples(points, raw_valid > VALID_THRESHOLD))
+        focals, shifts = solve(points, raw_valid > VALID_THRESHOLD, focal)
         return apply_camera(points, raw_valid, focals, shifts, (image.shape[2], image.shape[3]))
 
     def maps(
@@ -177,16 +184,32 @@ def samples(points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"]) -> S
     return Samples(uv[0], points, valid_float[..., 0] > 0)
 
 
-def solve_samples(samples: Samples, focal: float | None = None) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
+def solve(
+    points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"], focal: Float[np.ndarray, " B"] | float | None = None
+) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
     """Estimates each image's focal length and depth offset from its point map, by minimizing the reprojection error.
 
     MoGe predicts z only up to that offset. Both results are NaN if fewer than two of the sampled pixels are valid.
+    """
+    return solve_samples(samples(points, valid), focal)
+
+
+def solve_samples(
+    samples: Samples, focal: Float[np.ndarray, " B"] | float | None = None
+) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
+    """Fits each image's focal length and depth offset to a subsample of its predicted 3-D points.
 
     If `focal` is given, only the offset is fitted. The least-squares solver has MoGe's official options, because the
     result depends on where it stops.
     """
     uv, points, valid = (part.numpy() for part in samples)
-    solutions = [_solve_image(uv[keep], image_points[keep], focal) for image_points, keep in zip(points, valid)]
+    known_focals = (
+        [None] * len(points) if focal is None else np.broadcast_to(np.asarray(focal, np.float64), len(points))
+    )
+    solutions = [
+        _solve_image(uv[keep], image_points[keep], image_focal)
+        for image_points, keep, image_focal in zip(points, valid, known_focals)
+    ]
     focals, shifts = torch.tensor(solutions, dtype=torch.float32).unbind(1)
     return focals, shifts
 

@@ -50,7 +50,7 @@ def filled(net):
     return net.load_checkpoint(filling.state(net))
 
 
-def stand_in(frames: Tensor) -> tuple[Tensor, Tensor]:
+def stand_in(frames: Tensor) -> gc.Points:
     """A stand-in for MoGe that returns points in closed form."""
     height, width = frames.shape[2:]
     u, v = torch.linspace(-1, 1, width), torch.linspace(-1, 1, height)[:, None]
@@ -146,11 +146,10 @@ def test_geometry_crafter_pipeline_matches_the_official_outputs_at_each_step(net
     assert official.error(latents, "pipe_determ_latents_all") < 1e-4
 
     geometry = gc.decode(networks, latents, (72, 136), chunk=3)
-    x, y = gc.grid(72, 136, geometry.z)
-    rays = torch.stack(torch.broadcast_tensors(geometry.focal_x * x, geometry.focal_y * y[:, None]), dim=-1)
+    points = geometry.points()
     # The tolerance allows for processors that add in another order.
-    assert official.error(geometry.z, "pipe_determ_z", relative=True) < 5e-4
-    assert official.error(rays, "pipe_determ_rays") < 1e-6
+    assert official.error(points[..., 2], "pipe_determ_z", relative=True) < 5e-4
+    assert official.error(points[..., :2] / points[..., 2:], "pipe_determ_rays") < 1e-6
     assert (geometry.valid != official.whole("pipe_determ_mask")).sum() <= 20
 
 
@@ -296,6 +295,8 @@ def test_overlapping_windows_cover_the_whole_video():
     assert gc.spans(7, 4, 2) == [(0, 4), (2, 6), (4, 7)]
     assert gc.spans(4, 4, 3) == [(0, 4)]
     assert gc.spans(300, 110, 25) == [(0, 110), (85, 195), (170, 280), (255, 300)]
+    with pytest.raises(InputError, match="windows of 4 frames overlap by 4"):
+        gc.spans(9, 4, 4)
 
 
 def test_overlapping_windows_are_cross_faded():
@@ -372,19 +373,26 @@ def decoded(size: tuple[int, int] = (29, 35), chunk: int = 2, **options: bool) -
 
 
 def test_a_fixed_focal_length_is_the_mean_of_the_valid_pixels():
-    with torch.inference_mode():
-        maps = tiny_networks(8)["pointmap_vae"].decode(3 * filling.noise("z", (5, 4, 4, 4)))
-    focal_y = maps.theta / 2**0.5  # the frames are square
-    valid = (maps.valid_logit > 0).float()
-    geometry = decoded((32, 32), chunk=5)
-    assert geometry.focal_x.unique().numel() == 1
-    assert torch.allclose(geometry.focal_y[0], (focal_y * valid).mean() / (valid.mean() + 1e-4))
+    free = decoded(projection=False)
+    valid = free.valid.float()
+    assert decoded().focal_x.unique().numel() == 1
+    assert torch.allclose(decoded().focal_y[0], (free.focal_y * valid).mean() / (valid.mean() + 1e-4))
 
 
 def test_each_frame_can_have_its_own_focal_length():
     focal = decoded(fixed_focal=False).focal_x
     assert focal.shape == (5, 1, 1)
     assert focal.unique().numel() > 1
+
+
+def test_without_projection_each_pixel_has_its_own_ray():
+    free = decoded(projection=False)
+    assert free.focal_x.shape == (5, 29, 35)
+    assert torch.allclose(free.points()[..., 2], free.z)
+
+
+def test_nearest_resizing_invents_no_depth():
+    assert torch.isin(decoded(nearest=True).z[0], decoded((32, 32)).z[0]).all()
 
 
 def test_the_frames_of_a_chunk_are_decoded_together():
@@ -417,7 +425,7 @@ class FakeMoGe(nn.Module):
         points, raw = self.maps(image, 9)
         raw = raw * (self.at not in self.empty)
         self.at += 1
-        focal, shift = moge.solve_samples(moge.samples(points, raw > 0.5))
+        focal, shift = moge.solve(points, raw > 0.5)
         return moge.apply_camera(points, raw, focal, shift, image.shape[2:])
 
     def maps(self, image: Tensor, level: int) -> tuple[Tensor, Tensor]:

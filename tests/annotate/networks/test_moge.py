@@ -55,7 +55,7 @@ def test_moge_focal_length_and_depth_shift_match_the_official_solver():
     points = torch.zeros(*valid.shape, 3)
     points[valid] = official.whole("moge_solver_points")
 
-    focal, shift = moge.solve_samples(moge.samples(points, valid))
+    focal, shift = moge.solve(points, valid)
 
     assert abs(focal[0] - official.whole("moge_focal")[0]) < 2e-6
     assert abs(shift[0] - official.whole("moge_shift")[0]) < 1e-4
@@ -74,17 +74,16 @@ def test_moge_solver_recovers_a_known_focal_length_and_depth_shift():
     points[..., 2] -= shift
     valid = torch.ones(1, height, width, dtype=torch.bool)
 
-    solved_focal, solved_shift = moge.solve_samples(moge.samples(points, valid))
+    solved_focal, solved_shift = moge.solve(points, valid)
     assert abs(solved_focal.item() - focal) < 1e-3
     assert abs(solved_shift.item() - shift) < 1e-2
 
-    _, with_focal = moge.solve_samples(moge.samples(points, valid), focal)
+    _, with_focal = moge.solve(points, valid, focal)
     assert abs(with_focal.item() - shift) < 1e-3
 
 
 def test_moge_solver_returns_nan_without_valid_pixels():
-    samples = moge.samples(torch.ones(2, 90, 130, 3), torch.zeros(2, 90, 130, dtype=torch.bool))
-    focal, shift = moge.solve_samples(samples)
+    focal, shift = moge.solve(torch.ones(2, 90, 130, 3), torch.zeros(2, 90, 130, dtype=torch.bool))
     assert focal.isnan().all()
     assert shift.isnan().all()
 

@@ -88,7 +88,7 @@ def test_moge2_cpu_optimization_preserves_the_outputs_up_to_rounding(small):
 def test_moge2_metric_depth_and_focal_length_match_the_official_outputs(small):
     with torch.inference_mode():
         points, _, mask, metric_scale = small(official.images("moge2.A_image").float() / 255, 150, normals=False)
-    focal, shift = moge.solve_samples(moge.samples(points, mask > VALID_THRESHOLD))
+    focal, shift = moge.solve(points, mask > VALID_THRESHOLD)
 
     z = (points[..., 2] + shift[:, None, None]) * metric_scale[:, None, None]
     assert official.error(z, "moge2.A_infer_depth") < 1e-4
