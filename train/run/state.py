@@ -133,7 +133,7 @@ class RunState:
             pins.delete_others(self.folder, self.record.pins)
         files.write_whole(self.folder / "recipe.yaml", config.save(self.record.recipe))
         if goes_back:
-            files.remove(checkpoints.keep_file(self.checkpoints.folder, self.step))  # so that it can be pruned
+            self.checkpoints.release(self.step)
         self.request.remember()  # last: if the process is killed before, the same command completes the way back
         return newest_step
 

@@ -59,7 +59,7 @@ class AllDamaged(InputError):
 class Checkpoints:
     """Saves, prunes and restores the checkpoints of one run, in a bucket or in a folder that all ranks share.
 
-    Every rank must make every call, except `restore`.
+    Every rank must make every call, except `release` and `restore`.
     """
 
     def __init__(
@@ -148,6 +148,10 @@ class Checkpoints:
             step = int(healthy.name)
             files.write_whole(keep_file(self.folder, step), b"The run diverged after this checkpoint.\n")
         return self.world.gather(step)[0]
+
+    def release(self, step: int) -> None:
+        """Removes the `keep` file of a checkpoint, so that it can be pruned. Only the first rank calls it."""
+        files.remove(keep_file(self.folder, step))
 
     def save(
         self,
