@@ -36,6 +36,7 @@ class SortedRows:
 
     def __init__(self) -> None:
         self._held: list[tuple[Hashes, pa.Table]] = []
+        self._num_held = 0
         self._folder: tempfile.TemporaryDirectory[str] | None = None
         self._writers: dict[int, pa.ipc.RecordBatchStreamWriter] = {}
 
@@ -47,7 +48,8 @@ class SortedRows:
 
     def add(self, hashes: Hashes, table: pa.Table) -> None:
         self._held.append((hashes, table))
-        if sum(len(held) for _, held in self._held) > IN_MEMORY:
+        self._num_held += len(table)
+        if self._num_held > IN_MEMORY:
             self._spill()
 
     def parts(self) -> Iterator[tuple[Hashes, pa.Table]]:
@@ -73,6 +75,7 @@ class SortedRows:
     def _take_held(self) -> tuple[Hashes, pa.Table]:
         held = self._held
         self._held = []
+        self._num_held = 0
         return np.concatenate([hashes for hashes, _ in held]), pa.concat_tables([table for _, table in held])
 
     def _spill(self) -> None:

@@ -53,6 +53,8 @@ def _add_frames(dataset_folder: str, clips: Iterator[dict[str, Any]]) -> Iterato
             for row in table.drop_null().to_pylist():
                 if clip := by_id.pop(row["clip_id"], None):
                     yield clip | {"frames": f"  frames {row['first_frame']} to {row['last_frame']}"}
+            if not by_id:
+                break
     yield from itertools.chain(by_id.values(), clips)
 
 

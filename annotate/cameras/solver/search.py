@@ -219,9 +219,10 @@ def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution
         yield solution
         static = epipolar.static_by_residual(problem, solution.state, COMMON_NOISE_PX)
         is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in earlier_inliers)
-        agreement = residuals.measure_agreement(views.far, solution.state, solution.fit.sigma_px)
-        if is_repeated and not agreement.is_unreliable(MIN_EXPLAINED):
-            return
+        if is_repeated:
+            agreement = residuals.measure_agreement(views.far, solution.state, solution.fit.sigma_px)
+            if not agreement.is_unreliable(MIN_EXPLAINED):
+                return
         earlier_inliers.append(static)
 
 
