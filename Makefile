@@ -15,7 +15,7 @@ CHOOSE_ENV := $(HAS_ACTIVE_ENV) || export PATH="$(abspath $(BIN)):$$PATH"
 export OMP_NUM_THREADS := 1
 export PYTHONDONTWRITEBYTECODE :=  # always cache bytecode: the tests start a hundred processes that import the same modules
 
-.PHONY: demo install test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types types-transformers tests reference docs docs-check bench bench-labels bench-filmed bench-stability bench-public bench-fleet bench-commands chaos walk-through gpu clean release
+.PHONY: demo install test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types types-transformers tests reference docs docs-check bench bench-labels bench-filmed bench-stability compare bench-public bench-fleet bench-commands chaos walk-through gpu clean release
 
 demo: $(VENV)/demo.stamp  ## annotate, curate, train and generate on four short clips; ends with demo/index.html
 	$(BIN)/worldreel demo demo
@@ -114,6 +114,17 @@ bench-stability: $(VENV)/dev.stamp  ## what harmless edits, a COMMIT and each ca
 	$(if $(DATA),,$(error Name a folder of videos: make bench-stability DATA=FOLDER))
 	$(BIN)/python tests/benchmarks/bench_stability.py "$$DATA" $(if $(COMMIT),--commit "$$COMMIT") $(if $(SEED),--seed "$$SEED") \
 		$(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") $(if $(ONLY),--only "$$ONLY") $(if $(OUT),--out "$$OUT") $(ARGS)
+
+# make exits with 2 if a command fails. Only in its question mode does it pass on the 1 of a command that is marked with +.
+# That mode builds no prerequisites, so the first command installs what is missing.
+ifeq ($(MAKECMDGOALS),compare)
+MAKEFLAGS += --question
+endif
+compare:  ## every difference from COMMIT in labels, readers, training and signatures; DATA=FOLDER, see docs/contributing/benchmark.md
+	$(if $(COMMIT),,$(error Name the commit to compare with: make compare COMMIT=HEAD))
+	+@test -e $(VENV)/dev.stamp || MAKEFLAGS= $(MAKE) install
+	+@$(BIN)/python -m tests.benchmarks.compare "$$COMMIT" $(if $(DATA),--data "$$DATA") $(if $(ONLY),--only "$$ONLY") \
+		$(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
 bench-public:  ## our figures on public benchmarks beside the published ones; DATA=FOLDER RECIPE=NAME, see docs/contributing/benchmark.md
 	$(if $(and $(DATA),$(RECIPE)),,$(error Name a folder of datasets and a recipe: make bench-public DATA=FOLDER RECIPE=light))

@@ -5,17 +5,14 @@
 It must work with the last release too, so it uses the command line and little else.
 """
 
-import dataclasses
 import hashlib
 import inspect
 import json
 import shutil
 import signal
-import sys
 from collections.abc import Callable, Iterator
-from contextlib import redirect_stderr, suppress
+from contextlib import suppress
 from functools import reduce
-from io import StringIO
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -27,6 +24,7 @@ from pyarrow import parquet
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 import worldreel
+from tests.released.observing import list_fields, prepare, run
 from worldreel.curate import select
 from worldreel.curate.checks import Checks
 from worldreel.pipelines import cli, recipes
@@ -38,6 +36,7 @@ from worldreel.train.models import origin
 Case = tuple[str | dict[str, Any], list[str]]
 """The name of a built-in recipe or the content of a file, and the arguments of `--set`."""
 
+LABELS = ("flow", "key_flow", "cameras", "depth", "motion")
 VERDICT = ["keep", "weight", "partial_weight", "trusted", "split"]
 
 
@@ -55,19 +54,6 @@ def skip_unobserved_work(role: str) -> None:
     for name, result in results.items():
         with suppress(ImportError, AttributeError):  # WORLDREEL_COMPARE may name a commit without this function
             patch(f"worldreel.{name}", return_value=result).start()
-
-
-def run(*arguments: object) -> int | str:
-    """The exit status of a command, or the sentence with which it refuses."""
-    sys.argv = ["worldreel", *map(str, arguments)]
-    with redirect_stderr(StringIO()) as said:
-        status = cli.run()
-    return said.getvalue().splitlines()[-1] if status == 1 else status
-
-
-def prepare(*arguments: object) -> None:
-    status = run(*arguments)
-    assert status == 0, f"{arguments}: {status}"
 
 
 def read(path: str) -> Any:
@@ -123,11 +109,9 @@ def hash_labels(out: str) -> dict[str, dict[str, str]]:
     hashes = {}
     for clip in shards.read_clips(f"{out}/shards"):
         hashes[clip.id] = {}
-        for slot in ("flow", "key_flow", "cameras", "depth", "motion"):
-            label = getattr(clip, slot)
-            for field in dataclasses.fields(label) if label else ():
-                if isinstance(array := getattr(label, field.name), np.ndarray):
-                    hashes[clip.id][f"{slot}.{field.name}"] = hashlib.sha256(array.tobytes()).hexdigest()[:8]
+        for name, value in list_fields(clip):
+            if name.partition(".")[0] in LABELS and isinstance(value, np.ndarray):
+                hashes[clip.id][name] = hashlib.sha256(value.tobytes()).hexdigest()[:8]
     return hashes
 
 

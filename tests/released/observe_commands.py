@@ -18,8 +18,9 @@ from unittest.mock import patch
 
 import numpy as np
 import typer
-from observe import hash_labels, prepare, read, read_verdicts, run, skip_unobserved_work
+from observe import hash_labels, read, read_verdicts, skip_unobserved_work
 
+from tests.released.observing import observe_command_line, prepare, read_losses, run
 from worldreel.pipelines import cli
 from worldreel.shared import shards
 
@@ -144,24 +145,6 @@ def observe_plugins(role: str) -> dict[str, Any]:
     )
     weights = {name: one for name, one in describe_files(f"{role}/run/model").items() if name.endswith(".safetensors")}
     return seen | {"train with plug-ins": {"status": status, "weights": weights, "losses": read_losses(f"{role}/run")}}
-
-
-def read_losses(run_folder: str) -> dict[str, list[float]]:
-    """The logged values of each loss of each stage, under names such as `decoder.depth`."""
-    losses: dict[str, list[float]] = {}
-    for path in Path(run_folder).glob("metrics.jsonl"):  # a refused run has none
-        for line in map(json.loads, path.read_text().splitlines()):
-            for name, value in line.items():
-                if name.startswith("loss."):
-                    losses.setdefault(line["phase"] + name.removeprefix("loss"), []).append(value)
-    return losses
-
-
-def observe_command_line(command: Any) -> dict[str, Any]:
-    """The default of each option, by command and subcommand."""
-    options = (option for option in command.params if option.param_type_name == "option")
-    defaults = {name: str(option.default) for option in options for name in option.opts}
-    return defaults | {name: observe_command_line(part) for name, part in getattr(command, "commands", {}).items()}
 
 
 def main(role: str, result: str) -> None:

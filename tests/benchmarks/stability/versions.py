@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -34,18 +34,32 @@ def read_source(commit: str | None) -> dict[str, bytes]:
         return {member.name: tar.extractfile(member).read() for member in tar if member.isfile()}
 
 
+def write_source(source: Mapping[str, bytes], folder: Path) -> dict[str, str]:
+    """Writes the product's files into a folder, and returns the environment in which `python -P` imports them.
+
+    Without -P, the working directory would come first, and with it perhaps the checkout's source.
+    """
+    for path, content in source.items():
+        (folder / path).parent.mkdir(parents=True, exist_ok=True)
+        (folder / path).write_bytes(content)
+    search_path = filter(None, (str(folder), str(ROOT), os.environ.get("PYTHONPATH")))  # ROOT has the package `tests`
+    return os.environ | {"PYTHONPATH": os.pathsep.join(search_path)}
+
+
+def make_cache_key(source: Mapping[str, bytes], options: Sequence[str], observers: Iterable[Path]) -> str:
+    """Hashes a source, its options, the files that these name (such as a recipe), and the code that observes it."""
+    read_files = [path.read_bytes() for path in (*observers, *map(Path, options)) if os.path.isfile(path)]
+    parts = [*(path.encode() + source[path] for path in sorted(source)), repr(options).encode(), *read_files]
+    return _digest(b"\0".join(parts))
+
+
 class Version:
     """One state of the source with one set of options. It labels each video only once, even across calls."""
 
     def __init__(self, source: Mapping[str, bytes], options: Sequence[str], cache: Path) -> None:
         self._source = source
         self._options = options
-
-        # The outcomes also depend on the code that summarizes them, and on a recipe that is a file.
-        summarizer = Path(__file__).with_name("outcome.py")
-        read_files = [path.read_bytes() for path in (summarizer, *map(Path, options)) if os.path.isfile(path)]
-        parts = [*(path.encode() + source[path] for path in sorted(source)), repr(options).encode(), *read_files]
-        self._folder = cache / _digest(b"\0".join(parts))
+        self._folder = cache / make_cache_key(source, options, [Path(__file__).with_name("outcome.py")])
 
     def label(self, excerpts: Mapping[Path, Excerpt]) -> dict[Path, Outcome]:
         """Returns the outcome of each video file, and labels those that the cache lacks."""
@@ -65,17 +79,13 @@ class Version:
 
     def _annotate_and_curate(self, videos: Sequence[Path], work: Path) -> Path:
         """Runs both commands from a copy of the source, so that the checkout may be edited meanwhile."""
-        for path, content in self._source.items():
-            (work / "source" / path).parent.mkdir(parents=True, exist_ok=True)
-            (work / "source" / path).write_bytes(content)
+        environment = write_source(self._source, work / "source")
         (work / "videos").mkdir()
         for video in videos:
             (work / "videos" / video.name).symlink_to(video.resolve())
 
-        # Without -P, the working directory would come first, and with it the checkout's source.
         command = [sys.executable, "-P", "-m", "worldreel.pipelines.cli"]
-        path = os.pathsep.join(filter(None, (str(work / "source"), os.environ.get("PYTHONPATH"))))
-        run = partial(subprocess.run, env=os.environ | {"PYTHONPATH": path}, stdout=subprocess.DEVNULL, text=True)
+        run = partial(subprocess.run, env=environment, stdout=subprocess.DEVNULL, text=True)
 
         # Both commands also fail if no clip is left, and that is a result.
         dataset = work / "dataset"

@@ -1,0 +1,20 @@
+"""Lists the Python names whose signatures are compared, besides those in `worldreel.__all__`."""
+
+from tests.released.test_old_names import DOCUMENTED
+
+OFFERED = """
+    annotate.networks: clip_vision geometry_crafter moge moge2 pointmap_vae sea_raft svd_unet
+    shared.clip: Cameras Depth Flow Motion Tracks
+    train.models: dit dpt
+"""
+"""The classes of the labels, and the modules of networks that other programs use. A module stands for all its names."""
+
+
+def list_documented_names() -> list[str]:
+    """Returns names such as `shared.clip:Depth`."""
+    names = set()
+    for text in (*DOCUMENTED.values(), OFFERED):
+        for line in text.strip().splitlines():
+            module, members = line.strip().split(": ")
+            names.update(f"{module}:{member}" for member in members.split())
+    return sorted(names)

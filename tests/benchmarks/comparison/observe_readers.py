@@ -1,0 +1,121 @@
+"""Reads three epochs with `ClipDataset` and `stream_clips` on one and two ranks, and records their order and content.
+
+Its argument is the folder that `write_datasets.py` has written.
+"""
+
+import inspect
+import os
+import sys
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import distributed, multiprocessing
+from torch.utils.data import DataLoader, DistributedSampler
+
+from tests.benchmarks.comparison import record
+from tests.benchmarks.comparison.record import Record
+from worldreel import ClipDataset, stream_clips
+
+EPOCHS = 3
+SHAPE = {"frames": 5, "size": (32, 48)}
+RANDOM = SHAPE | {"window": "random", "weights": True, "seed": 1}
+
+Item = dict[str, Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Use:
+    """One way in which a program reads its epochs."""
+
+    arguments: dict[str, Any]
+    shuffles: bool = False
+    workers: int = 0
+    sets_epoch: bool = False
+
+
+USES = {
+    "defaults": Use(arguments=SHAPE),
+    "partial_clips": Use(arguments=SHAPE | {"weights": True, "partial_clips": True}),
+    "shuffled": Use(arguments=RANDOM, shuffles=True),
+    "shuffled, 2 workers": Use(arguments=RANDOM, shuffles=True, workers=2),
+    "shuffled, 2 workers, set_epoch": Use(arguments=RANDOM, shuffles=True, workers=2, sets_epoch=True),
+}
+
+
+def read_dataset(folder: str, use: Use) -> Iterator[list[Item]]:
+    dataset = ClipDataset(folder, **use.arguments)
+    sampler = DistributedSampler(dataset, shuffle=use.shuffles)
+    loader = DataLoader(dataset, batch_size=None, sampler=sampler, num_workers=use.workers)
+    for epoch in range(EPOCHS):
+        sampler.set_epoch(epoch)
+        if use.sets_epoch:
+            dataset.set_epoch(epoch)
+        yield list(loader)
+
+
+def read_stream(folder: str, use: Use) -> Iterator[list[Item]]:
+    stream = stream_clips(folder, shuffle=use.shuffles, **use.arguments)
+    loader = DataLoader(stream, batch_size=None, num_workers=use.workers)
+    for epoch in range(EPOCHS):
+        if use.sets_epoch:
+            stream.set_epoch(epoch)
+        yield list(loader)
+
+
+def name_item(item: Item) -> str:
+    """The beginning of the clip's ID, and the first frame of the item's window."""
+    return f"{item['id'][:4]}@{int(item['source_frames'][0])}"
+
+
+def observe_rank(rank: int, num_ranks: int, dataset: str, meeting: Path) -> None:
+    """Joins the other ranks, reads all epochs in every way, and saves its record in a subfolder of `meeting`."""
+    distributed.init_process_group("gloo", init_method=(meeting / "group").as_uri(), rank=rank, world_size=num_ranks)
+    torch.manual_seed(0)
+
+    seen = {}
+    for reader, read in (ClipDataset, read_dataset), (stream_clips, read_stream):
+        for name, use in USES.items():
+            if not use.arguments.keys() <= inspect.signature(reader).parameters.keys():
+                continue  # if the other version has these arguments, that is a difference
+            for epoch, items in enumerate(read(dataset, use)):
+                heading = f"{reader.__name__} ({name}), rank {rank} of {num_ranks}, epoch {epoch}"
+                seen[heading] = observe_order(items)
+                seen[f"{heading}: content"] = observe_content(items)
+
+    (meeting / str(rank)).mkdir()
+    record.save(seen, meeting / str(rank))
+    distributed.destroy_process_group()
+
+
+def observe_order(items: list[Item]) -> dict[str, Any]:
+    return {"order": " ".join(map(name_item, items)), "distinct clips": len({item["id"] for item in items})}
+
+
+def observe_content(items: list[Item]) -> dict[str, Any]:
+    """Joins the values of each key in a fixed order, so that another order of the items leaves them the same."""
+    items = sorted(items, key=name_item)
+    content = {record.SUBJECT: list(map(name_item, items))}
+    for key in items[0] if items else ():
+        values = [item[key] for item in items]
+        content[key] = torch.stack(values).numpy() if torch.is_tensor(values[0]) else values
+    return content
+
+
+def observe(datasets: str) -> Record:
+    os.environ.setdefault("GLOO_SOCKET_IFNAME", "lo0" if sys.platform == "darwin" else "lo")
+    seen = {}
+    for num_ranks in (1, 2):
+        with tempfile.TemporaryDirectory() as meeting:
+            arguments = num_ranks, f"{datasets}/real", Path(meeting)
+            multiprocessing.start_processes(observe_rank, arguments, num_ranks, start_method="fork")
+            for rank in range(num_ranks):
+                seen |= record.load(Path(meeting, str(rank)))
+    return seen
+
+
+if __name__ == "__main__":
+    record.save(observe(*sys.argv[1:]))

@@ -1,0 +1,86 @@
+"""Runs the scripts of this folder with any version of the source, and caches what they write."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping
+from functools import cached_property
+from importlib import metadata
+from pathlib import Path
+
+from tests.benchmarks.comparison import record
+from tests.benchmarks.stability import versions
+from worldreel.annotate.networks import cache as network_cache
+from worldreel.shared import files
+from worldreel.shared.errors import InputError
+
+HERE = Path(__file__).parent
+SHARED_CODE = (HERE / "record.py", versions.ROOT / "tests" / "released" / "observing.py")
+"""What the scripts import from outside the product."""
+QUOTED_LINES = 12
+
+
+class ScriptError(Exception):
+    """A script has failed with one version, so its part cannot be compared."""
+
+
+class Runner:
+    """One version of the source. Its scripts run from a copy in `work`, so the checkout may be edited meanwhile."""
+
+    def __init__(self, name: str, source: Mapping[str, bytes], work: Path, cache: Path) -> None:
+        if "worldreel.py" not in source:
+            raise InputError(f"{name}: has no worldreel.py, so it is too old to be compared. Name a later commit.")
+        self.name = name
+        self._source = source
+        self._work = work
+        self._cache = cache
+
+    def observe(self, script: str, *arguments: object) -> record.Record:
+        return record.load(self.run(script, *arguments))
+
+    def run(self, script: str, *arguments: object) -> Path:
+        """Returns the folder that a script has written. It runs only if the cache lacks that folder."""
+        texts = list(map(str, arguments))
+        key = versions.make_cache_key(self._source, [*texts, _describe_setup()], [HERE / f"{script}.py", *SHARED_CODE])
+        entry = self._cache / f"{script}-{key}"
+        if (entry / record.DO_NOT_CACHE).exists():
+            files.remove_folder(entry)
+        if entry.exists():
+            return entry
+
+        print(f"Running {script} with {self.name}", file=sys.stderr, flush=True)
+        with tempfile.TemporaryDirectory(dir=self._cache) as temporary:
+            folder = Path(temporary, "result")
+            folder.mkdir()
+            self._execute(script, texts, folder)
+            move_into_cache(folder, entry)
+        return entry
+
+    def _execute(self, script: str, arguments: list[str], folder: Path) -> None:
+        command = [sys.executable, "-P", "-m", f"{__package__}.{script}", *arguments]
+        done = subprocess.run(command, cwd=folder, env=self._environment, capture_output=True, text=True)
+        if done.returncode:
+            last_lines = done.stderr.splitlines()[-QUOTED_LINES:]
+            title = f"{script} failed with {self.name} (exit code {done.returncode}):"
+            raise ScriptError("\n    ".join([title, *last_lines]))
+
+    @cached_property
+    def _environment(self) -> dict[str, str]:
+        # The last bits of a sum depend on the number of threads.
+        return versions.write_source(self._source, self._work) | {"OMP_NUM_THREADS": "1"}
+
+
+def move_into_cache(folder: Path, entry: Path) -> None:
+    """Renames a finished folder, unless an earlier or a simultaneous comparison has stored the same."""
+    try:
+        folder.rename(entry)
+    except OSError:
+        if not entry.is_dir():
+            raise
+
+
+def _describe_setup() -> str:
+    """Names what results depend on besides the source: Python, the libraries and any cache of network outputs."""
+    libraries = sorted(f"{package.name}=={package.version}" for package in metadata.distributions())
+    return " ".join([sys.version, *libraries, os.environ.get(network_cache.VARIABLE, "")])
