@@ -6,7 +6,7 @@ scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0; 
 from collections import Counter
 from dataclasses import replace
 from functools import reduce
-from typing import Literal
+from typing import Literal, Protocol, runtime_checkable
 
 import cv2
 import numpy as np
@@ -19,7 +19,6 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Points
 from ...shared.geometry import warp
 from ...shared.geometry.nearest import box_of
 from ..labels import Inputs, Labels, RawSceneFlow, SceneFlow
-from .options import Motion
 
 BOUNDARY_PX = 2
 """The width of the boundary of a dynamic object, where flow and depth are unreliable."""
@@ -27,7 +26,16 @@ MAX_CHAIN_ERROR = 0.02
 """A moved point is hidden if it misses the next depth map by this share. More would confuse an arm with the chest."""
 
 
-def find_scene_flow(clip: Inputs, config: Motion) -> Labels:
+@runtime_checkable
+class Options(Protocol):
+    """The options of `annotate.motion.options` that scene flow reads."""
+
+    max_depth_ratio: float
+    max_uncertainty: float
+    max_speed_ratio: float
+
+
+def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     """Computes a clip's scene flow between adjacent frames, and between the VAE's latent frames (every fourth).
 
     A dataset's scene flow is kept, and a network's is used at the dynamic pixels. If it has only adjacent frames, its
@@ -125,7 +133,7 @@ def _insert_key_steps(clip: AnnotatedClip, model: SceneFlow, vectors: np.ndarray
 class _SceneFlowEstimator:
     """Computes scene flow from flow and depth (equation 5 of the paper) at the dynamic pixels of a clip."""
 
-    def __init__(self, clip: AnnotatedClip, config: Motion) -> None:
+    def __init__(self, clip: AnnotatedClip, config: Options) -> None:
         """Collects the labels that scene flow needs, and marks the dynamic pixels that lie on no depth edge."""
         geometry = clip.points or clip.depth
         assert geometry is not None
