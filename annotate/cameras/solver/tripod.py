@@ -48,8 +48,8 @@ def find_tripod(views: Views, travel: Solution, calibrated: State, focal: Focal)
     if planar.is_planar(views.far, None):  # the wall is real: no plausible lens bends the image so little in a pan
         return None
 
-    fits = (zoom.solve_on_tripod(views, focal, factor * focal.px) for factor in START_FOCAL_FACTORS)
-    tripod = search.best_of(views.coarse, (Solution.of(views.coarse, *second_pass) for _, second_pass in fits))
+    tripods = (_fit_tripod(views, focal, factor * focal.px) for factor in START_FOCAL_FACTORS)
+    tripod = search.best_of(views.coarse, tripods)
     if search.explained_share(views.coarse, tripod.state) < min_explained:
         return None
     if not residuals.only_rotates(views.far, tripod.state, travel.state, travel.fit.sigma_px):
@@ -72,6 +72,13 @@ def _measure_relief(views: Views, travel: Solution, inverse_depth: Float[Tensor,
     usable = torch.where(is_usable, inverse_depth, torch.nan)
     far, near = usable.nanquantile(usable.new_tensor([0.1, 0.9]), dim=1)
     return float((near / far).nanmedian())
+
+
+def _fit_tripod(views: Views, focal: Focal, start_px: float) -> Solution:
+    """Fits a camera that only rotates and zooms, starting from the focal length `start_px`."""
+    start, _ = zoom.solve_with_fixed_focal(views, start_px)
+    state, fit = zoom.refine_with_free_focal(views, start, focal)
+    return Solution.of(views.coarse, state, fit)
 
 
 def _mainly_pans(state: State, long_side_px: int) -> bool:

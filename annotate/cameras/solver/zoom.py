@@ -3,7 +3,6 @@
 It looks much like a step forward, so it is accepted only if it is large and fits the flow clearly better.
 """
 
-from collections.abc import Iterator
 from dataclasses import replace
 
 from ..geometry import bundle, epipolar, residuals
@@ -30,23 +29,39 @@ def fit_on_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solutio
     """
     if focal.is_given:
         return None
-    for is_free, (state, fit) in zip((False, True), solve_on_tripod(views, focal, focal.px)):
-        if state.zoom < MIN_ZOOM:
-            break
-        if residuals.only_rotates(views.far, state, moving.state, moving.fit.sigma_px):
-            return Solution.of(views.coarse, state, fit), Focal.of_zoom(state.focal) if is_free else focal
+
+    def explains_flow(state: State) -> bool:
+        return residuals.only_rotates(views.far, state, moving.state, moving.fit.sigma_px)
+
+    state, fit = solve_with_fixed_focal(views, focal.px)
+    if state.zoom < MIN_ZOOM:
+        return None
+    if explains_flow(state):
+        return Solution.of(views.coarse, state, fit), focal
+
+    # A pan and zoom over a photo fits only with a very long lens, so a second pass frees the focal length.
+    state, fit = refine_with_free_focal(views, state, focal)
+    if state.zoom < MIN_ZOOM:
+        return None
+    if explains_flow(state):
+        return Solution.of(views.coarse, state, fit), Focal.of_zoom(state.focal)
     return None
 
 
-def solve_on_tripod(views: Views, focal: Focal, start_px: float) -> Iterator[tuple[State, Fit]]:
-    """Yields two fits of a camera that only rotates and zooms, starting from the focal length `start_px`."""
-    problem = views.coarse
-    settings = replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
-    state, fit = initialization.solve_roughly(problem, State.start(problem, len(views.keys), start_px), settings)
-    yield state, fit
+def solve_with_fixed_focal(views: Views, focal_px: float) -> tuple[State, Fit]:
+    """Fits a camera that only rotates and zooms around the focal length `focal_px`."""
+    start = State.start(views.coarse, len(views.keys), focal_px)
+    return initialization.solve_roughly(views.coarse, start, _make_tripod_settings(views))
 
-    # A pan and zoom over a photo fits only with a very long lens, so the second pass frees the focal length.
-    yield initialization.solve_roughly(problem, state, focal.free_in(replace(settings, iterations=30)))
+
+def refine_with_free_focal(views: Views, start: State, focal: Focal) -> tuple[State, Fit]:
+    """Refines a camera that only rotates and zooms, and lets its focal length vary as far as the prior allows."""
+    settings = focal.free_in(replace(_make_tripod_settings(views), iterations=30))
+    return initialization.solve_roughly(views.coarse, start, settings)
+
+
+def _make_tripod_settings(views: Views) -> SolverSettings:
+    return replace(initialization.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
 
 
 def fit_while_moving(views: Views, constant: Solution, focal: Focal, settings: SolverSettings) -> Solution | None:
