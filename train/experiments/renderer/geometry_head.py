@@ -4,6 +4,7 @@ The temporal DPT reads only latents, so its edges are as coarse as their cells. 
 """
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import torch
 from jaxtyping import Bool, Float
@@ -94,10 +95,13 @@ class GeometryHead(nn.Module):
             fine = fine.float()
             pair_features = F.layer_norm(pair_features.float(), pair_features.shape[-1:])
             log_depth, logit, u, v, gain = F.pixel_shuffle(self.dense_out(fine), self.patch).unbind(1)
-            camera_correction = self._predict_cameras(coarse.float(), pair_features)
-            motion_correction = self._predict_motion(pair_features)
-            corrections = log_depth / 4, 4 * logit, camera_correction, motion_correction
-            dpt_estimates = _convert_dpt_output(predicted, motion_correction)
+            corrections = _Estimates(
+                log_depth=log_depth / 4,
+                dynamic_logit=4 * logit,
+                cameras=self._predict_cameras(coarse.float(), pair_features),
+                motion=self._predict_motion(pair_features),
+            )
+            dpt_estimates = _convert_dpt_output(predicted, corrections.motion)
             log_depth, logit, cameras, motion = (
                 correction + weight * estimate
                 for correction, weight, estimate in zip(corrections, self.dpt_weight, dpt_estimates)
@@ -138,7 +142,16 @@ def _smooth_boundary(image: Float[Tensor, "B H W 3"], region: Bool[Tensor, "B H 
     return torch.where(boundary, (summed[:, :3] / summed[:, 3:]).movedim(1, -1), image)
 
 
-def _convert_dpt_output(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> tuple[Tensor, ...]:
+class _Estimates(NamedTuple):
+    """The depth, motion mask, cameras and object motion, in the form that the geometry head and the DPT share."""
+
+    log_depth: Tensor
+    dynamic_logit: Tensor
+    cameras: Tensor
+    motion: Tensor
+
+
+def _convert_dpt_output(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> _Estimates:
     """Converts the DPT decoder's predictions into the initial estimates to which `GeometryHead` adds its residuals.
 
     These are the first frame's log depth and motion mask logits, and each frame's camera and 3-D object motion. The
@@ -151,7 +164,12 @@ def _convert_dpt_output(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) 
 
     step = F.adaptive_avg_pool2d(predicted.scene_flow[:, 0].movedim(-1, 1), (like.shape[2], like.shape[3]))
     motion = step.movedim(1, -1)[:, None] * (frames / KEY_STRIDE)[:, None, None, None]
-    return predicted.depth[:, 0].log(), predicted.dynamic_logit[:, 0], cameras, motion
+    return _Estimates(
+        log_depth=predicted.depth[:, 0].log(),
+        dynamic_logit=predicted.dynamic_logit[:, 0],
+        cameras=cameras,
+        motion=motion,
+    )
 
 
 def _integrate(steps: Float[Tensor, "B P ..."]) -> Float[Tensor, "B T ..."]:
