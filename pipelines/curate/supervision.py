@@ -27,7 +27,7 @@ def describe(target: Output, *, reads_shards: bool) -> list[str]:
     except InputError:
         return []
     counts = _count_pixels(target, selection) if reads_shards else {}
-    return supervision.describe(_RECIPE, selection, stream, counts)[1]
+    return supervision.describe(_RECIPE, selection, stream, counts).table
 
 
 def _count_pixels(target: Output, selection: Selection) -> dict[str, ClipCounts]:

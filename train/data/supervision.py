@@ -7,6 +7,8 @@ time does not grow with the dataset.
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -29,6 +31,16 @@ LOW_SHARE = 0.1
 """A loss that gets a smaller share of the moving pixels deserves a warning."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class Description:
+    """How much of the data supervises each loss, as text for the user."""
+
+    table: list[str]
+    """The lines of a table with a row for each loss, and of the notes below it."""
+    warning: str
+    """A sentence on the loss that sees almost no moving pixels, or "" if there is none."""
+
+
 def count_pixels(
     recipe: TrainRecipe, dataset_folder: str, selection: Selection, earlier: Mapping[str, ClipCounts] | None = None
 ) -> dict[str, ClipCounts]:
@@ -42,7 +54,7 @@ def count_pixels(
         return {}
 
     counts = {}
-    for row, _ in _sample_rows(selection, recipe):
+    for row, _ in _pick_clips(selection, recipe):
         key = moving_pixels.fingerprint(row, pixels)
         if key in counts:
             continue
@@ -56,13 +68,11 @@ def count_pixels(
 
 def describe(
     recipe: TrainRecipe, selection: Selection, stream: Stream, counts: Mapping[str, ClipCounts]
-) -> tuple[str, list[str]]:
+) -> Description:
     """Tabulates how much of the data supervises each loss, and warns if a loss sees almost no moving pixels.
 
     A row gives the usable share of the samples, and of the pixels on moving objects. A loss that occurs in several
     training stages is shown for the first. `counts` comes from `count_pixels`, or is empty.
-
-    Returns the warning, which may be empty, and the lines of the table.
     """
     stages = _find_first_stage_of_each_loss(recipe)
     pixel_outcomes = _sum_pixel_outcomes(recipe, selection, stream, stages, counts)
@@ -86,7 +96,8 @@ def describe(
 
     if len(counts) == NUM_CLIPS:
         lines.append(f"Moving pixels were counted in a sample of {NUM_CLIPS} clips.")
-    return _describe_least_supervised_loss(pixel_outcomes), [*lines, *_describe_captions(selection, recipe)]
+    lines += _describe_captions(selection, recipe)
+    return Description(table=lines, warning=_describe_least_supervised_loss(pixel_outcomes))
 
 
 def _describe_least_supervised_loss(pixels: Mapping[str, Counter[str]]) -> str:
@@ -149,11 +160,14 @@ def _in_splits(batch: pa.RecordBatch, recipe: TrainRecipe) -> np.ndarray:
     return np.isin(batch["split"].to_numpy(zero_copy_only=False), recipe.splits)
 
 
-def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[tuple[SelectionRow, bool]]:
-    """Picks up to `NUM_CLIPS` random labeled clips of the training splits, and returns their rows of the clip table.
+class _PickedClip(NamedTuple):
+    row: SelectionRow
+    is_sampled: bool
+    """Whether training uses the clip."""
 
-    Rejected clips can be picked too. Each row comes with a flag that says whether training uses the clip.
-    """
+
+def _pick_clips(selection: Selection, recipe: TrainRecipe) -> list[_PickedClip]:
+    """Picks up to `NUM_CLIPS` random labeled clips of the training splits, including those that curation rejected."""
     is_candidate = []
     is_sampled = []
     for batch in selection.batches(["split", "work_key"]):
@@ -164,7 +178,11 @@ def _sample_rows(selection: Selection, recipe: TrainRecipe) -> list[tuple[Select
 
     candidates = np.flatnonzero(np.concatenate(is_candidate))
     row_numbers = np.random.default_rng(0).choice(candidates, min(NUM_CLIPS, len(candidates)), replace=False)
-    return list(zip(map(selection.row, row_numbers.tolist()), np.concatenate(is_sampled)[row_numbers].tolist()))
+    is_row_sampled = np.concatenate(is_sampled)
+    return [
+        _PickedClip(row=selection.row(number), is_sampled=bool(is_row_sampled[number]))
+        for number in row_numbers.tolist()
+    ]
 
 
 def _sum_pixel_outcomes(
@@ -183,7 +201,7 @@ def _sum_pixel_outcomes(
         return outcomes
 
     supervised = {name: target for name, target in TARGETS.items() if target.loss in stages}
-    for row, is_sampled in _sample_rows(selection, recipe):
+    for row, is_sampled in _pick_clips(selection, recipe):
         clip_counts = counts.get(moving_pixels.fingerprint(row, stream.pixel_filter))
         if clip_counts is None:
             continue

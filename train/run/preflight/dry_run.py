@@ -95,11 +95,11 @@ def report(
 
     rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
     counts = supervision.count_pixels(recipe, dataset_folders[0], data.selection) if has_shards else {}
-    warning, losses = supervision.describe(recipe, data.selection, data.stream, counts)
-    if warning:
+    losses = supervision.describe(recipe, data.selection, data.stream, counts)
+    if losses.warning:
         advice = "" if messages.is_verbose() else " Add `--verbose` to see every loss."
-        findings.insert(0, overview.Finding("few_moving_pixels", f"{warning}.{advice}"))
-    details = ["How much of the data each loss uses:", *(f"  {line}" for line in losses)]
+        findings.insert(0, overview.Finding("few_moving_pixels", f"{losses.warning}.{advice}"))
+    details = ["How much of the data each loss uses:", *(f"  {line}" for line in losses.table)]
 
     uses_gpus = _uses_gpus(recipe, models, typed)
     world = World(
