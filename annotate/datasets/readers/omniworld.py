@@ -228,12 +228,19 @@ class _OmniWorldScene(Scene):
         # Caption files are named after their first and last frame.
         first = int(numbers[0])
         last = int(numbers[-1])
-        matches = filter(None, (re.match(r"^(\d+)_(\d+)\.json$", name) for name in reading.folder(self._paths["text"])))
-        overlaps = {match.string: min(last, int(match[2])) - max(first, int(match[1])) + 1 for match in matches}
-        if max(overlaps.values(), default=0) <= 0:
+        best_name = ""
+        best_overlap = 0
+        for name in reading.folder(self._paths["text"]):
+            match = re.match(r"^(\d+)_(\d+)\.json$", name)
+            if not match:
+                continue
+            overlap = min(last, int(match[2])) - max(first, int(match[1])) + 1
+            if overlap > best_overlap:
+                best_name = name
+                best_overlap = overlap
+        if not best_name:
             return ""
 
-        best_name = max(overlaps, key=lambda name: overlaps[name])
         text = reading.read_json_object(files.join(self._paths["text"], best_name))
         captions = text.get("captions", text)
         return str(captions.get("Video_Caption") or captions.get("Short_Caption") or "")
