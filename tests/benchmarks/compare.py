@@ -12,7 +12,6 @@ import textwrap
 import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 from tests.benchmarks import bench_filmed, bench_stability
@@ -99,8 +98,7 @@ def plan(part: str, asked: argparse.Namespace, other: Runner) -> Observation:
         return lambda runner: runner.observe("observe_signatures", *names.list_documented_names())
 
     # Both versions get the commit's datasets, so that a change of the labels does not show here again.
-    write_datasets = partial(other.run, "write_datasets", videos.list_demo_videos(asked.cache))
-    return lambda runner: runner.observe(f"observe_{part}", write_datasets())
+    return lambda runner: runner.observe(f"observe_{part}", other.run("write_datasets"))
 
 
 def plan_labels(video_list: Path, cut: Sequence[str], asked: argparse.Namespace) -> Observation:

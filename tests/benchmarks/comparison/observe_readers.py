@@ -22,7 +22,7 @@ from worldreel import ClipDataset, stream_clips
 
 EPOCHS = 3
 SHAPE = {"frames": 5, "size": (32, 48)}
-RANDOM = SHAPE | {"window": "random", "weights": True, "seed": 1}
+RANDOM = SHAPE | {"window": "random", "seed": 1}
 
 Item = dict[str, Any]
 
@@ -31,6 +31,7 @@ Item = dict[str, Any]
 class Use:
     """One way in which a program reads its epochs."""
 
+    dataset: str
     arguments: dict[str, Any]
     shuffles: bool = False
     workers: int = 0
@@ -38,11 +39,11 @@ class Use:
 
 
 USES = {
-    "defaults": Use(arguments=SHAPE),
-    "partial_clips": Use(arguments=SHAPE | {"weights": True, "partial_clips": True}),
-    "shuffled": Use(arguments=RANDOM, shuffles=True),
-    "shuffled, 2 workers": Use(arguments=RANDOM, shuffles=True, workers=2),
-    "shuffled, 2 workers, set_epoch": Use(arguments=RANDOM, shuffles=True, workers=2, sets_epoch=True),
+    "defaults": Use(dataset="estimated", arguments=SHAPE),
+    "partial_clips": Use(dataset="estimated", arguments=SHAPE | {"weights": True, "partial_clips": True}),
+    "shuffled, weights": Use(dataset="estimated", arguments=RANDOM | {"weights": True}, shuffles=True),
+    "shuffled, 2 workers": Use(dataset="exact", arguments=RANDOM, shuffles=True, workers=2),
+    "shuffled, 2 workers, set_epoch": Use(dataset="exact", arguments=RANDOM, shuffles=True, workers=2, sets_epoch=True),
 }
 
 
@@ -71,7 +72,7 @@ def name_item(item: Item) -> str:
     return f"{item['id'][:4]}@{int(item['source_frames'][0])}"
 
 
-def observe_rank(rank: int, num_ranks: int, dataset: str, meeting: Path) -> None:
+def observe_rank(rank: int, num_ranks: int, datasets: str, meeting: Path) -> None:
     """Joins the other ranks, reads all epochs in every way, and saves its record in a subfolder of `meeting`."""
     distributed.init_process_group("gloo", init_method=(meeting / "group").as_uri(), rank=rank, world_size=num_ranks)
     torch.manual_seed(0)
@@ -81,7 +82,7 @@ def observe_rank(rank: int, num_ranks: int, dataset: str, meeting: Path) -> None
         for name, use in USES.items():
             if not use.arguments.keys() <= inspect.signature(reader).parameters.keys():
                 continue  # if the other version has these arguments, that is a difference
-            for epoch, items in enumerate(read(dataset, use)):
+            for epoch, items in enumerate(read(f"{datasets}/{use.dataset}", use)):
                 heading = f"{reader.__name__} ({name}), rank {rank} of {num_ranks}, epoch {epoch}"
                 seen[heading] = observe_order(items)
                 seen[f"{heading}: content"] = observe_content(items)
@@ -110,7 +111,7 @@ def observe(datasets: str) -> Record:
     seen = {}
     for num_ranks in (1, 2):
         with tempfile.TemporaryDirectory() as meeting:
-            arguments = num_ranks, f"{datasets}/real", Path(meeting)
+            arguments = num_ranks, datasets, Path(meeting)
             multiprocessing.start_processes(observe_rank, arguments, num_ranks, start_method="fork")
             for rank in range(num_ranks):
                 seen |= record.load(Path(meeting, str(rank)))

@@ -23,7 +23,7 @@ OPTIONS = ("partial_clips=true", "splits=[train, validation, test]", "preflight=
 def observe_phase(datasets: str, phase: str) -> Record:
     options = (*OPTIONS, f"phases=[{{stage: {{kind: {phase}}}, steps: {STEPS}, learning_rate: 0.001}}]")
     settings = (f"--set={option}" for option in options)
-    prepare("train", f"{datasets}/real", f"{datasets}/rooms", phase, "--recipe=tiny", *settings)
+    prepare("train", f"{datasets}/exact", f"{datasets}/estimated", phase, "--recipe=tiny", *settings)
 
     seen = {f"{phase} phase: losses": {name: np.array(values) for name, values in read_losses(phase).items()}}
     for path in sorted(Path(phase, "model").glob("*/*.safetensors")):

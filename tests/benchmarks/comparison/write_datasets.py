@@ -1,27 +1,36 @@
-"""Writes the two datasets that both versions read and train on. Its argument is the list of the demo's videos.
+"""Writes the two datasets that both versions read and train on.
 
-`real` has small clips in several shards, with estimated labels, of which some are excluded. `rooms` has exact labels,
-without which some losses would be 0.
+`exact` has synthetic rooms with their exact labels. `estimated` has the same videos with the labels of `embedded`, so
+it also has confidences, unknown pixels and partly usable clips. Real clips of this size would have too little parallax.
 """
 
-import sys
+from pathlib import Path
 
 from tests.released.observing import prepare
+from worldreel import read_clips
+from worldreel.shared.shards import codecs
 
-REAL = (
-    "--set=cut={frames: 13, min_frames: 13, fps: 24, height: 64, width: 96, max_clips_per_shot: 4}",
-    "--set=fleet.clips_per_shard=4",
-)
-ROOMS = ("--set=cut={frames: 9, height: 64, width: 96}",)
-CURATE = ("--set=duplicates=null", "--set=checks.coverage=null", "--set=report.previews=0")
-"""These checks would keep none of the real clips, which are alike and too short for depth."""
+NUM_ROOMS = 13
+"""They divide evenly neither among two ranks nor among their workers."""
+FRAMES = 13
+ANNOTATE = (f"--set=cut={{frames: {FRAMES}, height: 64, width: 96}}", "--set=fleet.videos_per_shard=4")
+CURATE = ("--set=duplicates=null", "--set=report.previews=0")
 
 
-def write(videos: str) -> None:
-    for source, folder, options in (videos, "real", REAL), ("rooms:4", "rooms", ROOMS):
-        prepare("annotate", source, folder, "--recipe=embedded", "--inline", *options)
-        prepare("curate", folder, *CURATE)
+def write_dataset(source: str, folder: str, *options: str) -> None:
+    prepare("annotate", source, folder, "--recipe=embedded", "--inline", *ANNOTATE, *options)
+
+
+def main() -> None:
+    write_dataset(f"rooms:{NUM_ROOMS}", "exact", f"--set=source.frames={FRAMES}")
+    prepare("curate", "exact", *CURATE)
+
+    Path("videos").mkdir()
+    for clip in read_clips("exact"):
+        Path("videos", f"{clip.id}.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps))
+    write_dataset("videos", "estimated")
+    prepare("curate", "estimated", *CURATE, "--set=checks.coverage=null")  # so small a clip seldom has enough depth
 
 
 if __name__ == "__main__":
-    write(*sys.argv[1:])
+    main()
