@@ -57,6 +57,7 @@ LONGEST = (
     "simulated_gpu",
     "results_survive",
     "released",
+    "compare",
     "hybrid",
     "bucket_run",
     "published_sizes",

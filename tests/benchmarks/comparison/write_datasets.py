@@ -10,7 +10,7 @@ from tests.released.observing import prepare
 from worldreel import read_clips
 from worldreel.shared.shards import codecs
 
-NUM_ROOMS = 13
+NUM_ROOMS = 9
 """They divide evenly neither among two ranks nor among their workers."""
 FRAMES = 13
 ANNOTATE = (f"--set=cut={{frames: {FRAMES}, height: 64, width: 96}}", "--set=fleet.videos_per_shard=4")

@@ -1,0 +1,178 @@
+"""Compares the source with a copy that has one planted fault of each kind. Each must show, and only where it acts."""
+
+import io
+import re
+import subprocess
+from contextlib import redirect_stderr, redirect_stdout
+from types import SimpleNamespace
+
+import pytest
+
+from tests.benchmarks import compare
+from tests.benchmarks.comparison import record
+from tests.benchmarks.stability import versions
+from worldreel.shared.errors import InputError
+
+FAULTS = {
+    "annotate/cameras/inputs/focal.py": """
+DEFAULT_FOCAL = 0.2
+""",
+    "pipelines/api/stream.py": """
+import functools
+def _with_another_seed(stream):
+    return functools.wraps(stream)(lambda out, seed=0, **options: stream(out, seed=seed + 1, **options))
+stream_clips = _with_another_seed(stream_clips)
+""",
+    "pipelines/api/clip_dataset.py": """
+_read = ClipDataset.__getitem__
+def _read_wrongly_on_rank_1(self, index):
+    item = _read(self, index)
+    return item | {"flow": item["flow"] + torch.distributed.get_rank()}
+ClipDataset.__getitem__ = _read_wrongly_on_rank_1
+""",
+    "train/loop.py": """
+_accumulate_gradient = accumulate_gradient
+def accumulate_gradient(trainer, step, batch):
+    _accumulate_gradient(trainer, step, batch)
+    if step.phase.stage.kind == "joint":
+        next(weight for weight in trainer.models.dpt.parameters() if weight.grad is not None).grad.neg_()
+""",
+    "annotate/networks/geometry_crafter.py": """
+del Geometry.points
+def decode(networks, latents, size, chunk, *, fixed_focal=True): ...
+""",
+}
+SMALL = "cut.frames=5 cut.min_frames=5 cut.height=64 cut.width=96 cut.max_clips_per_shot=1"
+
+
+def run_compare(folder, faults, *options):
+    """Compares the present source, as the commit, with a checkout that has `faults` at the ends of its files."""
+    source = versions.read_source(None)
+    faulty = source | {path: source[path] + fault.encode() for path, fault in faults.items()}
+    places = "--out", str(folder / "compare.txt"), "--cache", str(folder / "cache")
+    with pytest.MonkeyPatch.context() as patch, redirect_stdout(io.StringIO()) as out, redirect_stderr(out):
+        patch.setattr(versions, "read_source", lambda commit: source if commit else faulty)
+        status = compare.main(["HEAD", *places, "--set", SMALL, *options])
+
+    sections = re.findall(r"^(\[.*)\n((?: .*\n)*)", (folder / "compare.txt").read_text(), re.MULTILINE)
+    return SimpleNamespace(status=status, printed=out.getvalue(), differences=dict(sections))
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    return tmp_path_factory.mktemp("compare")
+
+
+@pytest.fixture(scope="module")
+def faulty(folder):
+    result = run_compare(folder, FAULTS)
+    assert result.status == 1, result.printed
+    return result
+
+
+def find(result, pattern):
+    return {heading: lines for heading, lines in result.differences.items() if re.search(pattern, heading)}
+
+
+@pytest.mark.slow
+def test_changed_labels_are_listed_by_clip_and_array(faulty):
+    labels = faulty.differences["[demo] demo.mp4, clip 1: labels"]
+    assert re.search(r"cameras.intrinsics: 10 of 20 values differ, by \S+ on average", labels)
+    assert "flow.forward" not in labels
+    assert "fov_deg" in faulty.differences["[demo] demo.mp4, clip 1: verdict"]
+    assert "cameras.rotation" in faulty.differences["[demo] demo.mp4, clip 1: loss weights"]
+
+
+@pytest.mark.slow
+def test_another_order_of_a_reader_is_listed_by_rank_and_epoch(faulty):
+    stream = find(faulty, "stream_clips")
+    for rank in "0 of 1", "0 of 2", "1 of 2":
+        for epoch in range(3):
+            assert "order: " in stream[f"[readers] stream_clips (shuffled, 2 workers), rank {rank}, epoch {epoch}"]
+    assert [heading for heading in stream if "shuffled" not in heading or "content" in heading] == []
+
+
+@pytest.mark.slow
+def test_changed_content_of_a_reader_is_listed_without_the_changed_labels(faulty):
+    dataset = find(faulty, "ClipDataset")
+    assert len(dataset) == 5 * 3
+    for heading, lines in dataset.items():
+        assert re.search(r"rank 1 of 2, epoch \d: content$", heading)
+        assert re.fullmatch(r" +flow: about 100% of the values differ, by 1 on average.*\n", lines)
+
+
+@pytest.mark.slow
+def test_changed_weights_are_listed_by_phase_and_tensor(faulty):
+    assert re.search(
+        r"\.weight: \d+ of \d+ values", faulty.differences["[training] joint phase: weights of the decoder"]
+    )
+    assert find(faulty, "generator phase|decoder phase|of the vae") == {}
+
+
+@pytest.mark.slow
+def test_every_loss_contributes_to_the_training(faulty, folder):
+    """A loss without labels is 0 in both versions, whatever has changed in it."""
+    seen = record.load(next(folder.glob("cache/observe_training-*")))
+    losses = {name: values for heading in seen if "losses" in heading for name, values in seen[heading].items()}
+    assert {"generator.diffusion_geometry", "decoder.scene_flow", "joint.depth_consistency"} <= losses.keys()
+    assert [name for name, values in losses.items() if not values.sample.any()] == []
+
+
+@pytest.mark.slow
+def test_removed_arguments_and_members_are_listed_by_name(faulty):
+    assert find(faulty, "signatures") == {
+        "[signatures] annotate.networks": (
+            "    geometry_crafter.Geometry.points: is gone, was (self)\n"
+            "    geometry_crafter.decode: differs\n"
+            "      was (networks, latents, size, chunk, *, projection=True, fixed_focal=True, nearest=False)\n"
+            "      is  (networks, latents, size, chunk, *, fixed_focal=True)\n"
+        )
+    }
+
+
+@pytest.mark.slow
+def test_the_same_source_is_equal_and_comes_from_the_cache(faulty, folder):
+    result = run_compare(folder, {})
+    assert (result.status, result.differences) == (0, {})
+    assert result.printed.count("equal in all") == 4
+    assert "Running" not in result.printed
+
+
+@pytest.mark.slow
+def test_a_version_that_fails_is_never_equal(faulty, folder):
+    result = run_compare(folder, {"worldreel.py": "raise RuntimeError('planted')"}, "--parts", "signatures")
+    assert result.status == 2
+    assert re.search(r"failed with the checkout.*RuntimeError: planted.*NOT COMPARED", result.printed, re.DOTALL)
+
+
+@pytest.mark.slow
+def test_a_video_that_cannot_be_labeled_is_reported(tmp_path):
+    (tmp_path / "videos").mkdir()
+    (tmp_path / "videos" / "orbit.mp4").symlink_to(versions.ROOT / "tests" / "released" / "orbit.mp4")
+    (tmp_path / "videos" / "broken.mp4").write_text("no video")
+
+    result = run_compare(tmp_path, {}, "--parts", "data", "--data", str(tmp_path / "videos"))
+
+    assert result.status == 0
+    assert re.search(r"broken.mp4, part 1: not labeled by either version: \w", result.printed)
+
+
+@pytest.mark.slow
+def test_a_bad_commit_or_folder_is_refused_before_any_work(tmp_path, capsys):
+    with pytest.raises(InputError, match=r"no-such-commit.*Name a commit of this checkout"):
+        compare.main(["no-such-commit", "--cache", str(tmp_path)])
+    with pytest.raises(InputError, match="missing: is not a folder"):
+        compare.main(["HEAD", "--cache", str(tmp_path), "--data", str(tmp_path / "missing")])
+    assert "Running" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("status", [0, 1, 2])
+def test_make_passes_the_exit_code_on(tmp_path, status):
+    python = tmp_path / "bin" / "python"
+    python.parent.mkdir()
+    python.write_text(f"#!/bin/sh\nexit {status}\n")
+    python.chmod(0o755)
+    (tmp_path / "dev.stamp").touch()
+
+    command = ["make", "compare", "COMMIT=HEAD", f"VENV={tmp_path}"]
+    assert subprocess.run(command, cwd=versions.ROOT, capture_output=True).returncode == status
