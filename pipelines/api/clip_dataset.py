@@ -9,7 +9,7 @@ from torch.utils.data import Dataset
 
 from ...shared.shards.kept import sampling_weights
 from .items import Item, ItemReader, Split, WindowChoice
-from .ranks import detect_rank, is_accelerate_starting_pass
+from .ranks import EpochCounter, detect_rank, find_starting_loader
 
 
 class ClipDataset(Dataset[Item]):
@@ -65,24 +65,32 @@ class ClipDataset(Dataset[Item]):
 
         self._seed = torch.initial_seed() if seed is None else seed
         self._epoch = torch.tensor(-1)
-        self._is_epoch_used = False
-        """Whether Accelerate has begun a pass with the present epoch, so that its next pass needs the next epoch."""
+        self._passes = EpochCounter()
+        self._common_pass = torch.tensor(-1)
+        """The pass in which Accelerate's ranks are, if there are several and the user sets no epoch."""
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
+        """How often this rank has read each clip. With a common pass, it counts from the start of that pass."""
         if window == "random":  # loader workers must see the epoch, and their counts must outlive them
-            self._epoch.share_memory_()
-            self._num_reads.share_memory_()
+            for tensor in (self._epoch, self._common_pass, self._num_reads):
+                tensor.share_memory_()
 
     def set_epoch(self, epoch: int) -> None:
         """Selects the random windows of this epoch, so that they depend only on the seed, the clip and the epoch.
 
         Call it before every epoch or never. Without it, each read of a clip gives the clip's next window.
         """
-        is_automatic = is_accelerate_starting_pass()
-        if not is_automatic:
+        loader = find_starting_loader()
+        if loader is None:
             self._epoch.fill_(epoch)
-        elif self._is_epoch_used and self._epoch >= 0:
-            self._epoch += 1
-        self._is_epoch_used = is_automatic
+            self._passes.restart(epoch)
+            return
+
+        pass_number = self._passes.begin_pass(epoch, is_sharded=loader.is_sharded)
+        if self._epoch >= 0:
+            self._epoch.fill_(pass_number)
+        elif loader.is_sharded:
+            self._common_pass.fill_(pass_number)
+            self._num_reads.zero_()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"
@@ -92,7 +100,8 @@ class ClipDataset(Dataset[Item]):
 
     def __getitem__(self, index: int) -> Item:
         (row,) = self._rows.slice(range(len(self))[index], 1).to_pylist()
-        # Each rank counts only its own reads, so the ranks start at different windows.
-        epoch = self._epoch if self._epoch >= 0 else self._num_reads[index] + detect_rank().rank
+        # Ranks without a common pass count only their own reads, so they start at different windows.
+        first_window = self._common_pass if self._common_pass >= 0 else detect_rank().rank
+        epoch = self._epoch if self._epoch >= 0 else first_window + self._num_reads[index]
         self._num_reads[index] += 1
         return self._items.read(self._items.choose_window(row, self._seed, int(epoch)))

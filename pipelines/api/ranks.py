@@ -2,7 +2,7 @@
 
 import inspect
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -10,6 +10,8 @@ import torch
 from torch.utils.data import default_collate
 from webdataset.pipeline import DataPipeline
 from webdataset.utils import pytorch_worker_info
+
+_TORCHDATA = "stateful_dataloader.stateful_dataloader"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,6 +22,17 @@ class AccelerateLoaderInfo:
     """How many consecutive items the loader takes from one worker. If it gets fewer, it repeats or drops items."""
     needs_tensors: bool
     """Whether the items of a pipeline are sent to other ranks as they are, which fails for text."""
+    is_sharded: bool
+    """Whether there are several ranks, each of which reads the dataset itself and keeps its part."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class StateWithoutPosition:
+    """Describes a state of a StatefulDataLoader from a release whose stream had none, so it only counts batches."""
+
+    is_within_epoch: bool
+    items_to_skip: int
+    """The items that the stream must skip itself. With workers, torchdata skips them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,6 +44,8 @@ class RankInfo:
     is_in_group: bool
     """Whether the ranks have a process group, so that one which takes more steps would wait for the others forever."""
     prepared: AccelerateLoaderInfo | None
+    old_state: StateWithoutPosition | None
+    """The state with which a loader is starting the process or its iterator, if that state has no position."""
 
 
 def detect_rank() -> RankInfo:
@@ -39,16 +54,56 @@ def detect_rank() -> RankInfo:
     is_in_group = torch.distributed.is_available() and torch.distributed.is_initialized()
     loader = _find_prepared_loader()
     prepared = None if loader is None else _inspect_accelerate_loader(loader)
-    return RankInfo(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared)
+    old_state = _find_state_without_position()
+    return RankInfo(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared, old_state=old_state)
 
 
-def is_accelerate_starting_pass() -> bool:
-    """Whether the caller is an Accelerate loader that begins a pass, and not the user's program.
+class EpochCounter:
+    """Numbers the passes of an Accelerate loader, beginning at the epoch that the user has set."""
+
+    def __init__(self) -> None:
+        self.restart(0)
+
+    def restart(self, epoch: int) -> None:
+        """Makes the next pass this epoch."""
+        self._first_epoch = self._epoch = epoch
+        self._first_count: int | None = None
+        self._last_count: int | None = None
+
+    def correct(self, epoch: int) -> None:
+        """Says that the pass which has just begun is this epoch, because it continues a saved state."""
+        self._first_epoch = self._epoch = epoch
+        self._first_count = self._last_count
+
+    def begin_pass(self, num_finished: int, *, is_sharded: bool) -> int:
+        """Returns the epoch of the pass that begins, given the loader's own count of its finished passes.
+
+        Each pass gets the next epoch, even after an unfinished one. But that may have been a preview on one rank, so
+        the ranks of a sharded loader return to their common count after each finished pass.
+        """
+        if self._first_count is None:
+            self._first_count = num_finished
+        elif is_sharded and num_finished != self._last_count:
+            self._epoch = self._first_epoch + max(num_finished - self._first_count, 0)
+        else:
+            self._epoch += 1
+        self._last_count = num_finished
+        return self._epoch
+
+
+def find_starting_loader() -> AccelerateLoaderInfo | None:
+    """Describes the Accelerate loader that is beginning a pass, or returns None if the caller is the user's program.
 
     Such a loader calls `set_epoch` with its own count of finished passes, which knows nothing of the user's epoch, and
-    stands still in a loop that ends its passes early. So both readers ignore that count.
+    stands still in a loop that ends its passes early. So that count is no epoch.
     """
-    return _find_prepared_loader(method="__iter__") is not None
+    loader = _find_prepared_loader(method="__iter__")
+    return None if loader is None else _inspect_accelerate_loader(loader)
+
+
+def is_lightning_training() -> bool:
+    """Whether the caller is a hook of Lightning's training loop."""
+    return any(_find_calls("loops.fit_loop", method=None))
 
 
 def is_lightning_fetching_ahead() -> bool:
@@ -58,6 +113,39 @@ def is_lightning_fetching_ahead() -> bool:
             if type(loader).__name__ == "StatefulDataLoader" and limit == math.inf:
                 return True
     return False
+
+
+def find_saving_iterator() -> Iterator[Any] | None:
+    """Returns the dataset's iterator in the StatefulDataLoader without workers that is saving its state, if any."""
+    for caller in _find_callers(_TORCHDATA, method="state_dict"):
+        if fetcher := getattr(caller, "_dataset_fetcher", None):
+            return fetcher.dataset_iter
+    return None
+
+
+def _find_state_without_position() -> StateWithoutPosition | None:
+    """Describes the state that a calling StatefulDataLoader is loading, if it lacks the state of its dataset.
+
+    torchdata tells the dataset nothing of such a state, and without workers, it would begin the epoch again.
+    """
+    for variables in _find_calls(_TORCHDATA, method="__init__"):
+        loader, state = variables.get("loader"), variables.get("next_iter_state")
+        if loader is None or not state or not hasattr(loader.dataset, "state_dict"):
+            continue
+
+        if snapshot := state.get("_snapshot"):
+            dataset_states = [worker["dataset_state"] for worker in snapshot["_worker_snapshots"].values() if worker]
+            num_batches = snapshot["_snapshot_step"] + state["_steps_since_snapshot"]
+            items_to_skip = 0
+        else:
+            dataset_states = [state["dataset_state"]]
+            num_batches = state["_num_yielded"]
+            items_to_skip = num_batches * (loader.batch_size or 1)
+
+        if None in dataset_states:
+            is_within_epoch = num_batches > 0 and not state["_iterator_finished"]
+            return StateWithoutPosition(is_within_epoch=is_within_epoch, items_to_skip=items_to_skip)
+    return None
 
 
 def _find_prepared_loader(method: str | None = None) -> Any:
@@ -71,11 +159,16 @@ def _find_prepared_loader(method: str | None = None) -> Any:
 
 
 def _find_callers(module_suffix: str, method: str | None) -> Iterator[Any]:
-    """Yields the objects of a module whose methods are on the call stack, which a forked worker inherits."""
+    """Yields the objects of a module whose methods are on the call stack."""
+    return (variables.get("self") for variables in _find_calls(module_suffix, method))
+
+
+def _find_calls(module_suffix: str, method: str | None) -> Iterator[Mapping[str, Any]]:
+    """Yields the local variables of a module's functions on the call stack, which a forked worker inherits."""
     frame = inspect.currentframe()
     while frame is not None:
         if frame.f_globals.get("__name__", "").endswith(module_suffix) and method in (None, frame.f_code.co_name):
-            yield frame.f_locals.get("self")
+            yield frame.f_locals
         frame = frame.f_back
 
 
@@ -90,4 +183,5 @@ def _inspect_accelerate_loader(loader: Any) -> AccelerateLoaderInfo:
 
     is_unchanged = isinstance(dataset, DataPipeline) and loader.collate_fn is default_collate
     needs_tensors = is_unchanged and isinstance(loader, DataLoaderDispatcher)
-    return AccelerateLoaderInfo(items_per_step=items_per_step, needs_tensors=needs_tensors)
+    is_sharded = any(getattr(part, "num_processes", 1) > 1 for part in (dataset, loader.batch_sampler))
+    return AccelerateLoaderInfo(items_per_step=items_per_step, needs_tensors=needs_tensors, is_sharded=is_sharded)

@@ -7,17 +7,27 @@ import random
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict
+from functools import partial
 from itertools import chain, islice
 from typing import Any
 
+from torch.utils.data import get_worker_info
 from webdataset import filters
 from webdataset.compat import FluidWrapper
 
 from ...shared.errors import InputError
 from ...shared.shards.selection import check_current
+from .epochs import Bookmarks, Epoch, Iterators, Progress
 from .items import Item, ItemReader, Split, WindowChoice
-from .ranks import is_accelerate_starting_pass, is_lightning_fetching_ahead
-from .row_source import Progress, Rows, RowSource
+from .ranks import (
+    EpochCounter,
+    StateWithoutPosition,
+    find_saving_iterator,
+    find_starting_loader,
+    is_lightning_fetching_ahead,
+    is_lightning_training,
+)
+from .row_source import RowSource
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +60,7 @@ def stream_clips(
     The result is a `webdataset` pipeline whose memory use does not grow with the number of clips. It takes the
     arguments of `ClipDataset` and yields the same items, but it ignores the clips' sampling weights.
 
-    * `shuffle=True` gives each pass over the clips another order, and another division among ranks and workers.
+    * `shuffle=True` gives each pass over the clips another order.
     * `seed` determines these orders and the random windows, and must be the same on all ranks. By default, it is the
       seed of `torch.manual_seed`, or 0 under Accelerate or with `rank`.
     * `handler` gets the InputError of a damaged clip, as in webdataset. If it returns True, another clip takes that
@@ -59,8 +69,13 @@ def stream_clips(
       default, they are those of the process group, or of the environment variables `RANK` and `WORLD_SIZE`.
 
     The stream divides the clips among all ranks and loader workers. If the clips do not divide evenly among the
-    ranks, a few are repeated, so that every rank takes the same number of steps. To resume training at epoch `n`,
-    call `set_epoch(n)` on the stream, or on the loader that Accelerate prepared.
+    ranks, a few are repeated, so that every rank takes the same number of steps. Each iteration begins a new pass, so
+    a preview costs the next epoch no clip. With `with_epoch`, it continues where the last iteration stopped instead.
+
+    `set_epoch(n)` makes the next iteration epoch `n`, as when training resumes. Call it on all ranks before you
+    iterate, on the stream or on the loader that Accelerate prepared. With `shuffle=True`, it also divides the clips
+    anew among ranks and workers, except with `with_epoch` or in a hook of Lightning. Without it, each of them has the
+    same clips in every epoch. So to reproduce a run with several ranks or workers, call it before every epoch or never.
 
     To resume at any step, use `state_dict()` and `load_state_dict()`, which torchdata's `StatefulDataLoader` calls in
     each worker. After the stages `map`, `select`, `batched` and `with_epoch`, the stream reads no clip that it skips.
@@ -84,80 +99,158 @@ class _ClipPipeline(FluidWrapper):
         self._source = source
         self._handler = handler
 
+        # Each new stage makes a shallow copy of the pipeline, and all copies share these objects.
+        self._bookmarks = Bookmarks()
+        self._iterators = Iterators()
+        self._passes = EpochCounter()
+
     def set_epoch(self, epoch: int) -> None:
         """Makes the next iteration start at this epoch, also in a new process."""
-        if not is_accelerate_starting_pass():
-            self._source.set_epoch(epoch, has_length=self.nsamples > 0)
+        has_length = self.nsamples > 0
+        loader = find_starting_loader()
+        if loader is None:
+            self._bookmarks.set_epoch(epoch, has_length=has_length)
+            self._passes.restart(epoch)
+            if not is_lightning_training():  # it starts the first epoch of a run before it calls the hooks
+                self._bookmarks.set_layout(epoch)
+        elif loader.is_sharded and not has_length:  # each rank keeps its part of an order that all must share
+            self._bookmarks.set_epoch(self._passes.begin_pass(epoch, is_sharded=True), has_length=False)
 
     def state_dict(self) -> dict[str, Any]:
-        """Returns how far this process has read, as a few numbers. It is empty before the first iteration."""
-        progress = self._source.loaded or self._source.progress
-        if progress is None and self._source.has_workers:
+        """Returns how far the training loop has read, as a few numbers. It is empty before the first iteration."""
+        if self._iterators.loaded:
+            return asdict(self._iterators.loaded)
+
+        epoch = self._find_epoch_to_save()
+        if epoch is None and self._bookmarks.has_workers:
             raise InputError(f"loader workers read this stream, so {_SAVING_ADVICE}")
-        return asdict(progress) if progress else {}
+        return asdict(epoch.progress) if epoch else {}
+
+    def _find_epoch_to_save(self) -> Epoch | None:
+        """Returns the training loop's epoch, or None if this process has not begun it."""
+        if get_worker_info() is not None:
+            return self._iterators.latest if self._has_worker_iterated() else None
+
+        loaders_iterator = find_saving_iterator()
+        if loaders_iterator is None and self._bookmarks.has_workers:
+            return None  # what the main process has read may be a preview
+        return self._iterators.find_training_epoch(loaders_iterator)
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Makes the next iteration continue from a state that `state_dict` returned."""
-        self._source.loaded = Progress(**state) if state else None
+        self._iterators.loaded = Progress.from_state(state) if state else None
 
     def __iter__(self) -> Iterator[Any]:
         # This is no generator, because a loader may ask for the state before it takes the first item.
-        epoch_rows = self._count_epoch_inputs(self.pipeline)
-        is_predictable = self._has_only(*_UNBUFFERED, filters.shuffle) and self.repetitions == sys.maxsize
-        rewinds = not self._has_only(*_UNBUFFERED)
-        multiple_of = epoch_rows if epoch_rows and is_predictable else 1  # so that no batch is cut within an epoch
-        progress, repetitions = self._source.begin(
-            epoch_rows, self.repetitions, multiple_of=multiple_of, rewinds=rewinds
-        )
-        if progress.steps and progress.worker <= 1 and is_lightning_fetching_ahead():
+        reader = self._source.find_reader(has_length=self.nsamples > 0)
+        is_reused_worker = self._has_worker_iterated()
+        if is_reused_worker:
+            self._bookmarks.receive_layout(reader)
+
+        saved, self._iterators.loaded = self._iterators.loaded, None
+        epoch_passes = self.repetitions if self.repetitions < sys.maxsize else 1  # an endless `repeat` counts passes
+        epoch = Epoch(self._bookmarks, reader, self._count_epoch_inputs(self.pipeline), epoch_passes, saved)
+        if saved:
+            self._passes.correct(epoch.number)
+        if epoch.progress.steps and reader.worker <= 1 and is_lightning_fetching_ahead():
             log.warning(
                 "Lightning fetches one batch ahead, so a run that resumes within an epoch skips one batch. "
                 "To resume exactly, use the loader of examples/resume_with_lightning.py."
             )
 
-        outputs = islice(self._repeat_stages(repetitions, progress), progress.steps if rewinds else 0, None)
-        prepared = self._source.find_rank_info().prepared
-        return self._count_steps(
-            map(_refuse_text, outputs) if prepared and prepared.needs_tensors else outputs, progress
-        )
+        iterator = self._run_epoch(epoch)
+        self._iterators.add(iterator, epoch)
+        if reader.rank_info.old_state and not saved and not is_reused_worker:
+            self._replay(reader.rank_info.old_state, epoch, iterator)
+        return iterator
 
     iterator = __iter__
+
+    def _has_worker_iterated(self) -> bool:
+        """Whether this is a loader worker that has made an iterator itself, as opposed to inheriting one by a fork."""
+        return self._iterators.latest is not None and self._iterators.latest.reader.worker > 0
+
+    def _replay(self, state: StateWithoutPosition, epoch: Epoch, iterator: Iterator[Any]) -> None:
+        """Resumes a loader whose state only counts batches, by giving the order of the release that saved it.
+
+        That is impossible after a `shuffle` stage, which that release seeded in another way. With `with_epoch`, it is
+        possible only if the clips divide evenly among the readers and their batches.
+        """
+        share = epoch.reader.share
+        rows_per_step = epoch.epoch_rows // self.nsamples if epoch.epoch_rows else 1
+        is_even = share.period % (share.num_readers * share.block) == 0 and share.pass_length % rows_per_step == 0
+        if state.is_within_epoch and (not is_even or any(map(_is_unseeded_shuffle, self.pipeline))):
+            raise InputError(
+                "the loader's state is from worldreel 0.2.2474 or older, which gave this stream another order, so "
+                "resuming would repeat some clips and miss others; instead of loading that state, call set_epoch(n) "
+                "on the stream to begin the interrupted epoch again"
+            )
+
+        epoch.begin_unmixed()
+        for _ in islice(iterator, state.items_to_skip):
+            pass
 
     def _has_only(self, *kinds: Any) -> bool:
         return all(any(_is_filter(stage, kind) for kind in kinds) for stage in self.pipeline[1:])
 
-    def _repeat_stages(self, repetitions: Iterator[Rows], progress: Progress) -> Iterator[Any]:
+    def _run_epoch(self, epoch: Epoch) -> Iterator[Any]:
+        """Yields the rest of an epoch, and counts its steps."""
+        epoch.begin()
+        progress = epoch.progress
+        if self._has_only(*_UNBUFFERED):
+            outputs = self._repeat_stages(epoch, progress.position)
+        else:  # a stage may have held clips back, which only the same input can restore
+            outputs = islice(self._repeat_stages(epoch, progress.start), progress.steps, None)
+
+        prepared = epoch.reader.rank_info.prepared
+        if prepared and prepared.needs_tensors:
+            outputs = map(_refuse_text, outputs)
+
+        for output in islice(outputs, max(self.nsamples - progress.steps, 0) if self.nsamples > 0 else None):
+            progress.steps += 1
+            self._iterators.record_use(epoch)
+            yield output
+        progress.is_finished = not progress.worker  # a worker's epoch lasts until the other workers have finished too
+        self._iterators.record_use(epoch)
+
+    def _repeat_stages(self, epoch: Epoch, position: int) -> Iterator[Any]:
         """Runs all stages anew for each repetition, as webdataset does. It gives up if they drop every clip."""
+        progress = epoch.progress
+        length = epoch.reader.share.pass_length
+        if epoch.epoch_rows and self._spans_passes():
+            length += -length % epoch.epoch_rows
+        first_start = position - (position - progress.start) % length
+        starts = range(first_start, progress.start + self.repetitions * length, length)
+
         last_with_output = 0
-        for number, rows in enumerate(repetitions):
-            outputs = self._read(rows, progress.seed)
+        for number, start in enumerate(starts):
+            outputs = self._read(epoch, max(start, position), start + length)
+            seed = f"{progress.seed} {progress.worker} {progress.start} {number}"
             for index in range(1, len(self.pipeline)):
-                outputs = self._run_stage(
-                    index, outputs, f"{progress.seed} {progress.worker} {progress.start} {number}"
-                )
+                outputs = self._run_stage(index, outputs, epoch, seed)
             for output in outputs:
                 last_with_output = number
                 yield output
+
+            # A reader that ended its epoch early would leave the other ranks waiting.
+            if epoch.epoch_rows and not progress.steps and progress.borrows_from is None:
+                progress.borrows_from = start + length
             if number - last_with_output == progress.num_readers:
                 log.warning("The stream's stages have dropped every clip for a whole pass. Check their filters.")
             if number - last_with_output > _MAX_EMPTY_PASSES * progress.num_readers:
                 return
 
-    def _count_steps(self, outputs: Iterator[Any], progress: Progress) -> Iterator[Any]:
-        """Yields the rest of an epoch, and counts its steps in `progress`."""
-        if not progress.steps and self._source.has_pending_epoch(progress):  # `set_epoch` came after `iter`
-            yield from self
-            return
-        for output in islice(outputs, max(self.nsamples - progress.steps, 0) if self.nsamples > 0 else None):
-            progress.steps += 1
-            self._source.progress = progress  # another iterator, such as a preview, may have replaced it
-            yield output
-        progress.is_finished = not progress.worker  # a worker's epoch lasts until the other workers have finished too
+    def _spans_passes(self) -> bool:
+        """Whether the stages can run on from one pass to the next, so that no batch is cut within an epoch."""
+        return self._has_only(*_UNBUFFERED, filters.shuffle) and self.repetitions == sys.maxsize
 
-    def _read(self, rows: Rows, seed: int) -> Iterator[Item]:
-        """Reads the clip of each row. A clip that the handler skips is replaced, so that all ranks take equal steps."""
+    def _read(self, epoch: Epoch, start: int, end: int) -> Iterator[Item]:
+        """Reads the clips at these positions. One that the handler skips is replaced, so all ranks take equal steps."""
         num_items = self._source.num_items
-        for row, pass_number in rows:
+        share, seed = epoch.reader.share, epoch.progress.seed
+        for position, row in self._source.iterate(share, seed, epoch.find_layout(start), start, end):
+            epoch.record_row(position)
+            pass_number = share.find_pass(position)
             offset = random.Random(f"{row['clip_id']} {pass_number}").randrange(num_items)
             substitutes = (self._source.read_row((offset + later) % num_items) for later in range(num_items))
             for candidate in chain([row], substitutes):
@@ -175,7 +268,7 @@ class _ClipPipeline(FluidWrapper):
                 raise InputError(f"none of the {num_items} clips can be read; the handler has received the reasons")
             yield item | {"__key__": candidate["clip_id"]}
 
-    def _run_stage(self, index: int, inputs: Iterator[Any], seed: str) -> Iterator[Any]:
+    def _run_stage(self, index: int, inputs: Iterator[Any], epoch: Epoch, seed: str) -> Iterator[Any]:
         """Runs a stage. One that reads ahead gets its input in chunks, so that it loses no clip when an epoch ends."""
         stage = self.pipeline[index]
         if _is_filter(stage, filters.batched):
@@ -184,10 +277,14 @@ class _ClipPipeline(FluidWrapper):
             return iter(self.invoke(stage, inputs))
 
         # webdataset would seed the order by the clock. Under Accelerate, all ranks must see the same order.
-        if stage.kw.get("rng") is None and stage.kw.get("seed") is None:
+        if _is_unseeded_shuffle(stage):
             stage = filters.shuffle(*stage.args, **stage.kw | {"rng": random.Random(seed)})
         chunk_size = self._count_epoch_inputs(self.pipeline[index:])
-        return stage(inputs) if chunk_size is None else _run_in_chunks(stage, inputs, chunk_size)
+        if chunk_size is None:
+            return stage(inputs)
+        if self._spans_passes() and not epoch.progress.mixes_passes:
+            stage = partial(_run_in_passes, stage, epoch)
+        return _run_in_chunks(stage, inputs, chunk_size)
 
     def _count_epoch_inputs(self, stages: Sequence[Any]) -> int | None:
         """Returns how many inputs these last stages take in an epoch, or None if `with_epoch` has set no length.
@@ -211,6 +308,20 @@ def _run_in_chunks(stage: Any, inputs: Iterator[Any], size: int) -> Iterator[Any
         yield from stage(chain([first], islice(inputs, size - 1)))
 
 
+def _run_in_passes(stage: Any, epoch: Epoch, inputs: Iterator[Any]) -> Iterator[Any]:
+    """Ends a stage's input with each pass, so that its buffer does not fill with copies of the same clips."""
+
+    def take_rest_of_pass(first: Any) -> Iterator[Any]:
+        last_position = epoch.reader.share.find_end_of_pass(epoch.last_read) - 1
+        for item in chain([first], inputs):
+            yield item
+            if epoch.last_read >= last_position:
+                return
+
+    for first in inputs:
+        yield from stage(take_rest_of_pass(first))
+
+
 def _batch_size(stage: Any) -> int:
     return stage.args[0] if stage.args else stage.kw.get("batchsize", 1)
 
@@ -218,6 +329,10 @@ def _batch_size(stage: Any) -> int:
 def _is_filter(stage: Any, kind: Any) -> bool:
     """Whether a stage of a pipeline was made by this filter of webdataset."""
     return isinstance(stage, filters.FilterFunction) and stage.f is kind().f
+
+
+def _is_unseeded_shuffle(stage: Any) -> bool:
+    return _is_filter(stage, filters.shuffle) and stage.kw.get("rng") is None and stage.kw.get("seed") is None
 
 
 def _refuse_text(item: Any) -> Any:

@@ -202,6 +202,14 @@ def test_an_endless_stream_continues_if_a_filter_drops_all_clips_of_a_pass(out, 
     clips = stream(out, shuffle=True, seed=0, rank=rank, world_size=4).select(lambda item: item["id"] < "c02")
     assert len(list(islice(clips.repeat(), 10))) == 10
 
+    items = iter(clips.with_epoch(10))
+    assert len(list(islice(items, 3))) == 3
+    state = clips.state_dict()
+    rest = ids(items)
+    clips.load_state_dict(state)
+    assert ids(clips) == rest
+    assert len(rest) == 7
+
 
 def test_batches_are_full_although_an_epoch_spans_two_passes(out):
     batches = stream(out).listed(4).with_epoch(4)
@@ -267,7 +275,7 @@ def test_an_epoch_that_is_set_before_the_first_item_counts(out):
 
 
 @pytest.mark.parametrize("passes_seed", [False, True])
-def test_shuffled_clips_change_their_rank_although_the_ranks_have_different_seeds(out, monkeypatch, passes_seed):
+def test_set_epochs_move_clips_between_ranks_although_the_ranks_have_different_seeds(out, monkeypatch, passes_seed):
     monkeypatch.setenv("WORLD_SIZE", "3")
     shares = []
     for rank in range(3):
@@ -275,7 +283,7 @@ def test_shuffled_clips_change_their_rank_although_the_ranks_have_different_seed
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(rank)
             clips = stream(out, shuffle=True, seed=rank if passes_seed else None)
-        shares.append([ids(clips) for _ in range(20)])
+        shares.append([clips.set_epoch(epoch) or ids(clips) for epoch in range(20)])
 
     assert all(sorted(a + b + c) == IDS for a, b, c in zip(*shares))
     assert all(set().union(*passes) == set(IDS) for passes in shares)

@@ -89,6 +89,7 @@ def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkey
         (7, 0, lambda clips: clips, True),
         (6, 0, lambda clips: clips.with_epoch(6), True),
         (4, 0, lambda clips: clips.with_epoch(6).with_length(6), True),
+        (7, 2, lambda clips: clips, True),
         (8, 2, lambda clips: clips, True),
         (7, 2, lambda clips: clips.with_epoch(4), True),
     ],

@@ -85,7 +85,10 @@ def cases(out: str) -> Iterator[tuple[str, Callable[..., Epochs], object, dict]]
     """Yields (name, training loop, dataset, `DataLoader` options) for every combination that is tested."""
 
     def stream(split: str) -> object:
-        return worldreel.stream_clips(out, split=split, labels=["cameras"], shuffle=True)
+        clips = worldreel.stream_clips(out, split=split, labels=["cameras"], shuffle=True)
+        if torch.distributed.get_rank() == 0:
+            next(iter(clips))  # a preview on one rank
+        return clips
 
     for loop in (plain, accelerate, accelerate_undispatched, lightning):
         for split in ("train", "validation"):
