@@ -1,18 +1,15 @@
 """Implements `worldreel.stream_clips`, which streams a dataset's kept clips as a `webdataset` pipeline."""
 
 import logging
-import math
 import os
 import random
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import asdict
-from functools import partial
 from itertools import chain, islice
 from typing import Any
 
 from torch.utils.data import get_worker_info
-from webdataset import filters
 from webdataset.compat import FluidWrapper
 
 from ...shared.errors import InputError
@@ -28,12 +25,11 @@ from .ranks import (
     is_lightning_training,
 )
 from .row_source import RowSource
+from .stages import Stages
 
 log = logging.getLogger(__name__)
 
 Handler = Callable[[Exception], bool]
-_UNBUFFERED = (filters.map, filters.map_dict, filters.map_tuple, filters.to_tuple, filters.select, filters.batched)
-"""The stages that hold no clip back between two steps, so that a stream can resume at the next unread clip."""
 _SAVING_ADVICE = "save the state of torchdata's StatefulDataLoader, and do not wrap the stream in a generator"
 _MAX_EMPTY_PASSES = 20
 """A filter may drop a reader's whole share by chance. So a reader tries the clips of about this many whole passes."""
@@ -104,6 +100,10 @@ class _ClipPipeline(FluidWrapper):
         self._iterators = Iterators()
         self._passes = EpochCounter()
 
+    @property
+    def _stages(self) -> Stages:
+        return Stages(self)
+
     def set_epoch(self, epoch: int) -> None:
         """Makes the next iteration start at this epoch, also in a new process."""
         has_length = self.nsamples > 0
@@ -149,7 +149,7 @@ class _ClipPipeline(FluidWrapper):
 
         saved, self._iterators.loaded = self._iterators.loaded, None
         epoch_passes = self.repetitions if self.repetitions < sys.maxsize else 1  # an endless `repeat` counts passes
-        epoch = Epoch(self._bookmarks, reader, self._count_epoch_inputs(self.pipeline), epoch_passes, saved)
+        epoch = Epoch(self._bookmarks, reader, self._stages.count_epoch_inputs(), epoch_passes, saved)
         if saved:
             self._passes.correct(epoch.number)
         if epoch.progress.steps and reader.worker <= 1 and is_lightning_fetching_ahead():
@@ -179,7 +179,7 @@ class _ClipPipeline(FluidWrapper):
         share = epoch.reader.share
         rows_per_step = epoch.epoch_rows // self.nsamples if epoch.epoch_rows else 1
         is_even = share.period % (share.num_readers * share.block) == 0 and share.pass_length % rows_per_step == 0
-        if state.is_within_epoch and (not is_even or any(map(_is_unseeded_shuffle, self.pipeline))):
+        if state.is_within_epoch and (not is_even or self._stages.have_unseeded_shuffle):
             raise InputError(
                 "the loader's state is from worldreel 0.2.2474 or older, which gave this stream another order, so "
                 "resuming would repeat some clips and miss others; instead of loading that state, call set_epoch(n) "
@@ -190,14 +190,11 @@ class _ClipPipeline(FluidWrapper):
         for _ in islice(iterator, state.items_to_skip):
             pass
 
-    def _has_only(self, *kinds: Any) -> bool:
-        return all(any(_is_filter(stage, kind) for kind in kinds) for stage in self.pipeline[1:])
-
     def _run_epoch(self, epoch: Epoch) -> Iterator[Any]:
         """Yields the rest of an epoch, and counts its steps."""
         epoch.begin()
         progress = epoch.progress
-        if self._has_only(*_UNBUFFERED):
+        if self._stages.are_unbuffered:
             outputs = self._repeat_stages(epoch, progress.position)
         else:  # a stage may have held clips back, which only the same input can restore
             outputs = islice(self._repeat_stages(epoch, progress.start), progress.steps, None)
@@ -217,18 +214,16 @@ class _ClipPipeline(FluidWrapper):
         """Runs all stages anew for each repetition, as webdataset does. It gives up if they drop every clip."""
         progress = epoch.progress
         length = epoch.reader.share.pass_length
-        if epoch.epoch_rows and self._spans_passes():
+        if epoch.epoch_rows and self._stages.span_passes:
             length += -length % epoch.epoch_rows
         first_start = position - (position - progress.start) % length
         starts = range(first_start, progress.start + self.repetitions * length, length)
 
         last_with_output = 0
         for number, start in enumerate(starts):
-            outputs = self._read(epoch, max(start, position), start + length)
+            items = self._read(epoch, max(start, position), start + length)
             seed = f"{progress.seed} {progress.worker} {progress.start} {number}"
-            for index in range(1, len(self.pipeline)):
-                outputs = self._run_stage(index, outputs, epoch, seed)
-            for output in outputs:
+            for output in self._stages.run(items, epoch, seed):
                 last_with_output = number
                 yield output
 
@@ -239,10 +234,6 @@ class _ClipPipeline(FluidWrapper):
                 log.warning("The stream's stages have dropped every clip for a whole pass. Check their filters.")
             if number - last_with_output > _MAX_EMPTY_PASSES * progress.num_readers:
                 return
-
-    def _spans_passes(self) -> bool:
-        """Whether the stages can run on from one pass to the next, so that no batch is cut within an epoch."""
-        return self._has_only(*_UNBUFFERED, filters.shuffle) and self.repetitions == sys.maxsize
 
     def _read(self, epoch: Epoch, start: int, end: int) -> Iterator[Item]:
         """Reads the clips at these positions. One that the handler skips is replaced, so all ranks take equal steps."""
@@ -267,72 +258,6 @@ class _ClipPipeline(FluidWrapper):
             else:
                 raise InputError(f"none of the {num_items} clips can be read; the handler has received the reasons")
             yield item | {"__key__": candidate["clip_id"]}
-
-    def _run_stage(self, index: int, inputs: Iterator[Any], epoch: Epoch, seed: str) -> Iterator[Any]:
-        """Runs a stage. One that reads ahead gets its input in chunks, so that it loses no clip when an epoch ends."""
-        stage = self.pipeline[index]
-        if _is_filter(stage, filters.batched):
-            return _run_in_chunks(stage, inputs, _batch_size(stage))
-        if not _is_filter(stage, filters.shuffle):
-            return iter(self.invoke(stage, inputs))
-
-        # webdataset would seed the order by the clock. Under Accelerate, all ranks must see the same order.
-        if _is_unseeded_shuffle(stage):
-            stage = filters.shuffle(*stage.args, **stage.kw | {"rng": random.Random(seed)})
-        chunk_size = self._count_epoch_inputs(self.pipeline[index:])
-        if chunk_size is None:
-            return stage(inputs)
-        if self._spans_passes() and not epoch.progress.mixes_passes:
-            stage = partial(_run_in_passes, stage, epoch)
-        return _run_in_chunks(stage, inputs, chunk_size)
-
-    def _count_epoch_inputs(self, stages: Sequence[Any]) -> int | None:
-        """Returns how many inputs these last stages take in an epoch, or None if `with_epoch` has set no length.
-
-        After a `batched` stage, that length counts batches. The result assumes that no stage drops clips.
-        """
-        if self.nsamples <= 0:
-            return None
-
-        batch_sizes = []
-        for stage in stages:
-            if _is_filter(stage, filters.batched):
-                batch_sizes.append(_batch_size(stage))
-            elif _is_filter(stage, filters.unbatched) or _is_filter(stage, filters.unlisted):
-                batch_sizes = batch_sizes[:-1]
-        return self.nsamples * math.prod(batch_sizes)
-
-
-def _run_in_chunks(stage: Any, inputs: Iterator[Any], size: int) -> Iterator[Any]:
-    for first in inputs:
-        yield from stage(chain([first], islice(inputs, size - 1)))
-
-
-def _run_in_passes(stage: Any, epoch: Epoch, inputs: Iterator[Any]) -> Iterator[Any]:
-    """Ends a stage's input with each pass, so that its buffer does not fill with copies of the same clips."""
-
-    def take_rest_of_pass(first: Any) -> Iterator[Any]:
-        last_position = epoch.reader.share.find_end_of_pass(epoch.last_read) - 1
-        for item in chain([first], inputs):
-            yield item
-            if epoch.last_read >= last_position:
-                return
-
-    for first in inputs:
-        yield from stage(take_rest_of_pass(first))
-
-
-def _batch_size(stage: Any) -> int:
-    return stage.args[0] if stage.args else stage.kw.get("batchsize", 1)
-
-
-def _is_filter(stage: Any, kind: Any) -> bool:
-    """Whether a stage of a pipeline was made by this filter of webdataset."""
-    return isinstance(stage, filters.FilterFunction) and stage.f is kind().f
-
-
-def _is_unseeded_shuffle(stage: Any) -> bool:
-    return _is_filter(stage, filters.shuffle) and stage.kw.get("rng") is None and stage.kw.get("seed") is None
 
 
 def _refuse_text(item: Any) -> Any:
