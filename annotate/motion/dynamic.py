@@ -87,10 +87,12 @@ class FindDynamic:
 
         vote = voting.InstanceMotionVote(clip, pairs, coarse_flow, nearness, plain_movers, self.still_px)
         is_fixed, attached = _find_attached(clip, inverse_depth, is_measured=is_measured)
+        refuted = np.zeros(clip.shape, bool)
         if self.segment is None or is_measured:
             dynamic = _segment_motion_without_sam(clip, logits, vote)
             if not is_measured and clip.instances is None:
-                dynamic = _verify_regions(clip, dynamic & ~attached, logits, coarse_flow)
+                refuted = _find_refuted_regions(clip, dynamic, attached, logits, coarse_flow)
+                dynamic &= ~refuted
             instances = clip.instances
             non_solid = np.zeros_like(dynamic)
         else:
@@ -106,7 +108,7 @@ class FindDynamic:
         return Labels(
             dynamic=replace(label, attached=attached if attached.any() else None),
             uncertain_sky=uncertain_sky,
-            scores=_score_mask_stability(dynamic, attached, logits),
+            scores=_score_mask_stability(dynamic, logits, ignored=attached | refuted),
         )
 
 
@@ -125,16 +127,23 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
     return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic)
 
 
-def _verify_regions(clip: AnnotatedClip, dynamic: Masks, logits: MotionLogits, flow: Flow) -> Masks:
-    """Keeps the regions that no static surface explains. A region is judged over all its frames, so that none flickers.
+def _find_refuted_regions(
+    clip: AnnotatedClip, dynamic: Masks, attached: Mask, logits: MotionLogits, flow: Flow
+) -> Masks:
+    """Marks the regions that a static surface explains. A region is judged over all its frames, so that none flickers.
 
-    On a plain surface, flow follows the shading or the noise, which the network takes for motion.
+    On a plain surface, flow follows the shading or the noise, which the network takes for motion. Where the flow is
+    good, the network is believed, unless something is `attached` to the camera. Such a camera comes so
+    close to static surfaces that their parallax looks like motion.
     """
+    dynamic = dynamic & ~attached
     ids = np.zeros(logits.shape, np.int32)
     ndimage.label(warping.resized_mask(dynamic, logits.shape[1:]), output=ids)
-    static_ids = verify.find_static_instances(clip, flow, range(len(ids)), ids, logits > DYNAMIC_LOGIT)
+    static_ids = verify.find_static_instances(
+        clip, flow, range(len(ids)), ids, logits > DYNAMIC_LOGIT, accepts_tracked=not attached.any()
+    )
     is_moving = (ids > 0) & ~np.isin(ids, static_ids)
-    return dynamic & _upsample_and_threshold(is_moving.astype(np.float32), 0, clip.shape[1:])
+    return dynamic & ~_upsample_and_threshold(is_moving.astype(np.float32), 0, clip.shape[1:])
 
 
 def _segment_motion_with_sam(
@@ -264,14 +273,14 @@ def _build_motion_label(
     return Dynamic(mask=mask, unknown=unknown, instances=instances, sky=sky, source=source)
 
 
-def _score_mask_stability(dynamic: Masks, attached: Masks, logits: MotionLogits) -> dict[str, float]:
+def _score_mask_stability(dynamic: Masks, logits: MotionLogits, *, ignored: Masks) -> dict[str, float]:
     """Scores how well the final motion masks agree with the per-pixel motion logits, similar to an IoU.
 
-    Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing. What is `attached` to the
-    camera is left out.
+    Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing. Neither do the `ignored`
+    pixels, for which better evidence has overruled the logits.
     """
-    dynamic = warping.resized_mask(dynamic & ~attached, logits.shape[1:])
-    logits = logits * ~warping.resized_mask(attached, logits.shape[1:])
+    dynamic = warping.resized_mask(dynamic & ~ignored, logits.shape[1:])
+    logits = logits * ~warping.resized_mask(ignored, logits.shape[1:])
     disagreement = np.mean(np.where(dynamic, logits < 0, logits > CONFIDENT_LOGIT))
     union = np.mean(dynamic | (logits > CONFIDENT_LOGIT))
     smoothing = 0.005  # so that two empty masks agree

@@ -112,7 +112,7 @@ class Motion(Annotator):
             uses=("instances", "raw_depth"),
             scores=("motion_mask_stability",),
             is_fallback=True,
-            version=19,
+            version=20,
             options=options(*sam_options, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,

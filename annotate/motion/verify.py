@@ -13,7 +13,6 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
 from ...shared.clip import AnnotatedClip, Flow
-from ..cameras.flags import UNRELIABLE
 from ..depth.views import Map, PosedFrames
 from ..flow import warping
 from .cues import MAX_DIFFERENCE, WINDOW
@@ -42,6 +41,8 @@ MIN_CONTRAST, FLOW_ERROR_PX = 8.0, 0.2
 """Reliable flow has at least this contrast (gray levels across 3 px), and at most this forward-backward error."""
 MIN_SHARE = 0.25
 """The share of an instance's area, summed over its frames, that must contradict a static instance for it to move."""
+MIN_TRACKED_SHARE = 0.4
+"""If this share of an instance has texture and consistent flow, its motion does not come from a failure of the flow."""
 
 
 def find_static_instances(
@@ -50,18 +51,22 @@ def find_static_instances(
     frames: Sequence[int],
     ids: Int32[np.ndarray, "T h w"],
     by_flow: Bool[np.ndarray, "T h w"],
+    *,
+    accepts_tracked: bool = False,
 ) -> list[int]:
     """Finds the false positives among the objects that were detected as moving, and returns their instance IDs.
 
     An object really moves if camera motion alone cannot explain its optical flow or its colors in nearby frames. Only
     `frames` are tested. `by_flow` marks the pixels that the motion network considers moving.
+
+    With `accepts_tracked`, it is enough that the flow tracks the object well. An object that the camera follows needs
+    this, because a distant static surface would have the same flow.
     """
     assert clip.cameras is not None
     views = PosedFrames.from_clip(clip).resize(ids.shape[1:])
     views = replace(views, rgb=_keep_texture(views.rgb))
     tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
     count = int(ids.max()) + 1
-    has_cameras = UNRELIABLE.isdisjoint(clip.cameras.flags)
     total_area, moving_area = np.zeros((2, count))
 
     for t in frames:
@@ -69,10 +74,18 @@ def find_static_instances(
             continue
         neighbors = tracks.neighbors([t], GAPS)
         contrast = measure_contrast(views.rgb[t])
+        is_textured = cv2.blur(contrast, (WINDOW, WINDOW)) > MIN_CONTRAST
+        cycle_px, miss_px = _measure_flow_errors(tracks, neighbors, t)
+
+        # Only pixels with texture vote by their flow. On a plain surface, flow says nothing either way.
+        flow_shows_motion = by_flow[t] & (cycle_px < FLOW_ERROR_PX) & (miss_px > FLOW_ERROR_PX)
+        evidence = [is_textured * (flow_shows_motion - 0.5)]
+        evidence.extend(_excess_photometric_error(views, tracks, neighbors, t, contrast))
+        if accepts_tracked:
+            is_tracked = is_textured & (cycle_px < FLOW_ERROR_PX * miss_px.clip(min=1))  # fast flow is less precise
+            evidence.append(is_tracked - MIN_TRACKED_SHARE)
 
         # A frame shows motion if any kind of evidence is positive in sum over the instance.
-        flow_shows_motion = has_cameras & by_flow[t] & _rules_out_static(tracks, neighbors, t, contrast)
-        evidence = flow_shows_motion - 0.5, *_excess_photometric_error(views, tracks, neighbors, t, contrast)
         areas = np.bincount(ids[t].ravel(), minlength=count)
         sums = [np.bincount(ids[t].ravel(), values.ravel(), count) for values in evidence]
         total_area += areas
@@ -96,12 +109,12 @@ def measure_contrast(rgb: UInt8[np.ndarray, "h w 3"]) -> Map:
     return cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
 
 
-def _rules_out_static(tracks: FlowTracker, neighbors: NeighborFrames, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
-    """Marks the pixels whose optical flow is reliable, and fits no static point at any depth."""
-    cycle_px = tracks.cycle_error([t], neighbors)[0].amax(0).numpy()
-    miss_px = length(neighbors.ends - neighbors.project(neighbors.triangulate().clamp(min=0)))[0].amax((0, 1)).numpy()
-    is_textured = cv2.blur(contrast, (WINDOW, WINDOW)) > MIN_CONTRAST
-    return is_textured & (cycle_px < FLOW_ERROR_PX) & (miss_px > FLOW_ERROR_PX)
+def _measure_flow_errors(tracks: FlowTracker, neighbors: NeighborFrames, t: int) -> tuple[Map, Map]:
+    """Returns the flow's forward-backward error, and by how much it misses the best static point, both in pixels."""
+    cycle_px = tracks.cycle_error([t], neighbors)[0].amax(0)
+    static_ends = neighbors.project(neighbors.triangulate().clamp(min=0))
+    miss_px = length(neighbors.ends - static_ends)[0].amax((0, 1))
+    return cycle_px.numpy(), miss_px.numpy()
 
 
 def _excess_photometric_error(

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import cv2
 import numpy as np
 import pytest
 from scipy import ndimage
@@ -9,11 +10,13 @@ from scipy import ndimage
 from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import TrueMasks, telling
+from worldreel.annotate.datasets.synthetic import worlds
 from worldreel.annotate.datasets.synthetic.raycast import cast, centers
 from worldreel.annotate.flow import warping
 from worldreel.annotate.flow.fields import read
 from worldreel.annotate.instances.tracking import iou
 from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
+from worldreel.shared.shards import codecs
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 
@@ -267,3 +270,14 @@ def test_wrong_network_depth_does_not_make_a_static_object_dynamic() -> None:
     masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=roof)))
 
     assert not segment_motion(ground_truth, np.zeros(roof.shape, bool), masks, raw_depth=raw).motion.dynamic.any()
+
+
+@pytest.mark.slow
+def test_fast_objects_with_little_texture_stay_dynamic_although_their_flow_is_imprecise() -> None:
+    truth = worlds.clip(1, frames=49, height=160, width=240)
+    rgb = np.stack([cv2.resize(frame, (360, 240)) for frame in codecs.decode_rgb(codecs.encode_rgb(truth.rgb, 24.0))])
+    clip = AnnotatedClip(id="fast", rgb=rgb, fps=24.0, source="fast", frames=truth.frames)
+
+    motion = label(clip, until="dynamic").motion
+
+    assert iou(warping.resized_mask(motion.dynamic, truth.shape[1:]), truth.motion.dynamic) > 0.7

@@ -139,3 +139,35 @@ def test_faint_object_stays_dynamic_at_any_exposure(light: float) -> None:
     is_object = filmed.depth.z < 3
 
     assert segment_with_network(filmed, is_object).dynamic[is_object].mean() > 0.9
+
+
+def test_region_that_is_rightly_left_out_does_not_make_the_masks_unstable() -> None:
+    filmed = film_shaded()
+    is_side = np.broadcast_to(np.arange(cards.WIDTH) < 40, filmed.shape)
+    confident = replace(telling(is_side, None), weigh=lambda *_: np.where(is_side, np.float32(6), np.float32(-3)))
+
+    clip = label(bare(filmed, cameras=filmed.cameras), until="dynamic", dynamic=confident)
+
+    assert clip.scores["motion_mask_stability"] == 1
+
+
+@pytest.mark.parametrize("flags", [None, "poor_fit"])
+def test_plain_clothes_do_not_outvote_a_face_that_moves(flags: str | None) -> None:
+    """Only the flow can show a motion of less than a pixel, and only where there is texture."""
+    body = Card(2, (-0.8, 0.8), (-0.6, 99), speed=0.004, contrast=0)
+    face = Card(1.99, (-0.3, 0.3), (-0.55, 0.05), speed=0.004)
+    filmed = cards.film((Card(4, contrast=0), body, face), FIXED)
+    is_person = filmed.depth.z < 3
+
+    motion = segment_with_network(filmed.with_(cameras=replace(filmed.cameras, degenerate=flags)), is_person)
+
+    assert motion.dynamic[is_person].mean() > 0.9
+
+
+@pytest.mark.slow
+def test_object_that_the_camera_follows_stays_dynamic_although_a_distant_surface_would_have_its_flow() -> None:
+    followed = Card(2, (-0.4, 0.4), (-0.4, 0.3), speed=0.05)
+    filmed = cards.film((*cards.ROOM, followed), cards.path((0.05, 0, 0)))
+    is_object = filmed.depth.z < 2.5
+
+    assert segment_with_network(filmed, is_object).dynamic[is_object].mean() > 0.9
