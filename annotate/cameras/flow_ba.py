@@ -25,7 +25,7 @@ class FlowBA(Annotator):
     uses: ClassVar = ("raw_cameras", "raw_depth", "instances", "dynamic")
     scores: ClassVar = ()
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 15
+    version: ClassVar[int] = 16
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"

@@ -10,13 +10,15 @@ from torch import Tensor
 
 from ..geometry import bundle
 from ..geometry.bundle import CONFIDENT, Fit, Problem, SolverSettings, State
-from ..geometry.epipolar import FEWEST_POINTS, MAX_SAMPLES
+from ..geometry.epipolar import FEWEST_POINTS, MAX_SAMPLES, falloff
 from ..inputs.focal import Focal
 
 ROTATING = SolverSettings(iterations=12, translations=False, depths=False, damping=1e-5)
 """The solver's settings for the rotation model."""
 THRESHOLD_PX, MAX_DEPTH_BASELINES = 0.5, 1e3
 """An inlier's largest distance from its epipolar line in pixels, and its largest depth in baselines."""
+SLOW_QUANTILE = 0.4
+"""The quantile of flow length below which a point counts as slow."""
 
 
 def fit_rotation_only(
@@ -52,6 +54,14 @@ def from_depth(problem: Problem, inverse_depth: Float[Tensor, "K N"], focal_px: 
     state, _ = fit_rotation_only(problem, len(inverse_depth), focal_px)
     settings = SolverSettings(iterations=10, depths=False, damping=1e-5, tolerance=1e-3)
     return bundle.solve(problem, replace(state, inverse_depth=inverse_depth), settings)
+
+
+def favor_slow_points(problem: Problem) -> Problem:
+    """Reweights the problem towards the points with the least flow, which are mostly distant background."""
+    flow_px = (problem.target - problem.points).norm(dim=-1)
+    confident_px = torch.where(problem.weight > CONFIDENT, flow_px, torch.nan)
+    slow_px = torch.nanquantile(confident_px, SLOW_QUANTILE, dim=1, keepdim=True).nan_to_num(0) + THRESHOLD_PX
+    return replace(problem, weight=problem.weight * falloff(flow_px, slow_px))
 
 
 def from_essential_matrices(problem: Problem, num_keyframes: int, focal: float) -> State:

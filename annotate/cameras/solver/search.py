@@ -109,7 +109,14 @@ def choose_prior_sigma(views: Views, solution: Solution) -> float:
 def search(views: Views, focal: Focal) -> Solution:
     """Runs coarse bundle adjustment from several initializations, and returns the solution that explains most flow."""
     problem = views.coarse
-    return refit_on_inliers(problem, best_of(problem, _solve_from_initializations(views, focal)), focal)
+    best = refit_on_inliers(problem, best_of(problem, _solve_from_initializations(views, focal)), focal)
+
+    # A solution with many outliers may have followed a large moving object.
+    if _measure_agreement(views, best).agreeing < MIN_EXPLAINED:
+        best = _refit_at_fixed_noise(problem, best, focal)
+    if _measure_agreement(views, best).is_unreliable(MIN_EXPLAINED):
+        best = best_of(problem, [best, *_solve_from_point_subsets(problem, best, focal)])
+    return best
 
 
 def choose_world(views: Views, solution: Solution, focal: Focal) -> tuple[Solution, bool]:
@@ -207,7 +214,7 @@ def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution
     """
     problem = views.coarse
     num_keys = len(views.keys)
-    focals = [focal.px] if focal.is_given else [ratio * focal.px for ratio in START_FOCAL_FACTORS]
+    focals = _list_initial_focal_lengths(focal)
     initializations = [
         (initialization.from_plane, focals[0]),
         *((initialization.from_essential_matrices, f) for f in (*focals[1:], focals[0])),
@@ -219,11 +226,30 @@ def _solve_from_initializations(views: Views, focal: Focal) -> Iterator[Solution
         yield solution
         static = epipolar.static_by_residual(problem, solution.state, COMMON_NOISE_PX)
         is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in earlier_inliers)
-        if is_repeated:
-            agreement = residuals.measure_agreement(views.far, solution.state, solution.fit.sigma_px)
-            if not agreement.is_unreliable(MIN_EXPLAINED):
-                return
+        if is_repeated and not _measure_agreement(views, solution).is_unreliable(MIN_EXPLAINED):
+            return
         earlier_inliers.append(static)
+
+
+def _solve_from_point_subsets(problem: Problem, solution: Solution, focal: Focal) -> Iterator[Solution]:
+    """Yields alternative camera solutions, in case `solution` has mistaken a moving object for the background.
+
+    Each starts from other points that may be the true background: the outliers of `solution`, or the points with the
+    least optical flow.
+    """
+    outliers = epipolar.reweight(problem, 1 - solution.static)
+    slowest = initialization.favor_slow_points(problem)
+    focals = _list_initial_focal_lengths(focal)
+    starts = [(outliers, focals[0])] + [(slowest, focal_px) for focal_px in focals[:2]]
+
+    for subset, focal_px in starts:
+        plane = initialization.from_plane(subset, len(solution.static), focal_px)
+        first = Solution.of(problem, *_first_solution(subset, plane, focal))
+        yield _refit_at_fixed_noise(problem, refit_on_inliers(problem, first, focal), focal)
+
+
+def _list_initial_focal_lengths(focal: Focal) -> list[float]:
+    return [focal.px] if focal.is_given else [ratio * focal.px for ratio in START_FOCAL_FACTORS]
 
 
 def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State, Fit]:
@@ -237,3 +263,13 @@ def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State
     if focal.is_given:
         return state, fit
     return bundle.solve(problem, state, focal.free_in(SolverSettings(iterations=8, tolerance=1e-3)))
+
+
+def _refit_at_fixed_noise(problem: Problem, solution: Solution, focal: Focal) -> Solution:
+    """Refits a solution on its inliers at `COMMON_NOISE_PX`. At its own noise, a biased solution rejects too much."""
+    inliers = epipolar.static_by_residual(problem, solution.state, COMMON_NOISE_PX)
+    return refit_on_inliers(problem, replace(solution, static=inliers), focal)
+
+
+def _measure_agreement(views: Views, solution: Solution) -> residuals.Agreement:
+    return residuals.measure_agreement(views.far, solution.state, solution.fit.sigma_px)

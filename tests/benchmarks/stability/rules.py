@@ -28,6 +28,8 @@ RULES: dict[str, Callable[..., Any]] = {
     "geometry.residuals.is_static": lambda *_: False,
     "solver.fixed_camera.fit_steady_camera": lambda *_: None,
     "solver.search._solve_from_initializations": lambda rule, *arguments: list(islice(rule(*arguments), 1)),
+    "solver.search._refit_at_fixed_noise": lambda rule, problem, solution, focal: solution,
+    "solver.search._solve_from_point_subsets": lambda *_: [],
     "solver.occlusion.bridge_blocked_frames": lambda rule, views, state: views,
     "solver.search.choose_world": lambda rule, views, solution, focal: (solution, True),
     "solver.zoom.fit_on_tripod": lambda *_: None,

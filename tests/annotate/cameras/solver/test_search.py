@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import replace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -10,7 +11,7 @@ import torch
 from worldreel.annotate.cameras.geometry import bundle, keyframes, residuals
 from worldreel.annotate.cameras.geometry.bundle import Fit, Problem, SolverSettings, State
 from worldreel.annotate.cameras.inputs.focal import Focal
-from worldreel.annotate.cameras.inputs.views import COARSE
+from worldreel.annotate.cameras.inputs.views import COARSE, Views
 from worldreel.annotate.cameras.solver import initialization, search
 from worldreel.annotate.cameras.solver.search import Solution
 
@@ -67,6 +68,19 @@ GUESS = Focal(0.9 * max(SIZE), "prior", 0.3)
 
 def solution(problem: Problem, state: State, sigma_px: float = 0.15) -> Solution:
     return Solution.of(problem, state, Fit(sigma_px=sigma_px))
+
+
+@pytest.mark.slow
+def test_camera_search_recovers_the_background_after_every_initialization_has_followed_an_object(
+    problem: Problem, room: State, moving: State, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search, "_solve_from_initializations", lambda *_: [solution(problem, moving)])
+
+    found = search.search(Mock(Views, coarse=problem, far=problem), GUESS)
+
+    assert found.static[:, problem.points[:, 0] < 0.5 * SIZE[1]].mean() > 0.9
+    error = bundle.logarithm(found.state.rotation @ found.state.rotation[0].mT @ room.rotation.mT)
+    assert math.degrees(error.norm(dim=1).max()) < 0.5
 
 
 def test_solution_ranking_is_not_fooled_by_a_poor_fit_with_a_wide_inlier_threshold(
