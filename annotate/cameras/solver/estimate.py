@@ -43,8 +43,11 @@ def estimate(views: Views, prior: Focal) -> CameraEstimate:
     # 5. Decide whether the camera travels and zooms, and refine the keyframes.
     model = choose_model(views, solution, prior)
 
-    # 6. Fit the other frames to the keyframes.
-    cameras = solve_all_frames(views, model)
+    # 6. Fit the other frames to the keyframes, unless the camera has turned out to stand still after all.
+    if fixed_camera.is_within_noise(model):
+        cameras = fixed_camera.build_still_camera(views, prior)
+    else:
+        cameras = solve_all_frames(views, model)
 
     # 7. Remove a rolling shutter. It has bent the first turn rates, so repeat.
     if readout := find_readout(views, solution, model, cameras):

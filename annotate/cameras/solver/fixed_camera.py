@@ -37,18 +37,27 @@ STEADY_PX = 0.6
 
 def fit_fixed_camera(views: Views, prior: Focal) -> CameraEstimate | None:
     """Returns the cameras of a clip in which the camera stands still or only trembles, and None if it moves more."""
-    num_frames = len(views.pairs.rgb)
-    still = CameraEstimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=prior, zoom=np.ones(num_frames))
-    if num_frames == 1 or views.is_static:
-        return still
+    if len(views.pairs.rgb) == 1 or views.is_static:
+        return build_still_camera(views, prior)
     if (steady := fit_steady_camera(views, prior.px)) is None:
         return None
     if _is_still(steady.state):
-        return still
+        return build_still_camera(views, prior)
 
     # Such a camera turns too little to reveal its focal length.
     model = CameraModel(state=steady.state, static=steady.static, settings=initialization.ROTATING, focal=prior)
     return solve_all_frames(views, model)
+
+
+def build_still_camera(views: Views, focal: Focal) -> CameraEstimate:
+    """Returns the same camera for every frame of a clip."""
+    num_frames = len(views.pairs.rgb)
+    return CameraEstimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=focal, zoom=np.ones(num_frames))
+
+
+def is_within_noise(model: CameraModel) -> bool:
+    """Returns whether a solved camera neither travels nor zooms, and turns too little to tell that from noise."""
+    return not model.travels and model.settings.zoom_frames is None and _is_still(model.state)
 
 
 def stands_still(views: Views, focal_px: float) -> bool:

@@ -148,3 +148,15 @@ def test_tracking_is_lost_unless_the_links_connect_the_keyframes(links: list[tup
     problem = replace(still, edges=edges, target=target, weight=weight)
 
     assert residuals.loses_tracking(problem, State.start(problem, 4, 300.0, inverse_depth=0.0)) == is_lost
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("turn_deg", "flag"), [(0, "static_camera"), (0.2, "rotation_only")])
+def test_tripod_is_static_also_if_only_the_search_finds_that_it_does_not_turn(turn_deg, flag, monkeypatch) -> None:
+    monkeypatch.setattr(fixed_camera, "fit_fixed_camera", lambda *_: None)
+    filmed = cards.film(cards.ROOM, cards.path(turn_deg=(0, turn_deg, 0)))
+
+    cameras = label(bare(filmed), until="camera_flags").cameras
+
+    assert flag in cameras.flags
+    assert (cameras.world_from_cam == np.eye(4)).all() == (turn_deg == 0)
