@@ -10,7 +10,7 @@ ATTACHED = Stage(
     requires=("flow",),
     uses=("raw_depth", "instances", "dynamic"),
     is_fallback=True,
-    version=8,
+    version=9,
 )
 """Finds the regions that are attached to the camera. Cameras, their flags and the motion masks all read its result."""
 

@@ -127,7 +127,7 @@ def _detect_attached_region(views: Views, edges: EdgeStatistics) -> Attached | N
     image_motion = _measure_image_motion(views.keys, steps, is_tracked, usable)
     if image_motion is None:
         return None
-    region = _find_still_region(image_motion, weight) | _find_plain_objects(problem, edges)
+    region = _find_still_region(image_motion, weight) | _find_plain_objects(problem, edges, image_motion)
     rest = usable & (_distance_to(region) > RING_INNER)
     if not (region & usable).any() or not rest.any():
         return None
@@ -140,16 +140,19 @@ def _detect_attached_region(views: Views, edges: EdgeStatistics) -> Attached | N
     return Attached(region=region, with_load=with_load, is_certain=verdict == "attached")
 
 
-def _find_plain_objects(problem: Problem, edges: EdgeStatistics) -> Region:
-    """Marks the plain objects that have a fixed outline. The flow misses them, because it follows their reflections.
+def _find_plain_objects(problem: Problem, edges: EdgeStatistics, image_motion: ImageMotion) -> Region:
+    """Marks the plain objects that have a fixed outline. The flow misses the parts in which it follows reflections.
 
-    They must be nearer than the whole scene, unlike a road that leads into the distance.
+    They must be nearer than the whole scene, unlike a road that leads into the distance. Most of each must also stand
+    still, unlike a road in a pan, whose curb only slides along itself.
     """
     is_plain = _resize(~edges.is_always_edge, problem.grid)
     count, labels = cv2.connectedComponents(_resize(regions.find(edges).objects, problem.grid).view(np.uint8))
     objects = np.zeros_like(is_plain)
     for candidate in (labels == label for label in range(1, count)):
-        if (candidate & is_plain).mean() > MIN_SHARE and world.is_foremost(candidate, problem.prior_maps):
+        is_large = (candidate & is_plain).mean() > MIN_SHARE
+        stands_still = np.median(image_motion.travel[candidate]) < max(STILL_TRAVEL_SHARES)
+        if is_large and stands_still and world.is_foremost(candidate, problem.prior_maps):
             objects |= candidate
     return objects
 

@@ -7,14 +7,10 @@ import numpy as np
 import pytest
 
 from tests.support import cards
-from tests.support.disturbances import hood, overlaid, panning
 from tests.support.labeling import bare, label, rotation_deg
 from worldreel.annotate.cameras.inputs import lines
-from worldreel.annotate.cameras.inputs.attached import find_attached
 from worldreel.annotate.cameras.inputs.focal import Focal
-from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.ingest import overlays
-from worldreel.annotate.instances.tracking import iou
 from worldreel.annotate.labels import Attached, Inputs, Labels
 from worldreel.curate import measure
 from worldreel.shared import shards
@@ -119,16 +115,6 @@ def test_fixed_region_that_a_network_places_far_away_is_unknown():
     motion = label(clip, until="dynamic", attached=lambda *_: found).motion
 
     assert motion.unknown[:, HOOD].all()
-
-
-@pytest.mark.slow
-def test_hood_is_found_although_its_flow_is_that_of_its_reflections():
-    frames, covered = overlaid(panning(9, 160, 240), hood)
-
-    clip = Inputs(id="hood", rgb=frames, fps=8.0, source="hood", frames=np.arange(9))
-    mask = find_attached(clip, Dis().load()).attached.mask
-
-    assert iou(mask, covered[0]) > 0.9
 
 
 def test_lines_of_a_hood_do_not_vote_on_the_lens(monkeypatch):

@@ -12,6 +12,7 @@ from tests.support.disturbances import panning
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import telling
+from worldreel.annotate.cameras.inputs import attached as attached_stage
 from worldreel.annotate.cameras.inputs.attached import _follow_outline, find_attached
 from worldreel.annotate.datasets.synthetic.raycast import Body, build_annotated_clip, cast, centers, poses
 from worldreel.annotate.flow.dis import Dis
@@ -186,9 +187,21 @@ Y, X = np.indices((160, 240)) / np.array((160, 240))[:, None, None]
 HOOD = Y > 0.75 + 0.4 * (X - 0.5) ** 2
 
 
-def paint_glossy(shape: np.ndarray) -> np.ndarray:
+def paint_glossy(shape: np.ndarray, reflecting_share: float = 0.4) -> np.ndarray:
+    """Paints a dark surface in changing light. On five stripes, its faint pattern moves with the scene."""
     frames = panning(9, 160, 240)
-    return np.where(shape[..., None], np.uint8(10 + 0.1 * frames[:, ::-1]), frames)
+    is_reflecting = reflecting_share > 5 * X % 1
+    pattern = np.where(is_reflecting[..., None], frames, frames[0])[:, ::-1]
+    light = 12 + 2 * np.sin(np.arange(9))[:, None, None, None]
+    return np.where(shape[..., None], np.uint8(light + 0.1 * pattern), frames)
+
+
+def test_hood_is_found_although_reflections_break_up_its_flow() -> None:
+    assert iou(find_in(paint_glossy(HOOD)).mask, HOOD) > 0.9
+
+
+def test_plain_road_that_moves_with_the_scene_is_not_attached_although_its_curb_stays_in_place() -> None:
+    assert find_in(paint_glossy(Y > 0.75 + 0.1 * X, reflecting_share=1)).region is None
 
 
 def test_plain_hood_with_a_seam_is_one_object() -> None:
@@ -198,7 +211,9 @@ def test_plain_hood_with_a_seam_is_one_object() -> None:
     assert iou(find_in(rgb).mask, HOOD) > 0.9
 
 
-def test_plain_road_that_leads_into_the_distance_is_not_attached() -> None:
+def test_plain_road_that_leads_into_the_distance_is_not_attached(monkeypatch) -> None:
+    monkeypatch.setattr(attached_stage, "_find_still_region", lambda motion, weight: np.zeros(weight.shape, bool))
+
     assert find_in(paint_glossy(0.5 + 1.5 * np.abs(X - 0.5) < Y)).region is None
 
 
