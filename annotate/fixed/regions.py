@@ -34,12 +34,16 @@ def find(edges: EdgeStatistics) -> FixedRegions:
     """Returns the masks of the graphics, and of what may be objects that travel with the camera."""
     graphics, objects = np.zeros((2, edges.height, edges.width), bool)
 
+    # The words on a banner never change. The edges of distant hills stay in place too, but they drift a little.
+    unchanging_edges = edges.fixed & (edges.change < _ENCODING_NOISE)
+
     # A strict threshold separates a graphic from a calm road beside it, and only a loose one finds an object.
     for max_change in (_ENCODING_NOISE / 2, 2 * _ENCODING_NOISE, _CALM * float(np.median(edges.change))):
         for region in _find_outlined(edges, max_change):
             if _is_graphic(edges, region):
-                graphics |= region
-            elif _may_be_attached(edges, region):
+                if not _is_sky(region, details=unchanging_edges):
+                    graphics |= region
+            elif _may_be_attached(edges, region) and not _is_sky(region, details=edges.fixed):
                 objects |= region
     return FixedRegions(graphics=graphics & ~objects, objects=objects)
 
@@ -89,7 +93,7 @@ def _find_outlined(edges: EdgeStatistics, max_change: float) -> Iterator[Mask]:
     for box, cropped in find_components(patches, min_area=round(_MIN_AREA * patches.size)):
         region = np.zeros_like(patches)
         region[box] = fill_holes(cropped)
-        if leaves_a_moving_scene(edges, region) and _hides_moving_scene(edges, region) and not _is_sky(edges, region):
+        if leaves_a_moving_scene(edges, region) and _hides_moving_scene(edges, region):
             yield region
 
 
@@ -109,7 +113,7 @@ def _hides_moving_scene(edges: EdgeStatistics, region: Mask) -> bool:
     return bool(np.mean(keeps_changing & is_at_edge) > _MIN_PASSING) and edges.moves_around(with_margin)
 
 
-def _is_sky(edges: EdgeStatistics, region: Mask) -> bool:
-    """Returns whether a region is blank and reaches the top, as the sky above a horizon or distant hills does."""
+def _is_sky(region: Mask, *, details: Mask) -> bool:
+    """Returns whether a region reaches the top, and holds hardly any of the `details` that a sky would not have."""
     interior = apply_morphology(region, cv2.MORPH_ERODE, 9, 9)
-    return bool(region[0].any() and edges.fixed[interior].sum() <= _MIN_AREA * interior.sum())
+    return bool(region[0].any() and details[interior].sum() <= _MIN_AREA * interior.sum())

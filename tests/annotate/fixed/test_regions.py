@@ -72,6 +72,19 @@ def test_band_along_the_top_may_be_the_sky_unless_something_is_written_on_it(wor
     assert find(frames).graphics.any() == is_graphic
 
 
+@pytest.mark.parametrize(("drift_px", "is_graphic"), [(0.15, False), (0, True)], ids=["distant hills", "drawing"])
+def test_band_along_the_top_is_no_graphic_if_its_details_drift(drift_px, is_graphic, scene):
+    frames = paint(scene, Y < 50, gray=200)
+    for t, frame in enumerate(frames):
+        below_ridge = ((Y - 36 - 6 * np.sin(X / 9) + drift_px * t) / 2).clip(0, 1)
+        frame[:50] = (200 - 90 * below_ridge)[:50, :, None]
+
+    found = find(frames)
+
+    assert found.graphics.any() == is_graphic
+    assert not found.objects.any()
+
+
 def test_background_beside_a_large_moving_person_is_not_fixed(scene):
     """Less than the largest graphic stands still, and it has fixed edges everywhere."""
     frames = np.stack([np.where((60 + 3 * t > X)[..., None], scene[0], scene[t, ::-1]) for t in range(13)])
