@@ -28,6 +28,8 @@ REFINED = "has_refined_cameras"
 """The score that marks imported cameras which bundle adjustment was allowed to change."""
 SCENE_FLOW_STRIDES = {"scene_flow": 1, "key_scene_flow": KEY_STRIDE}
 """The two arrays of scene flow, and the number of frames that each step spans. Training uses the second."""
+DEFAULT_FOCAL = 0.9
+"""The focal length of a usual lens in long sides of the image, which is a field of view of 58 degrees."""
 GUESSED_FOCAL_SIGMA = 0.3
 """The relative standard deviation of a focal length that is only a guess."""
 IMPORTED = "has_imported_cameras"

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from ....shared.clip import GUESSED_FOCAL_SIGMA, AnnotatedClip, Cameras
+from ....shared.clip import DEFAULT_FOCAL, GUESSED_FOCAL_SIGMA, AnnotatedClip, Cameras
 from ....shared.errors import report_unread
 from ...labels import Inputs
 from ..geometry import bundle
@@ -20,8 +20,6 @@ from . import lines
 
 ClipT = TypeVar("ClipT", bound=AnnotatedClip)
 
-DEFAULT_FOCAL = 0.9
-"""The guessed focal length in long sides, which is a field of view of 58 degrees."""
 REL_SIGMA = {"network": 0.1, "prior": GUESSED_FOCAL_SIGMA}
 """The relative standard deviation of a focal length from each source that does not state its own."""
 WEAK_FOCAL = 0.15
@@ -59,7 +57,9 @@ class Focal:
         if (stated := clip.stated_focal) is not None:
             evidence.append(cls(scale * stated.px, "metadata", stated.rel_sigma))
         if from_lines := lines.estimate_focal(clip.rgb, clip.fixed_in_image):
-            evidence.append(cls(scale * from_lines[0], "lines", from_lines[1]))
+            px, rel_sigma = from_lines
+            rel_sigma = min(rel_sigma, GUESSED_FOCAL_SIGMA)  # weak evidence leaves us no less certain than none
+            evidence.append(cls(scale * px, "lines", rel_sigma))
         if clip.raw_depth is not None and clip.raw_depth.focal_px:
             evidence.append(cls(scale * clip.raw_depth.focal_px, "network", REL_SIGMA["network"]))
         guess = cls(scale * (DEFAULT_FOCAL * max(clip.shape[1:])), "prior", GUESSED_FOCAL_SIGMA)

@@ -7,7 +7,9 @@ import pytest
 
 from tests.annotate.cameras.inputs.test_lines import OBLIQUE, corner, room
 from tests.support import labeling, scene
+from worldreel.annotate.cameras.inputs import lines
 from worldreel.annotate.cameras.inputs.focal import Focal, choose
+from worldreel.annotate.labels import Inputs
 from worldreel.shared.clip import AnnotatedClip, RawDepth
 from worldreel.shared.errors import UnreadInput
 from worldreel.shared.source_map import SourceMap, StatedFocal
@@ -186,3 +188,12 @@ def test_calibration_wins_over_a_stated_lens():
     cameras = solve("static", 100.0, known_intrinsics=np.array((200.0, 200, 96, 64)))
 
     assert (cameras.intrinsics[0, 0], cameras.focal_source, cameras.focal_rel_ci) == (200, "given", None)
+
+
+@pytest.mark.parametrize(("from_lines", "expected"), [(0.4, 0.3), (0.2, 0.2)])
+def test_straight_lines_never_leave_the_focal_length_less_certain_than_a_guess(from_lines, expected, monkeypatch):
+    monkeypatch.setattr(lines, "estimate_focal", lambda *_: (80.0, from_lines))
+
+    prior = Focal.choose_prior(Inputs(**vars(labeling.bare(scene.tiny()))))
+
+    assert (prior.source, prior.px, prior.rel_sigma) == ("lines", 80, expected)
