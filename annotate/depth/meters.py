@@ -4,6 +4,7 @@ People and cars can confirm it. Other classes vary too much for that, and can on
 because a truck of 20 cm may be a toy.
 """
 
+import statistics
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -47,12 +48,16 @@ def measure_size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
     """Checks the scale of metric depth by how tall it makes known objects, relative to their usual height.
 
     For example, 0.5 means that everything is half as far as it should be. The result is a weighted median over the
-    people and cars. Without any, it is the ratio of another object that refutes the scale, or else None.
+    people and cars. Without any, it is the median of the other objects that refute the scale. It is None if they are
+    outnumbered by plausible ones, because a single one may be a toy or a false detection.
     """
     measurements = sorted(_measure_instances(clip, depth))
     precise = [(ratio, weight) for ratio, weight, factor in measurements if factor == MAX_FACTOR]
     if not precise:
-        return next((ratio for ratio, _, factor in measurements if not 1 / factor <= ratio <= factor), None)
+        implausible = [ratio for ratio, _, factor in measurements if not 1 / factor <= ratio <= factor]
+        if not implausible or len(implausible) < len(measurements) / 2:
+            return None
+        return statistics.median_low(implausible)
     ratios, weights = np.array(precise).T
     return float(ratios[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
 

@@ -78,3 +78,15 @@ def test_plausible_dog_does_not_hide_an_impossible_truck() -> None:
     clip = clip.with_(motion=replace(clip.motion, instances=ids, classes=("truck", "dog")))
 
     assert meters.measure_size_ratio(clip, clip.depth) == pytest.approx(0.2 / 2.6, rel=0.02)
+
+
+@pytest.mark.parametrize(("num_toys", "is_refuted"), [(1, False), (3, True)])
+def test_the_majority_of_the_animals_decides_whether_the_scale_is_refuted(num_toys: int, is_refuted: bool) -> None:
+    clip = align_clip_with_instance("sheep", slice(10, 30), slice(3, 16), 2.7)
+    ids = np.zeros(clip.shape, np.int32)
+    for instance in range(4):
+        ids[:, 10:30, 3 + 15 * instance : 16 + 15 * instance] = instance + 1
+    clip = clip.with_(motion=replace(clip.motion, instances=ids, classes=("sheep",) * 4))
+    depth = replace(clip.depth, z=np.where((ids > 0) & (ids <= num_toys), np.float32(0.3), np.float32(2.7)))
+
+    assert meters.measure_size_ratio(clip, depth) == (pytest.approx(0.1 / 0.9, rel=0.02) if is_refuted else None)
