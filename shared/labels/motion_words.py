@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64
 
-from ..clip import KEY_STRIDE, AnnotatedClip, Cameras
+from ..clip import DEFAULT_FOCAL, KEY_STRIDE, AnnotatedClip, Cameras
 from .instances import Instance
 
 AXES = (
@@ -25,9 +25,11 @@ AXES = (
 """Negative and positive direction: translation along the camera's x, y and z, rotation about them, and zoom."""
 _TRUCK = 0
 _PAN = 4
+_SHIFTS_IMAGE = np.array([True, True, False, True, True, False, False])
+"""The axes along which a motion shifts the image sideways, by more the longer the lens is."""
 
 THRESHOLDS = np.array([0.03, 0.03, 0.03, *np.radians([3, 3, 3]), 0.05])
-"""The smallest motion over a whole clip that is named."""
+"""The smallest excursion within a clip that is named."""
 MIN_SHARE = 0.3
 """The least size of a motion that is named, as a fraction of the largest one."""
 MIN_REVERSAL = np.radians(10)
@@ -84,7 +86,7 @@ def camera_words(cameras: Cameras, depth: float, fps: float, times: Float64[np.n
     shake = np.sqrt(np.square(trajectory - smooth).sum(1).mean())
     steadiness = "shaky" if shake > SHAKY_ABOVE else "steady"
 
-    motions = _name_motions(smooth)
+    motions = _name_motions(smooth, _measure_magnification(cameras))
     if not motions:
         return ["static", steadiness]
     speed = np.linalg.norm(np.diff(smooth, axis=0), axis=1).mean() * fps
@@ -122,21 +124,33 @@ def _smooth(trajectory: Trajectory, fps: float, times: Float64[np.ndarray, " T"]
     return (np.linalg.pinv(powers) @ trajectory[windows])[:, 0]
 
 
-def _name_motions(trajectory: Trajectory) -> list[str]:
-    """Names the significant motions in a camera trajectory, such as `pan_left` or `dolly_in`, the largest first."""
-    net = trajectory[-1] - trajectory[0]
+def _measure_magnification(cameras: Cameras) -> float:
+    """Returns how many times longer than usual the lens is, or 1 if it is no longer."""
+    focal_px, _, *center_px = np.median(cameras.intrinsics, axis=0)
+    long_side_px = 2 * max(center_px)
+    return max(float(focal_px / long_side_px) / DEFAULT_FOCAL, 1.0)
+
+
+def _name_motions(trajectory: Trajectory, magnification: float) -> list[str]:
+    """Names the significant motions in a camera trajectory, such as `pan_left` or `dolly_in`, the largest first.
+
+    A motion counts by its largest excursion, because a camera may return to where it began.
+    """
+    view = trajectory * np.where(_SHIFTS_IMAGE, magnification, 1)
+    forward = (view - np.minimum.accumulate(view)).max(0)
+    backward = (np.maximum.accumulate(view) - view).max(0)
 
     # A camera that moves far enough back and forth gets the words for both directions.
-    forward = (trajectory - np.minimum.accumulate(trajectory)).max(0)
-    backward = (np.maximum.accumulate(trajectory) - trajectory).max(0)
     reverses = np.minimum(forward, backward) >= MIN_REVERSAL
-    amounts = np.where(reverses, (backward, forward), (-net, net))
+    is_mainly_forward = forward >= backward
+    amounts = np.stack((backward * (reverses | ~is_mainly_forward), forward * (reverses | is_mainly_forward)))
 
     is_named = amounts >= np.maximum(THRESHOLDS, MIN_SHARE * amounts.max())
     named = sorted(zip(*np.nonzero(is_named)), key=lambda index: -amounts[index])
     words = [AXES[axis][side] for side, axis in named]
 
     # An orbit is a sideways move with a pan in the opposite direction.
+    net = trajectory[-1] - trajectory[0]
     truck = net[_TRUCK]
     pan = net[_PAN]
     is_orbit = abs(pan) >= MIN_ORBIT and ORBIT_RADII[0] <= -truck / pan <= ORBIT_RADII[1]

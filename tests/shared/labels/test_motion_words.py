@@ -79,6 +79,22 @@ def test_panning_back_and_forth_counts_as_motion_but_shake_does_not() -> None:
     assert words(ry=np.random.default_rng(0).normal(0, 0.6, FRAMES)) == ["static", "shaky"]
 
 
+@pytest.mark.parametrize("sign", [1, -1])
+def test_a_pan_that_mostly_returns_is_named_by_its_largest_excursion(sign: int) -> None:
+    there_and_back = sign * np.interp(RAMP, (0, 0.5, 1), (0, 9.4, 2))
+    there, back = ("pan_right", "pan_left")[::sign]
+
+    assert words(ry=there_and_back)[:-2] == [there]
+    assert words(ry=there_and_back, focal=900.0)[:-2] == [there, back]
+
+
+def test_a_long_lens_makes_a_small_pan_count_but_not_a_small_roll() -> None:
+    assert words(ry=2 * RAMP)[0] == "static"
+    assert words(ry=2 * RAMP, focal=900.0)[0] == "pan_right"
+    assert words(rz=2 * RAMP, focal=900.0)[0] == "static"
+    assert words(ry=4 * RAMP, focal=150.0)[0] == "pan_right"
+
+
 @pytest.mark.parametrize(
     ("kind", "word"),
     [("lateral", "truck_right"), ("dolly", "dolly_in"), ("orbit", "orbit_left"), ("static", "static")],
