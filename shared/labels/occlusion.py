@@ -59,6 +59,8 @@ def find_contradictions(clip: AnnotatedClip) -> Contradictions:
 
     scene = _StaticScene(clip.depth, clip.cameras, clip.motion)
     min_pixels = MIN_OBJECT_CELLS * scene.cell_px**2
+    unjudged = clip.motion.dynamic & clip.depth.valid
+    wrong_objects: list[tuple[int, Mask]] = []
     for frame, z in enumerate(clip.depth.z):
         is_moving = clip.motion.dynamic[frame] & clip.depth.valid[frame]
         if np.count_nonzero(is_moving) < min_pixels:
@@ -81,7 +83,14 @@ def find_contradictions(clip: AnnotatedClip) -> Contradictions:
             worst_shares[frame] = np.fmax(worst_shares[frame], share)
             if share > 0.5:  # the pixels that cannot be judged follow the majority of their object
                 is_behind |= ~is_judged
+                wrong_objects.append((frame, is_object))
             mask[frame][is_object] = is_behind
+            unjudged[frame] &= ~is_object
+
+    # In a frame in which an object could not be judged, it follows the frames around.
+    for frame, is_object in wrong_objects:
+        for other, is_same_object in _follow_unjudged(clip.motion, unjudged, frame, is_object):
+            mask[other] |= is_same_object
     return Contradictions(mask, worst_shares)
 
 
@@ -108,6 +117,30 @@ def remove_contradictions(clip: AnnotatedClip) -> AnnotatedClip:
         points=clip.points and replace(clip.points, valid=clip.points.valid & ~mask),
         motion=_exclude_scene_flow(clip.motion, mask),
     )
+
+
+def _follow_unjudged(
+    motion: Motion, unjudged: Bool[np.ndarray, "T H W"], frame: int, is_object: Mask
+) -> Iterator[tuple[int, Mask]]:
+    """Follows an object from a frame into the adjacent frames in which it was not judged, and yields its masks there.
+
+    It stops after `KEY_STRIDE` frames, because the object's depth may be right again by then. An object without an
+    instance ID is recognized by its overlap with the frame before.
+    """
+    instance = _instance_ids(motion, frame)[is_object][0]
+    for step in (-1, 1):
+        previous = is_object
+        for other in range(frame + step, frame + step * (KEY_STRIDE + 1), step):
+            if not 0 <= other < len(unjudged):
+                break
+            current = unjudged[other] & (_instance_ids(motion, other) == instance)
+            if instance == 0 and current.any():
+                _, regions = cv2.connectedComponents(current.view(np.uint8))
+                current = np.isin(regions, regions[current & previous])
+            if not current.any():
+                break
+            yield other, current
+            previous = current
 
 
 def _exclude_scene_flow(motion: Motion, mask: Bool[np.ndarray, "T H W"]) -> Motion:

@@ -10,6 +10,7 @@ from pyarrow import parquet
 
 import worldreel
 from tests.support import scene
+from tests.support.command import terminal_output
 from tests.support.curation import ALL, curate_recipe
 from tests.support.labeling import bare
 from tests.support.wrong_labels import write_run
@@ -19,6 +20,7 @@ from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate.score import add_scores
 from worldreel.pipelines.evaluate.audit.diagnose import apply_repairs
 from worldreel.pipelines.evaluate.audit.worker import examine
+from worldreel.pipelines.export import update
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, Flow, Motion
 from worldreel.shared.labels.occlusion import find_contradictions
@@ -87,6 +89,22 @@ def test_occlusion_check_marks_exactly_the_pixels_behind_the_background(has_inst
     mask = find_contradictions(wrong_clip(has_instances=has_instances)).mask
 
     assert np.array_equal(mask, upper_square(WRONG_FRAMES))
+
+
+@pytest.mark.parametrize("has_instances", [True, False])
+@pytest.mark.parametrize("is_wrong", [True, False])
+def test_an_object_that_is_too_small_to_be_judged_follows_the_frames_nearby(
+    has_instances: bool, is_wrong: bool
+) -> None:
+    clip = wrong_clip(has_instances=has_instances) if is_wrong else before_a_wall(has_instances=has_instances)
+
+    # Only a thin line of each square is seen before the wrong frames, and the lower one is never wrong.
+    is_seen = np.ones(clip.shape, bool)
+    is_seen[: WRONG_FRAMES.start] = np.isin(np.arange(clip.shape[1]), (10, 30))[:, None]
+    clip = clip.with_(depth=replace(clip.depth, valid=is_seen | ~clip.motion.dynamic))
+
+    expected = upper_square(slice(WRONG_FRAMES.start - 4, WRONG_FRAMES.stop)) & is_seen & is_wrong
+    assert np.array_equal(find_contradictions(clip).mask, expected)
 
 
 def test_occlusion_check_marks_an_object_only_while_it_covers_nearer_background() -> None:
@@ -297,6 +315,20 @@ def test_pixels_are_counted_again_after_the_check_is_switched_off(dataset: str) 
     without_check = moving_pixels.fingerprint(curate(dataset, "checks.occlusion=null"), PixelFilter())
 
     assert with_check != without_check
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_excluded", [True, False])
+def test_a_new_version_of_the_check_outdates_only_the_exports_that_it_affects(
+    dataset: str, is_excluded: bool, tmp_path_factory, monkeypatch
+) -> None:
+    if not is_excluded:
+        curate(dataset, "checks.occlusion=null")
+    export = ("export", dataset, "--kept", "--format=npz", "--size=stored", "--to", tmp_path_factory.mktemp("export"))
+    terminal_output(*export)
+    monkeypatch.setattr(update, "BEHIND_SCENE_VERSION", "later")
+
+    assert ("Exported 1 clip" in terminal_output(*export)) == is_excluded
 
 
 def test_export_cache_key_distinguishes_occlusion_from_low_confidence_exclusions(dataset: str) -> None:
