@@ -13,7 +13,7 @@ from ..shared.clip import AnnotatedClip
 from ..shared.config import Config, digest
 from ..shared.shards.index import SCORE
 from ..shared.shards.row_types import IndexRow
-from .check import Check, Thresholds
+from .check import INSTANCE_SEPARATOR, Check, Thresholds
 from .checks import Checks
 from .checks.degenerate import Degenerate
 
@@ -32,6 +32,7 @@ _NEEDS_SCORE = {
     **dict.fromkeys(("behind_scene_share", "sf_speed", "mask_error"), "sf_kept"),
     "depth_cover": "parallax",
     "depth_error": "depth_held_out",
+    "near_sky_share": "estimated_key_px",
 }
 """Maps a score to another one, which is above zero if the clip shows what the first one measures."""
 
@@ -46,8 +47,14 @@ _NEVER_EXPECTED = {
     *("ground_cue", "static_cover", "doubted_cover", "is_without_parallax", "uncertainty", "uncertain"),
     *("rigid_key_px", "rigid_outliers", "rigid_patches", "estimated_key_px", "edge_outliers", "scale_drift"),
     *("depth_ratio_4", "depth_ratio_8", "focal_rel_ci", "pose_anomaly", "pose_jerk", "motion_strength", "mask_lost"),
-    *("sf_reproj_px", "sf_kept", "unseen_share", "size_error", "near_sky_share", "points_error"),
+    *("sf_reproj_px", "sf_kept", "unseen_share", "size_error", "points_error"),
 }
+
+_ALSO_OVER_FOUR_FRAMES = ("sf_reproj_px", "sf_static", "size_error")
+"""These scores are the worse of the values over one and four frames.
+
+A clip that is older than the score `near_sky_share` has only the values over one frame.
+"""
 
 
 @dataclass(frozen=True)
@@ -136,6 +143,22 @@ class InstalledChecks:
             except Exception as error:  # a plug-in may raise anything
                 results.errors[name] = f"{type(error).__name__}: {error}"
         return results
+
+
+def select_new_scores(measured: dict[str, float], row: IndexRow) -> dict[str, float]:
+    """Returns the measured scores that belong into a clip's index row.
+
+    Stored scores stay, because they were measured before the labels were compressed. The exception is a score of the
+    scene flow that did not cover four frames yet, if it is worse over those.
+    """
+    covers_one_frame = "near_sky_share" in measured and row.get(SCORE + "near_sky_share") is None
+    new_scores = {}
+    for name, value in measured.items():
+        stored = row.get(SCORE + name)
+        is_incomplete = covers_one_frame and name.partition(INSTANCE_SEPARATOR)[0] in _ALSO_OVER_FOUR_FRAMES
+        if stored is None or (is_incomplete and value > stored):
+            new_scores[name] = value
+    return new_scores
 
 
 def _is_expected(score: str, row: IndexRow) -> bool:

@@ -116,10 +116,13 @@ def _measure_near_sky(view: "View") -> float | None:
     """Returns the share of the grid that is sky with a consistent flow which the camera's rotation does not explain."""
     from ...shared import camera
 
-    sky = view.clip.motion and view.clip.motion.sky
     cycle = view.cycle.get(4)
-    if sky is None or cycle is None or not len(cycle.forward) or view.intrinsics is None or view.world_from_cam is None:
+    if cycle is None or not len(cycle.forward) or view.intrinsics is None or view.world_from_cam is None:
         return None
+    sky = view.clip.motion and view.clip.motion.sky
+    if sky is None:
+        return 0.0
+
     rays = camera.unproject(view.uv, view.uv.new_ones(len(view.uv)), view.intrinsics[:-4:4, None])
     rotations = view.world_from_cam[::4, :3, :3]
     uv = camera.project(rays @ rotations[:-1].mT @ rotations[1:], view.intrinsics[4::4, None])

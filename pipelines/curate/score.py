@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypedDict, cast
 
 from ...curate import measure
-from ...curate.missing_scores import InstalledChecks, MissingScores
+from ...curate.missing_scores import InstalledChecks, MissingScores, select_new_scores
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
@@ -51,8 +51,6 @@ class ScoreArguments(TypedDict):
 
 def add_scores(out: str, *, workers: int | None = None, address: str | None = None, retry: bool = False) -> int:
     """Adds missing scores and motion tags to a dataset's index, and returns the number of annotated clips.
-
-    Existing scores stay, because they were measured before the labels were compressed.
 
     Args:
         out: The dataset folder.
@@ -128,12 +126,15 @@ class Scorer:
         if built_in_checks := list(filter(self._checks.is_built_in, arguments["checks"])):
             scores = measure.scores(clip, built_in_checks) | scores
 
-        values: dict[str, Any] = {SCORE + name: float(score) for name, score in scores.items()}
+        new_scores = select_new_scores(scores, row)
+        values: dict[str, Any] = {SCORE + name: float(score) for name, score in new_scores.items()}
         values[_WITHOUT_VALUE] = sorted({*results.without_value, *results.errors})
         values[_ERRORS] = results.errors
         if arguments["is_outdated"]:
-            values |= shards.motion_columns(clip)
-        return {column: value for column, value in values.items() if row.get(column) is None and value is not None}
+            for column, value in shards.motion_columns(clip).items():
+                if row.get(column) is None and value is not None:
+                    values[column] = value
+        return values
 
 
 @dataclass

@@ -10,6 +10,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from tests.support import living, scene
@@ -72,6 +73,25 @@ def test_scoring_adds_missing_scores_to_the_index_without_changing_the_tar(tmp_p
     assert rows[clips[0].id]["score.luminance"] == 99.0
     assert rows["broken"]["score.fb_ok"] is None
     assert matches_its_index(tmp_path / "shards", "a-000000")
+
+
+@pytest.mark.parametrize("is_old", [True, False])
+def test_a_clip_from_before_the_checks_of_the_sky_and_of_four_frames_gets_them(tmp_path: Path, is_old: bool) -> None:
+    clip = scene.tiny("lateral", frames=17)
+    clip = clip.with_(depth=replace(clip.depth, confidence=np.ones(clip.shape, np.float32)))  # as if it were estimated
+    sky = np.broadcast_to(np.arange(48)[:, None] < 24, clip.shape) & ~clip.motion.dynamic
+    clip = clip.with_(motion=replace(clip.motion, sky=sky))
+    fresh = measure.scores(clip)
+    stored = fresh | {"sf_reproj_px": -1.0, "size_error": 9.0, "fb_ok": 0.123}
+    del stored["near_sky_share" if is_old else "fov_deg"]
+    write_shard(tmp_path, "a-000000", clip.with_(scores=stored))
+
+    score.add_scores(str(tmp_path))
+
+    (row,) = shards.read_index(tmp_path).to_pylist()
+    assert row["score.near_sky_share"] == pytest.approx(fresh["near_sky_share"], abs=0.01)
+    assert row["score.sf_reproj_px"] == pytest.approx(fresh["sf_reproj_px"] if is_old else -1, abs=0.01)
+    assert (row["score.size_error"], row["score.fb_ok"]) == pytest.approx((9, 0.123))
 
 
 def test_a_complete_clip_is_not_read(tmp_path: Path, read_ids: list[str]) -> None:
