@@ -105,10 +105,13 @@ class FindDynamic:
         unknown = None if is_measured else _find_unknown_motion(dynamic, doubtful, instances, logits) & ~excluded
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
         label = _build_motion_label(dynamic, unknown, instances, sky, source)
+
+        # Beside an attached object, even well tracked regions are refuted. That may be wrong, so it lowers the score.
+        overruled = attached if attached.any() else refuted
         return Labels(
             dynamic=replace(label, attached=attached if attached.any() else None),
             uncertain_sky=uncertain_sky,
-            scores=_score_mask_stability(dynamic, logits, ignored=attached | refuted),
+            scores=_score_mask_stability(dynamic, logits, ignored=overruled),
         )
 
 
@@ -273,7 +276,7 @@ def _build_motion_label(
     return Dynamic(mask=mask, unknown=unknown, instances=instances, sky=sky, source=source)
 
 
-def _score_mask_stability(dynamic: Masks, logits: MotionLogits, *, ignored: Masks) -> dict[str, float]:
+def _score_mask_stability(dynamic: Masks, logits: MotionLogits, *, ignored: Mask | Masks) -> dict[str, float]:
     """Scores how well the final motion masks agree with the per-pixel motion logits, similar to an IoU.
 
     Uncertain pixels, with logits from 0 to `CONFIDENT_LOGIT`, never count as disagreeing. Neither do the `ignored`

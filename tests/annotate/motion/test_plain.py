@@ -9,6 +9,7 @@ from tests.support import cards
 from tests.support.cards import Card
 from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import telling
+from worldreel.annotate.labels import Attached, Labels
 from worldreel.shared.clip import AnnotatedClip, Instances, Motion
 
 FAINT = 1.5
@@ -171,3 +172,15 @@ def test_object_that_the_camera_follows_stays_dynamic_although_a_distant_surface
     is_object = filmed.depth.z < 2.5
 
     assert segment_with_network(filmed, is_object).dynamic[is_object].mean() > 0.9
+
+
+def test_region_that_is_left_out_beside_an_attached_object_makes_the_masks_unstable() -> None:
+    followed = Card(2, (-0.4, 0.4), (-0.4, 0.3), speed=0.05)
+    filmed = cards.film((*cards.ROOM, followed), cards.path((0.05, 0, 0)))
+    logits = np.where(filmed.depth.z < 2.5, np.float32(6), np.float32(-3))
+    confident = replace(telling(logits > 0, None), weigh=lambda *_: logits)
+    hood = Labels(attached=Attached(mask=np.indices(filmed.shape[1:])[0] > 85, is_certain=True))
+
+    clip = label(bare(filmed, cameras=filmed.cameras), until="dynamic", dynamic=confident, attached=lambda *_: hood)
+
+    assert clip.scores["motion_mask_stability"] < 0.3
