@@ -29,7 +29,7 @@ _SHIFTS_IMAGE = np.array([True, True, False, True, True, False, False])
 """The axes along which a motion shifts the image sideways, by more the longer the lens is."""
 
 THRESHOLDS = np.array([0.03, 0.03, 0.03, *np.radians([3, 3, 3]), 0.05])
-"""The smallest excursion within a clip that is named."""
+"""The smallest motion within a clip that is named."""
 MIN_SHARE = 0.3
 """The least size of a motion that is named, as a fraction of the largest one."""
 MIN_REVERSAL = np.radians(10)
@@ -134,23 +134,28 @@ def _measure_magnification(cameras: Cameras) -> float:
 def _name_motions(trajectory: Trajectory, magnification: float) -> list[str]:
     """Names the significant motions in a camera trajectory, such as `pan_left` or `dolly_in`, the largest first.
 
-    A motion counts by its largest excursion, because a camera may return to where it began.
+    A long lens lowers the thresholds of the motions that shift the image, by its `magnification`.
     """
-    view = trajectory * np.where(_SHIFTS_IMAGE, magnification, 1)
-    forward = (view - np.minimum.accumulate(view)).max(0)
-    backward = (np.maximum.accumulate(view) - view).max(0)
+    sensitivity = np.where(_SHIFTS_IMAGE, magnification, 1)
+    thresholds = THRESHOLDS / sensitivity
+    net = trajectory[-1] - trajectory[0]
+
+    # A camera that ends about where it began is judged by how far it got.
+    offsets = trajectory - trajectory[0]
+    farthest = offsets[np.abs(offsets).argmax(0), np.arange(len(AXES))]
+    travel = np.where(np.abs(net) < thresholds, farthest, net)
 
     # A camera that moves far enough back and forth gets the words for both directions.
-    reverses = np.minimum(forward, backward) >= MIN_REVERSAL
-    is_mainly_forward = forward >= backward
-    amounts = np.stack((backward * (reverses | ~is_mainly_forward), forward * (reverses | is_mainly_forward)))
+    forward = (trajectory - np.minimum.accumulate(trajectory)).max(0)
+    backward = (np.maximum.accumulate(trajectory) - trajectory).max(0)
+    reverses = np.minimum(forward, backward) >= MIN_REVERSAL / sensitivity
+    amounts = np.where(reverses, (backward, forward), (-travel, travel))
 
-    is_named = amounts >= np.maximum(THRESHOLDS, MIN_SHARE * amounts.max())
+    is_named = amounts >= np.maximum(thresholds, MIN_SHARE * amounts.max())
     named = sorted(zip(*np.nonzero(is_named)), key=lambda index: -amounts[index])
     words = [AXES[axis][side] for side, axis in named]
 
     # An orbit is a sideways move with a pan in the opposite direction.
-    net = trajectory[-1] - trajectory[0]
     truck = net[_TRUCK]
     pan = net[_PAN]
     is_orbit = abs(pan) >= MIN_ORBIT and ORBIT_RADII[0] <= -truck / pan <= ORBIT_RADII[1]

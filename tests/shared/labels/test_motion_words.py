@@ -88,11 +88,22 @@ def test_a_pan_that_mostly_returns_is_named_by_its_largest_excursion(sign: int) 
     assert words(ry=there_and_back, focal=900.0)[:-2] == [there, back]
 
 
-def test_a_long_lens_makes_a_small_pan_count_but_not_a_small_roll() -> None:
-    assert words(ry=2 * RAMP)[0] == "static"
-    assert words(ry=2 * RAMP, focal=900.0)[0] == "pan_right"
-    assert words(rz=2 * RAMP, focal=900.0)[0] == "static"
+@pytest.mark.parametrize("axis", ["x", "y", "z", "rx", "ry", "rz"])
+def test_a_long_lens_makes_a_small_motion_count_only_if_it_shifts_the_image(axis: str) -> None:
+    small = {axis: (2 if axis.startswith("r") else 0.1) * RAMP}
+
+    assert words(**small)[0] == "static"
+    assert (words(**small, focal=900.0)[0] == "static") == (axis in ("z", "rz"))
+
+
+def test_a_lens_hides_no_motion() -> None:
     assert words(ry=4 * RAMP, focal=150.0)[0] == "pan_right"
+    assert words(ry=8 * RAMP, z=0.75 * RAMP, focal=1200.0)[:-2] == ["dolly_in", "pan_right"]
+
+
+def test_a_swaying_camera_is_static_and_a_wandering_pan_keeps_its_direction() -> None:
+    assert words(ry=1.7 * np.sin(4 * np.pi * RAMP))[0] == "static"
+    assert words(ry=np.interp(RAMP, (0, 0.3, 0.6, 1), (0, 8, -1, 5)))[:-2] == ["pan_right"]
 
 
 @pytest.mark.parametrize(
