@@ -125,7 +125,7 @@ def _add_exclusions(
         options = pixels.model_dump(exclude={"soft_weights"})
         row = with_columns(row, {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"})
     for column, excluded in exclusions.items():
-        suffix = column if column == "behind_scene" else excluded  # in existing exports, "True" means `doubted_depth`
+        suffix = exclusion_columns.name_behind_scene() if column == "behind_scene" else excluded
         row = with_columns(row, {column: excluded, "work_key": f"{row['work_key']}:{suffix}"})
     if frames is None:
         return row

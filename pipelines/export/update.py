@@ -15,9 +15,8 @@ from typing import Any, cast
 from ...shared import config, files, scale
 from ...shared.errors import InputError
 from ...shared.output import StagedFile
-from ...shared.shards.exclusion_columns import excludes_behind_scene
+from ...shared.shards.exclusion_columns import excludes_behind_scene, name_behind_scene
 from ...shared.shards.index import INDEX, SCORE
-from ...shared.shards.kept import BEHIND_SCENE_VERSION
 from ...shared.shards.row_types import IndexRow
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
@@ -365,7 +364,7 @@ class ExportUpdate:
         if len(group.solved_rows) > 1:
             options += [shots.VERSION, [row["clip_id"] for row in group.rows]]
         if any(map(excludes_behind_scene, group.rows)):
-            options.append({"behind_scene": BEHIND_SCENE_VERSION})
+            options.append(name_behind_scene())
         return options
 
     def _refuse_if_blocked(self, rows: list[IndexRow], new: Provenance) -> bool:

@@ -33,6 +33,8 @@ NAMES = (*OF_LABELS.names, *OF_REGIONS.names)
 SUMMARY = "trusted"
 """The only column that `unusable_labels` and `map_unusable_labels` need."""
 _EVERY_INSTANCE = -1
+_BEHIND_SCENE_VERSION = 2
+"""Raise it if `find_contradictions` marks other pixels than before, so that what depends on them is made again."""
 
 
 def encode_labels(exclusions: Collection[Exclusion], present: Collection[str], num_frames: int) -> dict[str, Any]:
@@ -78,6 +80,11 @@ def decode(row: ClipRow) -> list[Exclusion]:
     for instance in row.get("doubted_instances") or ():
         exclusions.append(Exclusion("scene_flow", region="all" if instance == _EVERY_INSTANCE else instance))
     return exclusions
+
+
+def name_behind_scene() -> str:
+    """Returns what the exclusion `BEHIND_SCENE` adds to the keys of a clip's exports, publications and caches."""
+    return f"behind_scene_{_BEHIND_SCENE_VERSION}"
 
 
 def excludes_behind_scene(row: ClipRow) -> bool:

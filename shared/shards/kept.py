@@ -36,8 +36,6 @@ _OCCLUSION_PARTS = frozenset(
     {"depth.z", "depth.confidence", "cameras", "motion.dynamic", "motion.instances", "motion.sky"}
 )
 """The label arrays that `mark_behind_scene` needs."""
-BEHIND_SCENE_VERSION = 2
-"""Raise it if `mark_behind_scene` marks other pixels than before, so that exports of such clips are written again."""
 _ANY_CONFIDENCE = 1e-6
 """A `min_confidence` that removes only the depth with a confidence of 0."""
 

@@ -16,7 +16,7 @@ from ...shared.config import digest
 from ...shared.labels import weights
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import ACROSS, LabelWeights, WindowExclusions
-from ...shared.shards.exclusion_columns import excludes_behind_scene
+from ...shared.shards.exclusion_columns import excludes_behind_scene, name_behind_scene
 from ...shared.shards.kept import kept_exclusions, mark_behind_scene, pixel_filter_of
 from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import Frames
@@ -71,7 +71,7 @@ def fingerprint(row: SelectionRow, pixels: PixelFilter) -> str:
     """Hashes everything on which a clip's counts depend, so that they can be cached."""
     inputs = [targets.VERSION, repr(pixels), *(row[name] for name in ("clip_id", "shard", "work_key", "parts"))]
     if excludes_behind_scene(row):
-        inputs.append("behind_scene")
+        inputs.append(name_behind_scene())
     return digest(inputs)
 
 

@@ -25,7 +25,12 @@ from ...shared.errors import InputError
 from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
-from ...shared.shards.exclusion_columns import excludes_behind_scene, further_fingerprints, unusable_labels
+from ...shared.shards.exclusion_columns import (
+    excludes_behind_scene,
+    further_fingerprints,
+    name_behind_scene,
+    unusable_labels,
+)
 from ...shared.shards.kept import GEOMETRY_IF_POSSIBLE, NAMED_CLIPS, Needs, exclusions_in, usable_ranges, windows
 from ...shared.shards.resizing import ResizeCounter
 from ...shared.shards.row_types import SelectionRow
@@ -325,8 +330,8 @@ class Stream:
     def _excluded_labels(self, row: SelectionRow, window: Frames) -> frozenset[str]:
         """Returns the names of the labels that training cannot use in these frames, as they are missing or unreliable.
 
-        The set may also hold "unsure_depth" or "behind_scene", which mean that only some pixels are masked out. They
-        are included because the set is part of the sample's key in the VAE latent cache.
+        The set may also hold names for unsure depth and for pixels behind the scene, which mask out only some pixels.
+        They are included because the set is part of the sample's key in the VAE latent cache.
         """
         exclusions = exclusions_in(row, window)
 
@@ -334,7 +339,7 @@ class Stream:
         if exclusions.unsure_depth and not self.pixel_filter.soft_weights:
             names |= {"unsure_depth"}
         if excludes_behind_scene(row):
-            names |= {"behind_scene"}
+            names |= {name_behind_scene()}
         return names
 
     def _windows(self, row: SelectionRow, size: Size) -> list[Frames]:

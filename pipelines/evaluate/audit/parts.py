@@ -25,7 +25,7 @@ from ... import sources
 from ...export.origin import SourceDataset
 from ...sources import datasets, lists
 
-VERSION = 10
+VERSION = 11
 """The version of the audit. Raise it when verdicts or repairs change, so that finished parts are audited again."""
 CLIPS_PER_PART = 32
 SCENE_CLIP_FRAMES = 33

@@ -20,11 +20,11 @@ from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate.score import add_scores
 from worldreel.pipelines.evaluate.audit.diagnose import apply_repairs
 from worldreel.pipelines.evaluate.audit.worker import examine
-from worldreel.pipelines.export import update
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, Flow, Motion
 from worldreel.shared.labels.occlusion import find_contradictions
 from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.shared.shards import exclusion_columns
 from worldreel.shared.shards.selection import Frames
 from worldreel.train.config import Reading, Size
 from worldreel.train.data import moving_pixels, reader
@@ -98,12 +98,12 @@ def test_an_object_that_is_too_small_to_be_judged_follows_the_frames_nearby(
 ) -> None:
     clip = wrong_clip(has_instances=has_instances) if is_wrong else before_a_wall(has_instances=has_instances)
 
-    # Only a thin line of each square is seen before the wrong frames, and the lower one is never wrong.
+    # Only a thin line of each square is seen around the wrong frames, and the lower one is never wrong.
     is_seen = np.ones(clip.shape, bool)
-    is_seen[: WRONG_FRAMES.start] = np.isin(np.arange(clip.shape[1]), (10, 30))[:, None]
+    is_seen[: WRONG_FRAMES.start] = is_seen[WRONG_FRAMES.stop :] = np.isin(np.arange(clip.shape[1]), (10, 30))[:, None]
     clip = clip.with_(depth=replace(clip.depth, valid=is_seen | ~clip.motion.dynamic))
 
-    expected = upper_square(slice(WRONG_FRAMES.start - 4, WRONG_FRAMES.stop)) & is_seen & is_wrong
+    expected = upper_square(slice(WRONG_FRAMES.start - 4, WRONG_FRAMES.stop + 4)) & is_seen & is_wrong
     assert np.array_equal(find_contradictions(clip).mask, expected)
 
 
@@ -319,15 +319,30 @@ def test_pixels_are_counted_again_after_the_check_is_switched_off(dataset: str) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_excluded", [True, False])
-def test_a_new_version_of_the_check_outdates_only_the_exports_that_it_affects(
+def test_a_new_version_of_the_check_outdates_only_what_was_derived_from_clips_that_it_affects(
     dataset: str, is_excluded: bool, tmp_path_factory, monkeypatch
 ) -> None:
     if not is_excluded:
         curate(dataset, "checks.occlusion=null")
-    export = ("export", dataset, "--kept", "--format=npz", "--size=stored", "--to", tmp_path_factory.mktemp("export"))
-    terminal_output(*export)
-    monkeypatch.setattr(update, "BEHIND_SCENE_VERSION", "later")
+    copies = tmp_path_factory.mktemp("copies")
+    export = ("export", dataset, "--kept", "--format=npz", "--size=stored", "--to", copies / "export")
 
+    def derive() -> dict:
+        terminal_output("publish", dataset, copies / "publication", "--kept")
+        row = parquet.read_table(f"{dataset}/selection.parquet").to_pylist()[0]
+        stream = Stream(dataset, sizes=[Size(frames=NUM_FRAMES, height=48, width=64)])
+        return {
+            "publication": sorted(path.name for path in (copies / "publication").rglob("*.tar")),
+            "latents": stream._excluded_labels(row, Frames(0, NUM_FRAMES - 1)),
+            "counts": moving_pixels.fingerprint(row, PixelFilter()),
+        }
+
+    terminal_output(*export)
+    before = derive()
+    monkeypatch.setattr(exclusion_columns, "_BEHIND_SCENE_VERSION", "later")
+    after = derive()
+
+    assert {name: before[name] != after[name] for name in before} == dict.fromkeys(before, is_excluded)
     assert ("Exported 1 clip" in terminal_output(*export)) == is_excluded
 
 

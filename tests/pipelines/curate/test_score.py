@@ -82,7 +82,8 @@ def test_a_clip_from_before_the_checks_of_the_sky_and_of_four_frames_gets_them(t
     sky = np.broadcast_to(np.arange(48)[:, None] < 24, clip.shape) & ~clip.motion.dynamic
     clip = clip.with_(motion=replace(clip.motion, sky=sky))
     fresh = measure.scores(clip)
-    stored = fresh | {"sf_reproj_px": -1.0, "size_error": 9.0, "fb_ok": 0.123}
+    raised = ("sf_reproj_px", "sf_static", "size_error")
+    stored = fresh | {"size_error#1": 9.0, "fb_ok": 0.123} | dict.fromkeys(raised, -1.0)
     del stored["near_sky_share" if is_old else "fov_deg"]
     write_shard(tmp_path, "a-000000", clip.with_(scores=stored))
 
@@ -90,8 +91,9 @@ def test_a_clip_from_before_the_checks_of_the_sky_and_of_four_frames_gets_them(t
 
     (row,) = shards.read_index(tmp_path).to_pylist()
     assert row["score.near_sky_share"] == pytest.approx(fresh["near_sky_share"], abs=0.01)
-    assert row["score.sf_reproj_px"] == pytest.approx(fresh["sf_reproj_px"] if is_old else -1, abs=0.01)
-    assert (row["score.size_error"], row["score.fb_ok"]) == pytest.approx((9, 0.123))
+    for name in raised:
+        assert row[f"score.{name}"] == pytest.approx(fresh[name] if is_old else -1, abs=0.01)
+    assert (row["score.size_error#1"], row["score.fb_ok"]) == pytest.approx((9, 0.123))
 
 
 def test_a_complete_clip_is_not_read(tmp_path: Path, read_ids: list[str]) -> None:
