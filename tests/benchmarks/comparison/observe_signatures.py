@@ -1,12 +1,15 @@
-"""Records the signatures of the documented Python names and of their members, and the options of all commands.
+"""Records the signatures of the documented Python names and of their members, and what all commands accept.
 
-Its arguments are names such as `shared.clip:Depth`. Annotations are left out, because no caller depends on them.
+Its arguments are the folder that `write_datasets.py` has written, and names such as `shared.clip:Depth`. The
+annotations of Python names are left out, because no caller depends on them.
 """
 
+import ast
 import dataclasses
 import inspect
 import re
 import sys
+import textwrap
 from collections.abc import Iterator
 from functools import cached_property
 from importlib import import_module
@@ -18,12 +21,12 @@ import typer
 
 import worldreel
 from tests.benchmarks.comparison import record
+from tests.benchmarks.comparison.command_line import describe_command
 from tests.benchmarks.comparison.record import Record
-from tests.released.observing import observe_command_line
 from worldreel.pipelines import cli
 
 
-def observe(*names: str) -> Record:
+def observe(datasets: str, *names: str) -> Record:
     seen = {}
     for name in sorted({*names, *(f"worldreel:{name}" for name in worldreel.__all__)}):
         module, _, member = name.partition(":")
@@ -34,7 +37,11 @@ def observe(*names: str) -> Record:
             continue  # if the other version has it, that is a difference
         signatures.update(describe(member, value))
 
-    seen["command line"] = dict(flatten("worldreel", observe_command_line(typer.main.get_command(cli.app))))
+    stream = worldreel.stream_clips(f"{datasets}/exact")  # its class is private, but its methods are documented
+    seen["worldreel"].update(describe_members("stream_clips()", type(stream)))
+
+    commands = describe_command("worldreel", typer.main.get_command(cli.app))
+    seen["command line"] = {name: remove_locations(description) for name, description in commands}
     return seen
 
 
@@ -74,10 +81,10 @@ def is_defined_in(module: Any, name: str, value: Any) -> bool:
 
 
 def describe_members(name: str, cls: type) -> Iterator[tuple[str, str]]:
-    """Yields the methods and fields that a class or its bases in worldreel define."""
+    """Yields the methods, fields and instance attributes that a class or its bases in worldreel define."""
     own_classes = [base for base in reversed(cls.__mro__) if base.__module__.startswith("worldreel.")]
     for base in own_classes:
-        for member in inspect.get_annotations(base):
+        for member in (*list_assigned_attributes(base), *inspect.get_annotations(base)):
             if not member.startswith("_"):
                 yield f"{name}.{member}", "attribute"
         for member, value in vars(base).items():
@@ -89,6 +96,18 @@ def describe_members(name: str, cls: type) -> Iterator[tuple[str, str]]:
         for member, field in cls.model_fields.items():
             default = "required" if field.is_required() else format_value(field.get_default(call_default_factory=True))
             yield f"{name}.{member}", f"field, {default}"
+
+
+def list_assigned_attributes(cls: type) -> Iterator[str]:
+    """Yields each name that the class's source assigns with `self.NAME = ...`."""
+    try:
+        source = inspect.getsource(cls)
+    except OSError:  # a function has made the class
+        return
+    for node in ast.walk(ast.parse(textwrap.dedent(source))):
+        match node:
+            case ast.Attribute(ast.Name("self"), name, ast.Store()):
+                yield name
 
 
 def format_signature(function: Any) -> str:
@@ -106,16 +125,6 @@ def format_value(value: Any) -> str:
 def remove_locations(text: str) -> str:
     """Removes memory addresses and the folder of the source, which differ between any two runs."""
     return re.sub(r" at 0x[0-9a-f]+", "", text).replace(str(Path(worldreel.__file__).parent), "")
-
-
-def flatten(command: str, options: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yields each option's default under a name such as `worldreel train --recipe`."""
-    yield command, "command"
-    for name, value in options.items():
-        if isinstance(value, dict):
-            yield from flatten(f"{command} {name}", value)
-        else:
-            yield f"{command} {name}", f"default {remove_locations(value)}"
 
 
 if __name__ == "__main__":

@@ -1,6 +1,5 @@
 """Runs the scripts of this folder with any version of the source, and caches what they write."""
 
-import os
 import subprocess
 import sys
 import tempfile
@@ -16,7 +15,7 @@ from worldreel.shared import files
 from worldreel.shared.errors import InputError
 
 HERE = Path(__file__).parent
-SHARED_CODE = (HERE / "record.py", versions.ROOT / "tests" / "released" / "observing.py")
+SHARED_CODE = (HERE / "record.py", HERE / "command_line.py", versions.ROOT / "tests" / "released" / "observing.py")
 """What the scripts import from outside the product."""
 QUOTED_LINES = 12
 
@@ -67,8 +66,10 @@ class Runner:
 
     @cached_property
     def _environment(self) -> dict[str, str]:
-        # The last bits of a sum depend on the number of threads.
-        return versions.write_source(self._source, self._work) | {"OMP_NUM_THREADS": "1"}
+        environment = versions.write_source(self._source, self._work)
+        environment["OMP_NUM_THREADS"] = "1"  # the last bits of a sum depend on the number of threads
+        environment.pop(network_cache.VARIABLE, None)  # shared outputs would hide a change to a network's code
+        return environment
 
 
 def move_into_cache(folder: Path, entry: Path) -> None:
@@ -81,6 +82,6 @@ def move_into_cache(folder: Path, entry: Path) -> None:
 
 
 def _describe_setup() -> str:
-    """Names what results depend on besides the source: Python, the libraries and any cache of network outputs."""
+    """Names what results depend on besides the source: Python and the libraries."""
     libraries = sorted(f"{package.name}=={package.version}" for package in metadata.distributions())
-    return " ".join([sys.version, *libraries, os.environ.get(network_cache.VARIABLE, "")])
+    return " ".join([sys.version, *libraries])

@@ -1,15 +1,17 @@
 """Compares the source with a copy that has one planted fault of each kind. Each must show, and only where it acts."""
 
 import io
+import os
 import re
 import subprocess
+import sys
 from contextlib import redirect_stderr, redirect_stdout
 from types import SimpleNamespace
 
 import pytest
 
-from tests.benchmarks import compare
-from tests.benchmarks.comparison import record
+from tests.benchmarks.comparison import command, record
+from tests.benchmarks.comparison.runner import Runner, ScriptError
 from tests.benchmarks.stability import versions
 from worldreel.shared.errors import InputError
 
@@ -42,17 +44,41 @@ del Geometry.points
 def decode(networks, latents, size, chunk, *, fixed_focal=True): ...
 """,
 }
+INTERFACE_FAULTS = {
+    "pipelines/api/stream.py": """
+import functools, webdataset
+def _with_other_methods(stream_clips):
+    @functools.wraps(stream_clips)
+    def make_stream(*arguments, **options):
+        stream = stream_clips(*arguments, **options)
+        type(stream).state_dict = lambda self, verbose=False: {}
+        return stream
+    return make_stream
+stream_clips = _with_other_methods(stream_clips)
+_with_epoch = webdataset.DataPipeline.with_epoch
+webdataset.DataPipeline.with_epoch = lambda self, steps: _with_epoch(self, steps + 1)
+""",
+    "pipelines/api/clip_dataset.py": ("self.weights", "self.sample_weights"),
+    "pipelines/cli/curate.py": ("def curate(", "def curate(extra: Out, "),
+    "pipelines/cli/export.py": ('"tapvid3d", ', ""),
+}
 SMALL = "cut.frames=5 cut.min_frames=5 cut.height=64 cut.width=96 cut.max_clips_per_shot=1"
 
 
+def plant(fault, source):
+    """Appends a text to the source, or replaces the first text of a pair with the second."""
+    text = source.decode()
+    return (text + fault if isinstance(fault, str) else text.replace(*fault)).encode()
+
+
 def run_compare(folder, faults, *options):
-    """Compares the present source, as the commit, with a checkout that has `faults` at the ends of its files."""
+    """Compares the present source, as the commit, with a checkout that has `faults` in its files."""
     source = versions.read_source(None)
-    faulty = source | {path: source[path] + fault.encode() for path, fault in faults.items()}
+    faulty = source | {path: plant(fault, source[path]) for path, fault in faults.items()}
     places = "--out", str(folder / "compare.txt"), "--cache", str(folder / "cache")
     with pytest.MonkeyPatch.context() as patch, redirect_stdout(io.StringIO()) as out, redirect_stderr(out):
         patch.setattr(versions, "read_source", lambda commit: source if commit else faulty)
-        status = compare.main(["HEAD", *places, "--set", SMALL, *options])
+        status = command.main(["HEAD", *places, "--set", SMALL, *options])
 
     sections = re.findall(r"^(\[.*)\n((?: .*\n)*)", (folder / "compare.txt").read_text(), re.MULTILINE)
     return SimpleNamespace(status=status, printed=out.getvalue(), differences=dict(sections))
@@ -66,6 +92,13 @@ def folder(tmp_path_factory):
 @pytest.fixture(scope="module")
 def faulty(folder):
     result = run_compare(folder, FAULTS)
+    assert result.status == 1, result.printed
+    return result
+
+
+@pytest.fixture(scope="module")
+def changed_interface(folder):
+    result = run_compare(folder, INTERFACE_FAULTS, "--parts", "readers", "signatures")
     assert result.status == 1, result.printed
     return result
 
@@ -131,6 +164,30 @@ def test_removed_arguments_and_members_are_listed_by_name(faulty):
 
 
 @pytest.mark.slow
+def test_the_methods_of_a_stream_and_the_attributes_of_a_dataset_are_compared(changed_interface):
+    names = changed_interface.differences["[signatures] worldreel"]
+    assert "stream_clips().state_dict: was (self), is (self, verbose=False)" in names
+    assert "ClipDataset.weights: is gone" in names
+    assert "weights: " in changed_interface.differences["[readers] attributes of a dataset"]
+
+
+@pytest.mark.slow
+def test_the_arguments_of_a_command_and_the_choices_of_an_option_are_compared(changed_interface):
+    lines = changed_interface.differences["[signatures] command line"]
+    assert "worldreel curate, argument 2: is new, out, required" in lines
+    assert re.search(r"worldreel export --format: differs\n +was .*'tapvid3d'.*\n +is (?!.*tapvid3d)", lines)
+
+
+@pytest.mark.slow
+def test_the_stages_and_the_resumption_of_a_stream_are_compared(changed_interface):
+    for rank in "0 of 1", "0 of 2", "1 of 2":
+        with_length = changed_interface.differences[f"[readers] stages of a stream (batched, with_epoch), rank {rank}"]
+        assert "epoch 0: " in with_length
+        without_length = changed_interface.differences[f"[readers] stages of a stream (batched), rank {rank}"]
+        assert re.findall(r"^    (\w.*?):", without_length, re.MULTILINE) == ["resumed after a step of epoch 2"]
+
+
+@pytest.mark.slow
 def test_the_same_source_is_equal_and_comes_from_the_cache(faulty, folder):
     result = run_compare(folder, {})
     assert (result.status, result.differences) == (0, {})
@@ -160,10 +217,30 @@ def test_a_video_that_cannot_be_labeled_is_reported(tmp_path):
 @pytest.mark.slow
 def test_a_bad_commit_or_folder_is_refused_before_any_work(tmp_path, capsys):
     with pytest.raises(InputError, match=r"no-such-commit.*Name a commit of this checkout"):
-        compare.main(["no-such-commit", "--cache", str(tmp_path)])
+        command.main(["no-such-commit", "--cache", str(tmp_path)])
     with pytest.raises(InputError, match="missing: is not a folder"):
-        compare.main(["HEAD", "--cache", str(tmp_path), "--data", str(tmp_path / "missing")])
+        command.main(["HEAD", "--cache", str(tmp_path), "--data", str(tmp_path / "missing")])
     assert "Running" not in capsys.readouterr().err
+
+
+def test_a_checkout_that_cannot_be_imported_is_no_difference(tmp_path):
+    (tmp_path / "worldreel.py").write_text("def broken(:")
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(versions.ROOT)])}
+
+    compare = [sys.executable, "-P", "-m", "tests.benchmarks.compare", "HEAD"]
+    done = subprocess.run(compare, env=environment, capture_output=True, text=True)
+
+    assert done.returncode == 2
+    assert "SyntaxError" in done.stderr
+
+
+def test_no_version_uses_the_cache_of_network_outputs(tmp_path, monkeypatch):
+    monkeypatch.setenv("WORLDREEL_NETWORK_CACHE", str(tmp_path / "networks"))
+    report = b"import os, sys; sys.exit(f'the cache is {os.environ.get(\"WORLDREEL_NETWORK_CACHE\")}')"
+    runner = Runner("a version", {"worldreel.py": report}, tmp_path / "work", tmp_path)
+
+    with pytest.raises(ScriptError, match="the cache is None"):
+        runner.run("write_datasets")
 
 
 @pytest.mark.parametrize("status", [0, 1, 2])
@@ -174,5 +251,5 @@ def test_make_passes_the_exit_code_on(tmp_path, status):
     python.chmod(0o755)
     (tmp_path / "dev.stamp").touch()
 
-    command = ["make", "compare", "COMMIT=HEAD", f"VENV={tmp_path}"]
-    assert subprocess.run(command, cwd=versions.ROOT, capture_output=True).returncode == status
+    make = ["make", "compare", "COMMIT=HEAD", f"VENV={tmp_path}"]
+    assert subprocess.run(make, cwd=versions.ROOT, capture_output=True).returncode == status
