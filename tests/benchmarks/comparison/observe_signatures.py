@@ -39,6 +39,7 @@ def observe(datasets: str, *names: str) -> Record:
 
     stream = worldreel.stream_clips(f"{datasets}/exact")  # its class is private, but its methods are documented
     seen["worldreel"].update(describe_members("stream_clips()", type(stream)))
+    seen["worldreel"].pop("stream_clips().__init__", None)  # only `stream_clips` calls it
 
     commands = describe_command("worldreel", typer.main.get_command(cli.app))
     seen["command line"] = {name: remove_locations(description) for name, description in commands}
