@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Collection
+from typing import SupportsInt
 
 import pyarrow as pa
 import torch
@@ -9,7 +10,7 @@ from torch.utils.data import Dataset
 
 from ...shared.shards.kept import sampling_weights
 from .items import Item, ItemReader, Split, WindowChoice
-from .ranks import EpochCounter, detect_rank, find_starting_loader
+from .ranks import detect_rank, find_starting_loader
 
 
 class ClipDataset(Dataset[Item]):
@@ -65,32 +66,42 @@ class ClipDataset(Dataset[Item]):
 
         self._seed = torch.initial_seed() if seed is None else seed
         self._epoch = torch.tensor(-1)
-        self._passes = EpochCounter()
+        self._is_epoch_used = False
+        """Whether Accelerate has begun a pass with the present epoch, so that its next pass needs the next epoch."""
         self._common_pass = torch.tensor(-1)
         """The pass in which Accelerate's ranks are, if there are several and the user sets no epoch."""
+        self._loader_counts: list[int] = []
+        """How many passes Accelerate had finished when it began each of the last three."""
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         """How often this rank has read each clip. With a common pass, it counts from the start of that pass."""
         if window == "random":  # loader workers must see the epoch, and their counts must outlive them
             for tensor in (self._epoch, self._common_pass, self._num_reads):
                 tensor.share_memory_()
 
-    def set_epoch(self, epoch: int) -> None:
+    def set_epoch(self, epoch: SupportsInt) -> None:
         """Selects the random windows of this epoch, so that they depend only on the seed, the clip and the epoch.
 
         Call it before every epoch or never. Without it, each read of a clip gives the clip's next window.
         """
         loader = find_starting_loader()
         if loader is None:
-            self._epoch.fill_(epoch)
-            self._passes.restart(epoch)
-            return
-
-        pass_number = self._passes.begin_pass(epoch, is_sharded=loader.is_sharded)
-        if self._epoch >= 0:
-            self._epoch.fill_(pass_number)
+            self._epoch.fill_(int(epoch))
+        elif self._epoch >= 0:
+            self._epoch += self._is_epoch_used
         elif loader.is_sharded:
-            self._common_pass.fill_(pass_number)
-            self._num_reads.zero_()
+            self._begin_common_pass(num_finished=int(epoch))
+        self._is_epoch_used = loader is not None
+
+    def _begin_common_pass(self, num_finished: int) -> None:
+        """Goes to the next windows, unless the last pass was a preview: an unfinished pass after a finished one.
+
+        A preview before every epoch would otherwise take every second window away from training.
+        """
+        counts = self._loader_counts = [*self._loader_counts[-2:], num_finished]
+        follows_preview = len(counts) == 3 and counts[0] < counts[1] == counts[2]
+        if not follows_preview:
+            self._common_pass += 1
+        self._num_reads.zero_()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"

@@ -9,13 +9,13 @@ import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import torch
 
 from ...shared.errors import InputError
 from .ranks import detect_rank
-from .row_source import LAYOUT_OF_PASS, UNMIXED, Reader
+from .row_source import Reader
 
 log = logging.getLogger(__name__)
 
@@ -24,6 +24,10 @@ MAX_WORKERS = 1024
 MAX_LOCAL_RANKS = 64
 """The largest number of ranks that one process starts, and that therefore share its memory."""
 _UNSET = -1
+_ADVICE = (
+    "take previews from a second stream, or give this one directly to torchdata's StatefulDataLoader "
+    "and save that loader's state"
+)
 
 
 @dataclass(kw_only=True)
@@ -33,13 +37,13 @@ class Progress:
     start: int
     """The position at which the epoch began."""
     position: int
+    bookmark: int = 0
+    """Where the bookmark was when the state was saved. A preview takes it beyond `position`."""
     steps: int = 0
     """The items or batches that the whole pipeline has yielded in this epoch."""
     seed: int
-    layout: int
-    """The layout of the epoch's first pass."""
-    borrows_from: int | None = None
-    """The position from which the reader takes the clips of others, because the stages have dropped all its own."""
+    moves_from: int | None = None
+    """The position from which each pass divides the clips anew. Before it, and with None, readers keep their clips."""
     mixes_passes: bool = False
     """Whether a `shuffle` stage keeps its buffer from one pass to the next."""
     rank: int
@@ -52,103 +56,113 @@ class Progress:
     @classmethod
     def from_state(cls, state: Mapping[str, Any]) -> "Progress":
         """Reads a saved state. One of the release that first had states continues by that release's rules."""
-        first_rules: dict[str, Any] = {"layout": LAYOUT_OF_PASS, "mixes_passes": True}
+        first_rules: dict[str, Any] = {"moves_from": 0, "mixes_passes": True}
         return cls(**first_rules | dict(state))
 
 
-class Bookmarks:
-    """Says where each reader begins its next epoch. It uses shared memory, because workers end with their epoch.
+@dataclass(frozen=True, kw_only=True)
+class EpochRules:
+    """What a pipeline's stages say about its epochs."""
 
-    Previews and abandoned iterators move the positions of some readers only. The layout therefore never follows from a
-    position, but only from what all ranks are told: `set_epoch`, or a saved state.
-    """
+    rows: int | None
+    """The number of clips in an epoch, if `with_epoch` has set it."""
+    passes: int
+    """The number of passes that `repeat` has set."""
+    moves_clips: bool
+    """Whether each pass divides the clips anew among the readers."""
+
+
+class Bookmarks:
+    """Says where each reader begins its next epoch. It uses shared memory, because workers end with their epoch."""
 
     def __init__(self) -> None:
         readers = MAX_LOCAL_RANKS, 2, 1 + MAX_WORKERS  # see `_slot`
         self._positions = _make_shared(readers, 0)
+        self._ends = _make_shared(readers, _UNSET)
+        """Where each reader was when it last finished an epoch, if it did so since the last `set_epoch`."""
         self._pending_epochs = _make_shared(readers, _UNSET)
         """The epoch that each reader goes to when it next begins, instead of continuing."""
         self._torch_seeds = _make_shared((MAX_LOCAL_RANKS,), torch.initial_seed() % 2**63)
         """The seed that each rank uses if none was given. A resumed rank takes that of the interrupted run."""
-        self._resumed_layouts = _make_shared((MAX_LOCAL_RANKS,), UNMIXED)
-        """The layout of the state that each rank has loaded, if any."""
-        self._announced_layouts = _make_shared((MAX_LOCAL_RANKS,), _UNSET)
-        """Carries `_layout` to persistent workers."""
-
-        self._layout: int | None = None
-        """The layout that was last set. The workers of a loader all get their copy of it when they are started."""
+        self._resumed_moves = _make_shared((MAX_LOCAL_RANKS,), _UNSET)
+        """Whether the interrupted run moved clips, for each rank that has resumed one."""
+        self._workers_began_at = _make_shared((), 0)
         self._epoch: int | None = None
         """The epoch that was last set."""
 
     @property
-    def has_workers(self) -> bool:
-        """Whether loader workers have read the stream."""
-        return bool(self._positions[..., 1:].any())
+    def workers_began_at(self) -> int:
+        """The monotonic time at which loader workers last began an epoch, or 0 if they never have."""
+        return int(self._workers_began_at)
+
+    @property
+    def rows_of_workers(self) -> int:
+        """How far the loader workers have read together."""
+        return int(self._positions[..., 1:].sum())
 
     def set_epoch(self, epoch: int, *, has_length: bool) -> None:
         """Tells this rank's readers to begin their next iteration at `epoch`, as when training resumes.
 
         `has_length` says whether `with_epoch` has set the length of an epoch. The readers then continue into the next
-        epoch from where they are, because a stage that drops clips may have read further than that length.
+        epoch from the end of the last one, because a stage that drops clips may have read further than that length.
         """
-        pending = self._pending_epochs[detect_rank().rank % MAX_LOCAL_RANKS]
+        rank = detect_rank().rank % MAX_LOCAL_RANKS
+        pending, ends = self._pending_epochs[rank], self._ends[rank]
         if has_length and self._epoch == epoch - 1:
             pending[pending != _UNSET] = epoch  # only the readers that have not begun the previous epoch
+            self._positions[rank] = torch.where(ends == _UNSET, self._positions[rank], ends)  # this undoes previews
         else:
             pending[:] = epoch
+        ends[:] = _UNSET
         self._epoch = epoch
 
-    def set_layout(self, layout: int) -> None:
-        """Divides the clips anew for all later epochs of this rank. Every rank must make the same call."""
-        self._layout = layout
-        self._announced_layouts[detect_rank().rank % MAX_LOCAL_RANKS] = layout
-
-    def receive_layout(self, reader: Reader) -> None:
-        """Tells a persistent worker of the layout that was set since it was started."""
-        announced = int(self._announced_layouts[_local_rank(reader)])
-        if announced != _UNSET:
-            self._layout = announced
-
-    def find_start(self, reader: Reader, epoch_rows: int | None, epoch_passes: int) -> Progress:
+    def find_start(self, reader: Reader, rules: EpochRules) -> Progress:
         """Returns the progress with which a new epoch of this reader would begin.
 
-        With an epoch length `epoch_rows`, the reader continues where it stopped, and without one, it begins a new pass.
-        A preceding `set_epoch` overrides both. `epoch_passes` is the number of passes that `repeat` has set.
+        With an epoch length, the reader continues where it stopped, and without one, it begins a new pass. A preceding
+        `set_epoch` overrides both.
         """
         pass_length = reader.share.pass_length
         start = int(self._positions[_slot(reader)])
         pending_epoch = int(self._pending_epochs[_slot(reader)])
         if pending_epoch != _UNSET:
-            start = pending_epoch * (epoch_rows or epoch_passes * pass_length)
-        elif epoch_rows is None:
+            start = pending_epoch * (rules.rows or rules.passes * pass_length)
+        elif rules.rows is None:
             start += -start % pass_length
+
+        # With an epoch length, a resumed pass may span several epochs. Another division would repeat some of its clips.
+        resumed_moves = int(self._resumed_moves[_local_rank(reader)])
+        moves_clips = resumed_moves if rules.rows and resumed_moves != _UNSET else rules.moves_clips
 
         return Progress(
             start=start,
             position=start,
             seed=int(self._torch_seeds[_local_rank(reader)]) if reader.seed is None else reader.seed,
-            layout=self._find_layout(reader, epoch_passes, has_length=epoch_rows is not None),
+            moves_from=0 if moves_clips else None,
             rank=reader.rank_info.rank,
             worker=reader.worker,
             num_readers=reader.share.num_readers,
             division=reader.division,
         )
 
-    def _find_layout(self, reader: Reader, epoch_passes: int, *, has_length: bool) -> int:
-        resumed = int(self._resumed_layouts[_local_rank(reader)])
-        if has_length:  # a pass may span several epochs, and another layout would repeat some of its clips
-            return LAYOUT_OF_PASS if resumed == LAYOUT_OF_PASS else UNMIXED
-        if self._layout is not None:
-            return self._layout * epoch_passes
-        return max(resumed, 0)
-
     def begin(self, reader: Reader, position: int) -> None:
         """Records that an epoch has begun at this position, which uses up a preceding `set_epoch`."""
         self._pending_epochs[_slot(reader)] = _UNSET
-        self.move(reader, position)
-
-    def move(self, reader: Reader, position: int) -> None:
         self._positions[_slot(reader)] = position
+        if reader.worker == 1:
+            self._workers_began_at.fill_(time.monotonic_ns())
+
+    def advance(self, reader: Reader, old: int, new: int) -> None:
+        """Takes the bookmark along if an iterator passes it. One that has been overtaken leaves it where it is."""
+        if old <= int(self._positions[_slot(reader)]) < new:
+            self._positions[_slot(reader)] = new
+
+    def finish(self, reader: Reader) -> None:
+        """Records that an epoch has reached the length that `with_epoch` set."""
+        self._ends[_slot(reader)] = self._positions[_slot(reader)]
+
+    def save(self, reader: Reader, progress: Progress) -> Progress:
+        return replace(progress, bookmark=int(self._positions[_slot(reader)]))
 
     def restore(self, reader: Reader, saved: Progress) -> None:
         """Goes back to a saved state. It may be that of another rank, because Lightning saves only the first's."""
@@ -163,8 +177,10 @@ class Bookmarks:
                 "The present pass may therefore repeat some clips, and miss others."
             )
 
-        self.begin(reader, saved.position)
-        self._resumed_layouts[_local_rank(reader)] = saved.layout
+        undoes_previews = saved.is_finished and self._pending_epochs[_slot(reader)] != _UNSET
+        self.begin(reader, saved.position if undoes_previews else max(saved.position, saved.bookmark))
+        self._ends[_slot(reader)] = _UNSET
+        self._resumed_moves[_local_rank(reader)] = saved.moves_from == 0
         if saved.rank == reader.rank_info.rank:
             self._torch_seeds[_local_rank(reader)] = saved.seed % 2**63
 
@@ -193,18 +209,15 @@ class Epoch:
     iterator that is never used leaves no trace. Until then, `progress` says where it would begin.
     """
 
-    def __init__(
-        self, bookmarks: Bookmarks, reader: Reader, epoch_rows: int | None, epoch_passes: int, saved: Progress | None
-    ) -> None:
-        """Prepares a new epoch, or the rest of the `saved` one. `Bookmarks.find_start` explains the other arguments."""
+    def __init__(self, bookmarks: Bookmarks, reader: Reader, rules: EpochRules, saved: Progress | None) -> None:
+        """Prepares a new epoch, or the rest of the `saved` one."""
         self._bookmarks = bookmarks
         self.reader = reader
-        self.epoch_rows = epoch_rows
-        self._epoch_passes = epoch_passes
+        self.rules = rules
 
         if saved:
             bookmarks.restore(reader, saved)
-        self.progress = bookmarks.find_start(reader, epoch_rows, epoch_passes)
+        self.progress = bookmarks.find_start(reader, rules)
         self._has_begun = False
         if saved and not saved.is_finished:
             self.progress = replace(
@@ -218,40 +231,28 @@ class Epoch:
 
         self.last_read = self.progress.position - 1
         """The position of the latest row. It lies behind `progress` while a resumed epoch reads its rows again."""
-        self.used_at = 0
-
-    @property
-    def number(self) -> int:
-        """The number for which `set_epoch` goes to this epoch, if the stream has no epoch length."""
-        return self.progress.start // (self._epoch_passes * self.reader.share.pass_length)
 
     def begin(self) -> None:
         """Fixes the epoch's start, unless it has one, and moves the bookmark past it."""
         if not self._has_begun:
-            self.progress = self._bookmarks.find_start(self.reader, self.epoch_rows, self._epoch_passes)
+            self.progress = self._bookmarks.find_start(self.reader, self.rules)
             self._bookmarks.begin(self.reader, self.progress.start + 1)
             self._has_begun = True
 
-    def begin_unmixed(self) -> None:
-        """Begins as the releases without a saved state did. They had one layout, and `set_epoch` ignored `repeat`."""
-        self._epoch_passes = 1
+    def begin_without_moves(self) -> None:
+        """Begins as the releases without a saved state did. They moved no clips, and `set_epoch` ignored `repeat`."""
+        self.rules = replace(self.rules, passes=1, moves_clips=False)
         self.begin()
-        self.progress.layout = UNMIXED
+        self._bookmarks.restore(self.reader, self.progress)  # for the later epochs
 
-    def find_layout(self, position: int) -> int:
-        """Returns the layout at a position. Readers agree on how far a pass is from the start of their epoch."""
-        progress = self.progress
-        if progress.borrows_from is not None and position >= progress.borrows_from:
-            return LAYOUT_OF_PASS
-        if progress.layout in (UNMIXED, LAYOUT_OF_PASS):
-            return progress.layout
-        return progress.layout + (position - progress.start) // self.reader.share.pass_length
+    def moves_clips(self, position: int) -> bool:
+        return self.progress.moves_from is not None and position >= self.progress.moves_from
 
     def record_row(self, position: int) -> None:
         self.last_read = position
         if position >= self.progress.position:
+            self._bookmarks.advance(self.reader, self.progress.position, position + 1)
             self.progress.position = position + 1
-            self._bookmarks.move(self.reader, position + 1)
 
 
 class Iterators:
@@ -262,39 +263,60 @@ class Iterators:
         """The saved progress from which the next iterator continues."""
         self.latest: Epoch | None = None
         """The epoch of the iterator that was used last."""
+        self._used_at = 0
         self._held = WeakKeyDictionary[Iterator[Any], Epoch]()
         """The iterators to which the program still has a reference, as it has to that of its training loop."""
+        self._recent = WeakSet[Epoch]()
+        """The epochs that were made since one last finished."""
 
     def __reduce__(self) -> tuple[type, tuple[Progress | None]]:
         return Iterators, (self.loaded,)
 
     def add(self, iterator: Iterator[Any], epoch: Epoch) -> None:
         self._held[iterator] = epoch
+        self._recent.add(epoch)
         self.record_use(epoch)
 
     def record_use(self, epoch: Epoch) -> None:
-        epoch.used_at = time.monotonic_ns()
         self.latest = epoch
+        self._used_at = time.monotonic_ns()
+        if epoch.progress.is_finished:
+            self._recent.clear()
 
     def find_training_epoch(self, loaders_iterator: Iterator[Any] | None) -> Epoch | None:
         """Returns the epoch of the training loop, as opposed to those of previews, or None before the first iterator.
 
         It is that of `loaders_iterator`, if a loader that saves its state reads the stream directly. Otherwise it is
-        that of the held iterator which was used last. Raises InputError if another one has come as far.
+        that of the iterator which was used last, unless that one was dropped before it came further than a held one.
+        Raises InputError if it is held too, because either of them may then be the preview.
         """
         if loaders_iterator is not None and loaders_iterator in self._held:
             return self._held[loaders_iterator]
 
         held = list(self._held.values())
-        if not held or self.latest is None:
+        others = [
+            epoch for epoch in held if epoch in self._recent and epoch.progress.steps and epoch is not self.latest
+        ]
+        if not others or self.latest is None:
             return self.latest
 
-        training = max(held, key=lambda epoch: epoch.used_at)
-        steps = training.progress.steps
-        others = [epoch.progress for epoch in held if epoch is not training and not epoch.progress.is_finished]
-        if any(other.steps >= max(steps, 1) for other in others) or self.latest.progress.steps > steps:
-            raise InputError(
-                "several iterators read this stream, so it is unclear whose state to save; take previews from a second "
-                "stream, or give this one directly to torchdata's StatefulDataLoader and save that loader's state"
+        steps, other_steps = self.latest.progress.steps, others[-1].progress.steps
+        is_dropped = self.latest not in held
+        if is_dropped and steps <= other_steps:
+            return others[-1]
+        if 0 < steps < other_steps:
+            raise InputError(f"several iterators read this stream, so it is unclear whose state to save; {_ADVICE}")
+        if is_dropped or steps == other_steps:
+            log.warning(
+                f"Several iterators read this stream. The state is that of the last; if that is wrong, {_ADVICE}."
             )
-        return training
+        return self.latest
+
+    def is_preview_beside_workers(self, epoch: Epoch, bookmarks: Bookmarks) -> bool:
+        """Whether the training loop seems to read from loader workers, and not this epoch of the main process."""
+        if not bookmarks.workers_began_at:
+            return False
+        if bookmarks.workers_began_at > self._used_at or epoch.progress.steps == 1:
+            return True
+        is_abandoned = not epoch.progress.is_finished and epoch not in self._held.values()
+        return is_abandoned and epoch.progress.position <= bookmarks.rows_of_workers

@@ -58,39 +58,6 @@ def detect_rank() -> RankInfo:
     return RankInfo(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared, old_state=old_state)
 
 
-class EpochCounter:
-    """Numbers the passes of an Accelerate loader, beginning at the epoch that the user has set."""
-
-    def __init__(self) -> None:
-        self.restart(0)
-
-    def restart(self, epoch: int) -> None:
-        """Makes the next pass this epoch."""
-        self._first_epoch = self._epoch = epoch
-        self._first_count: int | None = None
-        self._last_count: int | None = None
-
-    def correct(self, epoch: int) -> None:
-        """Says that the pass which has just begun is this epoch, because it continues a saved state."""
-        self._first_epoch = self._epoch = epoch
-        self._first_count = self._last_count
-
-    def begin_pass(self, num_finished: int, *, is_sharded: bool) -> int:
-        """Returns the epoch of the pass that begins, given the loader's own count of its finished passes.
-
-        Each pass gets the next epoch, even after an unfinished one. But that may have been a preview on one rank, so
-        the ranks of a sharded loader return to their common count after each finished pass.
-        """
-        if self._first_count is None:
-            self._first_count = num_finished
-        elif is_sharded and num_finished != self._last_count:
-            self._epoch = self._first_epoch + max(num_finished - self._first_count, 0)
-        else:
-            self._epoch += 1
-        self._last_count = num_finished
-        return self._epoch
-
-
 def find_starting_loader() -> AccelerateLoaderInfo | None:
     """Describes the Accelerate loader that is beginning a pass, or returns None if the caller is the user's program.
 
@@ -99,11 +66,6 @@ def find_starting_loader() -> AccelerateLoaderInfo | None:
     """
     loader = _find_prepared_loader(method="__iter__")
     return None if loader is None else _inspect_accelerate_loader(loader)
-
-
-def is_lightning_training() -> bool:
-    """Whether the caller is a hook of Lightning's training loop."""
-    return any(_find_calls("loops.fit_loop", method=None))
 
 
 def is_lightning_fetching_ahead() -> bool:

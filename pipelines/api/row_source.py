@@ -1,8 +1,8 @@
 """Divides the clips of `stream_clips` among ranks and loader workers. It remembers nothing of what they have read.
 
 A *pass* has each clip once, at one of its numbered *places*. A *reader* is a loader worker, or a rank's main process.
-The readers take the places in turns, and a reader's *position* counts only its own places. A *layout* says which clip
-has which place. Readers with the same layout get different clips, even if they are in different passes.
+The readers take the places in turns, and a reader's *position* counts only its own places. Each reader keeps its
+clips from pass to pass, so readers get different clips even if a preview has taken one of them to a later pass.
 """
 
 import logging
@@ -28,10 +28,6 @@ log = logging.getLogger(__name__)
 
 SHUFFLED_ROWS = 10_000
 """The size of the shuffle buffer. It holds rows of the selection, not clips, so it can be large."""
-UNMIXED = -1
-"""The layout that keeps the order of the selection. With shuffling, each number from 0 up mixes it in another way."""
-LAYOUT_OF_PASS = -2
-"""Gives each pass the layout with its number, so that readers in different passes get some of the same clips."""
 
 
 @dataclass(frozen=True)
@@ -153,9 +149,12 @@ class RowSource:
         return Share(number, num_readers, num_ranks, block, num_filled, period)
 
     def iterate(
-        self, share: Share, seed: int, layout: int, position: int, end: int
+        self, share: Share, seed: int, position: int, end: int, *, moves_clips: bool
     ) -> Iterator[tuple[int, SelectionRow]]:
-        """Yields a reader's positions from `position` to before `end`, each with its row of the selection."""
+        """Yields a reader's positions from `position` to before `end`, each with its row of the selection.
+
+        With `moves_clips`, each pass of a shuffled stream divides the clips anew among the readers.
+        """
         if share.num_filled > self.num_items and share.number == 0 and not position:
             log.warning(
                 f"{self.num_items} clips do not divide among {share.num_ranks} ranks, "
@@ -166,11 +165,11 @@ class RowSource:
         while position < end:
             pass_number = share.find_pass(position)
             num_read = position - share.count(pass_number * share.period)
-            rows = self._iterate_pass(share, seed, layout, pass_number)
+            rows = self._iterate_pass(share, seed, pass_number, moves_clips)
             yield from enumerate(islice(rows, num_read, num_read + end - position), position)
             position = share.find_end_of_pass(position)
 
-    def _iterate_pass(self, share: Share, seed: int, layout: int, pass_number: int) -> Iterator[SelectionRow]:
+    def _iterate_pass(self, share: Share, seed: int, pass_number: int, moves_clips: bool) -> Iterator[SelectionRow]:
         """Yields the rows of the clips that one reader gets in one pass over the dataset, without reading any clip."""
         first = pass_number * share.period
         rng = random.Random(f"{seed} {share.number} {pass_number}")
@@ -179,7 +178,7 @@ class RowSource:
             rng.shuffle(groups)
 
         own_rows = chain.from_iterable(
-            rows.filter(share.owns(first + self._place_clips(share, layout, pass_number, group))).to_pylist()
+            rows.filter(share.owns(first + self._place_clips(share, pass_number, group, moves_clips))).to_pylist()
             for group, rows in zip(groups, self._items.rows(groups))
         )
         yield from filters.shuffle(SHUFFLED_ROWS, SHUFFLED_ROWS, rng=rng)(own_rows) if self._shuffle else own_rows
@@ -187,13 +186,11 @@ class RowSource:
         if share.count(first + share.num_filled) > share.count(first + self.num_items):
             yield self.read_row((pass_number + share.number) % self.num_items)  # another clip in each pass
 
-    def _place_clips(self, share: Share, layout: int, pass_number: int, group: int) -> Int64[np.ndarray, " N"]:
+    def _place_clips(self, share: Share, pass_number: int, group: int, moves_clips: bool) -> Int64[np.ndarray, " N"]:
         """Returns the place in a pass of each clip of a row group, which decides the clip's reader."""
         places = np.arange(self._first_items[group], self._first_items[group + 1])
-        if layout == LAYOUT_OF_PASS:
+        if moves_clips:
             return self._mix(places, pass_number, group)
-        if layout != UNMIXED:
-            places = self._mix(places, layout, group)
 
         # With `with_epoch`, a pass may begin in the middle of a turn. The clips move by as much, so that they keep
         # their readers. Only those of the last, incomplete turn go round, which makes all clips equally frequent.
@@ -202,11 +199,11 @@ class RowSource:
         places[is_in_turn] = (places[is_in_turn] - pass_number * share.period) % num_in_turns
         return places
 
-    def _mix(self, places: Int64[np.ndarray, " N"], number: int, group: int) -> Int64[np.ndarray, " N"]:
+    def _mix(self, places: Int64[np.ndarray, " N"], pass_number: int, group: int) -> Int64[np.ndarray, " N"]:
         """Moves the clips of a row group if the stream shuffles. It uses no seed, because ranks may differ in it."""
         if not self._shuffle:
             return places
-        rng = random.Random(number)
+        rng = random.Random(pass_number)
         shift = rng.randrange(self.num_items)  # the same for all groups, so that even a group of one clip moves
         return (np.random.default_rng([rng.getrandbits(64), group]).permutation(places) + shift) % self.num_items
 

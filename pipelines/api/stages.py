@@ -10,7 +10,7 @@ from typing import Any
 
 from webdataset import filters
 
-from .epochs import Epoch
+from .epochs import Epoch, EpochRules
 
 _UNBUFFERED = (filters.map, filters.map_dict, filters.map_tuple, filters.to_tuple, filters.select, filters.batched)
 
@@ -30,7 +30,26 @@ class Stages:
     @property
     def span_passes(self) -> bool:
         """Whether the stages can run on from one pass to the next, so that no batch is cut within an epoch."""
-        return self._has_only(*_UNBUFFERED, filters.shuffle) and self._pipeline.repetitions == sys.maxsize
+        return self._has_only(*_UNBUFFERED, filters.shuffle) and self.are_endless
+
+    @property
+    def are_endless(self) -> bool:
+        """Whether the stages repeat without end, as they do after `repeat()` and `with_epoch`."""
+        return self._pipeline.repetitions == sys.maxsize
+
+    @property
+    def epoch_rules(self) -> EpochRules:
+        """An endless stream with a filter moves its clips. Otherwise a reader that keeps few would repeat them more."""
+        has_filter = any(_is_filter(stage, filters.select) for stage in self._stages)
+        return EpochRules(
+            rows=self.count_epoch_inputs(),
+            passes=1 if self.are_endless else self._pipeline.repetitions,
+            moves_clips=self.are_endless and has_filter,
+        )
+
+    @property
+    def have_shuffle(self) -> bool:
+        return any(_is_filter(stage, filters.shuffle) for stage in self._stages)
 
     @property
     def have_unseeded_shuffle(self) -> bool:

@@ -3,11 +3,10 @@
 import logging
 import os
 import random
-import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import asdict
 from itertools import chain, islice
-from typing import Any
+from typing import Any, SupportsInt
 
 from torch.utils.data import get_worker_info
 from webdataset.compat import FluidWrapper
@@ -17,12 +16,10 @@ from ...shared.shards.selection import check_current
 from .epochs import Bookmarks, Epoch, Iterators, Progress
 from .items import Item, ItemReader, Split, WindowChoice
 from .ranks import (
-    EpochCounter,
     StateWithoutPosition,
     find_saving_iterator,
     find_starting_loader,
     is_lightning_fetching_ahead,
-    is_lightning_training,
 )
 from .row_source import RowSource
 from .stages import Stages
@@ -65,13 +62,16 @@ def stream_clips(
       default, they are those of the process group, or of the environment variables `RANK` and `WORLD_SIZE`.
 
     The stream divides the clips among all ranks and loader workers. If the clips do not divide evenly among the
-    ranks, a few are repeated, so that every rank takes the same number of steps. Each iteration begins a new pass, so
-    a preview costs the next epoch no clip. With `with_epoch`, it continues where the last iteration stopped instead.
+    ranks, a few are repeated, so that every rank takes the same number of steps. Each rank and worker has the same
+    clips in every pass. Only a shuffled stream with `select`, and with `with_epoch` or an endless `repeat`, divides
+    them anew for each pass, so that the selected clips are about equally frequent.
 
-    `set_epoch(n)` makes the next iteration epoch `n`, as when training resumes. Call it on all ranks before you
-    iterate, on the stream or on the loader that Accelerate prepared. With `shuffle=True`, it also divides the clips
-    anew among ranks and workers, except with `with_epoch` or in a hook of Lightning. Without it, each of them has the
-    same clips in every epoch. So to reproduce a run with several ranks or workers, call it before every epoch or never.
+    Each iteration begins a new pass, so a preview costs the next epoch no clip. With `with_epoch`, it continues where
+    the last iteration stopped instead.
+
+    To resume training at epoch `n`, call `set_epoch(n)` on all ranks, on the stream or on the loader that Accelerate
+    prepared. With `with_epoch`, a call that follows `set_epoch(n - 1)` continues from the end of the last finished
+    epoch, which undoes later previews. If no epoch has finished between the two calls, the stream just reads on.
 
     To resume at any step, use `state_dict()` and `load_state_dict()`, which torchdata's `StatefulDataLoader` calls in
     each worker. After the stages `map`, `select`, `batched` and `with_epoch`, the stream reads no clip that it skips.
@@ -98,23 +98,15 @@ class _ClipPipeline(FluidWrapper):
         # Each new stage makes a shallow copy of the pipeline, and all copies share these objects.
         self._bookmarks = Bookmarks()
         self._iterators = Iterators()
-        self._passes = EpochCounter()
 
     @property
     def _stages(self) -> Stages:
         return Stages(self)
 
-    def set_epoch(self, epoch: int) -> None:
+    def set_epoch(self, epoch: SupportsInt) -> None:
         """Makes the next iteration start at this epoch, also in a new process."""
-        has_length = self.nsamples > 0
-        loader = find_starting_loader()
-        if loader is None:
-            self._bookmarks.set_epoch(epoch, has_length=has_length)
-            self._passes.restart(epoch)
-            if not is_lightning_training():  # it starts the first epoch of a run before it calls the hooks
-                self._bookmarks.set_layout(epoch)
-        elif loader.is_sharded and not has_length:  # each rank keeps its part of an order that all must share
-            self._bookmarks.set_epoch(self._passes.begin_pass(epoch, is_sharded=True), has_length=False)
+        if find_starting_loader() is None:
+            self._bookmarks.set_epoch(int(epoch), has_length=self.nsamples > 0)
 
     def state_dict(self) -> dict[str, Any]:
         """Returns how far the training loop has read, as a few numbers. It is empty before the first iteration."""
@@ -122,9 +114,9 @@ class _ClipPipeline(FluidWrapper):
             return asdict(self._iterators.loaded)
 
         epoch = self._find_epoch_to_save()
-        if epoch is None and self._bookmarks.has_workers:
+        if epoch is None and self._bookmarks.workers_began_at:
             raise InputError(f"loader workers read this stream, so {_SAVING_ADVICE}")
-        return asdict(epoch.progress) if epoch else {}
+        return asdict(self._bookmarks.save(epoch.reader, epoch.progress)) if epoch else {}
 
     def _find_epoch_to_save(self) -> Epoch | None:
         """Returns the training loop's epoch, or None if this process has not begun it."""
@@ -132,9 +124,10 @@ class _ClipPipeline(FluidWrapper):
             return self._iterators.latest if self._has_worker_iterated() else None
 
         loaders_iterator = find_saving_iterator()
-        if loaders_iterator is None and self._bookmarks.has_workers:
-            return None  # what the main process has read may be a preview
-        return self._iterators.find_training_epoch(loaders_iterator)
+        epoch = self._iterators.find_training_epoch(loaders_iterator)
+        if epoch and loaders_iterator is None and self._iterators.is_preview_beside_workers(epoch, self._bookmarks):
+            return None
+        return epoch
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Makes the next iteration continue from a state that `state_dict` returned."""
@@ -144,14 +137,8 @@ class _ClipPipeline(FluidWrapper):
         # This is no generator, because a loader may ask for the state before it takes the first item.
         reader = self._source.find_reader(has_length=self.nsamples > 0)
         is_reused_worker = self._has_worker_iterated()
-        if is_reused_worker:
-            self._bookmarks.receive_layout(reader)
-
         saved, self._iterators.loaded = self._iterators.loaded, None
-        epoch_passes = self.repetitions if self.repetitions < sys.maxsize else 1  # an endless `repeat` counts passes
-        epoch = Epoch(self._bookmarks, reader, self._stages.count_epoch_inputs(), epoch_passes, saved)
-        if saved:
-            self._passes.correct(epoch.number)
+        epoch = Epoch(self._bookmarks, reader, self._stages.epoch_rules, saved)
         if epoch.progress.steps and reader.worker <= 1 and is_lightning_fetching_ahead():
             log.warning(
                 "Lightning fetches one batch ahead, so a run that resumes within an epoch skips one batch. "
@@ -173,20 +160,21 @@ class _ClipPipeline(FluidWrapper):
     def _replay(self, state: StateWithoutPosition, epoch: Epoch, iterator: Iterator[Any]) -> None:
         """Resumes a loader whose state only counts batches, by giving the order of the release that saved it.
 
-        That is impossible after a `shuffle` stage, which that release seeded in another way. With `with_epoch`, it is
-        possible only if the clips divide evenly among the readers and their batches.
+        That is impossible after a `shuffle` stage without a seed, which that release seeded in another way. With
+        `with_epoch`, it is impossible after any `shuffle` stage, or if the readers' batches do not divide the clips.
         """
         share = epoch.reader.share
-        rows_per_step = epoch.epoch_rows // self.nsamples if epoch.epoch_rows else 1
+        rows_per_step = epoch.rules.rows // self.nsamples if epoch.rules.rows else 1
         is_even = share.period % (share.num_readers * share.block) == 0 and share.pass_length % rows_per_step == 0
-        if state.is_within_epoch and (not is_even or self._stages.have_unseeded_shuffle):
+        is_reshuffled = self._stages.have_shuffle if epoch.rules.rows else self._stages.have_unseeded_shuffle
+        if state.is_within_epoch and (not is_even or is_reshuffled):
             raise InputError(
                 "the loader's state is from worldreel 0.2.2474 or older, which gave this stream another order, so "
                 "resuming would repeat some clips and miss others; instead of loading that state, call set_epoch(n) "
                 "on the stream to begin the interrupted epoch again"
             )
 
-        epoch.begin_unmixed()
+        epoch.begin_without_moves()
         for _ in islice(iterator, state.items_to_skip):
             pass
 
@@ -205,6 +193,8 @@ class _ClipPipeline(FluidWrapper):
 
         for output in islice(outputs, max(self.nsamples - progress.steps, 0) if self.nsamples > 0 else None):
             progress.steps += 1
+            if progress.steps == self.nsamples:
+                self._bookmarks.finish(epoch.reader)
             self._iterators.record_use(epoch)
             yield output
         progress.is_finished = not progress.worker  # a worker's epoch lasts until the other workers have finished too
@@ -214,8 +204,8 @@ class _ClipPipeline(FluidWrapper):
         """Runs all stages anew for each repetition, as webdataset does. It gives up if they drop every clip."""
         progress = epoch.progress
         length = epoch.reader.share.pass_length
-        if epoch.epoch_rows and self._stages.span_passes:
-            length += -length % epoch.epoch_rows
+        if epoch.rules.rows and self._stages.span_passes:
+            length += -length % epoch.rules.rows
         first_start = position - (position - progress.start) % length
         starts = range(first_start, progress.start + self.repetitions * length, length)
 
@@ -227,9 +217,9 @@ class _ClipPipeline(FluidWrapper):
                 last_with_output = number
                 yield output
 
-            # A reader that ended its epoch early would leave the other ranks waiting.
-            if epoch.epoch_rows and not progress.steps and progress.borrows_from is None:
-                progress.borrows_from = start + length
+            # A reader that has lost all its clips takes those of others. If it ended, the other ranks would wait.
+            if self._stages.are_endless and not progress.steps and progress.moves_from is None:
+                progress.moves_from = start + length
             if number - last_with_output == progress.num_readers:
                 log.warning("The stream's stages have dropped every clip for a whole pass. Check their filters.")
             if number - last_with_output > _MAX_EMPTY_PASSES * progress.num_readers:
@@ -239,7 +229,7 @@ class _ClipPipeline(FluidWrapper):
         """Reads the clips at these positions. One that the handler skips is replaced, so all ranks take equal steps."""
         num_items = self._source.num_items
         share, seed = epoch.reader.share, epoch.progress.seed
-        for position, row in self._source.iterate(share, seed, epoch.find_layout(start), start, end):
+        for position, row in self._source.iterate(share, seed, start, end, moves_clips=epoch.moves_clips(start)):
             epoch.record_row(position)
             pass_number = share.find_pass(position)
             offset = random.Random(f"{row['clip_id']} {pass_number}").randrange(num_items)

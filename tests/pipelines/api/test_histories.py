@@ -1,8 +1,11 @@
 """`stream_clips` and `ClipDataset` after previews, abandoned iterators, and changes of the number of workers."""
 
 import random
+import shutil
 from collections import Counter
-from itertools import islice
+from functools import partial
+from itertools import islice, pairwise, product
+from operator import itemgetter
 
 import pytest
 from torch.utils.data import DataLoader
@@ -13,6 +16,7 @@ from tests.pipelines.api.test_stream import IDS, PIPELINES, Wrapper, ids, out, r
 from tests.pipelines.api.test_windows import RANDOM, STARTS, read_starts
 from tests.support.processes import forked
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import read_selection, write_selection
 
 __all__ = ["out", "reads"]  # fixtures
 
@@ -21,6 +25,14 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:'set_vital' is deprecated"),  # torchdata 0.11 still calls it
     pytest.mark.filterwarnings("ignore:This DataLoader will create"),
 ]
+
+
+@pytest.fixture(scope="module")
+def ten_clips(out, tmp_path_factory):
+    """A dataset that two ranks divide evenly."""
+    folder = shutil.copytree(out, tmp_path_factory.mktemp("ten") / "out")
+    write_selection(folder, [read_selection(folder).slice(0, 10)])
+    return folder
 
 
 class Rank:
@@ -50,6 +62,10 @@ class Rank:
         steps = {"unused": 0, "preview": 1, "whole": None}.get(kind, rng.randint(1, 3))
         list(islice(zip(*iterators), steps))
         return f"{kind} with {workers} workers on rank {self._number}", iterators if kind == "held" else []
+
+    def preview(self, iterator):
+        self._monkeypatch.setenv("RANK", str(self._number))
+        next(iterator, None)
 
 
 def check_history(out, monkeypatch, seed, choices_of_workers, context="fork"):
@@ -112,16 +128,49 @@ def test_every_epoch_has_all_clips_if_workers_get_the_stream_by_pickle(out, monk
     check_history(out, monkeypatch, 0, choices_of_workers=[0, 1, 2, 2], context=context)
 
 
-def test_persistent_workers_move_clips_with_the_epoch_like_new_ones(out, monkeypatch):
+@pytest.mark.parametrize("seed", range(12))
+def test_epochs_are_complete_and_have_new_orders_however_previews_continue(ten_clips, monkeypatch, seed):
+    """A law. With `with_epoch`, an epoch is as long as a pass, and needs `set_epoch` to undo the previews."""
+    rng = random.Random(seed)
     monkeypatch.setenv("WORLD_SIZE", "2")
-    persistent = Rank(stream(out, shuffle=True), 0, monkeypatch, is_persistent=True)
-    new = Rank(stream(out, shuffle=True), 0, monkeypatch)
-    next(persistent.iterate(1))
+    has_length = seed % 2
+    sets_epoch = has_length or rng.random() < 0.3
+    ranks = []
+    for number in (0, 1):
+        clips = windows(ten_clips, shuffle=True, seed=seed)
+        ranks.append(Rank(clips.with_epoch(5) if has_length else clips, number, monkeypatch))
+    held = [(rank, rank.iterate()) for rank in ranks]
+    orders = []
 
-    persistent.set_epoch(5)
-    new.set_epoch(5)
+    for epoch in range(5):
+        for rank, iterator in held:
+            if rng.random() < 0.7:
+                rank.preview(iterator if rng.random() < 0.7 else rank.iterate())
+        if sets_epoch:
+            for rank in ranks:
+                rank.set_epoch(epoch)
+        orders.append([list(rank.iterate()) for rank in ranks])
 
-    assert ids(persistent.iterate(1)) == ids(new.iterate(1))
+    assert all(sorted(name[:3] for name in first + second) == IDS[:10] for first, second in orders)
+    assert all(old != new for before, after in pairwise(orders) for old, new in zip(before, after))
+
+
+def test_an_old_iterator_does_not_take_epochs_with_a_length_back(out):
+    clips = stream(out).with_epoch(2)
+    held = iter(clips)
+    next(held)
+    first = ids(clips)
+    next(held)
+    assert first + ids(clips) == IDS[1:5]
+
+
+def test_consecutive_set_epochs_read_on_after_a_filter_and_after_a_break(out):
+    clips = stream(out).select(lambda item: item["id"] != "c01").with_epoch(3)
+    seen = []
+    for epoch, steps in enumerate([None, 2, 2, None]):
+        clips.set_epoch(epoch)
+        seen += ids(islice(clips, steps))
+    assert seen == ["c00", *IDS[2:]]
 
 
 @pytest.mark.parametrize("shuffle", [False, True])
@@ -159,8 +208,10 @@ def test_a_shuffle_buffer_holds_at_most_one_pass(out, reads, wanted):
         assert len(reads) == passes * len(IDS)
 
 
-@pytest.mark.parametrize("preview", ["dropped", "held", "whole", "held from the start"])
-@pytest.mark.parametrize("saver", ["loader", "wrapper", "stream"])
+@pytest.mark.parametrize(
+    ("saver", "preview"),
+    [*product(["loader", "wrapper", "stream"], ["dropped", "held", "held from the start"]), ("loader", "whole")],
+)
 def test_a_checkpoint_after_a_preview_is_that_of_the_training_loop_or_is_refused(out, saver, preview):
     def make():
         clips = windows(out, shuffle=True, seed=0)
@@ -180,13 +231,81 @@ def test_a_checkpoint_after_a_preview_is_that_of_the_training_loop_or_is_refused
     elif preview == "whole":
         list(clips)
 
-    if saver != "loader" and preview in ("held", "whole"):
+    if saver != "loader" and preview == "held":
         with pytest.raises(InputError, match=r"several iterators.*second stream"):
             loader.state_dict()
     else:
         _, resumed = make()
         resumed.load_state_dict(loader.state_dict())
         assert [*resumed, *resumed] == [*items, *loader]
+
+
+def assert_resumes(make, state, expected):
+    resumed = make()
+    resumed.load_state_dict(state)
+    assert list(resumed) == expected
+
+
+def test_a_preview_that_is_still_in_scope_does_not_hinder_checkpoints(out, caplog):
+    make = partial(windows, out, shuffle=True, seed=0)
+    clips = make()
+    held = iter(clips)
+    list(islice(held, 3))
+    list(clips)
+    assert_resumes(make, clips.state_dict(), list(clips))
+
+    next(held)
+    items = iter(clips)
+    next(items)
+    assert_resumes(make, clips.state_dict(), list(items))
+    assert not caplog.text
+
+
+def test_a_loop_that_was_left_beside_a_held_preview_is_saved_with_a_warning(out, caplog):
+    clips = stream(out)
+    held = iter(clips)
+    next(held)
+    list(islice(clips, 4))
+    assert clips.state_dict()["steps"] == 4
+    assert "second stream" in caplog.text
+
+
+@pytest.mark.parametrize("sets_epoch", [False, True])
+@pytest.mark.parametrize("pipeline", ["plain", "epochs"])
+def test_a_loader_resumes_exactly_after_a_preview_between_two_epochs(out, pipeline, sets_epoch):
+    loader, resumed = (StatefulDataLoader(PIPELINES[pipeline](windows(out, shuffle=True)), None) for _ in range(2))
+    loader.dataset.set_epoch(0)
+    list(loader)
+    started(loader.dataset)
+
+    resumed.load_state_dict(loader.state_dict())
+    if sets_epoch:
+        loader.dataset.set_epoch(1)
+        resumed.dataset.set_epoch(1)
+
+    assert list(resumed) == list(loader)
+
+
+def test_a_preview_with_workers_does_not_hinder_checkpoints_without_them(out):
+    clips = stream(out)
+    started(DataLoader(clips, None, num_workers=1, multiprocessing_context="fork"))
+    items = iter(clips)
+    list(islice(items, 2))
+    assert_resumes(lambda: stream(out).map(itemgetter("id")), clips.state_dict(), ids(items))
+
+
+@pytest.mark.parametrize("is_before", [False, True], ids=["dropped after", "held from before"])
+def test_a_previewed_batch_is_not_saved_for_the_workers_that_train(out, is_before):
+    clips = stream(out)
+    held = iter(DataLoader(clips, 2))
+    if is_before:
+        next(held)
+    list(DataLoader(clips, None, num_workers=1, multiprocessing_context="fork"))
+    if not is_before:
+        started(DataLoader(clips, 2))
+
+    with pytest.raises(InputError, match="loader workers read"):
+        clips.state_dict()
 
 
 def test_a_preview_does_not_hide_that_workers_read_the_stream(out):
@@ -262,8 +381,41 @@ def test_accelerates_ranks_resume_from_the_streams_own_state(out):
     assert [read_ranks(resumed) for _ in range(2)] == [read_ranks(loaders) for _ in range(2)]
 
 
-def test_accelerates_ranks_agree_again_one_epoch_after_a_preview_of_one_ranks_loader(out):
+def test_set_epoch_brings_accelerates_ranks_together_after_a_preview_of_one_ranks_loader(out):
     loaders = prepare_ranks(lambda: stream(out, shuffle=True))
     started(loaders[0])
-    epochs = [sorted(read_ranks(loaders)) for _ in range(4)]
-    assert epochs[1:] == [IDS] * 3
+    for loader in loaders:
+        loader.set_epoch(0)
+    assert [sorted(read_ranks(loaders)) for _ in range(2)] == [IDS] * 2
+
+
+@pytest.mark.parametrize("history", ["preview", "skipped batches"])
+@pytest.mark.parametrize("make", [worldreel.ClipDataset, worldreel.stream_clips])
+def test_accelerates_ranks_repeat_no_epoch(out, make, history):
+    from accelerate import skip_first_batches
+
+    loaders = prepare_ranks(lambda: make(out, **RANDOM))
+    if history == "preview":
+        read_ranks(loaders, 1)
+    else:
+        for loader in loaders:
+            loader.set_epoch(2)
+        read_ranks([skip_first_batches(loader, 2) for loader in loaders])
+
+    assert sorted(read_ranks(loaders)["c05"] for _ in STARTS) == STARTS
+
+
+def test_accelerates_ranks_read_on_in_an_endless_stream(out):
+    loaders = prepare_ranks(lambda: worldreel.stream_clips(out, **RANDOM).repeat())
+    starts = [batch["c00"] for _ in range(2) for batch in islice(loaders[0], 10) if "c00" in batch]
+    starts += [batch["c00"] for _ in range(2) for batch in islice(loaders[1], 10) if "c00" in batch]
+    assert len(set(starts)) == len(starts) == 4
+
+
+def test_a_preview_before_every_epoch_costs_accelerates_ranks_no_window(out):
+    loaders = prepare_ranks(lambda: worldreel.ClipDataset(out, **RANDOM | {"frames": 13}))
+    starts = []
+    for _ in range(4):
+        read_ranks(loaders, 1)
+        starts.append(read_ranks(loaders)["c05"])
+    assert sorted(starts) == [0, 4, 8, 12]

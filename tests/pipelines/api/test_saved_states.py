@@ -27,6 +27,8 @@ RUNS = [
     ("epochs", 2, True),
     ("shuffle stage", 0, True),
     ("shuffle stage in epochs", 0, True),
+    ("seeded shuffle", 0, True),
+    ("seeded shuffle stage in epochs", 0, True),
 ]
 """The stages, the number of workers, and whether the stream shuffles."""
 
@@ -71,5 +73,17 @@ def test_a_state_of_an_earlier_release_continues_or_is_refused(out, release, sav
     loader.load_state_dict(state)
 
     assert [first_batch, *loader] == saved[run]["rest"]
-    if stages != "shuffle stage in epochs":  # it now mixes each pass by itself
+    if "shuffle stage in epochs" not in stages:  # it now mixes each pass by itself
         assert sorted(chain(*loader)) == sorted(chain(*saved[run]["next"]))
+
+
+def test_persistent_workers_leave_an_earlier_releases_rules_after_the_resumed_epoch(out, saved):
+    run = "repeated", 2, True
+    resumed, new = saved_runs.make_loader(out, *run, persistent_workers=True), saved_runs.make_loader(out, *run)
+    resumed.load_state_dict(saved[run]["state"])
+    list(resumed)
+
+    resumed.dataset.set_epoch(3)
+    new.dataset.set_epoch(3)
+
+    assert list(resumed) == list(new)

@@ -7,9 +7,11 @@ import random
 import shutil
 import tempfile
 from collections import Counter
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
+import numpy as np
 import pytest
 import torch
 import webdataset
@@ -18,7 +20,7 @@ from torchdata.stateful_dataloader import StatefulDataLoader
 
 import worldreel
 from tests.pipelines import test_weights_law as law
-from tests.pipelines.api.test_windows import write_curated
+from tests.pipelines.api.test_windows import RANDOM, read_starts, write_curated
 from worldreel.pipelines.api.items import ItemReader
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards.selection import read_selection, write_selection
@@ -274,20 +276,39 @@ def test_an_epoch_that_is_set_before_the_first_item_counts(out):
     assert ids(items) == IDS[4:6]
 
 
-@pytest.mark.parametrize("passes_seed", [False, True])
-def test_set_epochs_move_clips_between_ranks_although_the_ranks_have_different_seeds(out, monkeypatch, passes_seed):
-    monkeypatch.setenv("WORLD_SIZE", "3")
-    shares = []
-    for rank in range(3):
-        monkeypatch.setenv("RANK", str(rank))
-        with torch.random.fork_rng(devices=[]):
-            torch.manual_seed(rank)
-            clips = stream(out, shuffle=True, seed=rank if passes_seed else None)
-        shares.append([clips.set_epoch(epoch) or ids(clips) for epoch in range(20)])
+@pytest.mark.parametrize("make_number", [np.int64, torch.tensor, float])
+def test_an_epoch_may_be_any_kind_of_number(out, make_number):
+    for make in (worldreel.ClipDataset, partial(worldreel.stream_clips, shuffle=True)):
+        clips, expected = (make(out, **RANDOM) for _ in range(2))
+        clips.set_epoch(make_number(1))
+        expected.set_epoch(1)
+        assert list(read_starts(clips).items()) == list(read_starts(expected).items())
 
-    assert all(sorted(a + b + c) == IDS for a, b, c in zip(*shares))
-    assert all(set().union(*passes) == set(IDS) for passes in shares)
-    assert len({frozenset(share) for share in shares[0]}) > len(IDS)  # more than a rotation of the same shares
+
+@pytest.mark.parametrize("pipeline", ["plain", "repeated", "epochs"])
+def test_one_call_of_set_epoch_resumes_a_run_of_several_ranks(out, pipeline):
+    clips, resumed = (PIPELINES[pipeline](windows(out, shuffle=True, rank=1, world_size=3)) for _ in range(2))
+    epochs = [list(clips) for _ in range(4)]
+    resumed.set_epoch(2)
+    assert [list(resumed), list(resumed)] == epochs[2:]
+
+
+@pytest.mark.parametrize("extend", [lambda clips: clips.with_epoch(100), lambda clips: clips.repeat()])
+def test_selected_clips_are_about_equally_frequent_although_the_ranks_have_different_seeds(out, extend):
+    wanted = ["c00", "c01", "c03", "c05", "c07"]  # only one of them has an even place
+    counts = Counter()
+    for rank in (0, 1):
+        clips = stream(out, shuffle=True, seed=rank, rank=rank, world_size=2)
+        counts.update(ids(islice(extend(clips.select(lambda item: item["id"] in wanted)), 100)))
+    assert all(35 <= counts[name] <= 45 for name in wanted), counts
+
+
+@pytest.mark.parametrize("extend", [lambda clips: clips.with_epoch(5), lambda clips: clips.repeat()])
+def test_a_rank_takes_other_clips_if_a_stage_of_the_users_drops_all_its_own(out, monkeypatch, extend):
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("RANK", "1")
+    clips = stream(out, shuffle=True, seed=0).map(lambda item: item if item["id"] == "c00" else None)
+    assert ids(islice(extend(clips), 5)) == 5 * ["c00"]
 
 
 def test_all_clips_are_equally_frequent_if_ranks_with_fixed_epochs_do_not_divide_them(out):
