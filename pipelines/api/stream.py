@@ -63,8 +63,8 @@ def stream_clips(
 
     The stream divides the clips among all ranks and loader workers. If the clips do not divide evenly among the
     ranks, a few are repeated, so that every rank takes the same number of steps. Each rank and worker has the same
-    clips in every pass. Only a shuffled stream with `select`, and with `with_epoch` or an endless `repeat`, divides
-    them anew for each pass, so that the selected clips are about equally frequent.
+    clips in every pass, with one exception. If a shuffled stream has a `select` stage, then `with_epoch` and an endless
+    `repeat` divide the clips anew for each pass, so that the selected clips are about equally frequent.
 
     Each iteration begins a new pass, so a preview costs the next epoch no clip. With `with_epoch`, it continues where
     the last iteration stopped instead.
