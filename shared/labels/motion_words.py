@@ -140,10 +140,12 @@ def _name_motions(trajectory: Trajectory, magnification: float) -> list[str]:
     thresholds = THRESHOLDS / sensitivity
     net = trajectory[-1] - trajectory[0]
 
-    # A camera that ends about where it began is judged by how far it got.
+    # A camera that ends about where it began is judged by how far it got. A sway may begin at one end of its
+    # range, so that distance must be twice the threshold.
     offsets = trajectory - trajectory[0]
     farthest = offsets[np.abs(offsets).argmax(0), np.arange(len(AXES))]
-    travel = np.where(np.abs(net) < thresholds, farthest, net)
+    has_returned = (np.abs(net) < thresholds) & (np.abs(farthest) >= 2 * thresholds)
+    travel = np.where(has_returned, farthest, net)
 
     # A camera that moves far enough back and forth gets the words for both directions.
     forward = (trajectory - np.minimum.accumulate(trajectory)).max(0)

@@ -102,7 +102,8 @@ def test_a_lens_hides_no_motion() -> None:
 
 
 def test_a_swaying_camera_is_static_and_a_wandering_pan_keeps_its_direction() -> None:
-    assert words(ry=1.7 * np.sin(4 * np.pi * RAMP))[0] == "static"
+    for phase in np.linspace(0, 2 * np.pi, 8, endpoint=False):
+        assert words(ry=2.5 * np.sin(4 * np.pi * RAMP + phase))[0] == "static"
     assert words(ry=np.interp(RAMP, (0, 0.3, 0.6, 1), (0, 8, -1, 5)))[:-2] == ["pan_right"]
 
 
