@@ -70,8 +70,8 @@ class ClipDataset(Dataset[Item]):
         """Whether Accelerate has begun a pass with the present epoch, so that its next pass needs the next epoch."""
         self._common_pass = torch.tensor(-1)
         """The pass in which Accelerate's ranks are, if there are several and the user sets no epoch."""
-        self._loader_counts: list[int] = []
-        """How many passes Accelerate had finished when it began each of the last three."""
+        self._first_passes: dict[int, int] = {}
+        """For each of Accelerate's loaders, the common pass from which its finished passes count."""
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         """How often this rank has read each clip. With a common pass, it counts from the start of that pass."""
         if window == "random":  # loader workers must see the epoch, and their counts must outlive them
@@ -89,18 +89,19 @@ class ClipDataset(Dataset[Item]):
         elif self._epoch >= 0:
             self._epoch += self._is_epoch_used
         elif loader.is_sharded:
-            self._begin_common_pass(num_finished=int(epoch))
+            self._begin_common_pass(loader.id, num_finished=int(epoch))
         self._is_epoch_used = loader is not None
 
-    def _begin_common_pass(self, num_finished: int) -> None:
-        """Goes to the next windows, unless the last pass was a preview: an unfinished pass after a finished one.
+    def _begin_common_pass(self, loader_id: int, num_finished: int) -> None:
+        """Goes to the windows that follow those of the loader's finished passes, so that previews take none away.
 
-        A preview before every epoch would otherwise take every second window away from training.
+        A loop may also end all its passes early. So until the loader has finished one, every pass counts.
         """
-        counts = self._loader_counts = [*self._loader_counts[-2:], num_finished]
-        follows_preview = len(counts) == 3 and counts[0] < counts[1] == counts[2]
-        if not follows_preview:
-            self._common_pass += 1
+        if loader_id not in self._first_passes:
+            self._first_passes[loader_id] = int(self._common_pass) + 1 - num_finished
+        elif num_finished == 0:
+            self._first_passes[loader_id] += 1
+        self._common_pass.fill_(self._first_passes[loader_id] + num_finished)
         self._num_reads.zero_()
 
     def __repr__(self) -> str:

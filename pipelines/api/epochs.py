@@ -4,10 +4,11 @@ An *epoch* is one iteration over the stream. It is one pass, unless `with_epoch`
 Each iterator has its own `Epoch`, which no other iterator changes. `Bookmarks` only say where the next one begins.
 """
 
+import json
 import logging
 import time
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -28,6 +29,8 @@ _ADVICE = (
     "take previews from a second stream, or give this one directly to torchdata's StatefulDataLoader "
     "and save that loader's state"
 )
+_LATER_FIELDS = {"bookmark": 0, "moves_from": 0, "mixes_passes": True}
+"""The fields of `Progress` that the first release with states lacked, with the values that describe its behavior."""
 
 
 @dataclass(kw_only=True)
@@ -53,11 +56,21 @@ class Progress:
     is_finished: bool = False
     """Whether the epoch is over, so that a resumed reader begins the next one."""
 
+    def to_state(self) -> dict[str, Any]:
+        """Returns a state that has the same keys as in the release that first had states.
+
+        `torch.distributed.checkpoint` refuses a checkpoint that lacks a key, so `division` carries the later fields.
+        """
+        state = asdict(self)
+        later_fields = {name: state.pop(name) for name in _LATER_FIELDS}
+        return state | {"division": f"{self.division}\n{json.dumps(later_fields)}"}
+
     @classmethod
     def from_state(cls, state: Mapping[str, Any]) -> "Progress":
         """Reads a saved state. One of the release that first had states continues by that release's rules."""
-        first_rules: dict[str, Any] = {"moves_from": 0, "mixes_passes": True}
-        return cls(**first_rules | dict(state))
+        division, _, appended = state["division"].partition("\n")
+        later_fields = json.loads(appended) if appended else _LATER_FIELDS
+        return cls(**{**state, **later_fields, "division": division})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -152,14 +165,14 @@ class Bookmarks:
         if reader.worker == 1:
             self._workers_began_at.fill_(time.monotonic_ns())
 
-    def advance(self, reader: Reader, old: int, new: int) -> None:
-        """Takes the bookmark along if an iterator passes it. One that has been overtaken leaves it where it is."""
-        if old <= int(self._positions[_slot(reader)]) < new:
-            self._positions[_slot(reader)] = new
+    def advance(self, reader: Reader, position: int) -> None:
+        """Takes the bookmark along with an iterator. One that has been overtaken leaves it where it is."""
+        if int(self._positions[_slot(reader)]) < position:
+            self._positions[_slot(reader)] = position
 
-    def finish(self, reader: Reader) -> None:
-        """Records that an epoch has reached the length that `with_epoch` set."""
-        self._ends[_slot(reader)] = self._positions[_slot(reader)]
+    def finish(self, reader: Reader, position: int) -> None:
+        """Records the position at which an epoch has reached the length that `with_epoch` set."""
+        self._ends[_slot(reader)] = position
 
     def save(self, reader: Reader, progress: Progress) -> Progress:
         return replace(progress, bookmark=int(self._positions[_slot(reader)]))
@@ -251,7 +264,7 @@ class Epoch:
     def record_row(self, position: int) -> None:
         self.last_read = position
         if position >= self.progress.position:
-            self._bookmarks.advance(self.reader, self.progress.position, position + 1)
+            self._bookmarks.advance(self.reader, position + 1)
             self.progress.position = position + 1
 
 

@@ -4,7 +4,6 @@ import logging
 import os
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import asdict
 from itertools import chain, islice
 from typing import Any, SupportsInt
 
@@ -63,8 +62,9 @@ def stream_clips(
 
     The stream divides the clips among all ranks and loader workers. If the clips do not divide evenly among the
     ranks, a few are repeated, so that every rank takes the same number of steps. Each rank and worker has the same
-    clips in every pass, with one exception. If a shuffled stream has a `select` stage, then `with_epoch` and an endless
-    `repeat` divide the clips anew for each pass, so that the selected clips are about equally frequent.
+    clips in every pass, apart from these leftover ones. But if a shuffled stream has a `select` stage, then
+    `with_epoch` and an endless `repeat` divide the clips anew for each pass, so that the selected clips are about
+    equally frequent. A single pass of such a stream may repeat some clips and miss others.
 
     Each iteration begins a new pass, so a preview costs the next epoch no clip. With `with_epoch`, it continues where
     the last iteration stopped instead.
@@ -111,12 +111,12 @@ class _ClipPipeline(FluidWrapper):
     def state_dict(self) -> dict[str, Any]:
         """Returns how far the training loop has read, as a few numbers. It is empty before the first iteration."""
         if self._iterators.loaded:
-            return asdict(self._iterators.loaded)
+            return self._iterators.loaded.to_state()
 
         epoch = self._find_epoch_to_save()
         if epoch is None and self._bookmarks.workers_began_at:
             raise InputError(f"loader workers read this stream, so {_SAVING_ADVICE}")
-        return asdict(self._bookmarks.save(epoch.reader, epoch.progress)) if epoch else {}
+        return self._bookmarks.save(epoch.reader, epoch.progress).to_state() if epoch else {}
 
     def _find_epoch_to_save(self) -> Epoch | None:
         """Returns the training loop's epoch, or None if this process has not begun it."""
@@ -191,10 +191,12 @@ class _ClipPipeline(FluidWrapper):
         if prepared and prepared.needs_tensors:
             outputs = map(_refuse_text, outputs)
 
+        if progress.steps == self.nsamples:  # the state was saved at the epoch's last step
+            self._bookmarks.finish(epoch.reader, progress.position)
         for output in islice(outputs, max(self.nsamples - progress.steps, 0) if self.nsamples > 0 else None):
             progress.steps += 1
             if progress.steps == self.nsamples:
-                self._bookmarks.finish(epoch.reader)
+                self._bookmarks.finish(epoch.reader, progress.position)
             self._iterators.record_use(epoch)
             yield output
         progress.is_finished = not progress.worker  # a worker's epoch lasts until the other workers have finished too

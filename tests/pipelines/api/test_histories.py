@@ -412,10 +412,64 @@ def test_accelerates_ranks_read_on_in_an_endless_stream(out):
     assert len(set(starts)) == len(starts) == 4
 
 
-def test_a_preview_before_every_epoch_costs_accelerates_ranks_no_window(out):
-    loaders = prepare_ranks(lambda: worldreel.ClipDataset(out, **RANDOM | {"frames": 13}))
+@pytest.mark.parametrize("num_previews", [1, 2])
+@pytest.mark.parametrize("has_own_loader", [False, True])
+def test_previews_before_every_epoch_cost_accelerates_ranks_no_window(out, num_previews, has_own_loader):
+    datasets = [worldreel.ClipDataset(out, **RANDOM | {"frames": 13}) for _ in range(2)]
+    loaders = prepare_ranks(iter(datasets).__next__)
+    preview_loaders = prepare_ranks(iter(datasets).__next__) if has_own_loader else loaders
+
     starts = []
     for _ in range(4):
-        read_ranks(loaders, 1)
+        for _ in range(num_previews):
+            read_ranks(preview_loaders, 1)
         starts.append(read_ranks(loaders)["c05"])
+
     assert sorted(starts) == [0, 4, 8, 12]
+
+
+def test_set_epoch_during_an_iteration_does_not_stop_the_stream_from_advancing(out):
+    clips = stream(out).with_epoch(3)
+    epochs = []
+    for epoch in range(5):
+        iterator = iter(clips)
+        first = next(iterator)
+        clips.set_epoch(epoch)
+        epochs.append(ids([first, *iterator]))
+
+    assert [name for names in epochs[1:4] for name in names] == IDS[:9]
+
+
+def test_set_epoch_undoes_a_preview_that_reached_beyond_the_end_of_the_running_epoch(out):
+    clips = stream(out).with_epoch(4)
+    clips.set_epoch(0)
+    training = iter(clips)
+    first_epoch = list(islice(training, 3))
+    list(islice(clips, 4))
+    first_epoch += training
+    clips.set_epoch(1)
+
+    assert ids([*first_epoch, *clips]) == IDS[:8]
+
+
+def test_set_epoch_undoes_a_preview_after_resuming_at_the_last_step_of_an_epoch(out):
+    clips = stream(out).with_epoch(4)
+    training = iter(clips)
+    list(islice(training, 4))
+    resumed = stream(out).with_epoch(4)
+    resumed.load_state_dict(clips.state_dict())
+    resumed.set_epoch(0)
+    assert not list(resumed)
+
+    next(iter(resumed))
+    resumed.set_epoch(1)
+
+    assert ids(resumed) == IDS[4:8]
+
+
+def test_a_state_keeps_its_keys_because_distributed_checkpoints_require_all_of_them(out):
+    clips = stream(out)
+    next(iter(clips))
+
+    keys = "start position steps seed rank worker num_readers division is_finished"
+    assert set(clips.state_dict()) == set(keys.split())
