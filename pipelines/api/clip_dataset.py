@@ -70,8 +70,8 @@ class ClipDataset(Dataset[Item]):
         """Whether Accelerate has begun a pass with the present epoch, so that its next pass needs the next epoch."""
         self._common_pass = torch.tensor(-1)
         """The pass in which Accelerate's ranks are, if there are several and the user sets no epoch."""
-        self._first_passes: dict[int, int] = {}
-        """For each of Accelerate's loaders, the common pass from which its finished passes count."""
+        self._most_finished = 0
+        """The largest number of finished passes that a loader of Accelerate has reported."""
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         """How often this rank has read each clip. With a common pass, it counts from the start of that pass."""
         if window == "random":  # loader workers must see the epoch, and their counts must outlive them
@@ -89,20 +89,19 @@ class ClipDataset(Dataset[Item]):
         elif self._epoch >= 0:
             self._epoch += self._is_epoch_used
         elif loader.is_sharded:
-            self._begin_common_pass(loader.id, num_finished=int(epoch))
+            self._begin_common_pass(num_finished=int(epoch))
         self._is_epoch_used = loader is not None
 
-    def _begin_common_pass(self, loader_id: int, num_finished: int) -> None:
-        """Goes to the windows that follow those of the loader's finished passes, so that previews take none away.
+    def _begin_common_pass(self, num_finished: int) -> None:
+        """Takes all ranks to the next windows after a finished pass, so that previews take no windows away.
 
-        A loop may also end all its passes early. So until the loader has finished one, every pass counts.
+        Between finished passes, each rank counts its own reads. But a loop may end all its passes early, so every pass
+        counts until one has finished.
         """
-        if loader_id not in self._first_passes:
-            self._first_passes[loader_id] = int(self._common_pass) + 1 - num_finished
-        elif num_finished == 0:
-            self._first_passes[loader_id] += 1
-        self._common_pass.fill_(self._first_passes[loader_id] + num_finished)
-        self._num_reads.zero_()
+        if num_finished > self._most_finished or self._most_finished == 0:
+            self._most_finished = num_finished
+            self._common_pass += 1
+            self._num_reads.zero_()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"

@@ -100,8 +100,7 @@ class Bookmarks:
         self._resumed_moves = _make_shared((MAX_LOCAL_RANKS,), _UNSET)
         """Whether the interrupted run moved clips, for each rank that has resumed one."""
         self._workers_began_at = _make_shared((), 0)
-        self._epoch: int | None = None
-        """The epoch that was last set."""
+        self.last_set_epoch: int | None = None
 
     @property
     def workers_began_at(self) -> int:
@@ -121,13 +120,13 @@ class Bookmarks:
         """
         rank = detect_rank().rank % MAX_LOCAL_RANKS
         pending, ends = self._pending_epochs[rank], self._ends[rank]
-        if has_length and self._epoch == epoch - 1:
+        if has_length and self.last_set_epoch == epoch - 1:
             pending[pending != _UNSET] = epoch  # only the readers that have not begun the previous epoch
             self._positions[rank] = torch.where(ends == _UNSET, self._positions[rank], ends)  # this undoes previews
         else:
             pending[:] = epoch
         ends[:] = _UNSET
-        self._epoch = epoch
+        self.last_set_epoch = epoch
 
     def find_start(self, reader: Reader, rules: EpochRules) -> Progress:
         """Returns the progress with which a new epoch of this reader would begin.
@@ -170,9 +169,13 @@ class Bookmarks:
         if int(self._positions[_slot(reader)]) < position:
             self._positions[_slot(reader)] = position
 
-    def finish(self, reader: Reader, position: int) -> None:
-        """Records the position at which an epoch has reached the length that `with_epoch` set."""
-        self._ends[_slot(reader)] = position
+    def finish(self, reader: Reader, position: int, *, is_old: bool) -> None:
+        """Records the position at which an epoch has reached the length that `with_epoch` set.
+
+        An epoch that began before the last `set_epoch` may be a held preview, so it cannot take the stream back.
+        """
+        if not is_old or position > self._ends[_slot(reader)]:
+            self._ends[_slot(reader)] = position
 
     def save(self, reader: Reader, progress: Progress) -> Progress:
         return replace(progress, bookmark=int(self._positions[_slot(reader)]))
@@ -232,6 +235,7 @@ class Epoch:
             bookmarks.restore(reader, saved)
         self.progress = bookmarks.find_start(reader, rules)
         self._has_begun = False
+        self._set_epoch_at_start: int | None = None
         if saved and not saved.is_finished:
             self.progress = replace(
                 saved,
@@ -247,10 +251,16 @@ class Epoch:
 
     def begin(self) -> None:
         """Fixes the epoch's start, unless it has one, and moves the bookmark past it."""
+        self._set_epoch_at_start = self._bookmarks.last_set_epoch
         if not self._has_begun:
             self.progress = self._bookmarks.find_start(self.reader, self.rules)
             self._bookmarks.begin(self.reader, self.progress.start + 1)
             self._has_begun = True
+
+    def finish(self) -> None:
+        """Records where an epoch with a length has ended."""
+        is_old = self._set_epoch_at_start != self._bookmarks.last_set_epoch
+        self._bookmarks.finish(self.reader, self.progress.position, is_old=is_old)
 
     def begin_without_moves(self) -> None:
         """Begins as the releases without a saved state did. They moved no clips, and `set_epoch` ignored `repeat`."""

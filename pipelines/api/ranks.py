@@ -18,8 +18,6 @@ _TORCHDATA = "stateful_dataloader.stateful_dataloader"
 class AccelerateLoaderInfo:
     """Describes a data loader from `Accelerator.prepare`, which reads all items and splits them among the ranks."""
 
-    id: int
-    """Tells the loader from others that read the same dataset."""
     items_per_step: int
     """How many consecutive items the loader takes from one worker. If it gets fewer, it repeats or drops items."""
     needs_tensors: bool
@@ -148,6 +146,4 @@ def _inspect_accelerate_loader(loader: Any) -> AccelerateLoaderInfo:
     is_unchanged = isinstance(dataset, DataPipeline) and loader.collate_fn is default_collate
     needs_tensors = is_unchanged and isinstance(loader, DataLoaderDispatcher)
     is_sharded = any(getattr(part, "num_processes", 1) > 1 for part in (dataset, loader.batch_sampler))
-    return AccelerateLoaderInfo(
-        id=id(loader), items_per_step=items_per_step, needs_tensors=needs_tensors, is_sharded=is_sharded
-    )
+    return AccelerateLoaderInfo(items_per_step=items_per_step, needs_tensors=needs_tensors, is_sharded=is_sharded)

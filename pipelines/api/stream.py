@@ -192,11 +192,11 @@ class _ClipPipeline(FluidWrapper):
             outputs = map(_refuse_text, outputs)
 
         if progress.steps == self.nsamples:  # the state was saved at the epoch's last step
-            self._bookmarks.finish(epoch.reader, progress.position)
+            epoch.finish()
         for output in islice(outputs, max(self.nsamples - progress.steps, 0) if self.nsamples > 0 else None):
             progress.steps += 1
             if progress.steps == self.nsamples:
-                self._bookmarks.finish(epoch.reader, progress.position)
+                epoch.finish()
             self._iterators.record_use(epoch)
             yield output
         progress.is_finished = not progress.worker  # a worker's epoch lasts until the other workers have finished too

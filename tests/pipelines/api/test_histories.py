@@ -420,12 +420,12 @@ def test_previews_before_every_epoch_cost_accelerates_ranks_no_window(out, num_p
     preview_loaders = prepare_ranks(iter(datasets).__next__) if has_own_loader else loaders
 
     starts = []
-    for _ in range(4):
+    for _ in range(5):
         for _ in range(num_previews):
             read_ranks(preview_loaders, 1)
         starts.append(read_ranks(loaders)["c05"])
 
-    assert sorted(starts) == [0, 4, 8, 12]
+    assert sorted(starts[1:]) == [0, 4, 8, 12]
 
 
 def test_set_epoch_during_an_iteration_does_not_stop_the_stream_from_advancing(out):
@@ -473,3 +473,34 @@ def test_a_state_keeps_its_keys_because_distributed_checkpoints_require_all_of_t
 
     keys = "start position steps seed rank worker num_readers division is_finished"
     assert set(clips.state_dict()) == set(keys.split())
+
+
+def test_a_held_preview_that_ends_does_not_take_the_stream_back(out):
+    clips = stream(out).with_epoch(2)
+    preview = iter(clips)
+    names = []
+    for epoch in range(5):
+        clips.set_epoch(epoch)
+        names += ids(clips)
+        next(preview, None)
+
+    assert names == IDS[:10]
+
+
+def test_accelerates_ranks_get_new_windows_in_unfinished_passes_after_a_finished_one(out):
+    loaders = prepare_ranks(lambda: worldreel.ClipDataset(out, **RANDOM | {"frames": 13}))
+    starts = [read_ranks(loaders)["c01"]] + [read_ranks(loaders, 3)["c01"] for _ in range(3)]
+
+    assert sorted(starts) == [0, 4, 8, 12]
+
+
+def test_set_epoch_undoes_a_preview_also_if_the_loader_had_fetched_ahead_of_it(out):
+    clips = stream(out).with_epoch(4)
+    training = iter(clips)
+    first_epoch = [next(training)]
+    clips.set_epoch(0)
+    first_epoch += training
+    next(iter(clips))
+    clips.set_epoch(1)
+
+    assert ids([*first_epoch, *clips]) == IDS[:8]
