@@ -70,8 +70,9 @@ class ClipDataset(Dataset[Item]):
         """Whether Accelerate has begun a pass with the present epoch, so that its next pass needs the next epoch."""
         self._common_pass = torch.tensor(-1)
         """The pass in which Accelerate's ranks are, if there are several and the user sets no epoch."""
-        self._most_finished = 0
-        """The largest number of finished passes that a loader of Accelerate has reported."""
+        self._last_finished = 0
+        """The number of finished passes that a loader of Accelerate reported when it last began one."""
+        self._has_finished_pass = False
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         """How often this rank has read each clip. With a common pass, it counts from the start of that pass."""
         if window == "random":  # loader workers must see the epoch, and their counts must outlive them
@@ -88,20 +89,22 @@ class ClipDataset(Dataset[Item]):
             self._epoch.fill_(int(epoch))
         elif self._epoch >= 0:
             self._epoch += self._is_epoch_used
-        elif loader.is_sharded:
-            self._begin_common_pass(num_finished=int(epoch))
+        elif loader.num_shards > 1:
+            self._begin_common_pass(num_finished=int(epoch), num_ranks=loader.num_shards)
         self._is_epoch_used = loader is not None
 
-    def _begin_common_pass(self, num_finished: int) -> None:
+    def _begin_common_pass(self, num_finished: int, num_ranks: int) -> None:
         """Takes all ranks to the next windows after a finished pass, so that previews take no windows away.
 
         Between finished passes, each rank counts its own reads. But a loop may end all its passes early, so every pass
         counts until one has finished.
         """
-        if num_finished > self._most_finished or self._most_finished == 0:
-            self._most_finished = num_finished
-            self._common_pass += 1
+        if num_finished > self._last_finished or not self._has_finished_pass:
+            whole_passes = int(self._num_reads.sum()) * num_ranks // len(self)  # a new loader counts from 0 again
+            self._common_pass += max(whole_passes, 1)
             self._num_reads.zero_()
+        self._last_finished = num_finished
+        self._has_finished_pass |= num_finished > 0
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"

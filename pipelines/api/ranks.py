@@ -22,8 +22,8 @@ class AccelerateLoaderInfo:
     """How many consecutive items the loader takes from one worker. If it gets fewer, it repeats or drops items."""
     needs_tensors: bool
     """Whether the items of a pipeline are sent to other ranks as they are, which fails for text."""
-    is_sharded: bool
-    """Whether there are several ranks, each of which reads the dataset itself and keeps its part."""
+    num_shards: int
+    """The number of ranks that each read the dataset themselves, and keep their part. It is 1 if only one reads."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -145,5 +145,6 @@ def _inspect_accelerate_loader(loader: Any) -> AccelerateLoaderInfo:
 
     is_unchanged = isinstance(dataset, DataPipeline) and loader.collate_fn is default_collate
     needs_tensors = is_unchanged and isinstance(loader, DataLoaderDispatcher)
-    is_sharded = any(getattr(part, "num_processes", 1) > 1 for part in (dataset, loader.batch_sampler))
-    return AccelerateLoaderInfo(items_per_step=items_per_step, needs_tensors=needs_tensors, is_sharded=is_sharded)
+    skipped_sampler = getattr(loader.batch_sampler, "batch_sampler", None)  # `skip_first_batches` wraps it
+    num_shards = max(getattr(part, "num_processes", 1) for part in (dataset, loader.batch_sampler, skipped_sampler))
+    return AccelerateLoaderInfo(items_per_step=items_per_step, needs_tensors=needs_tensors, num_shards=num_shards)

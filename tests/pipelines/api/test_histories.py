@@ -504,3 +504,13 @@ def test_set_epoch_undoes_a_preview_also_if_the_loader_had_fetched_ahead_of_it(o
     clips.set_epoch(1)
 
     assert ids([*first_epoch, *clips]) == IDS[:8]
+
+
+def test_a_new_loader_under_accelerate_continues_with_the_next_windows(out):
+    datasets = [worldreel.ClipDataset(out, **RANDOM | {"frames": 13}) for _ in range(2)]
+    starts = []
+    for _ in range(2):
+        loaders = prepare_ranks(iter(datasets).__next__)
+        starts += [read_ranks(loaders)["c05"] for _ in range(3)]
+
+    assert sorted(starts[:4]) == sorted(starts[2:]) == [0, 4, 8, 12]
