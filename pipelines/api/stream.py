@@ -70,8 +70,9 @@ def stream_clips(
     the last iteration stopped instead.
 
     To resume training at epoch `n`, call `set_epoch(n)` on all ranks, on the stream or on the loader that Accelerate
-    prepared. With `with_epoch`, a call that follows `set_epoch(n - 1)` continues from the end of the last finished
-    epoch, which undoes later previews. If no epoch has finished between the two calls, the stream just reads on.
+    prepared. With `with_epoch`, a call that follows `set_epoch(n - 1)` returns to the end of the last finished epoch,
+    so the clips that were previewed since then are read again. If no epoch has finished between the two calls, the
+    position does not change.
 
     To resume at any step, use `state_dict()` and `load_state_dict()`, which torchdata's `StatefulDataLoader` calls in
     each worker. After the stages `map`, `select`, `batched` and `with_epoch`, the stream reads no clip that it skips.
