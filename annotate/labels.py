@@ -8,7 +8,6 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from ..shared.clip import (
-    IMPORTED,
     KEY_STRIDE,
     REFINED,
     AnnotatedClip,
@@ -22,6 +21,7 @@ from ..shared.clip import (
     RawDepth,
     Tracks,
 )
+from ..shared.origin import Origin
 from ..shared.source_map import StatedFocal
 
 
@@ -302,7 +302,7 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
     labels = Labels.from_clip(clip)
     if isinstance(clip, Inputs):
         labels = replace(labels, raw_scene_flow=clip.raw_scene_flow)
-    if IMPORTED in clip.scores:
+    if clip.origins.cameras is Origin.IMPORTED:
         labels = _mark_as_unchecked(labels)
     if clip.depth is not None and clip.cameras is None:
         labels = replace(labels, depth=None, raw_depth=RawDepth(**vars(clip.depth)))
@@ -355,13 +355,6 @@ def list_present(labels: Labels) -> set[str]:
     if "dynamic" in names or has_measured_geometry(labels):
         names.add("instances")
     return names
-
-
-def has_imported_instances(clip: AnnotatedClip) -> bool:
-    """Returns whether the clip's object masks were imported from another tool together with its cameras."""
-    if IMPORTED not in clip.scores or clip.instances is None or clip.cameras is None:
-        return False
-    return clip.instances.source == clip.cameras.source
 
 
 def has_measured_geometry(clip: AnnotatedClip | Labels) -> bool:

@@ -8,13 +8,14 @@ import warnings
 from collections.abc import Callable, Collection
 from dataclasses import is_dataclass, replace
 from functools import partial
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import numpy as np
 import torch
 
 from ..shared.clip import AnnotatedClip
 from ..shared.errors import InputError
+from ..shared.origin import Origin
 from ..shared.process import heartbeat
 from ..shared.process.clock import Clock
 from . import labels, provenance, upgrade
@@ -101,7 +102,7 @@ class Runner:
         stages = self.plan.needed(labels.list_present(labels.extract_dataset_labels(clip)))
         needed_names = {stage.name for stage in stages}
         segments_objects = any(stage.load_for_given_instances for stage in stages)
-        if segments_objects and not labels.has_imported_instances(clip):
+        if segments_objects and clip.origins.instances is not Origin.IMPORTED:
             needed_names.add("instances")
         return [name for name in self._skipped_stages if name in needed_names]
 
@@ -171,7 +172,8 @@ class _ClipLabeling:
         """Runs one stage on the clip, and stores its labels for the later stages."""
         inputs = self._collect_inputs(stage)
         heartbeat.report_stage(stage.name)
-        outputs = self._runner.call(stage, Inputs.from_labels(self._clip, inputs), self._flow)
+        clip = replace(Inputs.from_labels(self._clip, inputs), provenance=self._list_sources(stage))
+        outputs = self._runner.call(stage, clip, self._flow)
 
         # A stage never replaces a label that the dataset or an earlier stage has provided.
         new_names = set(self._plan.outputs(stage)) - self.present(before=stage)
@@ -203,6 +205,11 @@ class _ClipLabeling:
                 self.run(producer)  # `--redo` restored its result from a shard, which does not store these labels
             inputs |= self._read_only_labels[producer].only(input_names)
         return inputs
+
+    def _list_sources(self, stage: Stage) -> dict[str, Any]:
+        """Returns the provenance of a stage's inputs, without which their origins could only be guessed."""
+        producers = [producer for producer in self._plan.sources(stage) if producer in self.results]
+        return {producer.name: {"labels": sorted(self.results[producer].names)} for producer in producers}
 
 
 def _read_only(array: np.ndarray) -> np.ndarray:

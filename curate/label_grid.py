@@ -19,6 +19,7 @@ from ..shared.geometry import warp
 from ..shared.labels.occlusion import SAME_SURFACE
 from ..shared.labels.pixel_filter import REFERENCE_SIDE_PX
 from ..shared.labels.weights import find_uncertain_sky
+from ..shared.origin import Origin
 
 NUM_POINTS = 4096
 """The approximate number of grid points per frame."""
@@ -87,8 +88,8 @@ class View:
 
     @property
     def is_depth_estimated(self) -> bool:
-        """Whether the depth states a confidence, as that of our annotators does. Ground truth states none."""
-        return self.clip.depth is not None and self.clip.depth.confidence is not None
+        """Whether the depth is judged as an estimate, ours or another tool's, and not as ground truth."""
+        return self.clip.origins.depth in (Origin.ESTIMATED, Origin.IMPORTED)
 
     @cached_property
     def depth(self) -> tuple[np.ndarray, np.ndarray] | None:

@@ -12,6 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
 from .errors import InputError
+from .origin import Origin, Origins
 from .scale import ScaleSource, source_of_meters
 from .short_repr import ShortRepr
 from .source_map import SourceMap
@@ -32,8 +33,6 @@ DEFAULT_FOCAL = 0.9
 """The focal length of a usual lens in long sides of the image, which is a field of view of 58 degrees."""
 GUESSED_FOCAL_SIGMA = 0.3
 """The relative standard deviation of a focal length that is only a guess."""
-IMPORTED = "has_imported_cameras"
-"""The score that marks a clip whose cameras another tool has estimated. Its depth and masks may be imported too."""
 
 
 def num_keys(frames: int) -> int:
@@ -471,13 +470,19 @@ class AnnotatedClip(Clip):
     def has_given_cameras(self) -> bool:
         """True if the cameras were imported or are a dataset's ground truth, and False if an annotator estimated
         them."""
-        if self.cameras is None:
-            return False
-        if not self.provenance:  # early releases did not record it
-            return not self.cameras.source.startswith(("flow_ba", "vipe"))
-        if "import" in self.provenance:  # a stage may have refined them
-            return True
-        return not any("cameras" in stage.get("labels", ()) for stage in self.provenance.values())
+        return self.cameras is not None and self.origins.cameras is not Origin.ESTIMATED
+
+    @property
+    def origins(self) -> Origins:
+        # A docstring would make this part of the documented API. See `Origins` for why it is not.
+        labels = {name: getattr(self, name) for name in ("cameras", "raw_depth", "depth", "instances")}
+        return Origins.derive(
+            {name: label.source for name, label in labels.items() if label is not None},
+            self.scores,
+            self.provenance,
+            may_correct_raw_depth=self.raw_depth is not None and self.raw_depth.from_network,
+            has_depth_confidence=self.depth is not None and self.depth.confidence is not None,
+        )
 
     @classmethod
     def of(cls, clip: Clip, **parts: Any) -> "AnnotatedClip":

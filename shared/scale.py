@@ -6,6 +6,8 @@ The scale source is derived from a clip's scores and from the names of its annot
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal, get_args
 
+from . import origin
+
 ScaleSource = Literal["measured", "checked", "network", "arbitrary"]
 SCALE_SOURCES: tuple[ScaleSource, ...] = get_args(ScaleSource)
 """All scale sources, from the most reliable to the least."""
@@ -16,17 +18,11 @@ _UNITS = {
     "network": "meters as guessed by a network; the scale may be off by 3x or more",
     "arbitrary": "an arbitrary unit, which depth and cameras share",
 }
-_METRIC_NETWORKS = ("moge2", "transformers(", "map_anything", "depth_anything_3")
-"""The name prefixes of the built-in annotators whose networks predict metric scale."""
-_DATASETS_OF_POSES = ("capture", "realestate10k", "spatialvid")
-"""The built-in dataset readers that may give cameras without depth."""
-_SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "network_agreement")
-"""Scores that ground truth never has. Only plain videos get the first, and only estimated depth gets the others."""
-_SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed", *_SCORES_OF_ESTIMATES)
+_SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed", *origin.SCORES_OF_ESTIMATES)
 
 COLUMNS = ("metric", "annotators", *(f"score.{name}" for name in _SCORES))
 """The columns of a shard's index that `source_of_row` reads."""
-EXPLAINING_COLUMNS = (*COLUMNS, "degenerate", "score.has_imported_cameras")
+EXPLAINING_COLUMNS = (*COLUMNS, "degenerate", f"score.{origin.IMPORTED}")
 
 
 def describe_unit(source: ScaleSource) -> str:
@@ -45,7 +41,7 @@ def explain_unit(row: Mapping[str, Any], *, with_score: bool = False) -> str:
     if (ratio := row.get("score.depth_size_ratio")) is not None:
         height = f"{ratio:.2f} times their usual height" if with_score else "an implausible height"
         cause = f"the depth network's meters gave people, vehicles or animals {height} (the score depth_size_ratio)"
-    elif row.get("score.has_imported_cameras"):
+    elif row.get(f"score.{origin.IMPORTED}"):
         cause = "the imported labels do not state that they are in meters"
     elif dict(row["annotators"] or ()).get("depth", "").startswith("multiview"):
         cause = "no depth network was used (moving objects have no depth)"
@@ -101,25 +97,12 @@ def source_of_meters(
     # These scores imply that the check against object sizes passed, because a clip that fails it is not metric.
     if "depth_size_ratio" in scores or ("is_scale_checked" in scores and not scores.get("is_scale_guessed")):
         return "checked"
-    if _guesses_meters(annotators.get("cameras", "")):
+    if origin.is_metric_network(annotators.get("cameras", "")):
         return "network"
     if "is_scale_guessed" in scores:
         return "network" if scores["is_scale_guessed"] else "measured"
 
     # Ground truth lacks that score, and so do all clips of early releases. These did not record whether metric cameras
     # confirmed a network's depth, so it counts as a guess.
-    is_estimate = from_network or any(name in scores for name in _SCORES_OF_ESTIMATES)
-    return "network" if is_estimate or _has_estimated_depth(annotators) else "measured"
-
-
-def _has_estimated_depth(annotators: Mapping[str, str]) -> bool:
-    """Guesses from the names of the methods that gave a clip's depth and cameras whether a network made the depth."""
-    depth = annotators.get("depth", "")
-    cameras = annotators.get("cameras", "")
-    if depth and cameras in _DATASETS_OF_POSES:
-        return not depth.startswith((cameras, "multiview"))
-    return _guesses_meters(depth)
-
-
-def _guesses_meters(annotator: str) -> bool:
-    return annotator.removeprefix("run_").startswith(_METRIC_NETWORKS)
+    is_estimate = from_network or origin.seems_to_have_network_depth(annotators, scores)
+    return "network" if is_estimate else "measured"

@@ -6,7 +6,8 @@ import numpy as np
 import torch
 
 from ...shared import camera
-from ...shared.clip import IMPORTED, Cameras
+from ...shared.clip import Cameras
+from ...shared.origin import Origin
 from ..annotator import FlowModel
 from ..labels import Inputs, Labels
 from . import drawings
@@ -38,7 +39,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     assert clip.attached is not None
     applies = {"static_camera": True}  # all that a single frame can show
     scores = {}
-    depth_is_estimated = clip.raw_depth is None or clip.raw_depth.from_network
+    depth_is_estimated = clip.origins.raw_depth is not Origin.MEASURED
 
     if len(clip.rgb) > 1:
         # An uncertain attached region is left out too: cameras that do not explain the rest are then unreliable.
@@ -46,7 +47,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
         intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
         views = replace(views, known_intrinsics=intrinsics)
         focal_px = float(np.median(intrinsics[:, 0]))
-        applies, scores = _diagnose(views, cameras, focal_px, is_imported=IMPORTED in clip.scores)
+        applies, scores = _diagnose(views, cameras, focal_px, is_imported=clip.origins.cameras is Origin.IMPORTED)
         given_px = focal_px if cameras.focal_source == "given" else None
         may_be_planar = depth_is_estimated and not applies["static_camera"]
         applies["planar"] = may_be_planar and planar.is_planar(views.far, given_px)

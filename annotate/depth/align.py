@@ -7,20 +7,22 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from ...shared.clip import IMPORTED, AnnotatedClip, Cameras, Depth, RawDepth
+from ...shared.clip import AnnotatedClip, Depth, RawDepth
 from ...shared.geometry.align import lad_scale_shift
 from ...shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
+from ...shared.origin import Origin
 from ..annotator import FlowModel
 from ..cameras import flags
 from ..cameras.geometry.keyframes import with_keyframes
 from ..cameras.geometry.triangulate import Triangulation, triangulate
 from ..cameras.inputs.views import LONG_SIDE_PX
 from ..flow import warping
-from ..labels import Inputs, Labels, Unit
-from . import meters, scale_origin, sky, uncertainty
+from ..labels import Inputs, Labels
 from . import scores as depth_scores
+from . import sky, uncertainty
 from .scene_layers import assemble
 from .scores import MIN_POINTS
+from .unit import ScaleFit, choose_unit, judge_meters
 
 SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
@@ -28,8 +30,6 @@ _JUDGING_SPACING_PX = 6
 """A coarser grid suffices for depth that is only judged, and not corrected."""
 MAX_REL_SIGMA = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
-_INVISIBLE_PARALLAX_PX = 0.25
-"""Parallax of this size is lost in the noise of optical flow."""
 
 
 def align(clip: Inputs, flow: FlowModel) -> Labels:
@@ -42,79 +42,66 @@ def align(clip: Inputs, flow: FlowModel) -> Labels:
     overlays such as logos.
     """
     raw = clip.raw_depth
-    cameras = clip.cameras
     assert raw is not None
+
+    depth, fit, fit_scores = _choose_depth(clip, raw, flow)
+    scaled = choose_unit(clip, depth, fit)
+    assert scaled.depth is not None
+    assert scaled.unit is not None
+    judged = judge_meters(clip, _mask_and_weight(clip, raw, scaled.depth), scaled.unit, fit)
+
+    focal_scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
+    return replace(judged, scores={**focal_scores, **scaled.scores, **fit_scores, **judged.scores})
+
+
+def _choose_depth(clip: Inputs, raw: RawDepth, flow: FlowModel) -> tuple[Depth, ScaleFit, dict[str, float]]:
+    """Keeps, rescales or corrects the raw depth. Returns it at the cameras' scale if possible, the fit, and scores."""
+    cameras = clip.cameras
     assert cameras is not None
 
-    scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
-    unit = Unit(scale=1.0, metric=cameras.metric)
-    has_scale_of_cameras = raw.in_unit_of_cameras
     is_in_meters = raw.metric and cameras.metric and not raw.from_network
     can_triangulate = len(clip.rgb) > 1 and raw.valid.any()
-    is_estimate = IMPORTED in clip.scores or (raw.from_network and raw.scale_source != "measured")
-    needs_confidence = is_estimate and raw.confidence is None
-
+    needs_confidence = _is_judged_as_estimate(clip, raw) and raw.confidence is None
     if raw.in_unit_of_cameras and needs_confidence and can_triangulate and not raw.inverse:
-        depth, new_scores = _add_confidence(clip, raw, flow)
-        scores |= new_scores
-    elif raw.in_unit_of_cameras or is_in_meters or not can_triangulate:
+        depth, scores = _add_confidence(clip, raw, flow)
+        return depth, ScaleFit(has_scale_of_cameras=True), scores
+    if raw.in_unit_of_cameras or is_in_meters or not can_triangulate:
         depth = _invalidate(raw.plain(), np.full(clip.shape, raw.inverse))
-    else:
-        pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
-        triangulation = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
-        is_from_one_file = IMPORTED in clip.scores and raw.source == cameras.source
-        if is_from_one_file or (raw.metric and cameras.metric):
-            triangulation = _preserve_scale(clip, raw, triangulation)
+        return depth, ScaleFit(has_scale_of_cameras=raw.in_unit_of_cameras), {}
 
-        if raw.from_network:
-            depth, log_unit, new_scores = _correct_network_depth(clip, raw, triangulation)
-            has_scale_of_cameras = bool(triangulation.precision.any())
-        else:
-            depth, log_unit, new_scores = _rescale_to_cameras(clip, raw, triangulation)
-            has_scale_of_cameras = "depth_scale" in new_scores
+    pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
+    triangulation = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
+    if clip.origins.raw_depth is Origin.IMPORTED or (raw.metric and cameras.metric):
+        triangulation = _preserve_scale(clip, raw, triangulation)
 
-        # Cameras without a metric scale take it from the depth. But a network guesses other meters in every clip, so
-        # imported cameras keep the unit that all clips of their file share.
-        if depth.metric and not cameras.metric:
-            if IMPORTED not in clip.scores or raw.scale_source == "measured":
-                unit = Unit(scale=float(np.exp(log_unit)), metric=True)
-            elif "static_camera" in cameras.flags:
-                network_z = depth.z * np.float32(np.exp(log_unit))  # the fitted scale is only noise
-                depth = _push_beyond_parallax(replace(depth, z=network_z), cameras)
-            elif has_scale_of_cameras and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
-                scores["depth_scale"] = float(np.exp(log_unit))
-        depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
-        scores |= new_scores
-        if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
-            scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
+    if not raw.from_network:
+        depth, log_unit, scores = _rescale_to_cameras(clip, raw, triangulation)
+        return depth, ScaleFit(has_scale_of_cameras="depth_scale" in scores, log_unit=log_unit), scores
 
-    if raw.in_unit_of_cameras and is_estimate and clip.motion is not None and clip.motion.sky is not None:
-        depth = _invalidate(depth, clip.motion.sky)  # clouds can be triangulated
+    depth, log_unit, scores = _correct_network_depth(clip, raw, triangulation)
+    if flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
+        scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
+    return depth, ScaleFit(has_scale_of_cameras=bool(triangulation.precision.any()), log_unit=log_unit), scores
+
+
+def _is_judged_as_estimate(clip: AnnotatedClip, raw: RawDepth) -> bool:
+    """Returns whether depth may have errors of its own. Only measured meters vouch for the depth of a stage."""
+    origins = clip.origins
+    if origins.cameras is Origin.IMPORTED:
+        return True
+    return origins.raw_depth is Origin.ESTIMATED and raw.scale_source != "measured"
+
+
+def _mask_and_weight(clip: Inputs, raw: RawDepth, depth: Depth) -> Depth:
+    """Removes the depth of the sky and of overlays, and lowers the confidence where other labels cast doubt on it."""
+    sky_mask = None if clip.motion is None else clip.motion.sky
+    if sky_mask is not None and raw.in_unit_of_cameras and _is_judged_as_estimate(clip, raw):
+        depth = _invalidate(depth, sky_mask)  # clouds can be triangulated
     if clip.overlay is not None:
         depth = _invalidate(depth, clip.overlay)
     depth = _down_weight_by_network(depth, raw)
     depth = _down_weight_unknown(depth, clip)
-    depth = _down_weight_uncertain_sky(depth, clip)
-
-    has_imported_meters = IMPORTED in clip.scores and cameras.metric
-    if not flags.FLAT.isdisjoint(cameras.flags) and not has_imported_meters:
-        depth = replace(depth, metric=False)
-        unit = replace(unit, metric=False)
-
-    # The heights of known objects can confirm or refute the meters that a depth network guessed.
-    is_measured = scale_origin.is_measured(raw, cameras, has_scale_of_cameras=has_scale_of_cameras)
-    has_meters_of_network = raw.from_network and depth.metric and not cameras.metric and not is_measured
-    if has_meters_of_network and (ratio := meters.measure_size_ratio(clip, depth)):
-        metric = meters.is_plausible(ratio)
-        scores["depth_size_ratio"] = ratio
-        depth = replace(depth, metric=metric)
-        unit = replace(unit, metric=metric)
-
-    # A label file states where its meters come from. That does not hold for depth that could not be fitted to them.
-    is_unfitted = not has_scale_of_cameras and raw.scale_source in ("network", "arbitrary") and depth.valid.any()
-    if depth.metric and (scale_origin.SCORE not in clip.scores or is_unfitted):
-        scores[scale_origin.SCORE] = float(not is_measured and "depth_size_ratio" not in scores)
-    return Labels(depth=depth, unit=unit, scores=scores)
+    return _down_weight_uncertain_sky(depth, clip)
 
 
 def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tuple[Depth, dict[str, float]]:
@@ -133,18 +120,6 @@ def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tupl
     if flags.WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags):
         scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
     return replace(depth, confidence=confidence(sigma, depth.valid)), scores
-
-
-def _push_beyond_parallax(depth: Depth, cameras: Cameras) -> Depth:
-    """Enlarges the scene of a fixed camera, if necessary, until the trembling of its imported poses is invisible.
-
-    That is all that the frames reveal about its depth in the unit of those poses, which may be a millimeter.
-    """
-    if not depth.valid.any():
-        return depth
-    travel = np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).max()
-    parallax_px = cameras.intrinsics[0, 0] * travel / np.median(depth.z[depth.valid])
-    return replace(depth, z=depth.z * np.float32(max(parallax_px / _INVISIBLE_PARALLAX_PX, 1)))
 
 
 def _invalidate(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:

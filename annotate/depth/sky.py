@@ -14,6 +14,7 @@ import numpy as np
 from jaxtyping import Bool
 
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, RawDepth
+from ...shared.origin import Origin
 from ..cameras.flags import UNRELIABLE, WITHOUT_PARALLAX
 from ..flow import warping
 from ..flow.fields import read
@@ -67,7 +68,7 @@ def find_sky(clip: AnnotatedClip, segment: Segment | None = None, every: int = 1
     """
     raw = clip.raw_depth
     given = None if clip.instances is None else clip.instances.sky
-    if raw is None or not raw.from_network or clip.flow is None or clip.cameras is None:
+    if raw is None or clip.origins.raw_depth is Origin.MEASURED or clip.flow is None or clip.cameras is None:
         return Sky(given)
     if given is not None and (given.any() or raw.marks_sky):
         return Sky(given)

@@ -10,6 +10,7 @@ from scipy.optimize import least_squares
 
 from ...shared import camera
 from ...shared.clip import REFINED, AnnotatedClip, Flow
+from ...shared.origin import Origin
 from ...shared.scale import stored_per_imported_length
 from ..cameras import flags
 from . import seams
@@ -35,8 +36,7 @@ Pose = Float64[np.ndarray, "4 4"]
 
 def has_estimated_depth(clip: AnnotatedClip) -> bool:
     """Returns whether the clip's cameras were imported without depth, so that a stage has estimated it."""
-    stages = clip.provenance.values()
-    return "import" in clip.provenance and any("raw_depth" in stage.get("labels", ()) for stage in stages)
+    return clip.origins.cameras is Origin.IMPORTED and clip.origins.raw_depth is Origin.ESTIMATED
 
 
 def has_unscaled_depth(clip: AnnotatedClip) -> bool:

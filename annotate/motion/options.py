@@ -6,10 +6,11 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
+from ...shared.origin import Origin
 from ..annotator import Annotate, Annotator, FlowModel
 from ..instances import detector as detectors
 from ..instances import segmenter
-from ..labels import Inputs, Labels, has_imported_instances
+from ..labels import Inputs, Labels
 from ..networks.weights import Network, device_of
 from ..stage import Stage
 
@@ -180,7 +181,7 @@ class Motion(Annotator):
         with_sam = replace(without_sam, weigh=evidence.load(device_of(self.gpus), every=1), segment=segment)
 
         def find_dynamic(clip: Inputs, flow: FlowModel) -> Labels:
-            method = without_sam if has_imported_instances(clip) else with_sam
+            method = without_sam if clip.origins.instances is Origin.IMPORTED else with_sam
             return method(clip, flow)
 
         return find_dynamic

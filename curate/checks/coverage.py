@@ -6,8 +6,8 @@ import numpy as np
 from jaxtyping import Bool
 
 from ...shared import scale
-from ...shared.clip import IMPORTED
 from ...shared.labels.exclusions import LOW_CONFIDENCE
+from ...shared.origin import Origin
 from ..check import DEPTH, Check, RegionThresholds, Thresholds
 
 if TYPE_CHECKING:
@@ -91,12 +91,9 @@ def _find_scene(view: "View") -> Bool[np.ndarray, "T H W"]:
 def _is_depth_measured(view: "View") -> bool:
     """Whether a sensor or a renderer gave the depth. Estimated depth that only has a measured scale does not count."""
     depth = view.clip.depth
-    cameras = view.clip.cameras
-    if depth is None or not depth.metric or depth.from_network:
+    if depth is None or not depth.metric or depth.from_network or view.clip.origins.depth is Origin.ESTIMATED:
         return False
-    is_imported = IMPORTED in view.clip.scores and cameras is not None and depth.source == cameras.source
-    is_given = is_imported or not view.is_depth_estimated
-    return is_given and scale.source_of_meters({"depth": depth.source}, view.clip.scores) == "measured"
+    return scale.source_of_meters({"depth": depth.source}, view.clip.scores) == "measured"
 
 
 def _close_gaps(valid: Bool[np.ndarray, "T H W"]) -> Bool[np.ndarray, "T H W"]:

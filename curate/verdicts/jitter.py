@@ -2,7 +2,8 @@
 
 import numpy as np
 
-from ...shared.clip import IMPORTED, REFINED
+from ...shared.clip import REFINED
+from ...shared.origin import IMPORTED
 from ...shared.shards.index import SCORE
 from .rules import JudgedTable, column
 

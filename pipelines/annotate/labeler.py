@@ -15,8 +15,9 @@ from ...annotate.plan import Plan
 from ...annotate.provenance import ReadEarlier
 from ...annotate.runner import Runner
 from ...curate import measure
-from ...shared.clip import IMPORTED, AnnotatedClip, Cameras, Clip, Instances, RawDepth
+from ...shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError
+from ...shared.origin import IMPORTED
 from ...shared.process import heartbeat
 from ...shared.process.clock import Clock
 from ..engine.tasks import StagesNotLoaded

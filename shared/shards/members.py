@@ -18,6 +18,7 @@ from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Poin
 from ..config.store import Store
 from ..errors import InputError
 from ..files import url_secrets
+from ..origin import is_from_stage
 from ..scale import ScaleSource, source_of_meters
 from ..source_map import SourceMap
 from . import codecs
@@ -119,7 +120,7 @@ def encode(
     }
     if clip.cameras is not None:
         members["cameras.npz"] = codecs.encode_cameras(clip.cameras.world_from_cam, clip.cameras.intrinsics)
-    has_estimated_flow = any("flow" in stage.get("labels", ()) for stage in clip.provenance.values())
+    has_estimated_flow = is_from_stage("flow", clip.provenance)
     extension = "npy" if lossless else "wrz"
     for name, array in arrays.items():
         fine = bool(truth) and labels[name.partition(".")[0]].source == truth

@@ -6,8 +6,9 @@ import numpy as np
 from jaxtyping import Float32, Float64
 
 from ....shared import scale
-from ....shared.clip import IMPORTED, REFINED, AnnotatedClip, Cameras, Depth
+from ....shared.clip import REFINED, AnnotatedClip, Cameras, Depth
 from ....shared.geometry import poses
+from ....shared.origin import IMPORTED
 from ... import provenance
 
 

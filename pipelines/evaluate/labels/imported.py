@@ -5,8 +5,9 @@ import functools
 import numpy as np
 
 from ....shared import shards
-from ....shared.clip import IMPORTED, AnnotatedClip
+from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
+from ....shared.origin import Origin
 from ....shared.process import messages
 from ....shared.process.terminal import number
 from ..ground_truth import sources
@@ -31,7 +32,7 @@ def check(dataset_folder: str, readers: sources.Readers, *, refuse_truth: bool) 
         if match_name(readers, row["source"]) not in readers:
             continue
         clip = shards.read_clip(shards.folder_of(dataset_folder), row, ("cameras",))
-        is_from_file = IMPORTED in clip.scores
+        is_from_file = clip.origins.cameras is Origin.IMPORTED
         is_from_dataset = row["dataset"] != "video" and clip.has_given_cameras
         if not is_from_file and not is_from_dataset:
             continue

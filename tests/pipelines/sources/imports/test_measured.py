@@ -15,7 +15,7 @@ from worldreel.pipelines import recipes
 from worldreel.pipelines.maintain.options import label_options
 from worldreel.pipelines.sources.imports.options import NpzFolder
 from worldreel.shared import scale
-from worldreel.shared.clip import IMPORTED
+from worldreel.shared.origin import IMPORTED
 
 
 def sample_sparsely(z: np.ndarray) -> np.ndarray:
