@@ -128,6 +128,8 @@ class Labels:
     raw_cameras: RawCameras | None = None
     cameras: Cameras | None = None
     camera_flags: tuple[str, ...] | None = None
+    focal_rel_ci: float | None = None
+    """The measured uncertainty of the focal length, for cameras that state none."""
     dynamic: Dynamic | None = None
     uncertain_sky: Bool[np.ndarray, "T H W"] | None = None
     depth: Depth | None = None
@@ -202,7 +204,7 @@ LABELS = {
     "attached": LabelSpec((), is_stored=False),
     "raw_cameras": LabelSpec((), is_stored=False),
     "cameras": LabelSpec(("cameras",)),
-    "camera_flags": LabelSpec(("cameras",)),
+    "camera_flags": LabelSpec(("cameras",), ("focal_rel_ci",)),
     "dynamic": LabelSpec(("motion",)),
     "uncertain_sky": LabelSpec((), is_stored=False),
     "depth": LabelSpec(("depth", "points"), ("points", "unit")),
@@ -261,11 +263,13 @@ class Inputs(AnnotatedClip):
 def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
     """Combines a clip's frames and a set of labels into an `AnnotatedClip`.
 
-    The cameras get their flags, and their translations are rescaled to the unit of the depth.
+    The cameras get their flags and the uncertainty of their focal length, and are rescaled to the unit of the depth.
     """
     cameras = labels.cameras
     if cameras is not None and labels.camera_flags is not None:
         cameras = replace(cameras, degenerate=",".join(labels.camera_flags) or None)
+    if cameras is not None and labels.focal_rel_ci is not None:
+        cameras = replace(cameras, focal_rel_ci=labels.focal_rel_ci)
     if cameras is not None and labels.unit is not None:
         world_from_cam = cameras.world_from_cam.copy()
         world_from_cam[:, :3, 3] *= labels.unit.scale

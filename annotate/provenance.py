@@ -9,6 +9,7 @@ import numpy as np
 
 from ..shared.clip import AnnotatedClip
 from ..shared.config import digest
+from ..shared.origin import is_from_stage
 from .labels import LABELS, Labels, Unit, fields_of
 from .stage import Stage
 
@@ -85,6 +86,8 @@ def record(results: Mapping[Stage, StageOutput], keys: Mapping[Stage, str]) -> d
             ]
         if labels.unit is not None:
             stage_provenance["unit"] = vars(labels.unit)
+        if labels.focal_rel_ci is not None:
+            stage_provenance["focal_rel_ci"] = labels.focal_rel_ci
     return provenance
 
 
@@ -118,12 +121,16 @@ def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOu
     for stage, entry in unchanged.items():
         labels = replace(stored.only(entry["labels"]), scores={name: stored.scores[name] for name in entry["scores"]})
 
-        # Undo the rescaling and the flags that later stages applied to the cameras.
+        # Undo the rescaling, the flags and the uncertainty that later stages applied to the cameras.
         if labels.cameras is not None:
             world_from_cam = labels.cameras.world_from_cam.copy()
             world_from_cam[:, :3, 3], metric, degenerate = entry["cameras"]
             cameras = replace(labels.cameras, world_from_cam=world_from_cam, metric=metric, degenerate=degenerate)
+            if is_from_stage("focal_rel_ci", provenance):
+                cameras = replace(cameras, focal_rel_ci=None)
             labels = replace(labels, cameras=cameras)
+        if "focal_rel_ci" in entry:
+            labels = replace(labels, focal_rel_ci=entry["focal_rel_ci"])
         if "unit" in entry:
             labels = replace(labels, unit=Unit(**entry["unit"]))
 

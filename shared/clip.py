@@ -195,7 +195,7 @@ class Cameras(Scaled):
     none."""
     focal_source: str = "given"
     """Where the focal length comes from: `given` by the user or a dataset, the file's `metadata`, straight `lines`, a
-    depth `network`, `self_calibrated` from the camera's motion, or `prior` for a default guess."""
+    `network` or external model, `self_calibrated` from the camera's motion, or `prior` for a default guess."""
     focal_rel_ci: float | None = None
     """The relative standard deviation of the focal length; None if it is given or unknown."""
 

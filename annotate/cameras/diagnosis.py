@@ -13,8 +13,9 @@ from ..labels import Inputs, Labels
 from . import drawings
 from .geometry import bundle, epipolar, planar, residuals, triangulate
 from .geometry.bundle import Fit, SolverSettings, State
+from .given import focal_uncertainty
 from .inputs import attached, world
-from .inputs.focal import WEAK_FOCAL
+from .inputs.focal import WEAK_FOCAL, warn_if_tag_is_refuted
 from .inputs.views import LONG_SIDE_PX, Views
 from .solver import fixed_camera, initialization
 from .solver.search import COMMON_NOISE_PX
@@ -32,13 +33,14 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     """Checks a clip's cameras against its optical flow, and returns scores and warning flags.
 
     The flags, such as "static_camera" or "poor_fit", become `cameras.degenerate`. Flags that the camera estimator has
-    already set are kept.
+    already set are kept. If another tool estimated the focal length, its uncertainty is measured too.
     """
     cameras = clip.cameras
     assert cameras is not None
     assert clip.attached is not None
     applies = {"static_camera": True}  # all that a single frame can show
     scores = {}
+    global_shutter_views = state = None
     depth_is_estimated = clip.origins.raw_depth is not Origin.MEASURED
 
     if len(clip.rgb) > 1:
@@ -47,31 +49,40 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
         intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
         views = replace(views, known_intrinsics=intrinsics)
         focal_px = float(np.median(intrinsics[:, 0]))
-        applies, scores = _diagnose(views, cameras, focal_px, is_imported=clip.origins.cameras is Origin.IMPORTED)
+        global_shutter_views, state, fit = _fit_to_flow(views, cameras, focal_px)
+        applies, scores = _diagnose(global_shutter_views, cameras, state, fit)
+        if clip.origins.cameras is Origin.IMPORTED and _misses_camera_motion(views, cameras, focal_px):
+            applies["poor_fit"] = True
         given_px = focal_px if cameras.focal_source == "given" else None
         may_be_planar = depth_is_estimated and not applies["static_camera"]
         applies["planar"] = may_be_planar and planar.is_planar(views.far, given_px)
 
+    focal_rel_ci = None
+    if focal_uncertainty.is_untested(cameras):
+        focal_rel_ci = focal_uncertainty.measure(clip, global_shutter_views, state)
+        warn_if_tag_is_refuted(clip, cameras)
+
     applies["drawn"] = depth_is_estimated and drawings.is_graphic(clip.rgb, clip.fixed_in_image)
-    applies["focal_weak"] = (cameras.focal_rel_ci or 0) > WEAK_FOCAL
+    applies["focal_weak"] = (focal_rel_ci or cameras.focal_rel_ci or 0) > WEAK_FOCAL
     applies["zoom"] = cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min()
 
     flags = [flag for flag in applies if applies[flag]]
     scores = {f"cameras_{name}": value for name, value in scores.items()}
-    return Labels(camera_flags=tuple(dict.fromkeys([*flags, *cameras.flags])), scores=scores)
+    return Labels(camera_flags=tuple(dict.fromkeys([*flags, *cameras.flags])), focal_rel_ci=focal_rel_ci, scores=scores)
 
 
-def _diagnose(
-    views: Views, cameras: Cameras, focal_px: float, *, is_imported: bool
-) -> tuple[dict[str, bool], dict[str, float]]:
-    """Scores how well camera poses explain the flow between keyframes. Returns which flags apply, and the scores."""
-    misses_motion = is_imported and _misses_camera_motion(views, cameras, focal_px)
+def _fit_to_flow(views: Views, cameras: Cameras, focal_px: float) -> tuple[Views, State, Fit]:
+    """Fits the depths and a rolling shutter for fixed cameras. Returns the flow without that shutter, and the fit."""
     state, fit = _solve_depth(views, cameras, focal_px)
     fixed_poses = SolverSettings(iterations=3, free=torch.zeros(len(views.keys), dtype=torch.bool))
     if readout := views.find_readout(cameras.world_from_cam, state, fixed_poses):
         views = views.with_shutter(readout, cameras.world_from_cam, focal_px)
         state, fit = _solve_depth(views, cameras, focal_px)
+    return views, state, fit
 
+
+def _diagnose(views: Views, cameras: Cameras, state: State, fit: Fit) -> tuple[dict[str, bool], dict[str, float]]:
+    """Scores how well camera poses explain the flow between keyframes. Returns which flags apply, and the scores."""
     far = views.far
     is_static = bool((cameras.world_from_cam == np.eye(4)).all()) or views.is_static
     scores = {"flow_px": residuals.median_flow(far), "keyframes": float(len(views.keys))}
@@ -94,7 +105,7 @@ def _diagnose(
         "static_camera": is_static,
         "rotation_only": only_rotates,
         "low_parallax": travels and not only_rotates and scores["spread_px"] < residuals.LOW_PARALLAX_PX,
-        "poor_fit": is_noisy or misses_motion,
+        "poor_fit": is_noisy,
         "dynamic_dominated": misses_the_world or ((travels or views.has_attached) and explains_little),
         "flow_unreliable": travels and scores["confident"] < MIN_CONFIDENT,
     }

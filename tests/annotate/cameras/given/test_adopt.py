@@ -74,7 +74,7 @@ def test_fixed_camera_becomes_exactly_still():
     cameras = adopt(render("static"), jittered(render("static").cameras.world_from_cam, 0.1))
 
     assert (cameras.world_from_cam == np.eye(4)).all()
-    assert cameras.flags == ("static_camera",)
+    assert cameras.flags == ("static_camera", "focal_weak")
 
 
 @pytest.mark.parametrize("num_hidden", [3, 13])
