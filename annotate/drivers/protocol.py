@@ -42,7 +42,7 @@ def serve(load, annotate):
     try:
         model = load()
     except Exception as error:
-        send(event="fatal", kind=failure_kind(error) or "load", msg=describe(error), trace=traceback.format_exc())
+        send(event="fatal", kind=failure_kind(error) or "load", msg=_explain(error), trace=traceback.format_exc())
         return 2
     send(event="ready")
 
@@ -53,7 +53,7 @@ def serve(load, annotate):
             annotate(model, request)
         except Exception as error:
             kind = failure_kind(error) or type(error).__name__
-            send(event="error", id=request["id"], kind=kind, msg=describe(error), trace=traceback.format_exc())
+            send(event="error", id=request["id"], kind=kind, msg=_explain(error), trace=traceback.format_exc())
         else:
             with contextlib.suppress(KeyError, AttributeError):  # not every model uses torch
                 sys.modules["torch"].cuda.empty_cache()  # the next stage needs the memory, and runs in another process
@@ -100,6 +100,16 @@ def describe(error: BaseException) -> str:
     """Returns the error's message, followed by its root cause if it has one."""
     root = causes(error)[-1]
     return str(error) if root is error else f"{error} (caused by {type(root).__name__}: {root})"
+
+
+def _explain(error: BaseException) -> str:
+    """Describes a model's error. If its root cause has no message, as with a bare `assert`, the code is quoted."""
+    root = causes(error)[-1]
+    stack = traceback.extract_tb(root.__traceback__)
+    if str(root) or not stack:
+        return describe(error)
+    place = f"`{stack[-1].line}` in line {stack[-1].lineno} of {stack[-1].filename}"
+    return place if root is error else f"{error} (caused by {type(root).__name__}: {place})"
 
 
 def failure_kind(error: BaseException) -> "str | None":

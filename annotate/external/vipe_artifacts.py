@@ -58,12 +58,14 @@ def _read_poses(uri: str, clip: Clip) -> Float64[np.ndarray, "T 4 4"]:
 
 
 def _read_intrinsics(paths: vipe.VipeFiles, clip: Clip) -> tuple[Float64[np.ndarray, "T 4"], dict[str, float]]:
-    """Reads ViPE's intrinsics as pinhole intrinsics, and raises InputError for an implausible focal length.
+    """Reads ViPE's intrinsics as pinhole intrinsics. Raises InputError if it estimated an implausible focal length.
 
     Also returns scores, which for a wide-angle lens hold the error of the pinhole approximation.
     """
     num_frames, height, width = clip.shape
     intrinsics, scores = vipe.to_pinhole(vipe.read_intrinsics(paths, np.arange(num_frames)), (height, width))
+    if clip.known_intrinsics is not None:  # a calibration counts, even that of a telescope
+        return intrinsics, scores
 
     focals_px = intrinsics[:, :2]
     relative_focals = focals_px / max(height, width)

@@ -1,6 +1,5 @@
 """Runs worldreel's real ViPE script in a separate environment, with a fake ViPE that needs no GPU."""
 
-import os
 import shutil
 import sys
 
@@ -74,6 +73,43 @@ def test_vipe_cameras_are_trusted_on_request(options):
     assert options.changed(trust_poses=True).load()(a_clip(), FLOW).raw_cameras.is_trusted
 
 
+@pytest.mark.parametrize("preset", ["default", "wide_angle"])
+def test_vipe_keeps_a_calibration_fixed_and_estimates_the_next_clips_intrinsics_again(options, preset):
+    session = options.changed(preset=preset).load()
+    estimate = session(a_clip(), FLOW)
+    calibration = np.array((0.5 * fake.FOCAL_OF_WIDTH * W, 33.0, 29.0, 16.0))
+
+    calibrated = session(a_clip().with_(known_intrinsics=calibration), FLOW)
+
+    np.testing.assert_allclose(calibrated.raw_cameras.cameras.intrinsics, np.tile(calibration, (T, 1)), rtol=1e-6)
+    if preset == "default":
+        np.testing.assert_allclose(calibrated.raw_depth.z[:, 1:], 0.5 * estimate.raw_depth.z[:, 1:], rtol=1e-3)
+    intrinsics = session(a_clip(), FLOW).raw_cameras.cameras.intrinsics
+    np.testing.assert_array_equal(intrinsics, estimate.raw_cameras.cameras.intrinsics)
+
+
+def test_a_calibrated_focal_length_is_never_called_implausible(options):
+    telescope = np.array((20.0 * W, 20.0 * W, W / 2, H / 2))
+    labels = options.load()(a_clip().with_(known_intrinsics=telescope), FLOW)
+    np.testing.assert_allclose(labels.raw_cameras.cameras.intrinsics[0], telescope)
+
+
+@pytest.mark.parametrize("preset", ["default", "dav3"])
+def test_vipe_builds_no_network_for_the_second_clip(options, preset):
+    session = options.changed(preset=preset).load()
+    session(a_clip(), FLOW)
+    built = fake.built_networks(options.python)
+
+    session(a_clip(), FLOW)
+
+    assert fake.built_networks(options.python) == built
+    assert built.count("MetricDepth") == 1  # the keyframes and the dense depth share it
+
+
+def test_vipe_labels_a_time_lapse(options):
+    assert options.load()(a_clip().with_(fps=0.2), FLOW).instances is not None
+
+
 def test_vipe_restarts_after_clips_per_process_clips(options):
     session = options.changed(clips_per_process=2).load()
     for expected in (1, 1, 2):
@@ -90,6 +126,7 @@ def test_vipe_failures_raise_specific_errors_and_the_next_clip_still_succeeds(op
         ("torn", ValueError, "00001.exr is a damaged"),
         ("focal", ValueError, "implausible"),
         ("keyframes", ValueError, "IndexError"),  # more than ViPE's buffer holds
+        ("bare_assert", ValueError, r"AssertionError: `assert stream.name != .*` in line \d+ of .*fake_vipe.py"),
         ("crash", RuntimeError, "signal SIGSEGV"),
         ("oom_in_thread", MemoryError, "producer failed.*Tried to allocate 2 GiB"),
         ("oom_always", MemoryError, "CUDA out of memory"),
@@ -216,25 +253,6 @@ def test_cli_reports_present_damaged_and_missing_vipe_weights(options):
     assert "lacks the weights of ViPE's DROID-SLAM:" in refusal("weights", "check", *recipe)
     assert f"it belongs at {droid}" in worldreel("weights", "list", *recipe)
     assert "ViPE's DROID-SLAM (16 MB)" in worldreel("annotate", "videos", "out", "--dry-run", *recipe)
-
-
-@pytest.mark.release
-@pytest.mark.skipif("WORLDREEL_VIPE_PYTHON" not in os.environ, reason="set WORLDREEL_VIPE_PYTHON to a Python with ViPE")
-def test_real_vipe_config_loader_accepts_every_preset_and_rejects_unknown_overrides(options, tmp_path, monkeypatch):
-    """This needs no CUDA: a Python with ViPE's source on its path, hydra-core and pydantic is enough."""
-    options = options.changed(python=fake.install(tmp_path / "real", os.environ["WORLDREEL_VIPE_PYTHON"]))
-    monkeypatch.chdir(tmp_path)
-
-    for preset, settings in vipe_weights.PRESETS.items():
-        assert options.changed(preset=preset).load()(a_clip(), FLOW).raw_cameras.cameras.source == f"vipe-{preset}"
-        assert fake.starts(options.python)[-1] == settings
-
-    documented = options.changed(dense_depth=False, overrides=("pipeline.slam.ba.dense_disp_alpha=0.01",))
-    assert documented.load()(a_clip(), FLOW).raw_depth is None
-
-    with pytest.raises(InputError, match=r"ViPE could not load: .*no_such_setting"):
-        options.changed(overrides=("pipeline.no_such_setting=1",)).load()
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "real", "weights"]
 
 
 @pytest.mark.parametrize("zipped", [True, False])

@@ -1,15 +1,16 @@
 """A stand-in for the parts of ViPE that need a GPU, installed as the package `vipe` in its own virtual environment.
 
 It writes files in ViPE's formats, of a world known in closed form. A clip whose ID is the name of a failure (see
-`Pipeline.run`) fails that way. Each start appends its configuration to `starts.jsonl` in the environment.
+`Pipeline.run`) fails that way. Each start appends its configuration to `starts.jsonl` in the environment, and
+each network that is built appends its name to `networks.txt`. `make test-external` runs the real ViPE.
 """
 
 import ctypes
+import enum
 import io
 import json
 import os
 import struct
-import subprocess
 import sys
 import sysconfig
 import venv
@@ -23,56 +24,53 @@ import numpy as np
 
 STEP_X = 0.1
 FOCAL_OF_WIDTH = 1.2
+"""The focal length that ViPE estimates, and for which `depth` holds. Its depth grows with the focal length."""
 XI = 0.25
 SKY = 2
 PERSON = 1
 CAR = 5
 
 MODULES = {
-    "torch": "cuda",
-    "vipe_ext": "network",
-    "moge": "network",
-    "vipe.priors.depth.dav3.model.dinov2": "network",
-    "vipe.pipeline": "make_pipeline",
-    "vipe.priors.depth": "network as make_depth_model",
-    "vipe.priors.geocalib": "network as GeoCalib",
-    "vipe.priors.track_anything": "network as TrackAnythingPipeline",
-    "vipe.slam.networks.droid_net": "network as get_droid_net",
-    "vipe.streams.base": "ProcessedVideoStream",
+    "torch": "cuda, tensor",
+    "vipe_ext": "Network",
+    "moge": "Network",
+    "vipe.config": "parse_typed_config",
+    "vipe.pipeline": "Pipeline as make_pipeline",
+    "vipe.pipeline.processors": (
+        "GeoCalibIntrinsicsProcessor, PriorDAModel, VideoDepthAnythingDepthModel, make_depth_model"
+    ),
+    "vipe.priors.depth": "make_depth_model",
+    "vipe.priors.depth.dav3": "DepthAnything3",
+    "vipe.priors.depth.dav3.model.dinov2": "Network",
+    "vipe.priors.geocalib": "GeoCalib",
+    "vipe.priors.track_anything": "TrackAnythingPipeline",
+    "vipe.slam.networks.droid_net": "get_droid_net",
+    "vipe.streams.base": "AssignAttributesProcessor, FrameAttribute, ProcessedVideoStream",
     "vipe.streams.frame_dir_stream": "FrameDirStream",
 }
-"""What the script imports, apart from ViPE's configuration."""
+"""What the script imports."""
+DEPTH_MODELS = {
+    "default": ("unidepth-l", "adaptive_unidepth-l_svda"),
+    "no_vda": ("unidepth-l", "adaptive_unidepth-l"),
+    "static_vda": ("unidepth-l", "adaptive_unidepth-l_vda"),
+    "lyra": ("moge", "adaptive_moge_vda"),
+    "dav3": ("dav3", "mvd_dav3"),
+    "wide_angle": ("unidepth-l", "null"),
+}
+"""Each preset's models for the depth of keyframes, and for dense depth."""
 
 
-def install(folder, real_python=None):
-    """Creates a virtual environment with a fake `vipe` package, and returns the path of its Python.
-
-    If `real_python` is given, ViPE's real configuration code and presets are linked from that environment.
-    """
+def install(folder):
+    """Creates a virtual environment with a fake `vipe` package, and returns the path of its Python."""
     venv.create(folder, symlinks=True)
     site = next(folder.glob("lib/python*/site-packages"))
     (site / "fake_vipe.py").symlink_to(__file__)
-    for module, names in (MODULES | ({} if real_python else {"vipe.config": "parse_typed_config"})).items():
+    for module, names in MODULES.items():
         path = site.joinpath(*module.split("."), "__init__.py")
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(f"from fake_vipe import {names}\n")
 
-    if real_python:
-        modules = ("vipe", "hydra", "omegaconf", "antlr4")
-        ask = (
-            "import vipe; print(vipe.get_config_path(), "
-            f"*(__import__(name).__path__[0] for name in {modules}), sep='\\n')"
-        )
-        presets, package, *libraries = map(
-            Path, subprocess.check_output([real_python, "-c", ask], text=True).splitlines()
-        )
-        for name in ("__init__.py", "_paths.py", "config"):
-            (site / "vipe" / name).symlink_to(package / name)
-        (site / "vipe" / "_configs").symlink_to(presets)
-        for library in libraries:
-            (site / library.name).symlink_to(library)
-    else:
-        (site / "vipe" / "__init__.py").touch()
+    (site / "vipe" / "__init__.py").touch()
     (site / "borrowed.pth").write_text(sysconfig.get_path("purelib"))  # numpy and OpenCV; its own torch comes first
     return str(folder / "bin" / "python")
 
@@ -95,25 +93,69 @@ def starts(python):
     return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 
 
+def built_networks(python):
+    return (Path(python).parents[1] / "networks.txt").read_text().split()
+
+
 cuda = SimpleNamespace(is_available=lambda: os.environ.get("FAKE_VIPE_GPU") != "none")
+tensor = np.float32
 
 
-def network(*_, **__):
-    return SimpleNamespace(cuda=lambda: None)
+class Network:
+    def __init__(self, *_, **__):
+        with Path(sys.prefix, "networks.txt").open("a") as file:
+            print(type(self).__name__, file=file)
+
+    @classmethod
+    def from_pretrained(cls, *_, **__):
+        return cls()
+
+    def cuda(self):
+        return self
+
+
+GeoCalib = type("GeoCalib", (Network,), {})
+PriorDAModel = type("PriorDAModel", (Network,), {})
+VideoDepthAnythingDepthModel = type("VideoDepthAnythingDepthModel", (Network,), {})
+DepthAnything3 = type("DepthAnything3", (Network,), {})
+make_depth_model = type("MetricDepth", (Network,), {})
+
+
+def get_droid_net(device, model_cache):
+    return model_cache.get(f"slam/droid_net/{device}", type("DroidNet", (Network,), {}))
+
+
+class TrackAnythingPipeline:
+    def __init__(self, _phrases, model_cache):
+        model_cache.get("track_anything", type("TrackAnything", (Network,), {}))
+
+
+class ModelCache:
+    def __init__(self):
+        self._models = {}
+
+    def get(self, key, build):
+        if key not in self._models:
+            self._models[key] = build()
+        return self._models[key]
 
 
 def parse_typed_config(_, hydra_args):
     """Imitates ViPE's config parser, by building a minimal pipeline config from Hydra's `key=value` overrides."""
     overrides = dict(argument.split("=") for argument in hydra_args)
     preset = overrides["pipeline"]
-    dense_depth = {"no_vda": "adaptive_unidepth-l", "wide_angle": "null"}.get(preset, "adaptive_unidepth-l_svda")
+    keyframe_depth, dense_depth = DEPTH_MODELS[preset]
     dense_depth = overrides.get("pipeline.post.depth_align_model", dense_depth)
     pipeline = SimpleNamespace(
         init=SimpleNamespace(
-            camera_type="mei" if preset == "wide_angle" else "pinhole", instance=SimpleNamespace(phrases=["person"])
+            camera_type="mei" if preset == "wide_angle" else "pinhole",
+            instance=None if preset == "static_vda" else SimpleNamespace(phrases=["person"], kf_gap_sec=2.0),
         ),
         slam=SimpleNamespace(
-            keyframe_depth="unidepth-l", buffer=int(overrides.get("pipeline.slam.buffer", 1024)), infill_chunk_size=16
+            keyframe_depth=keyframe_depth,
+            buffer=int(overrides.get("pipeline.slam.buffer", 1024)),
+            infill_chunk_size=16,
+            optimize_intrinsics=True,
         ),
         post=SimpleNamespace(depth_align_model=None if dense_depth == "null" else dense_depth),
         output=SimpleNamespace(path=overrides.get("pipeline.output.path", "vipe_results")),
@@ -121,15 +163,56 @@ def parse_typed_config(_, hydra_args):
     return SimpleNamespace(pipeline=pipeline)
 
 
+FrameAttribute = enum.Enum("FrameAttribute", "INTRINSICS CAMERA_TYPE")
+
+
+class CameraType(enum.Enum):
+    PINHOLE = "pinhole"
+    MEI = "mei"
+
+    def intrinsics_dim(self):
+        return 5 if self is CameraType.MEI else 4
+
+
 class FrameDirStream:
-    def __init__(self, path, name):
-        self.path = path
+    def __init__(self, path, seek_range=None, name=None):
         self.name = name
+        self.images = sorted(path.glob("*.png"))
+
+    def fps(self):
+        return 30.0
+
+    def __len__(self):
+        return len(self.images)
 
 
 class ProcessedVideoStream:
-    def __init__(self, stream, _):
-        self.cache = lambda desc: stream
+    def __init__(self, stream, processors):
+        self.stream = stream
+        self.processors = processors
+
+    def cache(self, desc):
+        return self.stream
+
+
+class AssignAttributesProcessor:
+    def __init__(self, stream_attributes):
+        self.stream_attributes = stream_attributes
+
+
+class GeoCalibIntrinsicsProcessor:
+    def __init__(self, stream, camera_type, model_cache):
+        model_cache.get(f"geocalib/{'pinhole' if camera_type is CameraType.PINHOLE else 'distorted'}", GeoCalib)
+        self.stream_attributes = {
+            FrameAttribute.INTRINSICS: [_estimate_intrinsics(stream, camera_type)] * len(stream),
+            FrameAttribute.CAMERA_TYPE: [camera_type] * len(stream),
+        }
+
+
+def _estimate_intrinsics(stream, camera_type):
+    _, height, width = _shape(stream)
+    focal = 5.0 if stream.name == "focal" else FOCAL_OF_WIDTH * width
+    return np.float32((focal, focal, width / 2, height / 2, XI)[: camera_type.intrinsics_dim()])
 
 
 class OutOfMemoryError(RuntimeError):
@@ -142,8 +225,9 @@ class Pipeline:
     def __init__(self, config):
         """Creates the output folder, and appends the settings to `starts.jsonl` for tests to inspect."""
         self.config = config
-        self.slam_cfg = config.to_dictconfig().slam if hasattr(config, "to_dictconfig") else config.slam
-        self.model_cache = SimpleNamespace(get=lambda _, build: build())
+        self.slam_cfg = config.slam
+        self.camera_type = CameraType(config.init.camera_type)
+        self.model_cache = ModelCache()
         self.out_path = Path(config.output.path)
         self.out_path.mkdir(exist_ok=True, parents=True)
         settings = {
@@ -165,30 +249,48 @@ class Pipeline:
             ctypes.string_at(0)
         if stream.name == "keyframes":
             raise IndexError("index 1024")
+        assert stream.name != "bare_assert"
 
-        self._write_cameras(stream)
+        # As in ViPE, the last processor that sets an attribute wins, and SLAM then adjusts the intrinsics.
+        attributes = {}
+        for processor in self._add_init_processors(stream).processors:
+            attributes |= processor.stream_attributes
+        intrinsics = attributes[FrameAttribute.INTRINSICS][0]
+        assert len(intrinsics) == self.camera_type.intrinsics_dim()
+        if self.slam_cfg.optimize_intrinsics:
+            intrinsics = _estimate_intrinsics(stream, self.camera_type)
+
+        get_droid_net("cuda", self.model_cache)
+        self.model_cache.get(f"depth/{self.slam_cfg.keyframe_depth}", make_depth_model)
+        _build_dense_depth_networks(dense_depth)
         if (stream.name == "oom" and dense_depth.endswith("vda")) or stream.name == "oom_always":
             raise OutOfMemoryError("CUDA out of memory")
         if stream.name == "align" and dense_depth:
             raise RuntimeError("no map points")
-        self._write_maps(stream, bool(dense_depth))
 
-    def _write_cameras(self, stream):
-        """Creates ViPE's output folders, and writes synthetic poses and intrinsics in its format."""
-        frames, height, width = _shape(stream)
+        self._write_cameras(stream, intrinsics, attributes[FrameAttribute.CAMERA_TYPE][0])
+        self._write_maps(stream, bool(dense_depth), intrinsics[0])
+
+    def _add_init_processors(self, stream):
+        if instance := self.config.init.instance:
+            TrackAnythingPipeline(instance.phrases, model_cache=self.model_cache)
+            if not int(stream.fps() * instance.kf_gap_sec):  # the number of frames between two detections
+                raise ZeroDivisionError("integer modulo by zero")
+        return ProcessedVideoStream(stream, [GeoCalibIntrinsicsProcessor(stream, self.camera_type, self.model_cache)])
+
+    def _write_cameras(self, stream, intrinsics, camera_type):
+        """Creates ViPE's output folders, and writes synthetic poses and the intrinsics in its format."""
         for folder in ("pose", "intrinsics", "depth", "mask"):
             (self.out_path / folder).mkdir()
+        frames = len(stream)
         inds = np.arange(frames)
-        model = self.config.init.camera_type.upper()
-        focal = 5.0 if stream.name == "focal" else FOCAL_OF_WIDTH * width
-        intrinsics = np.tile((focal, focal, width / 2, height / 2, XI)[: 5 if model == "MEI" else 4], (frames, 1))
         np.savez(self.out_path / "pose" / f"{stream.name}.npz", data=poses(frames), inds=inds)
-        np.savez(self.out_path / "intrinsics" / f"{stream.name}.npz", data=intrinsics.astype(np.float32), inds=inds)
+        np.savez(self.out_path / "intrinsics" / f"{stream.name}.npz", data=np.tile(intrinsics, (frames, 1)), inds=inds)
         (self.out_path / "intrinsics" / f"{stream.name}_camera.txt").write_text(
-            "".join(f"{i}: {model}\n" for i in inds)
+            "".join(f"{i}: {camera_type.name}\n" for i in inds)
         )
 
-    def _write_maps(self, stream, has_depth):
+    def _write_maps(self, stream, has_depth, focal):
         """Writes synthetic depth maps and masks in ViPE's format.
 
         Videos named `missing` or `torn` get damaged depth.
@@ -196,10 +298,11 @@ class Pipeline:
         frames, height, width = _shape(stream)
         out = self.out_path
         name = stream.name
+        scale = float(focal) / (FOCAL_OF_WIDTH * width)
         if has_depth:
             with zipfile.ZipFile(out / "depth" / f"{name}.zip", "w") as file:
                 for i in range(frames - (name == "missing")):
-                    data = exr_half(depth(i, height, width), zipped=i % 2 == 0)
+                    data = exr_half(scale * depth(i, height, width), zipped=i % 2 == 0)
                     file.writestr(f"{i:05d}.exr", data[:80] if name == "torn" and i == 1 else data)
         if self.config.init.instance:
             (out / "mask" / f"{name}.txt").write_text(f"0: background\n{PERSON}: person\n{SKY}: sky\n{CAR}: car\n")
@@ -208,12 +311,22 @@ class Pipeline:
                     file.writestr(f"{i:05d}.png", cv2.imencode(".png", mask(height, width))[1].tobytes())
 
 
-make_pipeline = Pipeline
+def _build_dense_depth_networks(model):
+    """Like ViPE, this builds them for each video, past the cache, by the names in its module `processors`."""
+    from vipe.pipeline import processors
+
+    if model == "mvd_dav3":
+        DepthAnything3.from_pretrained("depth-anything/DA3-GIANT", model_name="da3-giant")
+    elif model:
+        _, metric_model, *video_model = model.split("_")
+        if video_model:
+            processors.VideoDepthAnythingDepthModel(model=video_model[0])
+        processors.make_depth_model(metric_model)
+        processors.PriorDAModel()
 
 
 def _shape(stream):
-    images = sorted(stream.path.glob("*.png"))
-    return len(images), *cv2.imread(str(images[0])).shape[:2]
+    return len(stream), *cv2.imread(str(stream.images[0])).shape[:2]
 
 
 def poses(frames):
