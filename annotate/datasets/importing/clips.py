@@ -24,6 +24,8 @@ from .fitting import LabelResizer
 from .flows import Fields, Flows
 
 _TIME_BASE = Fraction(1, 1_000_000)
+_SAME_LENS = 1e-3
+"""The relative difference up to which the intrinsics of two frames count as equal."""
 Arrays = dict[str, np.ndarray | None]
 """The labels of all frames of a clip, keyed by the field names of `Frame`; None if any frame lacks that label."""
 
@@ -127,9 +129,19 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
             tracked = TrackedClip.of(clip, replace(cameras, world_from_cam=world_from_cam))
             check_poses([tracked], facts.uri, is_trusted=facts.trusts_poses)
+    elif intrinsics is not None and not facts.is_estimated:
+        clip = clip.with_(known_intrinsics=_as_calibration(facts.uri, intrinsics))
 
     flows = flows.complete(clip, static=facts.static)
     return _add_motion_labels(flows.store(clip, source), arrays, flows, scene, source)
+
+
+def _as_calibration(uri: str, intrinsics: Float64[np.ndarray, "T 4"]) -> Float64[np.ndarray, " 4"] | None:
+    """Returns the intrinsics of frames without poses as one calibration for the clip, or None if the lens zooms."""
+    if np.allclose(intrinsics, intrinsics[0], rtol=_SAME_LENS):
+        return intrinsics[0]
+    report_unread(f"{uri}: has intrinsics that change within a clip, but no poses, so its intrinsics are estimated too")
+    return None
 
 
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:
