@@ -15,7 +15,7 @@ CHOOSE_ENV := $(HAS_ACTIVE_ENV) || export PATH="$(abspath $(BIN)):$$PATH"
 export OMP_NUM_THREADS := 1
 export PYTHONDONTWRITEBYTECODE :=  # always cache bytecode: the tests start a hundred processes that import the same modules
 
-.PHONY: demo install test test-slow test-buckets test-one test-all test-lowest test-newest lock lint types types-transformers tests reference docs docs-check bench bench-labels bench-filmed bench-stability compare bench-public bench-fleet bench-commands chaos walk-through gpu clean release
+.PHONY: demo install test test-slow test-buckets test-one test-all test-external test-lowest test-newest lock lint types types-transformers tests reference docs docs-check bench bench-labels bench-filmed bench-stability compare bench-public bench-fleet bench-commands chaos walk-through gpu clean release
 
 demo: $(VENV)/demo.stamp  ## annotate, curate, train and generate on four short clips; ends with demo/index.html
 	$(BIN)/worldreel demo demo
@@ -38,6 +38,13 @@ test-one: lint  ## the tests of one package, such as PACKAGE=curate or PACKAGE=a
 
 test-all: lint types types-transformers  ## before a release: also the long tests, and the published weights that `make demo` has downloaded
 	$(BIN)/pytest -n 2 --dist loadfile --no-loadscope-reorder --durations=10 -m ""
+
+test-external: .venv-vipe/vipe.stamp  ## before a release: ViPE's own code on a CPU, with ground truth in place of its networks; ARGS: for pytest
+	WORLDREEL_VIPE_PYTHON="$(abspath .venv-vipe/bin/python)" $(BIN)/pytest --durations=10 -m "" tests/external $(ARGS)
+
+.venv-vipe/vipe.stamp: $(VENV)/dev.stamp tests/external/install_vipe.py
+	$(BIN)/python tests/external/install_vipe.py .venv-vipe
+	touch $@
 
 lint: $(VENV)/dev.stamp
 	$(BIN)/ruff format --check .
@@ -190,4 +197,4 @@ $(VENV)/dev.stamp: $(VENV)/demo.stamp
 	touch $@
 
 clean:
-	rm -rf $(VENV) .venv-lowest .venv-newest demo build
+	rm -rf $(VENV) .venv-lowest .venv-newest .venv-vipe demo build
