@@ -20,6 +20,8 @@ from ..labels import Labels, RawCameras
 
 _MIN_FOCAL, _MAX_FOCAL = 0.2, 10.0
 """The range of plausible focal lengths, as multiples of the image's longer side."""
+_SOLVER_NOISE = 1e-4
+"""The travel in meters, and the rotation in radians, below which ViPE's camera counts as still."""
 
 
 def read_labels(clip: Clip, folder: Path, source: str, is_trusted: bool = False) -> Labels:
@@ -54,7 +56,21 @@ def _read_poses(uri: str, clip: Clip) -> Float64[np.ndarray, "T 4 4"]:
         numbers, world_from_cam = vipe.read_poses(arrays)
     _check_frames(uri, numbers, clip)
     poses.validate(uri, world_from_cam)  # raises InputError unless they are rigid
-    return camera.world_from_cam(np.linalg.inv(world_from_cam))
+    return _remove_solver_noise(camera.world_from_cam(np.linalg.inv(world_from_cam)))
+
+
+def _remove_solver_noise(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
+    """Makes a camera that all but stands still do so exactly.
+
+    Its poses drift smoothly by a tiny amount, which the refinement would take for a motion that the flow contradicts.
+    """
+    rotations = world_from_cam[:, :3, :3]
+    positions = world_from_cam[:, :3, 3]
+    if np.abs(rotations - np.eye(3)).max() < _SOLVER_NOISE:
+        rotations = np.tile(np.eye(3), (len(positions), 1, 1))
+    if np.abs(positions).max() < _SOLVER_NOISE:
+        positions = np.zeros_like(positions)
+    return poses.pose(rotations, positions)
 
 
 def _read_intrinsics(paths: vipe.VipeFiles, clip: Clip) -> tuple[Float64[np.ndarray, "T 4"], dict[str, float]]:

@@ -165,6 +165,7 @@ def test_calibration_in_a_list_gives_true_labels_although_geocalib_is_wrong(vipe
     for name in ("fixed", "off_center"):
         assert clips[name].cameras.focal_source == "given"
         assert_true_labels(clips[name], name)
+    assert "Kept 2 of 2 clips" in worldreel("curate", tmp_path / "data", "--set=report.previews=0")
 
 
 @pytest.mark.parametrize("preset", vipe_weights.PRESETS)

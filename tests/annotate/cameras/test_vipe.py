@@ -6,7 +6,7 @@ import sys
 import numpy as np
 import pytest
 
-from tests.support import labeling
+from tests.support import labeling, scene
 from tests.support.command import refusal, worldreel
 from tests.support.networks import fake_vipe as fake
 from worldreel.annotate.cameras.vipe import Vipe
@@ -86,6 +86,14 @@ def test_vipe_keeps_a_calibration_fixed_and_estimates_the_next_clips_intrinsics_
         np.testing.assert_allclose(calibrated.raw_depth.z[:, 1:], 0.5 * estimate.raw_depth.z[:, 1:], rtol=1e-3)
     intrinsics = session(a_clip(), FLOW).raw_cameras.cameras.intrinsics
     np.testing.assert_array_equal(intrinsics, estimate.raw_cameras.cameras.intrinsics)
+
+
+def test_the_solvers_noise_does_not_make_a_calibrated_fixed_camera_a_poor_fit(options):
+    clip = labeling.bare(scene.clip("static", frames=9, height=96, width=128, focal=120.0))
+    clip = clip.with_(id="fixed", known_intrinsics=np.array((120.0, 120.0, 64.0, 48.0)))
+    cameras = options.changed(dense_depth=False).model_dump_json()
+
+    assert labeling.label(clip, f"cameras={cameras}", until="given_cameras").cameras.flags == ()
 
 
 def test_a_calibrated_focal_length_is_never_called_implausible(options):

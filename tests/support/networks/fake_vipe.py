@@ -25,6 +25,8 @@ import numpy as np
 STEP_X = 0.1
 FOCAL_OF_WIDTH = 1.2
 """The focal length that ViPE estimates, and for which `depth` holds. Its depth grows with the focal length."""
+FOCAL_CORRECTION = 2
+"""The factor by which SLAM changes the focal length that it starts from, unless the intrinsics are fixed."""
 XI = 0.25
 SKY = 2
 PERSON = 1
@@ -211,7 +213,7 @@ class GeoCalibIntrinsicsProcessor:
 
 def _estimate_intrinsics(stream, camera_type):
     _, height, width = _shape(stream)
-    focal = 5.0 if stream.name == "focal" else FOCAL_OF_WIDTH * width
+    focal = 5.0 if stream.name == "focal" else FOCAL_OF_WIDTH * width / FOCAL_CORRECTION
     return np.float32((focal, focal, width / 2, height / 2, XI)[: camera_type.intrinsics_dim()])
 
 
@@ -258,7 +260,7 @@ class Pipeline:
         intrinsics = attributes[FrameAttribute.INTRINSICS][0]
         assert len(intrinsics) == self.camera_type.intrinsics_dim()
         if self.slam_cfg.optimize_intrinsics:
-            intrinsics = _estimate_intrinsics(stream, self.camera_type)
+            intrinsics = np.concatenate((intrinsics[:2] * FOCAL_CORRECTION, intrinsics[2:]))
 
         get_droid_net("cuda", self.model_cache)
         self.model_cache.get(f"depth/{self.slam_cfg.keyframe_depth}", make_depth_model)
@@ -284,7 +286,8 @@ class Pipeline:
             (self.out_path / folder).mkdir()
         frames = len(stream)
         inds = np.arange(frames)
-        np.savez(self.out_path / "pose" / f"{stream.name}.npz", data=poses(frames), inds=inds)
+        world_from_cam = noisy_fixed_poses(frames) if stream.name == "fixed" else poses(frames)
+        np.savez(self.out_path / "pose" / f"{stream.name}.npz", data=world_from_cam, inds=inds)
         np.savez(self.out_path / "intrinsics" / f"{stream.name}.npz", data=np.tile(intrinsics, (frames, 1)), inds=inds)
         (self.out_path / "intrinsics" / f"{stream.name}_camera.txt").write_text(
             "".join(f"{i}: {camera_type.name}\n" for i in inds)
@@ -334,6 +337,15 @@ def poses(frames):
     world_from_cam = np.tile(np.eye(4, dtype=np.float32), (frames, 1, 1))
     world_from_cam[:, :3, 3] = (1.0, 2.0, 3.0)
     world_from_cam[:, 0, 3] += STEP_X * np.arange(frames)
+    return world_from_cam
+
+
+def noisy_fixed_poses(frames):
+    """Returns the poses of a fixed camera, which in ViPE drift smoothly by a tiny amount."""
+    drift = 1e-7 * np.arange(frames)
+    world_from_cam = np.tile(np.eye(4, dtype=np.float32), (frames, 1, 1))
+    world_from_cam[:, 0, 2] = world_from_cam[:, 0, 3] = drift
+    world_from_cam[:, 2, 0] = -drift
     return world_from_cam
 
 
