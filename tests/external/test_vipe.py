@@ -164,8 +164,23 @@ def test_calibration_in_a_list_gives_true_labels_although_geocalib_is_wrong(vipe
     clips = read_clips(tmp_path / "data")
     for name in ("fixed", "off_center"):
         assert clips[name].cameras.focal_source == "given"
+        assert "focal_weak" not in clips[name].cameras.flags
         assert_true_labels(clips[name], name)
     assert "Kept 2 of 2 clips" in worldreel("curate", tmp_path / "data", "--set=report.previews=0")
+
+
+def test_focal_length_that_only_geocalib_guessed_is_weak_and_its_uncertainty_covers_the_truth(vipe, tmp_path):
+    annotate_with_paper(vipe, map(uncalibrated, ("fixed", "turning")), tmp_path / "data")
+
+    clips = read_clips(tmp_path / "data")
+    fixed = clips["fixed"].cameras
+    error = abs(np.log(fixed.intrinsics[0, 0] / scenes.FOCAL_PX))
+    assert "focal_weak" in fixed.flags
+    assert 0.15 < error <= 2 * fixed.focal_rel_ci
+
+    # The motion of the other camera corrects the same guess.
+    assert "focal_weak" not in clips["turning"].cameras.flags
+    assert_true_labels(clips["turning"], "turning")
 
 
 @pytest.mark.parametrize("preset", vipe_weights.PRESETS)
