@@ -48,6 +48,8 @@ class RawCameras:
     """Whether bundle adjustment may change them."""
     is_trusted: bool = False
     """Whether the user wants to keep them even if they seem not to fit the video."""
+    is_solved_for_calibration: bool = False
+    """Whether the tool has kept the clip's calibration fixed, so that its poses need no refinement to fit it."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -30,7 +30,7 @@ class Vipe(Annotator):
     provides: ClassVar = ("raw_cameras",)
     offers: ClassVar = ("raw_depth", "instances")
     scores: ClassVar = ("lens_distortion_px",)
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
     supports_smoke_test: ClassVar[bool] = False
 
     kind: Literal["vipe"] = "vipe"

@@ -20,8 +20,8 @@ from ..labels import Labels, RawCameras
 
 _MIN_FOCAL, _MAX_FOCAL = 0.2, 10.0
 """The range of plausible focal lengths, as multiples of the image's longer side."""
-_SOLVER_NOISE = 1e-4
-"""The travel in meters, and the rotation in radians, below which ViPE's camera counts as still."""
+_ROUNDING = 1e-4
+"""The relative error with which ViPE returns a calibration, because it computes in float32."""
 
 
 def read_labels(clip: Clip, folder: Path, source: str, is_trusted: bool = False) -> Labels:
@@ -31,6 +31,11 @@ def read_labels(clip: Clip, folder: Path, source: str, is_trusted: bool = False)
     """
     paths = vipe.VipeFiles(str(folder), clip.id)
     intrinsics, scores = _read_intrinsics(paths, clip)
+    has_calibration = False
+    if clip.known_intrinsics is not None and np.allclose(intrinsics, clip.known_intrinsics, rtol=_ROUNDING):
+        has_calibration = True
+        intrinsics = np.tile(clip.known_intrinsics, (len(intrinsics), 1))
+
     cameras = Cameras(
         world_from_cam=_read_poses(paths.pose, clip),
         intrinsics=intrinsics,
@@ -46,7 +51,12 @@ def read_labels(clip: Clip, folder: Path, source: str, is_trusted: bool = False)
     if files.exists(paths.masks):
         masks = _read_maps(MaskZip(paths.masks), clip)
         instances = to_instances(masks, vipe.read_phrases(paths), source)
-    raw_cameras = RawCameras(cameras=cameras, refine=False, is_trusted=is_trusted)  # ViPE has refined them
+    raw_cameras = RawCameras(
+        cameras=cameras,
+        refine=False,  # ViPE has refined them
+        is_trusted=is_trusted,
+        is_solved_for_calibration=has_calibration,
+    )
     return Labels(raw_cameras=raw_cameras, raw_depth=raw_depth, instances=instances, scores=scores)
 
 
@@ -56,21 +66,7 @@ def _read_poses(uri: str, clip: Clip) -> Float64[np.ndarray, "T 4 4"]:
         numbers, world_from_cam = vipe.read_poses(arrays)
     _check_frames(uri, numbers, clip)
     poses.validate(uri, world_from_cam)  # raises InputError unless they are rigid
-    return _remove_solver_noise(camera.world_from_cam(np.linalg.inv(world_from_cam)))
-
-
-def _remove_solver_noise(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
-    """Makes a camera that all but stands still do so exactly.
-
-    Its poses drift smoothly by a tiny amount, which the refinement would take for a motion that the flow contradicts.
-    """
-    rotations = world_from_cam[:, :3, :3]
-    positions = world_from_cam[:, :3, 3]
-    if np.abs(rotations - np.eye(3)).max() < _SOLVER_NOISE:
-        rotations = np.tile(np.eye(3), (len(positions), 1, 1))
-    if np.abs(positions).max() < _SOLVER_NOISE:
-        positions = np.zeros_like(positions)
-    return poses.pose(rotations, positions)
+    return camera.world_from_cam(np.linalg.inv(world_from_cam))
 
 
 def _read_intrinsics(paths: vipe.VipeFiles, clip: Clip) -> tuple[Float64[np.ndarray, "T 4"], dict[str, float]]:

@@ -17,7 +17,8 @@ from .refine import refine
 def adopt_cameras(clip: Inputs, flow: FlowModel, long_side_px: int = LONG_SIDE_PX, device: str = "cpu") -> Labels:
     """Makes the label `cameras` from `raw_cameras`. Raises InputError if a model's poses clearly miss the frames.
 
-    A calibration replaces the tool's intrinsics. The poses must then be solved for it, even if nobody asked for that.
+    A calibration replaces the tool's intrinsics. Unless the tool has used it, the poses must then be solved for it,
+    even if nobody asked for that.
     """
     assert clip.raw_cameras is not None
     assert clip.attached is not None
@@ -34,7 +35,8 @@ def adopt_cameras(clip: Inputs, flow: FlowModel, long_side_px: int = LONG_SIDE_P
     calibration = clip.known_intrinsics
     if calibration is not None:
         cameras = replace(cameras, focal_source="given", focal_rel_ci=None)
-    elif not clip.raw_cameras.refine:
+    has_another_lens = calibration is not None and not clip.raw_cameras.is_solved_for_calibration
+    if not clip.raw_cameras.refine and not has_another_lens:
         return Labels(cameras=cameras)
 
     views = Views.of(clip, flow, long_side_px, device)

@@ -93,7 +93,11 @@ def test_the_solvers_noise_does_not_make_a_calibrated_fixed_camera_a_poor_fit(op
     clip = clip.with_(id="fixed", known_intrinsics=np.array((120.0, 120.0, 64.0, 48.0)))
     cameras = options.changed(dense_depth=False).model_dump_json()
 
-    assert labeling.label(clip, f"cameras={cameras}", until="given_cameras").cameras.flags == ()
+    labeled = labeling.label(clip, f"cameras={cameras}", until="given_cameras").cameras
+
+    assert (labeled.flags, labeled.focal_source) == ((), "given")
+    assert (labeled.intrinsics == clip.known_intrinsics).all()
+    np.testing.assert_allclose(labeled.world_from_cam, fake.noisy_fixed_poses(9), atol=1e-6)
 
 
 def test_a_calibrated_focal_length_is_never_called_implausible(options):

@@ -342,7 +342,7 @@ def poses(frames):
 
 def noisy_fixed_poses(frames):
     """Returns the poses of a fixed camera, which in ViPE drift smoothly by a tiny amount."""
-    drift = 1e-7 * np.arange(frames)
+    drift = 5e-5 * np.arange(frames)
     world_from_cam = np.tile(np.eye(4, dtype=np.float32), (frames, 1, 1))
     world_from_cam[:, 0, 2] = world_from_cam[:, 0, 3] = drift
     world_from_cam[:, 2, 0] = -drift
