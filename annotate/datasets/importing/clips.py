@@ -13,6 +13,7 @@ from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, T
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.label_files.captions import clean_caption
+from ....shared.label_files.image_geometry import check_plausible
 from ....shared.video import Video
 from ...cameras.given.pose_fit import TrackedClip, check_poses
 from ...ingest import sampling
@@ -130,18 +131,30 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
             tracked = TrackedClip.of(clip, replace(cameras, world_from_cam=world_from_cam))
             check_poses([tracked], facts.uri, is_trusted=facts.trusts_poses)
     elif intrinsics is not None and not facts.is_estimated:
-        clip = clip.with_(known_intrinsics=_as_calibration(facts.uri, intrinsics))
+        clip = clip.with_(known_intrinsics=_as_calibration(facts.uri, intrinsics, clip.shape[1:]))
 
     flows = flows.complete(clip, static=facts.static)
     return _add_motion_labels(flows.store(clip, source), arrays, flows, scene, source)
 
 
-def _as_calibration(uri: str, intrinsics: Float64[np.ndarray, "T 4"]) -> Float64[np.ndarray, " 4"] | None:
-    """Returns the intrinsics of frames without poses as one calibration for the clip, or None if the lens zooms."""
-    if np.allclose(intrinsics, intrinsics[0], rtol=_SAME_LENS):
-        return intrinsics[0]
-    report_unread(f"{uri}: has intrinsics that change within a clip, but no poses, so its intrinsics are estimated too")
-    return None
+def _as_calibration(
+    uri: str, intrinsics: Float64[np.ndarray, "T 4"], size: tuple[int, ...]
+) -> Float64[np.ndarray, " 4"] | None:
+    """Returns the intrinsics of frames without poses as one calibration, or reports why they cannot be one."""
+    height, width = size
+    try:
+        check_plausible(uri, intrinsics / (width, height, width, height))
+    except InputError:
+        report_unread(
+            f"{uri}: has no poses, and intrinsics that fit no usual lens, so its intrinsics are estimated too. "
+            "To use them, give fx, fy, cx and cy in pixels."
+        )
+        return None
+
+    if not np.allclose(intrinsics, intrinsics[0], rtol=_SAME_LENS):
+        report_unread(f"{uri}: has intrinsics that change within a clip, but no poses, so they are estimated too")
+        return None
+    return intrinsics[0]
 
 
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:

@@ -16,11 +16,12 @@ INTRINSICS = np.array((100.0, 104.0, 50.0, 30.0))
 class SceneWithoutPoses(Scene):
     facts = Facts(uri="scene", licence="", fps=8.0, height=64, width=96, shots=(np.arange(5),))
     zoom_per_frame = 1.0
+    intrinsics = INTRINSICS
 
     def frame(self, number):
         rgb = np.random.default_rng(number).integers(0, 255, (64, 96, 3), np.uint8)
         zoom = self.zoom_per_frame**number
-        return Frame(rgb=rgb, intrinsics=INTRINSICS * (zoom, zoom, 1, 1))
+        return Frame(rgb=rgb, intrinsics=self.intrinsics * (zoom, zoom, 1, 1))
 
 
 def load_at_half_size(scene):
@@ -43,3 +44,11 @@ def test_estimated_intrinsics_are_no_calibration():
     scene = SceneWithoutPoses()
     scene.facts = replace(scene.facts, is_estimated=True)
     assert load_at_half_size(scene).known_intrinsics is None
+
+
+@pytest.mark.parametrize("intrinsics", [np.zeros(4), INTRINSICS / (96, 64, 96, 64)], ids=["placeholder", "normalized"])
+def test_impossible_intrinsics_are_reported_and_not_used(intrinsics):
+    scene = SceneWithoutPoses()
+    scene.intrinsics = intrinsics
+    with pytest.warns(UnreadInput, match="fit no usual lens"):
+        assert load_at_half_size(scene).known_intrinsics is None
