@@ -15,7 +15,7 @@ from .geometry import bundle, epipolar, planar, residuals, triangulate
 from .geometry.bundle import Fit, SolverSettings, State
 from .given import focal_uncertainty
 from .inputs import attached, world
-from .inputs.focal import WEAK_FOCAL, warn_if_tag_is_refuted
+from .inputs.focal import WEAK_FOCAL
 from .inputs.views import LONG_SIDE_PX, Views
 from .solver import fixed_camera, initialization
 from .solver.search import COMMON_NOISE_PX
@@ -60,7 +60,6 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     focal_rel_ci = None
     if focal_uncertainty.is_untested(cameras):
         focal_rel_ci = focal_uncertainty.measure(clip, global_shutter_views, state)
-        warn_if_tag_is_refuted(clip, cameras)
 
     applies["drawn"] = depth_is_estimated and drawings.is_graphic(clip.rgb, clip.fixed_in_image)
     applies["focal_weak"] = (focal_rel_ci or cameras.focal_rel_ci or 0) > WEAK_FOCAL

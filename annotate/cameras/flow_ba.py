@@ -83,5 +83,5 @@ def _estimate_cameras(config: FlowBA, clip: Inputs, flow: FlowModel) -> Labels:
         focal_source=estimated.focal.source,
         focal_rel_ci=estimated.focal.rel_sigma,
     )
-    warn_if_tag_is_refuted(clip, cameras)
+    warn_if_tag_is_refuted(clip, cameras.focal_source, intrinsics[:, 0])
     return Labels(cameras=cameras)

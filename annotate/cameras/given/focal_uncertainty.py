@@ -13,7 +13,7 @@ from ....shared.clip import GUESSED_FOCAL_SIGMA, Cameras
 from ...labels import Inputs
 from ..geometry import bundle
 from ..geometry.bundle import SolverSettings, State
-from ..inputs.focal import Focal, choose
+from ..inputs.focal import Focal, choose, warn_if_tag_is_refuted
 from ..inputs.views import Views
 from ..solver import fixed_camera
 from ..solver.model import choose_model
@@ -29,7 +29,7 @@ def measure(clip: Inputs, views: Views | None = None, start: State | None = None
     """Returns the relative standard deviation of the focal length of the clip's cameras.
 
     It counts as a guess until the camera's motion or another source, such as the lens that the file states, confirms
-    it. If they prefer another value, the deviation covers the distance to that.
+    it. If they prefer another value, the deviation covers the distance to that. It warns if the stated lens is refuted.
 
     Args:
         clip: The frames and their cameras.
@@ -41,13 +41,15 @@ def measure(clip: Inputs, views: Views | None = None, start: State | None = None
     scale = 1.0 if views is None else views.pairs.size[1] / clip.shape[2]
     guess = Focal(scale * float(np.median(focals_px)), "network", GUESSED_FOCAL_SIGMA)
 
-    # A plug-in may have ignored the clip's calibration, which is then no evidence of this kind.
-    other_sources = Focal.choose_prior(replace(clip, known_intrinsics=None), scale).evidence
+    # A depth network guesses from the same appearance as the model, so its agreement confirms nothing.
+    # A plug-in may have ignored the clip's calibration, which is then no evidence of this kind either.
+    other_sources = Focal.choose_prior(replace(clip, raw_depth=None, known_intrinsics=None), scale).evidence
     best = choose([guess, *other_sources]) if other_sources else guess
     if views is not None and start is not None:
         best = _weigh_motion(views, start, best)
 
     best = best.during_zoom(focals_px.max() / focals_px.min())
+    warn_if_tag_is_refuted(clip, best.source, focals_px * best.px / guess.px)
     assert best.rel_sigma is not None
     return math.hypot(best.rel_sigma, math.log(best.px / guess.px))
 

@@ -10,8 +10,9 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 import numpy as np
+from jaxtyping import Float64
 
-from ....shared.clip import DEFAULT_FOCAL, GUESSED_FOCAL_SIGMA, AnnotatedClip, Cameras
+from ....shared.clip import DEFAULT_FOCAL, GUESSED_FOCAL_SIGMA, AnnotatedClip
 from ....shared.errors import report_unread
 from ...labels import Inputs
 from ..geometry import bundle
@@ -161,11 +162,11 @@ def choose(evidence: Sequence[Focal]) -> Focal:
     return Focal(math.exp(mean), evidence[best].source, float(precision**-0.5))
 
 
-def warn_if_tag_is_refuted(clip: Inputs, cameras: Cameras) -> None:
-    """Warns if every frame's focal length is far from the one that the video's metadata states."""
-    if clip.stated_focal is None or cameras.focal_source in ("given", "metadata"):
+def warn_if_tag_is_refuted(clip: Inputs, source: str, focals_px: Float64[np.ndarray, " T"]) -> None:
+    """Warns if `source` gives every frame a focal length that is far from the one that the video's metadata states."""
+    if clip.stated_focal is None or source in ("given", "metadata"):
         return
-    if np.abs(np.log(cameras.intrinsics[:, 0] / clip.stated_focal.px)).min() > MAX_TAG_ERROR:
+    if np.abs(np.log(focals_px / clip.stated_focal.px)).min() > MAX_TAG_ERROR:
         report_unread(
             f"{clip.source}: the frames suggest another focal length than the metadata states, as after a crop or a "
             "zoom, so the metadata is not used. If you know the lens, give its calibration in a list of videos."

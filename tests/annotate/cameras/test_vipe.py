@@ -6,11 +6,11 @@ import sys
 import numpy as np
 import pytest
 
-from tests.support import labeling, scene
+from tests.support import label_writers, labeling, scene
 from tests.support.command import refusal, worldreel
 from tests.support.networks import fake_vipe as fake
 from worldreel.annotate.cameras.vipe import Vipe
-from worldreel.annotate.external import vipe_session, vipe_weights
+from worldreel.annotate.external import vipe_artifacts, vipe_session, vipe_weights
 from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
@@ -279,3 +279,14 @@ def test_exr_reader_rejects_truncated_files_and_other_formats():
         exr.read(fake.exr_half(np.ones((2, 2), np.float16), False)[:100])
     with pytest.raises(InputError, match="not an OpenEXR"):
         exr.read(b"PNG")
+
+
+@pytest.mark.parametrize(("factor", "is_solved"), [(1, True), (1.2, False)])
+def test_poses_count_as_solved_for_a_calibration_only_if_vipe_has_used_it(tmp_path, factor, is_solved):
+    truth = scene.tiny(frames=5)
+    label_writers.write_vipe(tmp_path, truth.id, truth.cameras.world_from_cam, truth.cameras.intrinsics)
+    calibration = truth.cameras.intrinsics[0] * (factor, factor, 1, 1)
+
+    labels = vipe_artifacts.read_labels(labeling.bare(truth, known_intrinsics=calibration), tmp_path, "vipe")
+
+    assert labels.raw_cameras.is_solved_for_calibration == is_solved

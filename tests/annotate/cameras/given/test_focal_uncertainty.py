@@ -88,6 +88,31 @@ def test_stated_lens_that_contradicts_the_model_makes_it_weak(factor):
     assert_weak_and_honest(run_model(truth, factor)(with_stated_lens(truth)).cameras)
 
 
+@pytest.mark.filterwarnings("error")
+def test_stated_lens_that_is_believed_is_not_reported_as_refuted():
+    truth = render("static", 5)
+
+    assert_weak_and_honest(run_model(truth, 1.35)(with_stated_lens(truth)).cameras)
+
+
+def test_stated_lens_confirms_the_focal_length_of_frames_that_the_solver_shrinks():
+    size = (320, 480)
+    truth = scene.clip("static", frames=2, height=size[0], width=size[1], focal=450.0)
+    source_map = replace(SourceMap.centered(size, size), stated_focal=StatedFocal(px=450.0, rel_sigma=0.03))
+
+    cameras = run_model(truth, 1.0)(labeling.bare(truth, source_map=source_map)).cameras
+
+    assert cameras.focal_rel_ci < 0.04
+    assert (cameras.intrinsics == truth.cameras.intrinsics).all()
+
+
+def test_depth_network_that_makes_the_same_error_confirms_nothing():
+    truth = render("static", 5)
+    depth = RawDepth(z=truth.depth.z, valid=truth.depth.valid, metric=False, source="net", focal_px=WRONG * FOCAL_PX)
+
+    assert_weak_and_honest(run_model(truth, WRONG)(labeling.bare(truth, raw_depth=depth)).cameras)
+
+
 def test_motion_that_confirms_the_model_refutes_the_stated_lens():
     truth = render("pure_rotation")
 
