@@ -13,7 +13,7 @@ from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, T
 from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.label_files.captions import clean_caption
-from ....shared.label_files.image_geometry import check_plausible
+from ....shared.label_files.image_geometry import MAX_OFF_CENTER, check_plausible
 from ....shared.video import Video
 from ...cameras.given.pose_fit import TrackedClip, check_poses
 from ...ingest import sampling
@@ -141,20 +141,28 @@ def _as_calibration(
     uri: str, intrinsics: Float64[np.ndarray, "T 4"], size: tuple[int, ...]
 ) -> Float64[np.ndarray, " 4"] | None:
     """Returns the intrinsics of frames without poses as one calibration, or reports why they cannot be one."""
-    height, width = size
-    try:
-        check_plausible(uri, intrinsics / (width, height, width, height))
-    except InputError:
+    if not _fit_frames(uri, intrinsics, size):
         report_unread(
-            f"{uri}: has no poses, and intrinsics that fit no usual lens, so its intrinsics are estimated too. "
-            "To use them, give fx, fy, cx and cy in pixels."
+            f"{uri}: has no poses, and intrinsics that do not seem to fit its frames, so they are estimated too. "
+            "To use them, give fx, fy, cx and cy in pixels of these frames, with the principal point near the center."
         )
         return None
-
     if not np.allclose(intrinsics, intrinsics[0], rtol=_SAME_LENS):
         report_unread(f"{uri}: has intrinsics that change within a clip, but no poses, so they are estimated too")
         return None
     return intrinsics[0]
+
+
+def _fit_frames(uri: str, intrinsics: Float64[np.ndarray, "T 4"], size: tuple[int, ...]) -> bool:
+    """Returns whether intrinsics describe a usual lens, in pixels of frames of this size and not of resized ones."""
+    height, width = size
+    fractions = intrinsics / (width, height, width, height)
+    try:
+        check_plausible(uri, fractions)
+    except InputError:
+        return False
+    off_center = np.abs(2 * fractions[:, 2:] - 1)
+    return bool(off_center.max() <= MAX_OFF_CENTER)
 
 
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:

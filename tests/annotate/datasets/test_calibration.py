@@ -46,9 +46,13 @@ def test_estimated_intrinsics_are_no_calibration():
     assert load_at_half_size(scene).known_intrinsics is None
 
 
-@pytest.mark.parametrize("intrinsics", [np.zeros(4), INTRINSICS / (96, 64, 96, 64)], ids=["placeholder", "normalized"])
+@pytest.mark.parametrize(
+    "intrinsics",
+    [np.zeros(4), INTRINSICS / (96, 64, 96, 64), INTRINSICS / 2, INTRINSICS * 4, INTRINSICS * (0, 0, 1, 1)],
+    ids=["placeholder", "normalized", "of smaller frames", "of larger frames", "no focal length"],
+)
 def test_impossible_intrinsics_are_reported_and_not_used(intrinsics):
     scene = SceneWithoutPoses()
     scene.intrinsics = intrinsics
-    with pytest.warns(UnreadInput, match="fit no usual lens"):
+    with pytest.warns(UnreadInput, match="do not seem to fit its frames"):
         assert load_at_half_size(scene).known_intrinsics is None

@@ -95,6 +95,14 @@ def test_stated_lens_that_is_believed_is_not_reported_as_refuted():
     assert_weak_and_honest(run_model(truth, 1.35)(with_stated_lens(truth)).cameras)
 
 
+@pytest.mark.filterwarnings("error")
+def test_stated_lens_that_the_motion_confirms_is_not_reported_although_the_model_differs():
+    truth = render("pure_rotation")
+    imprecise = replace(SourceMap.centered(SIZE, SIZE), stated_focal=StatedFocal(px=FOCAL_PX, rel_sigma=0.12))
+
+    assert_weak_and_honest(run_model(truth, 1.4)(labeling.bare(truth, source_map=imprecise)).cameras)
+
+
 def test_stated_lens_confirms_the_focal_length_of_frames_that_the_solver_shrinks():
     size = (320, 480)
     truth = scene.clip("static", frames=2, height=size[0], width=size[1], focal=450.0)
