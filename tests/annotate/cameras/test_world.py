@@ -154,7 +154,7 @@ def test_fixed_camera_stays_fixed_when_a_subject_moves_before_a_plain_backdrop()
     cameras = adopt(truth, truth.cameras.world_from_cam)
 
     assert (cameras.world_from_cam == np.eye(4)).all()
-    assert cameras.flags == ("static_camera",)
+    assert cameras.flags == ("static_camera", "focal_weak")
 
 
 @pytest.mark.parametrize("nearness", [None, ROWS])
