@@ -28,7 +28,7 @@ nav:
   - first-gpu-hour.md
   - whole-video.md
   - Concepts: concepts.md
-  - Datasets: [annotate.md, import-labels.md, curate.md, maintain.md, use-labels.md, export.md]
+  - Datasets: [annotate.md, 4d-models.md, import-labels.md, curate.md, maintain.md, use-labels.md, export.md]
   - Models: [train.md, wan.md, generate.md]
   - Going further: [planning.md, clusters.md, buckets.md, licences.md, evaluate.md, paper.md, extend.md, external-models.md, troubleshooting.md, upgrading.md]
   - Background: [results.md, methods.md, training-targets.md]

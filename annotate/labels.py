@@ -84,6 +84,9 @@ class SceneFlow:
     valid: Bool[np.ndarray, "P H W"]
     key_vectors: Float32[np.ndarray, "Q H W 3"] | None = None
     key_valid: Bool[np.ndarray, "Q H W"] | None = None
+    confidence: Float32[np.ndarray, "P H W"] | None = None
+    """How well the video confirms a model's vectors; None if no model gave any."""
+    key_confidence: Float32[np.ndarray, "Q H W"] | None = None
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -169,6 +172,8 @@ class Labels:
                 valid=motion.scene_flow_valid,
                 key_vectors=motion.key_scene_flow,
                 key_valid=motion.key_scene_flow_valid,
+                confidence=motion.scene_flow_confidence,
+                key_confidence=motion.key_scene_flow_confidence,
             )
         return cls(**values, scores=clip.scores)
 
@@ -292,6 +297,8 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
             scene_flow_valid=scene_flow.valid,
             key_scene_flow=scene_flow.key_vectors,
             key_scene_flow_valid=scene_flow.key_valid,
+            scene_flow_confidence=scene_flow.confidence,
+            key_scene_flow_confidence=scene_flow.key_confidence,
         )
 
     values = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_UNCHANGED).by_name()

@@ -91,6 +91,12 @@ class View:
         """Whether the depth is judged as an estimate, ours or another tool's, and not as ground truth."""
         return self.clip.origins.depth in (Origin.ESTIMATED, Origin.IMPORTED)
 
+    @property
+    def has_model_vectors(self) -> bool:
+        """Whether a 4-D model gave the scene flow, which then need not agree with the optical flow."""
+        clip = self.clip
+        return bool(clip.motion and clip.depth and clip.cameras and clip.motion.scene_flow_confidence is not None)
+
     @cached_property
     def depth(self) -> tuple[np.ndarray, np.ndarray] | None:
         """The clip's depth maps and their validity masks, taken from the pointmaps if it has no depth label."""

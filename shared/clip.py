@@ -253,6 +253,11 @@ class Motion(ShortRepr):
     """The scene flow from frame 0 to 4, from 4 to 8, and so on. None if it was not computed."""
     key_scene_flow_valid: Bool[np.ndarray, "Q H W"] | None = None
     """True where `key_scene_flow` is known."""
+    scene_flow_confidence: Float32[np.ndarray, "P H W"] | None = None
+    """How well the video confirms the vectors of a 4-D model, from 0 to 1. From 0.5 on, they have their full weight in
+    training. It is 1 at all other pixels, and None if no model gave scene flow."""
+    key_scene_flow_confidence: Float32[np.ndarray, "Q H W"] | None = None
+    """The same for `key_scene_flow`."""
     sky: Bool[np.ndarray, "T H W"] | None = None
     """True at the pixels that show the sky. None if no sky mask was made."""
     unknown: Bool[np.ndarray, "T H W"] | None = None
@@ -459,6 +464,8 @@ class AnnotatedClip(Clip):
             yield "scene_flow_valid", motion.scene_flow_valid, (steps, h, w)
             yield "key scene flow", motion.key_scene_flow, (key_steps, h, w, 3)
             yield "key_scene_flow_valid", motion.key_scene_flow_valid, (key_steps, h, w)
+            yield "scene_flow_confidence", motion.scene_flow_confidence, (steps, h, w)
+            yield "key_scene_flow_confidence", motion.key_scene_flow_confidence, (key_steps, h, w)
             yield "sky", motion.sky, (t, h, w)
             yield "unknown", motion.unknown, (t, h, w)
             yield "attached", motion.attached, (t, h, w)
@@ -514,8 +521,9 @@ class AnnotatedClip(Clip):
         frames = slice(first, last + 1)
         steps = slice(first, last)
         key_steps = None if first % KEY_STRIDE else slice(first // KEY_STRIDE, last // KEY_STRIDE)
-        motion_slices: dict[str, slice | None] = dict.fromkeys(("scene_flow", "scene_flow_valid"), steps)
-        motion_slices |= dict.fromkeys(("key_scene_flow", "key_scene_flow_valid"), key_steps)
+        of_steps = ("scene_flow", "scene_flow_valid", "scene_flow_confidence")
+        motion_slices: dict[str, slice | None] = dict.fromkeys(of_steps, steps)
+        motion_slices |= {f"key_{name}": key_steps for name in of_steps}
         per_frame_labels = ("depth", "points", "cameras", "tracks", "instances")
 
         return replace(

@@ -3,7 +3,7 @@
 A small network weighs the evidence of motion at every pixel. An instance then moves or rests as a whole, by the
 evidence within it. With SAM, what moves and has no instance yet prompts one, and little else counts: flow also fails on
 roads and plain walls. Such an instance must move like a solid body, or else it is unknown. A pixel that is not dynamic
-is static only where the evidence says so.
+is static only where the evidence says so. If a 4-D model gave scene flow, what its vectors move is dynamic too.
 """
 
 from dataclasses import dataclass, replace
@@ -30,6 +30,7 @@ from ..labels import Dynamic, Inputs, Labels, has_measured_geometry
 from . import evidence, measured, plain, solid, verify, voting
 from .evidence import CONFIDENT_LOGIT, DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
 from .limbs import add_limbs
+from .model import mask as model_mask
 
 Mask = Bool[np.ndarray, "H W"]
 Masks = Bool[np.ndarray, "T H W"]
@@ -100,14 +101,20 @@ class FindDynamic:
             dynamic, non_solid, instances = _segment_motion_with_sam(clip, logits, vote, tracker, coarse_flow)
         attached = attached & ~excluded
         dynamic = (dynamic & ~excluded) | attached
-
         doubtful = non_solid | is_fixed | warping.resized_mask(plain_movers, clip.shape[1:])
-        unknown = None if is_measured else _find_unknown_motion(dynamic, doubtful, instances, logits) & ~excluded
-        source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
-        label = _build_motion_label(dynamic, unknown, instances, sky, source)
 
         # Beside an attached object, even well tracked regions are refuted. That may be wrong, so it lowers the score.
         overruled = attached if attached.any() else refuted
+        if clip.raw_scene_flow is not None and clip.raw_scene_flow.z is not None:
+            ids = None if instances is None else instances.ids
+            by_model = model_mask.derive(clip, clip.raw_scene_flow, dynamic | excluded, ids)
+            dynamic = dynamic | (by_model.moving & ~excluded)
+            doubtful = doubtful | by_model.doubtful
+            overruled = overruled | by_model.moving
+
+        unknown = None if is_measured else _find_unknown_motion(dynamic, doubtful, instances, logits) & ~excluded
+        source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
+        label = _build_motion_label(dynamic, unknown, instances, sky, source)
         return Labels(
             dynamic=replace(label, attached=attached if attached.any() else None),
             uncertain_sky=uncertain_sky,

@@ -110,10 +110,10 @@ class Motion(Annotator):
             provides=("dynamic",),
             offers=("uncertain_sky",),
             requires=("flow", "cameras", "camera_flags", "attached"),
-            uses=("instances", "raw_depth"),
+            uses=("instances", "raw_depth", "raw_scene_flow"),
             scores=("motion_mask_stability",),
             is_fallback=True,
-            version=20,
+            version=21,
             options=options(*sam_options, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,
@@ -127,9 +127,13 @@ class Motion(Annotator):
             provides=("scene_flow",),
             requires=("flow", "cameras", "dynamic", "depth"),
             uses=("raw_scene_flow",),
-            scores=("motion_dynamic", *(f"motion_kept_{key}{test}" for key in ("", "key_") for test in _TESTS)),
+            scores=(
+                "motion_dynamic",
+                *(f"motion_kept_{key}{test}" for key in ("", "key_") for test in _TESTS),
+                *(f"sf_model_{name}" for name in ("error", "bias", "camera", "tested")),
+            ),
             is_fallback=True,
-            version=6,
+            version=7,
             options=options("max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
         return (instances, dynamic, scene_flow) if has_detector else (dynamic, scene_flow)

@@ -4,7 +4,6 @@ scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0; 
 """
 
 from collections import Counter
-from dataclasses import replace
 from functools import reduce
 from typing import Literal, Protocol, runtime_checkable
 
@@ -15,15 +14,14 @@ from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
 from ...shared import camera
-from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Points
+from ...shared.clip import AnnotatedClip, Flow, Points
 from ...shared.geometry import warp
 from ...shared.geometry.nearest import box_of
-from ..labels import Inputs, Labels, RawSceneFlow, SceneFlow
+from ..labels import Inputs, Labels, SceneFlow
+from .model.adopt import adopt_vectors
 
 BOUNDARY_PX = 2
 """The width of the boundary of a dynamic object, where flow and depth are unreliable."""
-MAX_CHAIN_ERROR = 0.02
-"""A moved point is hidden if it misses the next depth map by this share. More would confuse an arm with the chest."""
 
 
 @runtime_checkable
@@ -38,14 +36,12 @@ class Options(Protocol):
 def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     """Computes a clip's scene flow between adjacent frames, and between the VAE's latent frames (every fourth).
 
-    A dataset's scene flow is kept, and a network's is used at the dynamic pixels. If it has only adjacent frames, its
-    steps are chained. Where it has no value, the scene flow comes from optical flow and depth.
+    A dataset's scene flow is kept, and a 4-D model's is used at the dynamic pixels. Where neither has a value, the
+    scene flow comes from optical flow and depth.
     """
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    raw = clip.raw_scene_flow
-    provided = None if raw is None else _to_world_frame(clip, raw)
     estimator = _SceneFlowEstimator(clip, config)
     scores = {"motion_dynamic": float(clip.motion.dynamic_in_scene.mean())}
 
@@ -54,80 +50,23 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
         scores.update({f"{prefix}{test}": share for test, share in shares.items()})
         return vectors, valid
 
+    given = clip.raw_scene_flow
+    of_dataset = given if given is not None and given.z is None else None
     vectors, valid = estimate(clip.flow, "motion_kept_")
-    if provided is not None:
-        np.copyto(vectors, provided.vectors, where=provided.valid[..., None])
-        valid |= provided.valid
+    if of_dataset is not None:
+        np.copyto(vectors, of_dataset.vectors, where=of_dataset.valid[..., None])
+        valid |= of_dataset.valid
 
-    is_of_dataset = provided is raw
-    if provided is not None and is_of_dataset and provided.key_vectors is not None:
-        key_vectors, key_valid = provided.key_vectors, provided.key_valid
+    if of_dataset is not None and of_dataset.key_vectors is not None:
+        key_vectors, key_valid = of_dataset.key_vectors, of_dataset.key_valid
     else:
         key_vectors, key_valid = estimate(clip.key_flow, "motion_kept_key_")
-        if provided is not None and not is_of_dataset:
-            _insert_key_steps(clip, provided, key_vectors, key_valid)
 
     scene_flow = SceneFlow(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid)
-    return Labels(scene_flow=scene_flow, scores=scores)
-
-
-def _to_world_frame(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
-    """Converts a network's scene flow from its camera coordinates and depth scale to the clip's world frame.
-
-    Only moving pixels stay valid. Scene flow from a dataset (`raw.z` is None) is returned unchanged.
-    """
-    if raw.z is None:
-        return raw
-    assert clip.motion is not None
-    assert clip.depth is not None
-    assert clip.cameras is not None
-
-    is_moving = clip.motion.dynamic & clip.depth.valid & (raw.z > 0)
-    scale = np.median(clip.depth.z[is_moving] / raw.z[is_moving]) if is_moving.any() else 0
-    to_world = (scale * clip.cameras.world_from_cam[:, None, :3, :3]).astype(np.float32).mT
-    converted = SceneFlow(vectors=raw.vectors @ to_world[:-1], valid=raw.valid & is_moving[:-1])
-    if raw.key_vectors is None or raw.key_valid is None:
-        return converted
-    starts = slice(0, -KEY_STRIDE, KEY_STRIDE)
-    return replace(
-        converted, key_vectors=raw.key_vectors @ to_world[starts], key_valid=raw.key_valid & is_moving[starts]
-    )
-
-
-def _insert_key_steps(clip: AnnotatedClip, model: SceneFlow, vectors: np.ndarray, valid: np.ndarray) -> None:
-    """Overwrites the estimated scene flow over four frames with a model's, or else with the sum of its four steps.
-
-    A point that gets hidden on its way becomes invalid. One for which a step is missing keeps the estimate.
-    """
-    assert clip.motion is not None
-    assert clip.cameras is not None
-    assert clip.depth is not None
-    z = clip.depth.z
-    ids = clip.motion.dynamic if clip.motion.instances is None else clip.motion.instances
-    world_from_cam, intrinsics = clip.cameras.world_from_cam, clip.cameras.intrinsics
-
-    for key, start in enumerate(range(0, len(z) - KEY_STRIDE, KEY_STRIDE)):
-        pixels = np.nonzero(model.valid[start])
-        p_cam = camera.unproject(np.stack(pixels[::-1], -1) + camera.CENTER, z[start][pixels], intrinsics[start])
-        p_world = camera.transform(world_from_cam[start], p_cam)
-        moved = model.vectors[start][pixels]
-        is_visible, has_steps = np.ones((2, len(moved)), bool)
-        for t in range(start + 1, start + KEY_STRIDE):
-            p_cam = camera.transform(camera.invert(world_from_cam[t]), p_world + moved)
-            uv = np.floor(camera.project(p_cam, intrinsics[t]))
-            inside = uv.clip(0, np.subtract(z.shape[:0:-1], 1))
-            there = tuple(inside.astype(int).T[::-1])
-            is_at_surface = np.abs(p_cam[:, 2] - z[t][there]) < MAX_CHAIN_ERROR * z[t][there]
-            is_visible &= (uv == inside).all(-1) & is_at_surface & (ids[t][there] == ids[start][pixels])
-            has_steps &= model.valid[t][there] | ~is_visible
-            moved += model.vectors[t][there]
-        chained = tuple(axis[has_steps] for axis in pixels)
-        vectors[key][chained] = (moved * is_visible[:, None])[has_steps]
-        valid[key][chained] = is_visible[has_steps]
-
-    if model.key_vectors is not None and model.key_valid is not None:
-        np.copyto(vectors, model.key_vectors, where=model.key_valid[..., None])
-        valid |= model.key_valid
+    labels = Labels(scene_flow=scene_flow, scores=scores)
+    if given is None or of_dataset is not None:
+        return labels
+    return labels | adopt_vectors(clip, given, scene_flow)
 
 
 class _SceneFlowEstimator:

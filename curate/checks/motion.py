@@ -4,11 +4,14 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
+from ...shared.labels.occlusion import SAME_SURFACE
 from ..check import MASKS, Check, Thresholds
 from ..frame_ranges import reduce_by_frame_range
 from ..upgrade import FormerMask
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
     from ..label_grid import View
 
 
@@ -58,8 +61,8 @@ class Mask(FormerMask):
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.3)
     """The IoU between the masks of moving objects and the individual pixels at which motion was detected."""
     mask_error: Thresholds | None = Thresholds(fail_above=0.15)
-    """How much the masks flicker: 1 minus the IoU of consecutive masks, after aligning them with optical flow.
-    Boundaries and occlusions are ignored."""
+    """How much the masks flicker: 1 minus the IoU of consecutive masks, after aligning them with optical flow, or
+    with the scene flow of a 4-D model. Boundaries and occlusions are ignored."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
     """The largest fraction of the moving area that vanishes from the mask for a few frames, although nothing
     occludes it."""
@@ -99,20 +102,32 @@ def _compare_with_detector(view: "View") -> dict[str, float]:
 
 
 def _measure_mask_changes(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
-    """Compares each frame's motion mask with that of the next frame, following the optical flow.
+    """Compares each frame's motion mask with that of the next frame, following each pixel there.
 
     Returns:
         The fraction of pixels that become dynamic in each frame pair, the fraction that become static, and the mean
         fraction that is dynamic in either frame.
     """
+    assert view.clip.motion is not None
+    mask = view.grid(view.clip.motion.dynamic_in_scene[:-1])
+    next_mask, judged = _follow_scene_flow(view) if view.has_model_vectors else _follow_optical_flow(view, mask)
+
+    # A point between a dynamic and a static pixel may be either.
+    gained, lost, union = (
+        (where & judged).double().mean(1).numpy()
+        for where in (~mask & next_mask.all(0), mask & ~next_mask.any(0), mask | next_mask.all(0))
+    )
+    return gained, lost, float(union.mean())
+
+
+def _follow_optical_flow(view: "View", mask: "Tensor") -> tuple["Tensor", "Tensor"]:
+    """Returns the next frame's mask at the four pixels around each grid point's target, and which points to judge."""
     import torch
 
     assert view.clip.motion is not None
-    dynamic = view.clip.motion.dynamic_in_scene
     cycle = view.cycle[1]
-    mask = view.grid(dynamic[:-1])
     pixels, _ = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
-    next_mask = torch.from_numpy(dynamic[pixels])  # a point between a dynamic and a static pixel may be either
+    next_mask = torch.from_numpy(view.clip.motion.dynamic_in_scene[pixels])
 
     is_hidden = False
     if view.depth is not None and view.z is not None:
@@ -120,12 +135,36 @@ def _measure_mask_changes(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
         is_hidden = ((next_z > 0) & (next_z < view.z[:-1])).any(0) & ~next_mask.any(0)
 
     # Inconsistent flow excuses a masked pixel only if something nearer hides it. Background may be about to be covered.
-    judged = cycle.agrees | (mask & cycle.error_px.isfinite() & (is_hidden == 0))
-    gained, lost, union = (
-        (where & judged).double().mean(1).numpy()
-        for where in (~mask & next_mask.all(0), mask & ~next_mask.any(0), mask | next_mask.all(0))
-    )
-    return gained, lost, float(union.mean())
+    return next_mask, cycle.agrees | (mask & cycle.error_px.isfinite() & (is_hidden == 0))
+
+
+def _follow_scene_flow(view: "View") -> tuple["Tensor", "Tensor"]:
+    """Does the same along a 4-D model's scene flow, which keeps the objects that the optical flow loses.
+
+    A point is judged if the next frame shows a surface at its depth, and is sure whether that surface moves.
+    """
+    import torch
+
+    from ...shared import camera
+
+    motion = view.clip.motion
+    assert motion is not None
+    assert view.depth is not None
+    assert view.z is not None
+    assert view.intrinsics is not None
+    assert view.world_from_cam is not None
+
+    p_cam = camera.unproject(view.uv, view.z[:-1], view.intrinsics[:-1, None])
+    p_world = camera.transform(view.world_from_cam[:-1, None], p_cam) + view.grid(motion.scene_flow)
+    p_next = camera.transform(camera.invert(view.world_from_cam[1:])[:, None], p_world)
+    uv = camera.project(p_next, view.intrinsics[1:, None])
+    pixels, _ = view.around(torch.arange(1, view.num_frames), uv)
+
+    is_visible = ((torch.from_numpy(view.depth[0][pixels]) / p_next[..., 2] - 1).abs() < SAME_SURFACE).all(0)
+    judged = is_visible & view.grid(motion.scene_flow_valid) & (view.z[:-1] > 0)
+    if motion.unknown is not None:
+        judged &= ~torch.from_numpy(motion.unknown[pixels]).any(0)
+    return torch.from_numpy(motion.dynamic_in_scene[pixels]), judged
 
 
 def _find_gaps(areas: np.ndarray) -> np.ndarray:

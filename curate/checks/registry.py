@@ -33,6 +33,7 @@ _FIRST = (
     "mask",
     "occlusion",
     "scene_flow",
+    "model_motion",
     "unseen_motion",
     "body_size",
 )

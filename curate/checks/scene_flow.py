@@ -5,12 +5,14 @@ also have run on enough frames to observe it.
 """
 
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from ...shared.clip import KEY_STRIDE, SCENE_FLOW_STRIDES
+from ...shared.clip import KEY_STRIDE, SCENE_FLOW_STRIDES, AnnotatedClip
 from ...shared.labels.instances import size_changes, unsteady_motion
+from ...shared.labels.weights import FULL_CONFIDENCE
 from ..check import (
     ALONG_RAY,
     FAST_PX,
@@ -55,7 +57,8 @@ class SceneFlow(Check):
     """The median difference between the projected scene flow and the optical flow of moving objects, in pixels at an
     image size of 720. It is scaled down for motion faster than 20 pixels per frame. If half the difference over four
     frames is larger, that counts. Scene flow that matches the frames clearly better than the optical flow gets 0.
-    Over four frames, an object that the optical flow loses is not tested."""
+    Over four frames, an object that the optical flow loses is not tested. The vectors of a 4-D model have the scores
+    of `model_motion` instead."""
     sf_static: Thresholds | None = Thresholds(fail_above=0)
     """The largest scene flow of any static pixel, divided by the scene's median depth. In correct labels it is
     exactly 0."""
@@ -83,7 +86,8 @@ class SceneFlow(Check):
             key_length = view.grid(key_steps).double().norm(dim=-1) / view.median_depth
             static += key_length[~moving[: 1 - KEY_STRIDE : KEY_STRIDE]].tolist()
         with_depth = moving if view.z is None else moving & (view.z[:-1] > 0)
-        errors_px = [px for stride in SCENE_FLOW_STRIDES.values() if (px := _reprojection_px(view, stride)) is not None]
+        strides = () if view.has_model_vectors else SCENE_FLOW_STRIDES.values()
+        errors_px = [px for stride in strides if (px := _reprojection_px(view, stride)) is not None]
 
         return {
             "sf_static": max(static, default=None),
@@ -91,6 +95,27 @@ class SceneFlow(Check):
             "sf_speed": quantile((length / view.durations)[valid & moving], 0.99),
             "sf_reproj_px": max(errors_px, default=None),
         }
+
+
+class ModelMotion(Check):
+    """Checks the scene flow of a 4-D model, such as 4RC, against the video. Smaller errors than these thresholds
+    lower the training weight of the object that has them."""
+
+    complaint: ClassVar[str] = "the 4-D model's scene flow contradicts the video"
+    complaints_by_score: ClassVar = {
+        "sf_model_bias": "the 4-D model's scene flow is too long, too short or reversed",
+        "sf_model_camera": "the 4-D model's scene flow includes the camera's motion",
+    }
+    doubts: ClassVar = SCENE_FLOW
+    is_confidence: ClassVar[bool] = True
+    sf_model_camera: Thresholds | None = Thresholds(fail_above=0.3)
+    """The share of the camera's motion that the model's vectors show on the static scene, where they should be 0."""
+    sf_model_bias: Thresholds | None = Thresholds(fail_above=0.3)
+    """The share by which the vectors are longer or shorter, on average, than the motion that the video shows. It is
+    about 0.5 for halved vectors and 2 for reversed ones. Noise does not count."""
+    sf_model_error: Thresholds | None = Thresholds(fail_above=0.6)
+    """The mean error of the vectors over four frames, as a share of their length. Predicting no motion gives 1.
+    Only pixels whose colors the video finds again are tested."""
 
 
 class BodySize(FormerBodySize):
@@ -112,13 +137,15 @@ class BodySize(FormerBodySize):
     def measure(view: "View") -> dict[str, float]:
         """Estimates the error of each object's scene flow from how much that flow makes the object grow or shrink.
 
-        The error is relative to the object's motion. Clips with ground-truth depth get no score.
+        The error is relative to the object's motion. Clips with ground-truth depth get no score. A 4-D model's
+        noise also stretches an object, so only its confirmed vectors count, and only their net change of size.
         """
         if not view.is_depth_estimated:
             return {}
+        clip = _with_confirmed_vectors(view.clip)
         scores = {}
         for stride in SCENE_FLOW_STRIDES.values():
-            if changes := size_changes(view.clip, stride):
+            if changes := size_changes(clip, stride, net=view.has_model_vectors):
                 pixels, depth_motion_error, motion_length, z = np.transpose(list(changes.values()))
                 errors = depth_motion_error / (motion_length + stride * SIZE_NOISE * z)
                 measured = _score_instances_and_clip("size_error", changes, pixels, errors)
@@ -144,12 +171,25 @@ class UnseenMotion(Check):
     def measure(view: "View") -> dict[str, float]:
         """Estimates the fraction of each object's motion that is missed because the depth network skipped frames."""
         gap = view.clip.scores.get("depth_gap_frames", 1)
-        if gap <= 1 or not (sums := unsteady_motion(view.clip, gap)):
+        if gap <= 1 or view.has_model_vectors or not (sums := unsteady_motion(view.clip, gap)):
             return {}
         pixels, unsteady, length = np.transpose(list(sums.values()))
         return _score_instances_and_clip(
             "unseen_share", sums, pixels, (1 - 1 / gap) * unsteady / length.clip(min=1e-12)
         )
+
+
+def _with_confirmed_vectors(clip: AnnotatedClip) -> AnnotatedClip:
+    """Returns the clip with a 4-D model's vectors marked as invalid, unless the video has fully confirmed them."""
+    motion = clip.motion
+    if motion is None or motion.scene_flow_confidence is None:
+        return clip
+
+    valid = motion.scene_flow_valid & (motion.scene_flow_confidence >= FULL_CONFIDENCE)
+    key_valid = motion.key_scene_flow_valid
+    if key_valid is not None and motion.key_scene_flow_confidence is not None:
+        key_valid = key_valid & (motion.key_scene_flow_confidence >= FULL_CONFIDENCE)
+    return clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
 
 
 def _score_instances_and_clip(

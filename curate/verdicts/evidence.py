@@ -4,6 +4,7 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import Bool
 
+from ...shared.labels.exclusions import ACROSS
 from ...shared.shards.index import SCORE
 from .. import frame_ranges
 from .rules import JUDGED, JudgedTable, column
@@ -11,13 +12,17 @@ from .rules import JUDGED, JudgedTable, column
 UNTESTED = {
     "depth": "the camera travels too little to check the depth by parallax",
     "focal_length": "the video does not determine the focal length, so it is a guess",
+    "scene_flow": "the optical flow loses the moving objects, so it cannot check the 4-D model's vectors",
 }
 """The values of the selection's column `untested`, each with its explanation."""
 MIN_PARALLAX = 0.02
 """The least travel of the camera, as a share of the scene's depth. With less, a depth error of 10% moves a point by
 about a pixel during the whole clip."""
+MIN_TESTED_VECTORS = 0.1
+"""The least share of a 4-D model's vectors that the video must test."""
 _WITHOUT_PARALLAX = ("is_static_camera", "is_rotation_only", "is_low_parallax")
-COLUMNS = tuple(SCORE + score for score in (*_WITHOUT_PARALLAX, "parallax", "static_cover", "is_focal_weak"))
+_SCORES = (*_WITHOUT_PARALLAX, "parallax", "static_cover", "is_focal_weak", "sf_model_tested")
+COLUMNS = tuple(SCORE + score for score in _SCORES)
 
 
 def find_untested(table: pa.Table) -> dict[str, Bool[np.ndarray, " N"]]:
@@ -26,13 +31,17 @@ def find_untested(table: pa.Table) -> dict[str, Bool[np.ndarray, " N"]]:
     lacks_parallax = column(table, "parallax") < MIN_PARALLAX
     for score in _WITHOUT_PARALLAX:
         lacks_parallax |= column(table, score) > 0
-    return {"depth": is_estimated & lacks_parallax, "focal_length": column(table, "is_focal_weak") > 0}
+    return {
+        "depth": is_estimated & lacks_parallax,
+        "focal_length": column(table, "is_focal_weak") > 0,
+        "scene_flow": column(table, "sf_model_tested") < MIN_TESTED_VECTORS,
+    }
 
 
 def find_untested_in_use(judged: JudgedTable) -> dict[str, Bool[np.ndarray, " N"]]:
     """Like `find_untested`, but leaves out the labels that a check has excluded from the whole clip."""
     untested = find_untested(judged.table)
-    for name, label in (("depth", "depth"), ("focal_length", "cameras")):
+    for name, label in (("depth", "depth"), ("focal_length", "cameras"), ("scene_flow", ACROSS)):
         range_masks = judged.excluded()[:, JUDGED.index(label)]
         for row in np.flatnonzero(untested[name] & (range_masks > 0)).tolist():
             num_frames = judged.table["num_frames"][row].as_py()

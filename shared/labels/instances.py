@@ -74,8 +74,10 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
     return {int(instance_id): areas[:, instance_id] for instance_id in np.flatnonzero(moves)}
 
 
-def size_changes(clip: AnnotatedClip, stride: int = 1) -> dict[int, Float64[np.ndarray, " 4"]]:
+def size_changes(clip: AnnotatedClip, stride: int = 1, *, net: bool = False) -> dict[int, Float64[np.ndarray, " 4"]]:
     """Measures how much the scene flow makes each moving object grow or shrink, which reveals wrong motion in depth.
+
+    With `net`, growing in one frame and shrinking in another cancel, so that only a drift remains, and no noise.
 
     Returns:
         `[pixel count, error of the motion in depth, scene flow length, depth]` by instance ID, as totals over the
@@ -91,9 +93,10 @@ def size_changes(clip: AnnotatedClip, stride: int = 1) -> dict[int, Float64[np.n
         # Size is proportional to depth, so a relative change of size times z is the error of the motion in depth.
         z = np.median(clip.depth.z[t].ravel()[pixels])
         length = np.linalg.norm(scene_flow, axis=1).mean()
-        per_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))
+        growth = np.median(after / before) - 1
+        per_pixel = np.array((1, (growth if net else abs(growth)) * z, length, z))
         sums[instance_id] = sums.get(instance_id, 0) + count * per_pixel
-    return sums
+    return {instance_id: np.abs(totals) for instance_id, totals in sums.items()}
 
 
 def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.ndarray, " 3"]]:

@@ -227,7 +227,7 @@ class LabelWeights:
         """Returns the per-pixel loss weights of the scene flow between frames that are `stride` apart.
 
         Motion across the viewing ray and motion along it have separate weights. At moving pixels, an uncertain focal
-        length lowers both, and uncertain depth lowers only the second.
+        length lowers both, as does a low confidence of a model's vectors. Uncertain depth lowers only the second.
         """
         starts = slice(0, -stride, stride)
         motion = self.clip.motion
@@ -243,9 +243,16 @@ class LabelWeights:
 
         flow = self.clip.flow if stride == 1 else self.clip.key_flow
         moving = pixel_filter.with_reliable_flow(valid & self.is_dynamic[starts], flow, self._exclusions.pixels)
-        across = static + moving * np.float32(self._focal_weight)
+        across = moving.astype(np.float32)
         along = self._weight_by_confidence(moving & ~self._exclusions.excluded_motion(motion, starts), starts)
-        return SceneFlowWeights(across=across, along=static + along * np.float32(self._focal_weight))
+
+        confidence = motion.scene_flow_confidence if stride == 1 else motion.key_scene_flow_confidence
+        if confidence is not None and self._exclusions.pixels.soft_weights:
+            across = np.minimum(across, confidence / np.float32(FULL_CONFIDENCE))
+            along = np.minimum(along, across)
+
+        focal_weight = np.float32(self._focal_weight)
+        return SceneFlowWeights(across=static + across * focal_weight, along=static + along * focal_weight)
 
     @property
     def has_object_motion(self) -> bool:

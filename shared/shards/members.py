@@ -55,9 +55,11 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
     "motion.attached": _MASK,
     "motion.key_scene_flow": _SCENE_FLOW,
     "motion.key_scene_flow_valid": _MASK,
+    "motion.key_scene_flow_confidence": _UNCERTAINTY,
     "flow.backward": _FLOW,
     "motion.scene_flow": _SCENE_FLOW,
     "motion.scene_flow_valid": _MASK,
+    "motion.scene_flow_confidence": _UNCERTAINTY,
     "motion.sky": _MASK,
     "motion.instances": (codecs.encode_instances, codecs.decode_instances),
     "key_flow.forward": _FLOW,
@@ -82,7 +84,12 @@ The files that training reads come first: frames, overlay, forward flow, depth, 
 _FINE = {"flow.forward", "flow.backward", "depth.z"}
 """Members whose encoder has an option for ground truth."""
 
-_ADDED = {"motion.unknown": "motion.dynamic", "motion.attached": "motion.dynamic"}
+_ADDED = {
+    "motion.unknown": "motion.dynamic",
+    "motion.attached": "motion.dynamic",
+    "motion.scene_flow_confidence": "motion.scene_flow_valid",
+    "motion.key_scene_flow_confidence": "motion.key_scene_flow_valid",
+}
 """Maps each array that was added to the format later to the array that it is always read with.
 
 The JSON file has their checksums under `crc32_added`, and leaves them out of `slots`. That hides them from the releases

@@ -35,8 +35,11 @@ def worldreel(*arguments: object, code: int = 0) -> str:
     return error.getvalue() if code else out.getvalue()
 
 
-def terminal_output(*arguments: object, code: int = 0) -> str:
-    """Runs `worldreel ARGUMENTS` in this process, asserts its exit code, and returns stdout and stderr interleaved."""
+def terminal_output(*arguments: object, code: int | None = 0) -> str:
+    """Runs `worldreel ARGUMENTS` in this process, and returns stdout and stderr interleaved.
+
+    It asserts that the exit code is `code`, unless that is None.
+    """
     output = io.StringIO()
     with (
         patch.object(sys, "argv", ["worldreel", *map(str, arguments)]),
@@ -44,7 +47,7 @@ def terminal_output(*arguments: object, code: int = 0) -> str:
         redirect_stderr(output),
     ):
         exit_code = cli.run()
-    assert exit_code == code, output.getvalue()
+    assert code in (None, exit_code), output.getvalue()
     return output.getvalue()
 
 

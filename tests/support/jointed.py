@@ -57,7 +57,8 @@ def scene(
     """Renders an articulated person in a room at 8 fps, with exact labels.
 
     Any 15 consecutive seeds cover all combinations of action and camera motion. The person is instance 1, and
-    `far_walkers` adds small people in the distance. Scenes are cached, so do not write to their arrays.
+    `far_walkers` adds small people in the distance. The camera `following` keeps the person at one place in the image.
+    Scenes are cached, so do not write to their arrays.
     """
     rng = np.random.default_rng(seed)
     action = action or ACTIONS[seed % len(ACTIONS)]
@@ -73,7 +74,7 @@ def scene(
         low=np.array((-rng.uniform(5.5, 7), -rng.uniform(1.6, 2.4), -3)),
         high=np.array((rng.uniform(5.5, 7), _FLOOR_M, rng.uniform(12, 13) if far_walkers else rng.uniform(8, 9))),
         bodies=tuple(bodies),
-        stage_from_cam=_camera_path(rng, camera, seconds),
+        stage_from_cam=_follow(bodies[0]) if camera == "following" else _camera_path(rng, camera, seconds),
         intrinsics=(focal, focal, width / 2, height / 2),
     )
 
@@ -150,6 +151,13 @@ def _furniture(rng: np.random.Generator, frames: int, *, has_post: bool) -> list
         Body(half_m=half, stage_from_body=poses(right * ones, (_FLOOR_M - half[1]) * ones, ahead * ones, yaw_deg=yaw))
         for (right, ahead), half, yaw in boxes
     ]
+
+
+def _follow(body: Body) -> np.ndarray:
+    """Returns the poses (stage_from_cam) of a camera that travels with a body, and is at the origin in mid-clip."""
+    path = body.stage_from_body[:, :3, 3]
+    right, _, ahead = (path - path[len(path) // 2]).T
+    return poses(right, np.zeros_like(right), ahead, pitch_deg=-6)
 
 
 def _camera_path(rng: np.random.Generator, camera: str, seconds: np.ndarray) -> np.ndarray:

@@ -65,5 +65,7 @@ def _recompute_scene_flow(clip: AnnotatedClip) -> AnnotatedClip:
         scene_flow_valid=labels.scene_flow.valid,
         key_scene_flow=labels.scene_flow.key_vectors,
         key_scene_flow_valid=labels.scene_flow.key_valid,
+        scene_flow_confidence=labels.scene_flow.confidence,
+        key_scene_flow_confidence=labels.scene_flow.key_confidence,
     )
     return clip.with_(motion=motion, scores=labels.scores)

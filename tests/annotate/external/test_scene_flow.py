@@ -63,7 +63,7 @@ def measure_target(clip, truth):
 
 
 def find_objections(clip):
-    return {"scene_flow", "body_size"} & curation.judge(measure.scores(clip)).keys()
+    return {"scene_flow", "model_motion", "body_size"} & curation.judge(clip.scores | measure.scores(clip)).keys()
 
 
 @pytest.mark.parametrize("names", [("key_scene_flow",), ("scene_flow", "key_scene_flow")])
@@ -165,9 +165,9 @@ def test_wrong_scene_flow_over_four_frames_is_excluded_although_the_steps_are_ex
     arrays = list_arrays(truth, "scene_flow", "key_scene_flow")
     arrays["key_scene_flow"] = spoil(arrays["key_scene_flow"], arrays)
 
-    verdicts = curation.judge(measure.scores(label_externally(tmp_path, truth, arrays)))
+    verdicts = curation.judge(label_externally(tmp_path, truth, arrays).scores)
 
-    assert verdicts["scene_flow"][0] == "fail"
+    assert verdicts["model_motion"][0] == "fail"
 
 
 def test_wrong_motion_along_the_ray_over_four_frames_changes_the_size(truth):
