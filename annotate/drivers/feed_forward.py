@@ -1,8 +1,10 @@
 """What the scripts of the feed-forward models share: the device, the input frames, and the conversion of the output."""
 
+import contextlib
 import inspect
 import os
 import sys
+import time
 from pathlib import Path
 
 import numpy as np
@@ -15,6 +17,10 @@ MAX_SIGMA = 0.3
 Above it, `curate` would exclude the depth. A model's doubt is not enough for that, because such models tend to doubt
 whatever moves or is far away.
 """
+SCENE_FLOW_SPANS = {"scene_flow": 1, "key_scene_flow": 4}
+"""The number of frames over which each array measures the displacement."""
+SPEED_TEST_S = 0.2
+"""For how long matrix products of each size are timed."""
 
 
 def choose_weights(default: str) -> str:
@@ -39,6 +45,47 @@ def choose_device() -> str:
     has_bfloat16 = device == "cuda" and torch.cuda.get_device_capability()[0] >= 8
     torch.cuda.is_bf16_supported = lambda *args, **kwargs: has_bfloat16
     return device
+
+
+def mixed_precision(device: str):
+    """Returns a context in which a GPU computes with 16 bits. That is bfloat16 only if flash attention supports it."""
+    import torch
+
+    if device != "cuda":
+        return contextlib.nullcontext()
+    return torch.autocast("cuda", torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.half)
+
+
+def measure_speed(loaded: tuple) -> "dict[str, float]":
+    """Returns the size of a loaded model and the peak speed of its device, from which worldreel forecasts its time.
+
+    The peak is that of the fastest of many matrix products. A small product fits between the turns of other processes,
+    and a large one keeps a whole device busy.
+    """
+    model, device, *_ = loaded
+    sides = (2048, 8192) if device == "cuda" else (256, 1024)
+    return {
+        "peak_flop_per_s": max(2 * side**3 / _time_product(side, device) for side in sides),
+        "num_parameters": sum(parameter.numel() for parameter in model.parameters()),
+    }
+
+
+def _time_product(side: int, device: str) -> float:
+    """Returns the shortest time in which the device has multiplied two square matrices, in seconds."""
+    import torch
+
+    matrix = torch.rand(side, side, device=device, dtype=torch.half if device == "cuda" else torch.float)
+    durations: list[float] = []
+    while len(durations) < 4 or sum(durations[1:]) < SPEED_TEST_S:  # the first product also starts the libraries
+        start_time = time.perf_counter()
+        (matrix @ matrix)[0, 0].item()  # reading a value waits for the GPU
+        durations.append(time.perf_counter() - start_time)
+    return min(durations)
+
+
+def has_step(source, span: int, num_frames: int):
+    """Tells whether the scene flow over `span` frames has a step from frame `source`, or from each of several."""
+    return (source % span == 0) & (source + span < num_frames)
 
 
 def keep_supported(function, **options) -> dict:
@@ -66,7 +113,7 @@ def read_frames(
     with Image.open(paths[0]) as image:
         size = np.array(image.size)
     scale = long_side_px / size.max() if long_side_px else np.sqrt(num_pixels / size.prod())
-    width, height = (_round_grid(size * scale / patch_px) * patch_px).tolist()
+    width, height = (round_grid(size * scale / patch_px) * patch_px).tolist()
     frames = np.stack([np.array(Image.open(path).resize((width, height), Image.Resampling.LANCZOS)) for path in paths])
 
     if request.get("intrinsics") is None:
@@ -75,7 +122,7 @@ def read_frames(
     return frames, np.array(((fx, 0, cx), (0, fy, cy), (0, 0, 1)), np.float32)
 
 
-def _round_grid(size: np.ndarray) -> np.ndarray:
+def round_grid(size: np.ndarray) -> np.ndarray:
     """Rounds a width and a height to whole patches so that their ratio changes little: models expect square pixels."""
     shortest = max(int(size.min()), 1)
     grids = [np.round(size / size.min() * short_side).astype(int) for short_side in (shortest, shortest + 1)]
@@ -94,11 +141,16 @@ def to_array(batch) -> np.ndarray:
     return batch[0].float().cpu().numpy()
 
 
+def complete_poses(poses: np.ndarray) -> np.ndarray:
+    """Adds the last row to pose matrices (T 3 4)."""
+    square = np.tile(np.eye(4), (len(poses), 1, 1))
+    square[:, :3] = poses[:, :3]
+    return square
+
+
 def invert_poses(cam_from_world: np.ndarray) -> np.ndarray:
     """Converts world-to-camera matrices (T 3 4) to camera-to-world matrices (T 4 4)."""
-    square = np.tile(np.eye(4), (len(cam_from_world), 1, 1))
-    square[:, :3] = cam_from_world[:, :3]
-    return np.linalg.inv(square)
+    return np.linalg.inv(complete_poses(cam_from_world))
 
 
 def unpack_intrinsics(matrices: np.ndarray) -> np.ndarray:

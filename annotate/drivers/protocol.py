@@ -30,21 +30,24 @@ _GPU_FAILURES = {
 """CUDA's libraries report most failures as a plain RuntimeError, so only the text identifies them."""
 
 
-def serve(load, annotate):
+def serve(load, annotate, measure_speed=None):
     """Loads a model, and then answers worldreel's labeling requests from standard input until that is closed.
 
     Args:
         load: Returns the model. If it raises an error, `serve` reports that and returns the exit code 2.
         annotate: Is called as `annotate(model, request)`, and writes the labels into the folder `request["out"]`.
+        measure_speed: Is called with the model, and returns numbers that are sent with `ready`. worldreel reads them
+            only from the scripts that come with it.
     """
     send = _claim_output()
     requests = _read_requests()
     try:
         model = load()
+        speed = measure_speed(model) if measure_speed else {}
     except Exception as error:
         send(event="fatal", kind=failure_kind(error) or "load", msg=_explain(error), trace=traceback.format_exc())
         return 2
-    send(event="ready")
+    send(event="ready", **speed)
 
     while True:
         request = json.loads(requests.get())

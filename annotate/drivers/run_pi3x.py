@@ -54,10 +54,7 @@ def annotate(loaded, request):
     count, height, width, _ = frames.shape
     condition = None if calibration is None else torch.from_numpy(calibration).to(device).repeat(1, count, 1, 1)
 
-    precision = contextlib.nullcontext()
-    if device == "cuda":  # with bfloat16, Pi3X insists on flash attention, which older GPUs lack
-        precision = torch.autocast("cuda", torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.half)
-    with torch.no_grad(), precision:
+    with torch.no_grad(), feed_forward.mixed_precision(device):
         prediction = model(feed_forward.to_tensor(frames, device)[None], intrinsics=condition)
 
     points = feed_forward.to_array(prediction["local_points"])

@@ -16,11 +16,11 @@ from ...shared import files
 from ...shared.clip import SCENE_FLOW_STRIDES, AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError, report_unread
 from ...shared.process import device
-from ..annotator import Annotate, Annotator, FlowModel, PairFlow
+from ..annotator import Annotator, FlowModel, PairFlow
 from ..labels import Dynamic, Labels, RawCameras, RawSceneFlow
 from ..networks.sharing import shareable
 from ..stage import Stage
-from . import scripts
+from . import scripts, time_limits
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from .process import ModelProcess
@@ -28,8 +28,11 @@ if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
 log = logging.getLogger(__name__)
 
 Arrays = Mapping[str, np.ndarray]
-_Model = Callable[[Clip, float | None, dict[str, Any]], Arrays]
-"""Returns the arrays of a script for a clip, a timeout in seconds, and further fields of the request."""
+_Model = Callable[[Clip | None, float | None, dict[str, Any]], Mapping[str, Any]]
+"""Returns the arrays of a script for a clip, a timeout in seconds, and further fields of the request.
+
+Without a clip, it returns the message with which the script reported that it is ready.
+"""
 
 _MAIN_ARRAYS = {
     "raw_depth": "z",
@@ -119,14 +122,15 @@ class External(_ExternalModel):
         required_label = f"raw_{key}"
         offers = tuple(label for label in self.provides if label != required_label)
         load = partial(self.load, _MAIN_ARRAYS[required_label])
-        stages = super().stages(key)
-        return tuple(replace(stage, load=load, provides=(required_label,), offers=offers) for stage in stages)
+        (stage,) = super().stages(key)
+        version = stage.version + scripts.find_revision(self.command)
+        return (replace(stage, load=load, provides=(required_label,), offers=offers, version=version),)
 
-    def load(self, needed: str | None = None) -> Annotate:
+    def load(self, needed: str | None = None) -> "StartedModel":
         """Starts the script, which must write the array `needed` for each clip. Raises InputError if it cannot load."""
-        return partial(self._label, self.start_model(), needed)
+        return StartedModel(self, self.start_model(), needed)
 
-    def _label(self, model: _Model, needed: str | None, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+    def label(self, model: _Model, needed: str | None, clip: AnnotatedClip) -> Labels:
         """Runs the external model on the clip's frames, and converts the arrays that it writes into labels.
 
         The conversion runs in each worker, even if several workers share the model. Raises InputError if the array
@@ -145,7 +149,9 @@ class External(_ExternalModel):
         if needed is not None and needed not in arrays:
             raise InputError(f"{clip.id}: {source} wrote {', '.join(arrays) or 'nothing'}, expected {needed}")
 
-        used_names = {*_MAIN_ARRAYS.values(), *SCENE_FLOW_STRIDES}
+        for warning in np.ravel(arrays.get("warnings", ())):
+            report_unread(str(warning))
+        used_names = {*_MAIN_ARRAYS.values(), *SCENE_FLOW_STRIDES, "warnings"}
         used_names.update(name for name, others in _READ_WITH.items() if arrays.keys() & others)
         _warn_of_unread(source, [name for name in arrays if name not in used_names])
 
@@ -164,6 +170,26 @@ class External(_ExternalModel):
         )
 
 
+@dataclass(frozen=True)
+class StartedModel:
+    """A running model for depth or cameras. Calling it labels a clip."""
+
+    options: External
+    model: _Model
+    needed: str | None
+
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+        return self.options.label(self.model, self.needed, clip)
+
+    def check_time_limits(self, key: str, workload: time_limits.Workload) -> None:
+        """Raises InputError if the model is too slow for the `workload`. `key` is its section in the recipe."""
+        options = self.options
+        script = scripts.find_name(options.command)
+        if script in time_limits.COSTS:
+            speed = self.model(None, None, {})
+            time_limits.check(script, speed, workload, key=key, timeout_s=options.timeout_s, has_gpu=options.gpus > 0)
+
+
 class ExternalFlow(_ExternalModel):
     """Gets optical flow from a model that runs in its own Python environment."""
 
@@ -172,11 +198,15 @@ class ExternalFlow(_ExternalModel):
         return _ExternalFlowModel(self.start_model(), self.name(), self.timeout_s)
 
 
-def _run_model(process: "ModelProcess", clip: Clip, timeout_s: float | None, extra_fields: dict[str, Any]) -> Arrays:
+def _run_model(
+    process: "ModelProcess", clip: Clip | None, timeout_s: float | None, extra_fields: dict[str, Any]
+) -> Mapping[str, Any]:
     """Sends a clip to an external model's process, and returns the arrays of the `labels.npz` that it writes.
 
     Raises InputError if that file cannot be read, and passes on the errors of `ModelProcess.run`.
     """
+    if clip is None:
+        return process.ready_message
     with files.scratch_folder() as folder:
         output_folder = process.run(clip, Path(folder), timeout_s, **extra_fields)
         try:

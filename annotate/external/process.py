@@ -22,13 +22,10 @@ from ...shared.errors import InputError
 from ...shared.process import system
 from ..drivers.protocol import find_gpu_failure
 from ..networks.weights import release_gpu_memory
+from .time_limits import default_timeout_s
 
 START_SECONDS = 900.0
 """The time limit for a script to load its networks, enough for a cold disk."""
-
-GPU_FRAME_SECONDS = 2.0
-CPU_FRAME_SECONDS = 30.0
-"""What each frame adds to a clip's default time limit. A clip of 49 frames stays within `fleet.clip_timeout_s`."""
 
 TAIL_BYTES = 2000
 
@@ -80,7 +77,7 @@ class ModelProcess:
         self.name = name
         self.command = command
         self._environment = environment or {}
-        self._frame_seconds = GPU_FRAME_SECONDS if has_gpu else CPU_FRAME_SECONDS
+        self._has_gpu = has_gpu
         self._start()
 
     def run(self, clip: Clip, folder: Path, timeout_s: float | None, **extra_fields: Any) -> Path:
@@ -118,7 +115,7 @@ class ModelProcess:
                     **extra_fields,
                 }
             )
-            self._process.wait_for("done", timeout_s or 120 + self._frame_seconds * len(clip.rgb))
+            self._process.wait_for("done", timeout_s or default_timeout_s(len(clip.rgb), has_gpu=self._has_gpu))
         except ModelError as error:
             self.close()  # even an error that it survived may have left CUDA unusable
             raise error.convert(_RETRIED.get(error.kind), f"{clip.id}: ") from None
@@ -136,7 +133,7 @@ class ModelProcess:
         self._close = weakref.finalize(self, self._process.close)
 
         try:
-            self._process.wait_for("ready", START_SECONDS)
+            self.ready_message = self._process.wait_for("ready", START_SECONDS)
         except ModelError as error:
             self.close()
             raise error.convert(_GPU_FAILURES.get(error.kind)) from None
@@ -187,8 +184,8 @@ class _ScriptProcess:
         except OSError:
             raise self._exit_error() from None
 
-    def wait_for(self, event: str, timeout_s: float) -> None:
-        """Waits for the subprocess's next JSON message, and raises ModelError unless it reports `event` in time."""
+    def wait_for(self, event: str, timeout_s: float) -> dict[str, Any]:
+        """Returns the subprocess's next JSON message, and raises ModelError unless it reports `event` in time."""
         try:
             line = self._lines.get(timeout=timeout_s)
         except queue.Empty:
@@ -202,6 +199,7 @@ class _ScriptProcess:
             raise ModelError("protocol", f"{self._name} wrote {line[:200]!r}, expected a JSON object") from None
         if answer.get("event") != event:
             raise self._parse_error(answer)
+        return answer
 
     def _parse_error(self, answer: dict[str, Any]) -> ModelError:
         """Converts an external model's error message to a ModelError, and recognizes GPU failures by their text."""

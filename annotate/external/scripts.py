@@ -1,16 +1,17 @@
-"""Recognizes the scripts that come with worldreel in a model's command, and knows the licences of their weights."""
+"""Recognizes the scripts that come with worldreel in a model's command, and knows their licences and versions."""
 
 from collections.abc import Sequence
 from pathlib import Path
 
 from ..drivers import SCRIPTS
 
-_NEWER_NAMES = ("arrow.py", "pi3x.py", "vggt_omega.py")
+_NEWER_NAMES = ("4rc.py", "arrow.py", "pi3x.py", "vggt_omega.py")
 """Earlier releases left these names to users, so a user's file of that name takes precedence."""
 
 _DEFAULT_LICENCES = {"run_depth_anything_3": "Apache-2.0", "run_map_anything": "Apache-2.0"}
 """The licence of a script's default weights, for the models whose weights have several licences."""
 _ONLY_LICENCES = {
+    "run_4rc": "S-Lab License 1.0 (non-commercial)",
     "run_arrow": "CC-BY-NC-4.0",
     "run_pi3x": "CC-BY-NC-4.0",
     "run_vggt_omega": "FAIR Noncommercial Research License",
@@ -27,6 +28,8 @@ _HUB_LICENCES = {
     "facebook/map-anything-apache": "Apache-2.0",
     "facebook/map-anything": "CC-BY-NC-4.0",
 }
+_REVISIONS = {"run_arrow": 1}
+"""How often a script's labels have changed. Raise its number with such a change, so that `--redo` applies it."""
 
 
 def resolve(command: Sequence[str]) -> list[str]:
@@ -38,6 +41,17 @@ def find_included(command: Sequence[str]) -> list[str]:
     """Returns the included script that a command runs, followed by its arguments. A user's script gives no items."""
     parts = resolve(command)
     return next((parts[index:] for index, part in enumerate(parts) if part in SCRIPTS.values()), [])
+
+
+def find_name(command: Sequence[str]) -> str:
+    """Returns the name of the included script that a command runs, such as `run_arrow`, or "" for a user's script."""
+    included = find_included(command)
+    return Path(included[0]).stem if included else ""
+
+
+def find_revision(command: Sequence[str]) -> int:
+    """Returns what a command's script adds to the version of its stage."""
+    return _REVISIONS.get(find_name(command), 0)
 
 
 def find_licence(command: Sequence[str]) -> str:

@@ -1,6 +1,7 @@
 """Labels one clip: runs the stages of the recipe, and then computes the scores that `curate` reads."""
 
 import functools
+import math
 from collections.abc import Collection
 from dataclasses import replace
 
@@ -10,7 +11,8 @@ import torch
 
 from ...annotate.annotator import Annotator
 from ...annotate.cameras.inputs.focal import calibrate
-from ...annotate.external.annotators import External
+from ...annotate.external.annotators import External, StartedModel
+from ...annotate.external.time_limits import Workload
 from ...annotate.plan import Plan
 from ...annotate.provenance import ReadEarlier
 from ...annotate.runner import Runner
@@ -55,6 +57,7 @@ class Labeler:
             for subject in verdicts.list_testable_networks(plan.without(self._skipped), recipe.motion):
                 verdicts.require(subject)
         self._recipe = recipe
+        self._loaded_stages = plan.without(self._skipped).stages
         self._runner = Runner(plan, self._skipped)
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
@@ -75,6 +78,19 @@ class Labeler:
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
         return self._runner.licences(clip)
+
+    def check_time_limits(self) -> None:
+        """Raises InputError if an external model is too slow on this machine to label a clip within the time limits."""
+        cut = self._recipe.cut
+        workload = Workload(
+            frames=cut.frames,
+            min_frames=min(cut.min_frames, cut.frames),
+            size=(cut.width, cut.height),
+            clip_timeout_s=self._recipe.fleet.clip_timeout_s if heartbeat.has_watchdog() else math.inf,
+        )
+        for stage in self._loaded_stages:
+            if stage.kind == "external" and isinstance(model := stage.load(), StartedModel):
+                model.check_time_limits(stage.name, workload)
 
     def trial(self) -> None:
         """Smoke-tests the loaded annotators on a small synthetic clip, so that setup errors appear early.

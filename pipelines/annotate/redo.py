@@ -21,14 +21,17 @@ if TYPE_CHECKING:
 def find_conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
     """Finds the differences between a recipe and a dataset's saved one that prevent labeling from resuming.
 
-    Returns the saved and the new value of each such option. Tuning options and the share of a GPU may differ.
+    Returns the saved and the new value of each such option. Tuning options, time limits and the share of a GPU
+    may differ.
     """
     annotators = {key: section for key, section in recipe if isinstance(section, Annotator)}
     tuning_options = {f"{key}.{name}" for key, section in annotators.items() for name in section.defaults_of(RECORDED)}
+    time_limits = {f"{key}.timeout_s" for key in annotators}
     return {
         path: values
         for path, values in differences(stored_options(saved), label_options(recipe)).items()
-        if path not in tuning_options and not (path.endswith(".gpus") and all(values))  # another share of a GPU
+        if path not in tuning_options | time_limits
+        and not (path.endswith(".gpus") and all(values))  # another share of a GPU
     }
 
 

@@ -247,6 +247,7 @@ class TaskRunner:
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
             labeler = Labeler(self._recipe, threads, skipped_stages)
+        labeler.check_time_limits()
         labeler.trial()
         return labeler
 

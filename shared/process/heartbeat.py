@@ -17,6 +17,11 @@ on_stage: Callable[[], None] | None = None
 """Called when this process begins a stage."""
 
 
+def has_watchdog() -> bool:
+    """Tells whether another process enforces this one's time limits. With `--inline`, none does."""
+    return isinstance(signs, mmap)
+
+
 def report_progress() -> None:
     """Reports progress. Call it for every frame, packet or clip of a task of unbounded length."""
     signs[MOVES] = (signs[MOVES] + 1) % 256

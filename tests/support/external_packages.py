@@ -1,13 +1,14 @@
-"""Stand-ins for the packages of ARROW, Depth Anything 3, MapAnything, Pi3X and VGGT-Omega.
+"""Stand-ins for the packages of 4RC, ARROW, Depth Anything 3, MapAnything, Pi3X and VGGT-Omega.
 
 They have the real packages' interfaces, conventions and pitfalls, but read their predictions from the colors of the
 frames: red is the depth, green marks a low confidence, and blue marks the sky. Their cameras are `make_poses`, with a
 field of view of `FOV_X` by `FOV_Y`. They raise an error if they are called in a way that is impractical on a CPU.
-ARROW knows no sky. For it, blue marks the points that move, along `make_path`.
+For 4RC and ARROW, blue marks the points that move, along `make_path`. ARROW's sky has blue and green together.
 """
 
 import os
 import shutil
+import urllib.error
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,7 +19,10 @@ from PIL import Image, ImageOps
 FOV_X = 1.0
 FOV_Y = 0.8
 MODULES = (
+    "arc/models/arc/arc.py",
+    "arc/models/arc/utils/transform.py",
     "arrow/__init__.py",
+    "arrow/sky.py",
     "arrow/tasks/pose.py",
     "depth_anything_3/api.py",
     "mapanything/models.py",
@@ -78,8 +82,11 @@ class _Network(torch.nn.Module):
 
 class _Model(torch.nn.Module):
     def __init__(self, name=""):
+        """With the name `large`, the model has as many parameters as a published one. They take no memory."""
         super().__init__()
         self.name = name
+        if name == "large":
+            self.weights = torch.nn.Parameter(torch.zeros(()).expand(1_500_000_000))
         self.model = _Network()
 
 
@@ -181,21 +188,73 @@ def encoding_to_camera(pose_encoding, image_size_hw):
     return make_poses(count).inverse()[None, :, :3], _make_matrices(count, *image_size_hw)[None]
 
 
+class Arc(_HubModel):
+    """4RC. Its tokens are pixels. Their channels are the network's three maps and the index of the frame."""
+
+    def backbone(self, x, ref_view_strategy="saddle_balanced"):
+        assert ref_view_strategy == "first", "the first camera must be the world"
+        maps = torch.stack(self.model(x[0]), -1).flatten(1, 2)
+        times = torch.arange(len(maps))[:, None, None].expand(-1, maps.shape[1], 1)
+        global_tokens = torch.cat((maps, times), -1)[None]
+        patches = torch.cat((torch.full_like(global_tokens, torch.nan), global_tokens), -1)
+        return [(patches, -patches[:, :, 0], patches[:, :, 0])] * 4, []
+
+    def head(self, feats, H, W, patch_start_idx):
+        z, logits = feats[0][0][:, :, patch_start_idx:, 4:6].unflatten(2, (H, W)).unbind(-1)
+        return {"depth": z, "depth_conf": 1 + logits.exp()}
+
+    def cam_dec(self, feat):
+        return -feat[..., -1]
+
+    def motion_decoder(self, tokens, images, patch_start_idx, track_query_idx=0):
+        assert tokens.shape[1] <= 3, "each further frame costs a pass of the decoder"
+        times = tokens[0, :, 1, 3].long()
+        path = make_path(times.max() + 1)
+        moves = tokens[0, track_query_idx, patch_start_idx:, 2:3]
+        offsets = moves * (path[times] - path[times[track_query_idx]])[:, None]
+        offsets += 0.25  # even the source frame's own offsets are predicted, and can correct its pointmap
+        return torch.cat((offsets[:, :1], offsets), 1)[None]
+
+    def track_head(self, aggregated_tokens_list, images, patch_start_idx):
+        assert len(aggregated_tokens_list) == 4
+        assert images.shape[1] == aggregated_tokens_list[0].shape[1]
+        offsets = aggregated_tokens_list[0][:, :, patch_start_idx:].unflatten(2, images.shape[-2:])
+        return offsets, torch.ones_like(offsets[..., 0])
+
+
+def pose_encoding_to_extri_intri(pose_encoding, image_size_hw):
+    """Despite its name, 4RC's function returns camera-to-world poses."""
+    count = pose_encoding.shape[1]
+    return make_poses(count)[None, pose_encoding[0].long(), :3], _make_matrices(count, *image_size_hw)[None]
+
+
+def segment_sky(images):
+    """ARROW downloads the weights of this network when it is first called."""
+    if os.environ.get("SKY_WEIGHTS_ARE_OUT_OF_REACH"):
+        raise urllib.error.URLError("no route")
+    return (images[:, :, 1:] > 0.5).all(2)
+
+
 def Queries(xy, source_frame, target_frame, reference_frame):
     xy = xy.reshape(1, -1, 2)
     frames = [torch.as_tensor(t).expand(xy.shape[1]) for t in (source_frame, target_frame, reference_frame)]
-    return SimpleNamespace(xy=xy, frames=frames)
+    return SimpleNamespace(xy=xy, frames=frames, num_queries=xy.shape[1])
 
 
 class ARROW(_HubModel):
+    operations = 0.0
+    """What the real decoder would have computed for the last clip."""
+
     def encode(self, images):
         _, count, _, height, width = images.shape
+        ARROW.operations = 0.0
         maps = torch.stack(self.model(images[0]), -1)
         return SimpleNamespace(maps=maps, images=images, image_size=(height, width), num_frames=count)
 
     def decode(self, encoded, queries, decode_chunk_size=100_000):
         assert min(decode_chunk_size, queries.xy.shape[1]) <= 20_000, "larger chunks take several GB"
         assert not torch.is_grad_enabled()
+        ARROW.operations += _count_arrow_decoder(encoded, queries.num_queries, decode_chunk_size)
         source, target, reference = queries.frames
         x, y = queries.xy[0].T  # the center of the first pixel is at 0
         neighbors = [encoded.maps[source, v.long(), u.long()] for v in (y, y.ceil()) for u in (x, x.ceil())]
@@ -212,11 +271,22 @@ class ARROW(_HubModel):
         return SimpleNamespace(points=points[None], point_confidence=1 + logits.exp()[None])
 
 
-def pose_queries(images):
-    """Asks for the last pixel of each frame, in the middle frame's camera."""
+def _count_arrow_decoder(encoded, num_queries, chunk_size):
+    """Counts the floating-point operations of a call. The decoder projects all tokens again for each chunk."""
+    tokens = encoded.images[0, :, 0].numel() / 14**2
+    embedding_and_heads = 2 * 1280 * (243 + 9216 + 4 * 1280 + 6 * 640)
+    per_query = embedding_and_heads + 8 * (4 * 1280 * tokens + 20 * 1280**2)
+    per_chunk = 8 * 4 * 1280**2 * tokens
+    return 2 * 3072 * 1280 * tokens + -(-num_queries // chunk_size) * per_chunk + num_queries * per_query
+
+
+def pose_queries(images, *, grid_size=64):
+    """Asks for the last pixel of each frame, in the middle frame's camera, but at the cost of ARROW's two grids."""
     _, count, _, height, width = images.shape
     frames = torch.arange(count)
-    return Queries(torch.tensor([width - 1.0, height - 1.0]).repeat(count, 1), frames, frames, count // 2)
+    queries = Queries(torch.tensor([width - 1.0, height - 1.0]).repeat(count, 1), frames, frames, count // 2)
+    queries.num_queries = 2 * count * grid_size**2
+    return queries
 
 
 def estimate_poses(predictions, xy, *, num_frames):

@@ -13,11 +13,11 @@ from tests.support import external_packages
 from worldreel.annotate.external.annotators import External
 from worldreel.annotate.flow.dis import Dis
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.errors import InputError
+from worldreel.shared.errors import InputError, UnreadInput
 
 pytestmark = pytest.mark.slow
 
-WITH_CAMERAS = ("arrow", "da3", "da3 nested", "map_anything", "pi3x", "vggt_omega")
+WITH_CAMERAS = ("4rc", "arrow", "da3", "da3 nested", "map_anything", "pi3x", "vggt_omega")
 RED, GREEN, BLUE = range(3)
 
 
@@ -36,6 +36,7 @@ def packages(tmp_path_factory):
 def predict(packages):
     """Returns a function that labels frames with a model. Each model is started only once."""
     commands = {
+        "4rc": ["4rc.py"],
         "arrow": ["arrow.py"],
         "da3": ["depth_anything_3.py"],
         "da3 nested": ["depth_anything_3.py", "depth-anything/DA3NESTED-GIANT-LARGE-1.1"],
@@ -72,10 +73,11 @@ def test_depth_and_cameras_are_right_up_to_the_borders_of_any_frame(predict, mod
     poses = external_packages.make_poses(2)
     if model == "arrow":  # its world is the middle frame's camera
         poses = poses[1].inverse() @ poses
-    np.testing.assert_allclose(labels.raw_depth.z, rgb[..., RED], atol=1.2)
+    rounding = 0.5 if model == "arrow" else 0  # its script interpolates across the whole numbers of the frames
+    np.testing.assert_allclose(labels.raw_depth.z, rgb[..., RED], atol=1.2 + rounding)
     np.testing.assert_allclose(cameras.world_from_cam, poses, atol=1e-5)
     np.testing.assert_allclose(cameras.intrinsics[1], external_packages.make_intrinsics(*size), atol=0.01)
-    assert labels.raw_depth.metric == cameras.metric == (model not in ("arrow", "da3", "vggt_omega"))
+    assert labels.raw_depth.metric == cameras.metric == (model not in ("4rc", "arrow", "da3", "vggt_omega"))
 
 
 @pytest.mark.parametrize("model", ["map_anything", "pi3x"])
@@ -98,7 +100,27 @@ def test_sky_is_passed_on_and_not_confused_with_a_low_confidence(predict, model,
     np.testing.assert_array_equal(depth.valid, ~depth.sky)
 
 
-@pytest.mark.parametrize("model", ["arrow", "da3", "pi3x", "vggt_omega"])
+@pytest.mark.parametrize("sky_rows", [0, 10])
+def test_arrow_marks_the_sky_with_its_own_network(predict, sky_rows):
+    rgb = make_frames()
+    rgb[:, :sky_rows, :, GREEN:] = 255
+
+    depth = predict("arrow", rgb).raw_depth
+
+    np.testing.assert_array_equal(depth.sky, rgb[..., BLUE] > 0)
+    np.testing.assert_array_equal(depth.valid, ~depth.sky)
+
+
+def test_arrow_warns_but_still_labels_if_it_cannot_download_the_network_for_the_sky(packages, monkeypatch):
+    monkeypatch.setenv("SKY_WEIGHTS_ARE_OUT_OF_REACH", "1")
+    clip = AnnotatedClip(id="clip", rgb=make_frames(), fps=8.0, source="made", frames=np.arange(2))
+    with pytest.warns(UnreadInput, match="hf download JianyuanWang/skyseg") as caught:
+        labels = External(command=(sys.executable, "arrow.py")).load()(clip, Dis().load())
+    assert len(caught) == 1
+    assert labels.raw_depth.sky is None
+
+
+@pytest.mark.parametrize("model", ["4rc", "da3", "pi3x", "vggt_omega"])
 def test_model_that_knows_no_sky_leaves_the_search_to_worldreel(predict, model):
     assert predict(model, make_frames()).raw_depth.sky is None
 
@@ -160,6 +182,8 @@ def test_vggt_omega_says_where_to_get_its_weights(packages):
         ("depth_anything_3.py /models/DA3-BASE", "unknown"),
         ("-u map_anything.py", "Apache-2.0"),
         ("map_anything.py facebook/map-anything", "CC-BY-NC-4.0"),
+        ("4rc.py", "S-Lab License 1.0 (non-commercial)"),
+        ("4rc.py Luo-Yihang/4RC_geofinetune", "S-Lab License 1.0 (non-commercial)"),
         ("arrow.py", "CC-BY-NC-4.0"),
         ("arrow.py /models/arrow", "CC-BY-NC-4.0"),
         ("pi3x.py", "CC-BY-NC-4.0"),
@@ -171,3 +195,9 @@ def test_licence_of_known_weights_is_recorded_unless_the_user_states_one(argumen
     model = External(command=("python", *arguments.split()))
     assert model.stages("depth")[0].licence == licence
     assert model.changed(weights_licence="MIT").terms() == "MIT"
+
+
+@pytest.mark.parametrize(("script", "version"), [("arrow.py", 6), ("pi3x.py", 5), ("/mine/arrow.py", 5)])
+def test_redo_labels_again_only_with_a_script_that_has_changed(script, version):
+    """Version 5 is what the release before ARROW's sparse queries stored for every script."""
+    assert External(command=("python", script)).stages("depth")[0].version == version

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 import traceback
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
@@ -214,7 +215,7 @@ def test_external_model_failure_raises_the_matching_error_and_the_next_clip_stil
     with pytest.raises(kind, match=words):
         model(clip.with_(id=failure), FLOW)
 
-    model.timeout_s = None
+    model = replace(model, options=model.options.changed(timeout_s=None))
     assert model(clip, FLOW).raw_cameras is not None
 
 
