@@ -51,7 +51,8 @@ class FramePair:
 
     def is_inside(self, uv: Float[np.ndarray, "N 2"]) -> Bool[np.ndarray, " N"]:
         height, width = self.z.shape[1:]
-        return ((uv >= 0) & (uv < (width, height))).all(-1)
+        u, v = uv.T
+        return (u >= 0) & (u < width) & (v >= 0) & (v < height)
 
     def nearest_pixels(self, uv: Float[np.ndarray, "N 2"]) -> Pixels:
         """Returns the pixel at each position. Positions outside the image get the nearest pixel of its border."""
