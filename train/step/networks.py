@@ -1,29 +1,55 @@
 """The networks of a run on their devices: which of them are trained, and the precision in which they compute."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 
 import torch
 from torch import Tensor, nn
 
-from ..config import Parallel, Stage
+from ..config import Parallel, Phase, Stage
 from ..encoding import text_encoders
 from ..models.world_model import Models
 from . import parallel, stages
 
 
+def find_frozen_weights(phases: Sequence[Phase], models: Models) -> dict[str, Tensor]:
+    """Returns the weights that no phase updates although their network is trained, such as those under LoRA adapters.
+
+    Their names begin with that of the network, as in `dit.norm_out.linear.bias`. They include the weights that the
+    transformer keeps as buffers, such as CogVideoX's learned positions. It also works on the device `meta`.
+    """
+    modules = [module for phase in phases for module in stages.trainable(phase.stage, models).values()]
+    updated = {id(tensor) for module in modules for tensor in (*module.parameters(), *module.buffers())}
+
+    trained = nn.ModuleDict({name: getattr(models, name) for name in sorted(stages.networks(phases, models))})
+    return {
+        name: tensor
+        for name, tensor in trained.state_dict(keep_vars=True).items()
+        if id(tensor) not in updated and (isinstance(tensor, nn.Parameter) or name.startswith("dit."))
+    }
+
+
 class Networks:
     """Holds a model's networks on the training devices. Trained ones are sharded or replicated, the others frozen."""
 
-    def __init__(self, models: Models, trained: Collection[str], config: Parallel, world: parallel.World) -> None:
+    def __init__(
+        self,
+        models: Models,
+        trained: Collection[str],
+        config: Parallel,
+        world: parallel.World,
+        frozen_weights: Collection[str] = (),
+    ) -> None:
         """Distributes the networks that `trained` names, such as "dit", over the ranks, and freezes the others.
 
-        Every rank must call it, and gets the weights of the first rank.
+        Every rank must call it, and gets the weights of the first rank. `frozen_weights` names the weights of the
+        trained networks that keep the values of the base model; see `find_frozen_weights`.
         """
         self.models = models
         self.config = config
         self.world = world
         self.trained: dict[str, nn.Module] = {name: getattr(models, name) for name in sorted(trained)}
+        self.frozen_weights = frozen_weights
         self.ema: dict[str, Tensor] = {}
         """The exponential moving average of each trained parameter. It is empty if the run has no EMA."""
         for network in self.trained.values():
@@ -35,8 +61,9 @@ class Networks:
             parallel.broadcast_weights(models.text.encoder, world)  # in the precision of model.text.dtype
 
     def parameters(self) -> dict[str, nn.Parameter]:
-        """Returns the parameters of the trained networks by name."""
-        return dict(nn.ModuleDict(self.trained).named_parameters())
+        """Returns the parameters of the trained networks by name, without the frozen ones."""
+        parameters = nn.ModuleDict(self.trained).named_parameters()
+        return {name: parameter for name, parameter in parameters if name not in self.frozen_weights}
 
     def copy_parameters(self) -> dict[str, Tensor]:
         return {name: parameter.detach().clone() for name, parameter in self.parameters().items()}

@@ -3,6 +3,7 @@
 run/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and
 `state.json`, which is the run's `TrainingHistory`. Each file has a checksum beside it, in the format of `sha256sum -c`.
 That of `state.json` is written last, and marks the checkpoint as complete. The format uses no pickle.
+Frozen weights are left out, because the base model has them; see `frozen.py`.
 
 A checkpoint is deleted only if newer ones replace it, or if the user goes back. Any other that is in the way is
 renamed. A checkpoint with a file named `keep` is deleted only by going back. Other files in its folder are the user's,
@@ -20,7 +21,7 @@ import re
 import shutil
 import uuid
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
@@ -44,6 +45,8 @@ from . import history, tensor_files
 log = logging.getLogger(__name__)
 
 STATE = "state.json"
+FROZEN_WEIGHTS = "frozen_weights"
+"""The entry of a checkpoint's state that names the weights which the checkpoint leaves out."""
 _OWN_FILE = re.compile(r"(rank-\d{5}\.safetensors|state\.json)(\.sha256)?|keep")
 _START = ".start"
 """This file in a bucket has a random name for the run's last start. Unsent checkpoints of other starts are outdated."""
@@ -164,7 +167,8 @@ class Checkpoints:
     ) -> None:
         """Saves a checkpoint: copies weights, EMA and optimizer state to the CPU, and writes them in the background.
 
-        `state` is stored as JSON, and its "step" names the checkpoint. With `wait`, it blocks until all is written.
+        `state` is stored as JSON, and its "step" names the checkpoint. The weights in its entry `FROZEN_WEIGHTS` are
+        not saved. With `wait`, it blocks until all is written.
         """
         self.finish()
         partial = self.folder / f"{state['step']:08d}"
@@ -175,7 +179,7 @@ class Checkpoints:
 
         first_rows = dict[str, int]()
         tensors = dict[str, Tensor]()
-        for name, tensor in _named_tensors(trained, optimizer, ema):
+        for name, tensor in _named_tensors(trained, optimizer, ema, state.get(FROZEN_WEIGHTS, ())):
             if _is_writer(tensor, self.world):
                 first_rows[name], local = _local_rows(tensor)
                 if _is_quantized(local):
@@ -281,22 +285,18 @@ class Checkpoints:
         """Loads a checkpoint in place into the networks, the EMA weights and, if one is given, the optimizer.
 
         A network that the checkpoint lacks stays as it is, and missing EMA weights start from the saved weights. A
-        missing weight of a saved network raises InputError, unless earlier releases did not have it.
+        missing weight of a saved network raises InputError, unless earlier releases did not have it. The frozen weights
+        that the checkpoint leaves out stay as they are too, so first verify them with `frozen.check_base`.
         """
-        with ExitStack() as open_files, torch.no_grad():
-            shards: TensorShards = defaultdict(list)
-            for rank in range(read_state(path)["ranks"]):  # a mirror may have kept the parts of more ranks
-                file: Any = open_files.enter_context(tensor_files.open_file(path / _rank_file_name(rank)))
-                for name, row in json.loads(file.metadata()["rows"]).items():
-                    shards[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
-
+        frozen_weights = read_state(path).get(FROZEN_WEIGHTS, ())
+        with _open_shards(path) as shards, torch.no_grad():
             # A new optimizer has no state tensors to load into yet.
             if optimizer is not None:
                 parameters = nn.ModuleDict(dict(trained)).named_parameters()
                 create_state(optimizer, [value for name, value in parameters if f"optimizer/{name}/step" in shards])
 
             saved_networks = {_network_name(name) for name in shards}
-            for name, tensor in _named_tensors(trained, optimizer, ema):
+            for name, tensor in _named_tensors(trained, optimizer, ema, frozen_weights):
                 stored_name = name if name in shards else re.sub("^ema/", "model/", name)
                 is_network_saved = _network_name(name) in saved_networks
                 if stored_name in shards or (is_network_saved and not upgrade.may_be_missing(name)):
@@ -387,6 +387,31 @@ def read_state(path: AnyPath) -> dict[str, Any]:
     if not _matches_checksum(path / STATE):
         raise InputError(f"{path / STATE} is damaged")
     return json.loads((path / STATE).read_text())
+
+
+def list_different_weights(path: AnyPath, weights: Mapping[str, Tensor]) -> list[str]:
+    """Lists the names of those `weights` that a checkpoint holds with other values. It reads one tensor at a time."""
+    different = []
+    with _open_shards(path) as shards:
+        for name, weight in weights.items():
+            for stored_name in shards.keys() & {f"model/{name}", f"statistics/{name}"}:
+                saved = torch.empty_like(weight)
+                _read_rows(saved, stored_name, shards, path)
+                if not torch.equal(saved, weight):
+                    different.append(name)
+    return different
+
+
+@contextmanager
+def _open_shards(path: AnyPath) -> Iterator[TensorShards]:
+    """Opens the files of a checkpoint, and yields the shards of its tensors."""
+    with ExitStack() as open_files:
+        shards: TensorShards = defaultdict(list)
+        for rank in range(read_state(path)["ranks"]):  # a mirror may have kept the parts of more ranks
+            file: Any = open_files.enter_context(tensor_files.open_file(path / _rank_file_name(rank)))
+            for name, row in json.loads(file.metadata()["rows"]).items():
+                shards[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
+        yield shards
 
 
 def checksum(path: AnyPath) -> str:
@@ -486,18 +511,28 @@ def upgrade_all(folder: AnyPath) -> None:
 
 
 def _named_tensors(
-    trained: Mapping[str, nn.Module], optimizer: torch.optim.Optimizer | None, ema: Mapping[str, Tensor]
+    trained: Mapping[str, nn.Module],
+    optimizer: torch.optim.Optimizer | None,
+    ema: Mapping[str, Tensor],
+    frozen_weights: Collection[str],
 ) -> Iterator[tuple[str, Tensor]]:
-    """Yields the parameters, optimizer state, buffers and EMA weights, each with its name in a checkpoint."""
+    """Yields the parameters, optimizer state, buffers and EMA weights, each with its name in a checkpoint.
+
+    It skips the tensors that `frozen_weights` names.
+    """
     for name, parameter in nn.ModuleDict(dict(trained)).named_parameters():
+        if name in frozen_weights:
+            continue
         yield f"model/{name}", parameter
         if optimizer is not None:
             for state_name, value in optimizer.state.get(parameter, {}).items():
                 yield f"optimizer/{name}/{state_name}", value
     for name, buffer in nn.ModuleDict(dict(trained)).named_buffers():
-        yield f"statistics/{name}", buffer
+        if name not in frozen_weights:
+            yield f"statistics/{name}", buffer
     for name, average in ema.items():
-        yield f"ema/{name}", average
+        if name not in frozen_weights:
+            yield f"ema/{name}", average
 
 
 def _network_name(name: str) -> str:

@@ -30,7 +30,7 @@ from ...models.world_model import Models
 from ...step import parallel, stages
 from ...step.parallel import World
 from .. import upgrade
-from . import checkpoints, history, pins, record
+from . import checkpoints, frozen, history, pins, record
 from .record import TRAINING, TrainingHistory
 
 log = logging.getLogger(__name__)
@@ -105,6 +105,7 @@ def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     if saved_pins:
         training.pins = pins.pin_versions(recipe.model, run_folder, saved_pins)
     models = build(run_folder, training)
+    frozen.check_base(models, training, checkpoint)
 
     # Passing the parameters as the EMA tensors loads the averaged values into them.
     trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
@@ -253,7 +254,8 @@ def _save_with_metadata(models: Models, path: Path, training: TrainingHistory, c
 
     metadata: dict[str, Any] = {"averaged": training.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
     metadata |= integrity.describe_files(path)
-    content = json.dumps(training.model_dump(mode="json", exclude={"health"}) | metadata, indent=1).encode()
+    facts = training.model_dump(mode="json", exclude={"health", "frozen_weights"})
+    content = json.dumps(facts | metadata, indent=1).encode()
     (path / TRAINING).write_bytes(content)
     return content
 

@@ -102,13 +102,26 @@ def _pin_weights(model: ModelConfig, option: str, name: str, run_folder: AnyPath
             network_config(bases.BASES[0].vae, name, "vae")
         if not paths.of(name).is_dir():
             return "@" + snapshot.fetch(name, ["vae/config.json"]).name
-    elif saved_pin.startswith("@") or _is_intact(local_copy.fetch(run_folder / FOLDER / saved_pin), patterns):
+    elif saved_pin.startswith("@"):
+        _check_revision(name.partition("@")[0], saved_pin.removeprefix("@"), run_folder)
+        return saved_pin
+    elif _is_intact(local_copy.fetch(run_folder / FOLDER / saved_pin), patterns):
         return saved_pin
 
     source = local_copy.fetch(paths.of(name), patterns)
     pin = _copy_model(source, patterns, local_copy.local_path_of(run_folder / FOLDER), saved_pin)
     local_copy.send(run_folder / FOLDER / pin)
     return pin
+
+
+def _check_revision(name: str, revision: str, run_folder: AnyPath) -> None:
+    """Raises InputError if a pinned revision of a model is neither in the local cache nor on the hub."""
+    if snapshot.find_file(f"{name}@{revision}", "vae/config.json") is None:
+        raise InputError(
+            f"{run_folder}: this run needs revision {revision} of {name}, which is not in the Hugging Face cache and "
+            "cannot be downloaded. Check the network connection and your access to that model, or set HF_HOME to a "
+            "cache that has it."
+        )
 
 
 def _check_text_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:

@@ -101,6 +101,8 @@ class TrainingHistory(BaseModel):
     """The last step whose weights are known to be healthy."""
     pins: dict[str, str] = {}
     """The fingerprint or the revision of the base, see `train.run.checkpoint.pins`."""
+    frozen_weights: dict[str, str] = {}
+    """The checksums of the weights that a checkpoint leaves to the base, see `train.run.checkpoint.frozen`."""
     ancestry: Ancestry | None = None
     """See `train.run.checkpoint.lineage`. Records of the releases up to 0.2.1253 have neither this nor `licences`."""
     licences: dict[str, list[LicensedClips]] = {}
