@@ -1,6 +1,5 @@
 """Writes the README beside saved LoRA adapters: which weights they fit, and the code that loads them."""
 
-import os
 from pathlib import Path
 
 from ...shared import files
@@ -57,10 +56,11 @@ def write(folder: Path, transformer: Transformer, model: ModelConfig, base_locat
     `base_location` is where `model.base` was actually read, such as a local copy or a pinned hub revision.
     """
     if bases.is_published(model.base):
-        weights = f"the transformer of `{model.base}`.{_list_checksums(base_location)}"
-        is_pinned_on_hub = base_location.startswith(f"{model.base.partition('@')[0]}@")
-        base = base_location if is_pinned_on_hub else model.base
-        load_base = _make_loading_snippet(base, type(transformer).__name__, folder.parent)
+        # The path of a folder would fit only the machine that trained the model, and would reveal private names.
+        is_folder = files.is_remote(base_location) or Path(base_location).is_dir()
+        name = Path(model.base).name if is_folder else model.base
+        weights = f"the transformer of the base model `{name}`.{_list_checksums(base_location)}"
+        load_base = _make_loading_snippet(None if is_folder else base_location, type(transformer).__name__)
     else:
         weights = f"the random weights of `model.base={model.base}` with `model.seed={model.seed}`."
         load_base = _BUILD_RANDOM_BASE
@@ -71,17 +71,13 @@ def write(folder: Path, transformer: Transformer, model: ModelConfig, base_locat
     (folder / "README.md").write_text(card, encoding="utf-8")
 
 
-def _make_loading_snippet(base: str, class_name: str, model_folder: Path) -> str:
-    """Returns Python code that loads the base model's transformer from a folder, a bucket or the hub."""
+def _make_loading_snippet(hub_name: str | None, class_name: str) -> str:
+    """Returns code that loads the base's transformer from the hub, or else from a folder that the reader names."""
     options = 'subfolder="transformer"'
-    if files.is_remote(base):
-        source = f'base = "base"  # first download {base!r} into this folder'
-    elif Path(base).is_dir():
-        # an absolute path that the user did not give would reveal private folders in a published model
-        path = base if os.path.isabs(base) else os.path.relpath(Path(base).resolve(), model_folder.resolve())
-        source = f"base = {path!r}"
+    if hub_name is None:
+        source = 'base = "/path/to/base"  # replace this with the folder in which you have the base model'
     else:
-        name, _, revision = base.partition("@")
+        name, _, revision = hub_name.partition("@")
         source = f"base = {name!r}"
         options += f", revision={revision!r}" if revision else ""
     return f"{source}\ntransformer = diffusers.{class_name}.from_pretrained(base, {options})"

@@ -22,6 +22,11 @@ def generate(pipeline):
     return torch.cat((output.frames, output.geometry))
 
 
+def set_base(code, base):
+    """Does what the README asks of its reader."""
+    return re.sub('base = "/path/to/base"  # replace this.*', f'base = "{base}"', code)
+
+
 @pytest.mark.slow
 @pytest.mark.filterwarnings("default")  # those of diffusers
 @pytest.mark.parametrize("camera", [None, {}], ids=["plain", "camera"])
@@ -38,11 +43,11 @@ def test_lora_readme_code_reproduces_the_merged_model(tmp_path, monkeypatch, bas
 
     (code,) = re.findall(r"```python\n(.*?)```", (tmp_path / "model/adapters/README.md").read_text(), re.DOTALL)
     if (base, camera) == ("wan-2.2", None):
-        assert code.replace(repr(config.base), f'"{WAN_2_2.model.base}"') in (manual.ROOT / "docs/wan.md").read_text()
+        assert set_base(code, WAN_2_2.model.base) in (manual.ROOT / "docs/wan.md").read_text()
 
     monkeypatch.chdir(tmp_path / "model")
     variables = {}
-    exec(code, variables)
+    exec(set_base(code, config.base), variables)
     adapted = variables["pipeline"]
 
     merged = diffusers.DiffusionPipeline.from_pretrained(".", trust_remote_code=True)
@@ -75,3 +80,18 @@ def test_lora_readme_lists_the_checksum_of_the_base_weights(tmp_path):
 
     checksum = hashlib.sha256(b"weights").hexdigest()
     assert f"{checksum}  transformer/model.safetensors" in (tmp_path / "README.md").read_text()
+
+
+@pytest.mark.parametrize("base", ["private/wan", "/home/private/wan", "s3://private/wan"])
+def test_lora_readme_asks_for_a_base_that_is_not_on_the_hub_and_hides_its_path(tmp_path, base):
+    """The run has read the base from its own copy, and the original may be gone."""
+    copy = tmp_path / "pinned"
+    copy.mkdir()
+
+    adapter_card.write(tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base=base), str(copy))
+
+    card = (tmp_path / "README.md").read_text()
+    assert 'base = "/path/to/base"' in card
+    assert "the base model `wan`" in card
+    assert "private" not in card
+    assert "pinned" not in card
