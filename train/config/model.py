@@ -214,13 +214,13 @@ class ModelConfig(Config):
     decoder: DecoderConfig | Literal["tiny", "small", "medium", "paper"] = "tiny"
     """The size of the decoder that predicts depth, cameras and motion from the generated latent. Give the name of a
     preset, or a mapping of the decoder's options."""
-    warp: bool = False
+    warp: Annotated[bool, FREE] = False
     """Sharpen generated videos by warping the input image into every frame, using the predicted depth, cameras and
     scene flow. This post-processing needs no training, and is not part of the paper's model."""
     upscale: Literal[1, 2] = 1
     """With 2, generated clips are interpolated to twice the frame rate, height and width of the training samples.
     Combine it with `warp`, which restores the details of the input image."""
-    object_paths: Literal["straight", "flow"] = "straight"
+    object_paths: Annotated[Literal["straight", "flow"], FREE] = "straight"
     """How moving objects are interpolated when `upscale` is 2. With `straight`, they move at a constant velocity
     between the decoder's predictions. With `flow`, they follow the generated optical flow, which keeps curves and
     bounces."""
@@ -237,7 +237,7 @@ class ModelConfig(Config):
     float32 and set `parallel.precision`."""
     seed: int = 0
     """The random seed for the weights that are not loaded from the base model."""
-    export_dtype: Literal["float32", "float16"] = "float32"
+    export_dtype: Annotated[Literal["float32", "float16"], FREE] = "float32"
     """The floating-point type in which the finished model is saved. float16 halves its size on disk."""
     sampling_steps: Annotated[Count, FREE] = 50
     """The number of denoising steps that `generate` uses by default with this model."""
@@ -247,7 +247,7 @@ class ModelConfig(Config):
     gate_scene_flow: Annotated[bool, FREE] = True
     """In generated clips, set the scene flow to 0 wherever the predicted motion mask says that a pixel is static. The
     paper does not do this."""
-    fps: Annotated[float, Field(gt=0)] | None = None
+    fps: Annotated[Annotated[float, Field(gt=0)] | None, FREE] = None
     """The frame rate that `generate` uses by default with this model. With null, it is the most common frame rate of
     the training samples."""
 

@@ -153,7 +153,7 @@ class Request:
         )
 
     def is_done(self) -> bool:
-        """Checks whether the run has already exported the requested model, so that there is nothing to train.
+        """Checks whether the run has already exported the requested weights, so that there is nothing to train.
 
         Raises InputError if the request conflicts with that model's training, or asks for more steps without a
         checkpoint to continue from.
@@ -168,6 +168,11 @@ class Request:
                 f"{self.run}: this run has no checkpoint to continue from. {self._advise_new_run(history)}"
             )
         return history.step == self.recipe.num_steps
+
+    def describe_model_changes(self, history: TrainingHistory) -> str:
+        """Describes in words which model options differ from those in `history`. Returns "" if none does."""
+        changes = self._find_changes(history)
+        return _describe_changes({option: pair for option, pair in changes.items() if option.startswith("model.")})
 
     def start(self, world: World | None = None) -> StartingPoint:
         """Determines where training starts: the checkpoint to resume from, if any, and the options changed since.
@@ -197,7 +202,7 @@ class Request:
         index = history.recipe.phase_at(history.step - 1).index
         health = history.health
         updates: dict[str, Any] = {
-            "recipe": self._resolve_recipe(history),
+            "recipe": self.resolve_recipe(history),
             "selection": self.selection,
             "exclusions": self.exclusions,
             "back_to": None,
@@ -292,7 +297,7 @@ class Request:
         has_same_base = saved is not None and saved.model.base == self.recipe.model.base
         return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
 
-    def _resolve_recipe(self, history: TrainingHistory) -> TrainRecipe:
+    def resolve_recipe(self, history: TrainingHistory) -> TrainRecipe:
         """Returns the recipe for resuming a run, completed by the model options that the run has inherited.
 
         A fine-tuning run inherits some unset options from its base model, for example those of the architecture.
@@ -313,7 +318,7 @@ class Request:
 
         A change of the training data appears under the key "the selection".
         """
-        changes = config.differences(_recipe_to_dict(history.recipe), _recipe_to_dict(self._resolve_recipe(history)))
+        changes = config.differences(_recipe_to_dict(history.recipe), _recipe_to_dict(self.resolve_recipe(history)))
         if history.selection not in (None, self.selection):
             changes["the selection"] = (history.selection[:8], self.selection[:8])
         elif history.exclusions and self.exclusions and history.exclusions != self.exclusions:
@@ -387,11 +392,32 @@ class Request:
         difference = f"with {option}={to_inline_yaml(old)}, and the command asks for {to_inline_yaml(new)}"
         if option == "the selection":
             difference = f"on another selection of clips than the one that is now in {', '.join(self.outs)}"
-        advice = self._advise_new_run(history) if fixed_options else self._advise_in_place(history, option)
+        if option in ("model.base", "model.vae"):
+            advice = self._advise_on_other_base(history, option, old)
+        elif fixed_options:
+            advice = self._advise_new_run(history)
+        else:
+            advice = self._advise_in_place(history, option)
         raise InputError(
             f"{self.run}: this run was trained {difference}. "
             f"The change cannot be applied, because {conflicts[option]}. {advice}"
         )
+
+    def _advise_on_other_base(self, history: TrainingHistory, option: str, old: str) -> str:
+        """Returns advice for a command that names other pretrained weights, most likely because they were moved."""
+        new_run = "To train from other weights, use a new run folder."
+        if old not in pins.sources(history.recipe.model).values():  # the run started from random weights
+            return new_run
+
+        pin = (pins.read(self.run) | history.pins).get(old, "")
+        copy = self.run / pins.FOLDER / pin
+        if pin.startswith("@"):
+            reason = f"The run stays with revision {pin.removeprefix('@')} of {old}, so"
+        elif pin and copy.is_dir():
+            reason = f"The run has its own copy of {old} in {copy}, so you may move or delete the original. To resume,"
+        else:
+            reason = f"If you have moved {old}, move it back or put a link in its place. Then"
+        return f"{reason} leave {option} as it was. {new_run}"
 
     def _advise_in_place(self, history: TrainingHistory, option: str) -> str:
         """Returns advice on how to continue a training run that cannot be resumed because `option` has changed.
@@ -476,13 +502,14 @@ class Request:
 
         The changes are relative to `saved`, by default the recipe in `history`. Changed training phases are left out.
         """
-        options = _recipe_to_dict(self._resolve_recipe(history))
+        options = _recipe_to_dict(self.resolve_recipe(history))
         changes = config.differences(_recipe_to_dict(saved or history.recipe), options)
 
         # Model options are set one by one, and other sections as a whole.
         names = {option.partition(".")[0] for option in changes} - {"phases", "model", "allow_other_selection"}
         changed = {name: options[name] for name in options if name in names}
         changed |= {option: new for option, (_, new) in changes.items() if option.startswith("model.")}
+        changed.pop("model.base", None)  # every suggested command continues from this run's weights
         return [word for option, value in changed.items() for word in ("--set", f"{option}={to_inline_yaml(value)}")]
 
     def _format_command(self, *words: str) -> str:

@@ -59,6 +59,7 @@ def test_every_option_declares_whether_it_may_change_on_resume():
         ("seed=4", "with seed=3, and the command asks for 4.*that option is fixed.*start a new run"),
         ("batch=4", "with batch=1, and the command asks for 4"),
         ("model.lora_rank=2", "with model.lora_rank=0"),
+        ("model.base=small", r"has started\. To train from other weights, use a new run folder"),
         ("mixture={a: 1}", "with mixture=null"),
         ("adam.weight_decay=0.5", "no step remains. To train further, append a phase"),
         ("phases.0.learning_rate=0.5", "past that phase.*add `--back-to 1`"),
@@ -137,6 +138,20 @@ def test_model_exported_from_a_checkpoint_is_refreshed_after_that_step_is_retrai
         shutil.rmtree(run / name)
     train(quick(("generator", 2, 0.05)), small, run)
     assert_equal(export_weights(2), weights(run))
+
+
+@pytest.mark.slow
+def test_export_of_a_checkpoint_is_announced_and_offered_once_that_checkpoint_is_gone(run, caplog):
+    with caplog.at_level("INFO"):
+        model = export.folder(run, 1)
+    assert f"{model}. That folder is not pruned" in caplog.text
+
+    for step in (1, 2):
+        shutil.rmtree(run / "checkpoints" / f"{step:08d}")
+    with pytest.raises(InputError, match=f"pass {model} without --step"):
+        export.folder(run, 1)
+    with pytest.raises(InputError, match=r"the saved steps are: 3\.$"):
+        export.folder(run, 2)
 
 
 @pytest.mark.slow
@@ -265,6 +280,40 @@ def test_resumed_run_keeps_its_original_frozen_weights_if_the_base_model_is_over
     # If that copy is damaged too, the run cannot resume.
     next(run.glob(f"{pins.FOLDER}/*/vae/{world_model.WEIGHTS}")).write_bytes(b"damaged")
     assert "no longer holds that model" in refusal("train", small, run, "--set", "phases.0.steps=4")
+
+
+@pytest.mark.slow
+def test_advice_for_a_moved_base_continues_the_run(small, tmp_path):
+    base, moved, run = tmp_path / "base", tmp_path / "moved", tmp_path / "run"
+    world_model.build(ModelConfig(seed=1)).save(base)
+    train(quick(("generator", 1), model={"base": str(base), "lora_rank": 2}), small, run)
+    base.rename(moved)
+    longer = "train", small, run, "--set=phases.0.steps=2"
+
+    assert re.search("has its own copy.*leave model.base as it was", refusal(*longer, f"--set=model.base={moved}"))
+    assert "Trained 2 steps" in worldreel(*longer)
+
+    # If another option needs a new run, that run starts from the trained model.
+    advice = refusal(*longer, f"--set=model.base={moved}", "--set=seed=9")
+    assert re.findall(r"--set model.base=([^ `]+)", advice) == [f"{run}/model"]
+
+    shutil.rmtree(run / pins.FOLDER)
+    assert "move it back" in refusal(*longer, f"--set=model.base={moved}")
+
+
+@pytest.mark.slow
+def test_final_export_does_not_use_a_base_that_was_replaced_during_training(small, tmp_path, before_step):
+    base, run = tmp_path / "base", tmp_path / "run"
+    world_model.build(ModelConfig(seed=1)).save(base)
+
+    def replace_base(*_):
+        shutil.rmtree(run / pins.FOLDER)
+        world_model.build(ModelConfig(seed=2)).save(base)
+
+    before_step[0] = replace_base
+    with pytest.raises(InputError, match="no longer holds that model"):
+        train(quick(("generator", 1), model={"base": str(base)}), small, run)
+    assert saved_steps(run) == [1]
 
 
 @pytest.mark.slow

@@ -85,8 +85,8 @@ def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     at the newest checkpoint.
     """
     checkpoints.upgrade_all(run_folder / "checkpoints")
-    checkpoint = checkpoints.find(run_folder / "checkpoints", step)
-    path = local_copy.local_path_of(run_folder) / f"model-{int(checkpoint.name)}"
+    checkpoint = _find_checkpoint(run_folder, step)
+    path = _path_of_export(run_folder, int(checkpoint.name))
     checksum = checkpoints.checksum(checkpoint)
     training = record.of_checkpoint(checkpoint)
 
@@ -100,19 +100,50 @@ def _export_checkpoint(run_folder: AnyPath, step: int | None) -> Path:
     if _read_metadata(path).get("checkpoint") == checksum:
         return path
 
-    recipe = training.recipe
-    saved_pins = pins.read(run_folder) | training.pins
-    if saved_pins:
-        training.pins = pins.pin_versions(recipe.model, run_folder, saved_pins)
-    models = build(run_folder, training)
+    _write(load_checkpoint(run_folder, checkpoint, training), path, training, checkpoint=checksum)
+    log.info(
+        f"Exported step {training.step} as a whole model to {path}. "
+        "That folder is not pruned with the checkpoints, so delete it when you no longer need it."
+    )
+    return path
+
+
+def _path_of_export(run_folder: AnyPath, step: int) -> Path:
+    return local_copy.local_path_of(run_folder) / f"model-{step}"
+
+
+def _find_checkpoint(run_folder: AnyPath, step: int | None) -> AnyPath:
+    """Finds an intact checkpoint. If there is none of `step`, the error points to an earlier export of that step."""
+    try:
+        return checkpoints.find(run_folder / "checkpoints", step)
+    except InputError as error:
+        if step is None or not (_path_of_export(run_folder, step) / TRAINING).exists():
+            raise
+        raise InputError(
+            f"{error} An earlier export of step {step} is still there. "
+            f"To use it, pass {_path_of_export(run_folder, step)} without --step."
+        ) from None
+
+
+def load_checkpoint(run_folder: AnyPath, checkpoint: AnyPath, training: TrainingHistory) -> Models:
+    """Builds a checkpoint's model, with the EMA weights if any. Raises InputError unless its base is unchanged."""
+    models = _build_from_verified_base(run_folder, training)
     frozen.check_base(models, training, checkpoint)
 
     # Passing the parameters as the EMA tensors loads the averaged values into them.
+    recipe = training.recipe
     trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
     averages = dict(nn.ModuleDict(trained).named_parameters()) if recipe.adam.ema_decay is not None else {}
     checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
-    _write(models, path, training, checkpoint=checksum)
-    return path
+    return models
+
+
+def _build_from_verified_base(run_folder: AnyPath, training: TrainingHistory) -> Models:
+    """Does what `build` does, after checking that the run's copy of its base is intact, or restoring that copy."""
+    saved_pins = pins.read(run_folder) | training.pins
+    if saved_pins:
+        training.pins = pins.pin_versions(training.recipe.model, run_folder, saved_pins)
+    return build(run_folder, training)
 
 
 def build(run_folder: AnyPath, training: TrainingHistory) -> Models:
@@ -185,8 +216,7 @@ def save(
     Every rank must call it. The first rank gathers the sharded weights in its CPU memory, one network at a time. It
     alone has `target`, the locked run folder.
     """
-    path = run_folder / "model"
-    exported = world.on_first(lambda: build(run_folder, training))  # this reads the whole base again
+    exported = world.on_first(lambda: _build_from_verified_base(run_folder, training))  # this reads the base again
     for name, module in trained.items():
         weights = get_model_state_dict(module, options=StateDictOptions(full_state_dict=True, cpu_offload=True))
         for key, average in ema.items():
@@ -198,11 +228,16 @@ def save(
 
     with world.together():
         if exported is not None and target is not None:
-            if isinstance(path, Path):
-                _write(exported, path, training, target=target)
-            else:
-                _upload(exported, local_copy.local_path_of(run_folder) / "model.partial", training, target)
-    return path
+            replace_final_model(exported, run_folder, training, target)
+    return run_folder / "model"
+
+
+def replace_final_model(models: Models, run_folder: AnyPath, training: TrainingHistory, target: Output) -> None:
+    """Saves `models` as run/model, in place of any earlier model. `target` is the locked run folder."""
+    if isinstance(run_folder, Path):
+        _write(models, run_folder / "model", training, target=target)
+    else:
+        _upload(models, local_copy.local_path_of(run_folder) / "model.partial", training, target)
 
 
 def _upload(models: Models, local: Path, training: TrainingHistory, target: Output) -> None:
