@@ -58,8 +58,8 @@ def write(folder: Path, transformer: Transformer, model: ModelConfig, base_locat
     if bases.is_published(model.base):
         # The path of a folder would fit only the machine that trained the model, and would reveal private names.
         is_folder = files.is_remote(base_location) or Path(base_location).is_dir()
-        name = Path(model.base).name if is_folder else model.base
-        weights = f"the transformer of the base model `{name}`.{_list_checksums(base_location)}"
+        name = "the base model that `../model.yaml` names" if is_folder else f"`{model.base}`"
+        weights = f"the transformer of {name}.{_list_checksums(base_location)}"
         load_base = _make_loading_snippet(None if is_folder else base_location, type(transformer).__name__)
     else:
         weights = f"the random weights of `model.base={model.base}` with `model.seed={model.seed}`."

@@ -48,6 +48,9 @@ RECIPES = {
     "replicas": generator(1, parallel=Parallel(activation_checkpointing="none", mode="ddp")),
     "muon": recipe(phases=(Phase(stage=Joint(), steps=2, learning_rate=1e-2, optimizer="muon"),)),
     "two": generator(2, checkpoints=Saving(every=1)),
+    "adapters": generator(
+        2, model={"lora_rank": 2}, adam=BASE.adam.changed(ema_decay=0.5), checkpoints=Saving(every=1)
+    ),
     "validated": generator(1, logging=BASE.logging.model_copy(update={"validate_every": 1, "num_validation": 3})),
     "odd": recipe(phases=BASE.phases[::2], sizes=ODD),
     "shared": recipe(

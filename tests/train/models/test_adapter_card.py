@@ -92,6 +92,5 @@ def test_lora_readme_asks_for_a_base_that_is_not_on_the_hub_and_hides_its_path(t
 
     card = (tmp_path / "README.md").read_text()
     assert 'base = "/path/to/base"' in card
-    assert "the base model `wan`" in card
     assert "private" not in card
     assert "pinned" not in card

@@ -200,6 +200,16 @@ def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
 
 
 @pytest.mark.slow
+def test_lora_run_resumes_with_another_number_of_ranks_without_frozen_weights(root, two_ranks, tmp_path):
+    assert not any("base_layer" in name for name in checkpoint(two_ranks / "adapters", 1))
+
+    shutil.copytree(two_ranks / "adapters", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))
+    loop.train(ranks.RECIPES["adapters"], str(root), str(tmp_path / "run"))
+
+    assert_close(tmp_path / "run", two_ranks / "adapters", 1e-4)
+
+
+@pytest.mark.slow
 def test_validation_loss_matches_one_rank_if_samples_do_not_divide_among_ranks(two_ranks, one_rank):
     """There are three samples for two ranks, so a fourth is added as padding and must not count."""
     validation_losses = {}

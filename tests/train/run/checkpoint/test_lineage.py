@@ -148,8 +148,8 @@ def test_model_card_warns_if_the_training_data_of_the_base_is_unknown(tmp_path):
     assert "may be non-commercial" in model_card(trained(tmp_path, "MIT", tmp_path / "base"))
 
 
-def test_lora_readme_gives_the_path_and_checksum_of_the_base_weights(tmp_path):
+def test_lora_readme_gives_the_checksum_but_not_the_path_of_the_base_weights(tmp_path):
     first = trained(tmp_path / "first", "MIT", lora_rank=2)
     note = (trained(tmp_path / "second", "MIT", first, lora_rank=2) / "adapters" / "README.md").read_text()
-    assert f"`{first}`" in note
+    assert str(first) not in note
     assert hashlib.sha256((first / "transformer" / world_model.WEIGHTS).read_bytes()).hexdigest() in note
