@@ -20,7 +20,7 @@ from ..models import camera_range
 from ..models.world_model import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
-from . import cache_folder, saved_options, upgrade
+from . import cache_folder, finished, saved_options, upgrade
 from .callbacks import (
     Callbacks,
     cameras,
@@ -32,7 +32,7 @@ from .callbacks import (
     previews,
     validation,
 )
-from .checkpoint import checkpoints, export, lineage, pins, trained_on
+from .checkpoint import checkpoints, export, frozen, lineage, pins, trained_on
 from .checkpoint.record import TrainingHistory
 from .data import Data, Loader
 from .monitoring import first_samples, predictions, waiting
@@ -100,10 +100,7 @@ def start_run(
             if not is_done:
                 checks.check_kernels(recipe, world.device)
         if is_done:
-            repeated = "" if back_to is None else f" {request.describe_repetition()}"
-            message = (
-                f"The run in {run} is finished, so there is nothing to train. Its model is in {run}/model.{repeated}"
-            )
+            message = world.gather(world.on_first(lambda: finished.update_model(request, data.stream.fps, WORKING)))[0]
             yield Outcome(step=recipe.num_steps, finished=True, message=message)
             return
 
@@ -228,7 +225,8 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
         models = world.on_first(lambda: export.build(run_folder, history)) or models
         if needs_preflight:  # the download may have used the same disk
             checks.check_disk(recipe, models, run_folder, world)
-    networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world)
+    history.frozen_weights = world.gather(world.on_first(lambda: frozen.identify(models, history, start.checkpoint)))[0]
+    networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world, history.frozen_weights)
     if needs_preflight:
         checks.check_gradients(recipe, data, networks)
         checks.check_checkpoint(networks, run_folder / "preflight")
