@@ -117,15 +117,24 @@ def transform(
     translation = target_from_source[..., :3, 3]
     if rotation.ndim == 2:  # one product for all points is many times faster
         return p_source @ rotation.T + translation
-    return (rotation @ p_source[..., None])[..., 0] + translation
+    return _multiply(rotation, p_source[..., None])[..., 0] + translation
 
 
 def invert(target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*batch 4 4"]:
     """Inverts rigid 4x4 transforms."""
     rotation = target_from_source[..., :3, :3].swapaxes(-1, -2)
     join = _library(target_from_source).concatenate
-    top = join((rotation, -rotation @ target_from_source[..., :3, 3:]), -1)
+    top = join((rotation, _multiply(-rotation, target_from_source[..., :3, 3:])), -1)
     return join((top, target_from_source[..., 3:, :]), -2)
+
+
+def _multiply(matrix: Any, column: Any) -> Any:
+    """Returns `matrix @ column`. If the matrix is being trained, its gradient needs no compiler; see `products`."""
+    if isinstance(matrix, np.ndarray) or not matrix.requires_grad:
+        return matrix @ column
+    from . import products
+
+    return products.multiply(matrix, column)
 
 
 def _library(array: np.ndarray | Tensor) -> Any:

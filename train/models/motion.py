@@ -20,7 +20,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from ...shared import camera
+from ...shared import camera, products
 from ...shared.geometry import warp
 from ..data.sample import Predicted
 from . import pose
@@ -270,7 +270,7 @@ def _solve_least_squares(
     weight = weight / (weight.sum(2, keepdim=True) + 1e-6)
     weighted = (jacobian * weight[:, :, None, None]).flatten(3)
     normal = weighted @ jacobian.flatten(3).mT + pose.row(ray_flow, *DAMPING).diag_embed()
-    return torch.linalg.solve_ex(normal, weighted @ ray_flow.flatten(2)[..., None]).result[..., 0]
+    return products.solve(normal, products.multiply(weighted, ray_flow.flatten(2)[..., None]))[..., 0]
 
 
 def _object_motion_cues(
