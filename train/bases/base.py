@@ -132,6 +132,13 @@ class Base(ABC):
         transformer.schedule = snapshot.read_json(folder, snapshot.SCHEDULER)  # see `schedule_of`
         return vae, transformer
 
+    def set_published_precision(self, network: nn.Module) -> None:
+        """Keeps those parts of the VAE or the transformer in float32 that the base's makers keep there, in place.
+
+        Afterwards, `is_float32` is true for these parts, and they ignore autocast. By default there are none.
+        """
+        return
+
     def loads_vae(self, config: ModelConfig) -> bool:
         """Whether a model that starts from random weights loads the trained VAE that `model.vae` names."""
         return False
@@ -213,9 +220,18 @@ class Base(ABC):
         """
         return 12.0
 
+    def num_float32_flops(self, transformer: Any, num_tokens: int) -> float:
+        """Counts the FLOPs of a forward pass that are in float32 under mixed precision, unless they are negligible."""
+        return 0.0
+
     def divide_tokens(self, transformer: nn.Module, group: Any, ranks: int) -> None:
         """Turns on sequence parallelism, in place. Raises InputError if the base does not support it."""
         raise InputError("parallel.sequence_parallel: this base model does not support it, set it to 1")
+
+
+def is_float32(module: nn.Module) -> bool:
+    """Returns whether a module must not be cast to half precision; see `Base.set_published_precision`."""
+    return getattr(module, "computes_in_float32", False)
 
 
 def schedule_of(transformer: Any) -> dict[str, Any]:

@@ -9,6 +9,7 @@ trainer is the same for both kinds of diffusion. The loss is that of flow matchi
 
 import html
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -16,10 +17,10 @@ import diffusers
 import torch
 from diffusers.models.autoencoders.vae import DiagonalGaussianDistribution
 from diffusers.models.modeling_outputs import AutoencoderKLOutput
-from diffusers.models.transformers.transformer_wan import WanTransformer3DModel
+from diffusers.models.transformers.transformer_wan import WanTimeTextImageEmbedding, WanTransformer3DModel
 from diffusers.schedulers.scheduling_unipc_multistep import UniPCMultistepScheduler
 from jaxtyping import Float, Float64, Int64
-from torch import Tensor
+from torch import Tensor, nn
 from torch.nn import functional as F
 
 from ...shared.errors import InputError
@@ -56,8 +57,20 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
     It has the same name as the class of diffusers, so a saved model loads as that class.
     """
 
+    @property
+    def computes_in_float32(self) -> bool:
+        """Whether the VAE ignores mixed precision. It is False for the runs and models of earlier releases."""
+        config: Any = self.config
+        return config.get("_computes_in_float32", False)
+
+    def keep_in_float32(self) -> None:
+        """Makes the VAE ignore mixed precision. Its config records that, so its copies and saved models do so too."""
+        # Diffusers keeps an unknown key without a warning if it begins with an underscore.
+        self.register_to_config(_computes_in_float32=True)
+
     def encode(self, x: Tensor, return_dict: bool = True) -> Any:
-        encoded: Any = super().encode(x)
+        with self._precision(x.device):
+            encoded: Any = super().encode(x)
         raw = encoded.latent_dist
         mean, std = self._latent_mean_and_std(x)
         whitened = torch.cat(((raw.mean - mean) / std, raw.logvar - 2 * std.log()), dim=1)
@@ -65,13 +78,54 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
 
     def decode(self, z: Tensor, return_dict: bool = True) -> Any:
         mean, std = self._latent_mean_and_std(z)
-        return super().decode(z * std + mean, return_dict=return_dict)
+        with self._precision(z.device):
+            return super().decode(z * std + mean, return_dict=return_dict)
+
+    def _precision(self, device: torch.device) -> AbstractContextManager[Any]:
+        return _without_autocast(device) if self.computes_in_float32 else nullcontext()
 
     def _latent_mean_and_std(self, like: Tensor) -> tuple[Tensor, Tensor]:
         config: Any = self.config
         units = torch.tensor([config.latents_mean, config.latents_std])
         mean, std = copy_to_device(units, like.device).to(like.dtype)[:, None, :, None, None, None]
         return mean, std
+
+
+class Float32TimeEmbedding(WanTimeTextImageEmbedding):
+    """Embeds the timestep in float32, as Wan's authors do. The text and the image still follow mixed precision.
+
+    The class of diffusers rounds the time embedding to the precision of the text, even if its weights are float32.
+    """
+
+    @classmethod
+    def convert(cls, embedder: WanTimeTextImageEmbedding) -> None:
+        """Turns the embedder of diffusers into this class, in place. Its weights keep their names."""
+        embedder.__class__ = cls
+        for layer in (embedder.time_embedder, embedder.time_proj):
+            vars(layer.float())["computes_in_float32"] = True
+
+    def forward(
+        self,
+        timestep: Tensor,
+        encoder_hidden_states: Tensor,
+        encoder_hidden_states_image: Tensor | None = None,
+        timestep_seq_len: int | None = None,
+    ) -> tuple[Tensor, Tensor, Tensor, Tensor | None]:
+        """Returns the time embedding, the modulation of the blocks, and the embeddings of the text and the image."""
+        with _without_autocast(timestep.device):
+            sinusoids = self.timesteps_proj(timestep)
+            if timestep_seq_len is not None:  # each token has its own timestep
+                sinusoids = sinusoids.unflatten(0, (-1, timestep_seq_len))
+            time = self.time_embedder(sinusoids)
+            modulation = self.time_proj(self.act_fn(time))
+
+        text = self.text_embedder(encoder_hidden_states)
+        image = None if self.image_embedder is None else self.image_embedder(encoder_hidden_states_image)
+        return time, modulation, text, image
+
+
+def _without_autocast(device: torch.device) -> AbstractContextManager[Any]:
+    return nullcontext() if device.type == "meta" else torch.autocast(device.type, enabled=False)
 
 
 class UMT5(text_encoders.T5):
@@ -125,6 +179,13 @@ class Wan(Base):
         }
         classes = (UniPCMultistepScheduler.__name__, "FlowMatchEulerDiscreteScheduler")
         check_schedule(transformer, allowed | {"_class_name": classes, "num_train_timesteps": (NUM_TIMESTEPS,)})
+
+    def set_published_precision(self, network: nn.Module) -> None:
+        """Keeps the whole VAE, or the transformer's time embedding, in float32."""
+        if isinstance(network, AutoencoderKLWan):
+            network.keep_in_float32()
+        elif isinstance(network, WanTransformer3DModel):
+            Float32TimeEmbedding.convert(network.condition_embedder)
 
     def negative_prompt(self) -> str:
         from .pipeline import wan_negative_prompt  # imported late: it loads the pipelines of diffusers

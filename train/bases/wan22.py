@@ -16,7 +16,7 @@ from ..data.noise import Noise
 from ..data.sample import copy_to_device
 from ..encoding import latents
 from . import diffusion
-from .base import ImageChannels, Noisy, Text, Times
+from .base import ImageChannels, Noisy, Text, Times, is_float32
 from .wan import Wan
 
 
@@ -58,6 +58,11 @@ class Wan22(Wan):
     def num_condition_channels(self, transformer: Any) -> int:
         """Counts the conditioning channels, including the mask and first-frame latent that are not input channels."""
         return 1 + self.channels + super().num_condition_channels(transformer)
+
+    def num_float32_flops(self, transformer: Any, num_tokens: int) -> float:
+        """Counts the FLOPs of a time embedding in float32. They matter here, because each token has its own."""
+        layers = filter(is_float32, transformer.condition_embedder.children())
+        return 2.0 * num_tokens * sum(weight.numel() for layer in layers for weight in layer.parameters())
 
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
         latent = torch.cat((image[:, :, 1 : 1 + self.channels], x0[:, :, self.channels :]), dim=2)

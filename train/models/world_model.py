@@ -22,7 +22,7 @@ from ...shared import files
 from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
-from ..bases.base import Base, pretrained
+from ..bases.base import Base, is_float32, pretrained
 from ..config import Conditions, DecoderConfig, ModelConfig
 from ..data.latent_cache import LatentWriter
 from ..data.sample import FPS, Batch, Predicted, check_size, copy_to_device
@@ -100,6 +100,16 @@ class Models:
             return self.swaps_on
         weight = next(self.dit.parameters())
         return torch.device(weight.device_mesh.device_type) if isinstance(weight, DTensor) else weight.device
+
+    @property
+    def has_published_precision(self) -> bool:
+        """Whether parts of the base stay in float32 under mixed precision. A saved model records that in its VAE."""
+        return is_float32(self.vae)
+
+    def set_published_precision(self) -> None:
+        """Keeps those parts of the VAE and the transformer in float32 that the base's makers keep there, if any."""
+        self.base.set_published_precision(self.vae)
+        self.base.set_published_precision(self.dit)
 
     @property
     def fps(self) -> float:
@@ -272,9 +282,15 @@ RENDERER = Slot[Callable[[ModelConfig, int, int, Path], nn.Module]]("the rendere
 """Builds the renderer from the options, the latent's channels, the side of a latent cell, and its weight file."""
 
 
-def build(config: ModelConfig) -> Models:
-    """Builds the model with which training starts: loads the base model's networks, and initializes the others."""
-    return _build(config, snapshot.without_address(config.base), origin.find(config.base))
+def build(config: ModelConfig, *, has_published_precision: bool = True) -> Models:
+    """Builds the model with which training starts: loads the base model's networks, and initializes the others.
+
+    `has_published_precision` is False only for the runs of earlier releases, which cast all parts of the base alike.
+    """
+    models = _build(config, snapshot.without_address(config.base), origin.find(config.base))
+    if has_published_precision or models.has_published_precision:
+        models.set_published_precision()
+    return models
 
 
 def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelConfig] | None) -> Models:
@@ -389,7 +405,10 @@ def load(folder: Path) -> Models:
     """Loads a model that `Models.save` wrote. Raises InputError if one of its files is missing or damaged."""
     integrity.check(folder)
     config = configs.load(ModelConfig, folder / "model.yaml")
-    return _build(config, folder, (folder, config)).with_text_encoder()  # releases up to 0.2.1253 saved none
+    models = _build(config, folder, (folder, config))
+    if models.has_published_precision:
+        models.set_published_precision()  # for the transformer too
+    return models.with_text_encoder()  # releases up to 0.2.1253 saved none
 
 
 def _load_decoder(folder: Path, base: Base, with_branch: DecoderConfig | None) -> TemporalDPT:

@@ -157,7 +157,7 @@ class PreEncoder:
         except reader.DATA_ERRORS:
             return []  # the step that samples this clip will report it
 
-        dtype = parallel.computes_in(self.networks.config, self.state.world.device)
+        dtype = parallel.dtype_of(self.models.vae, self.networks.config, self.state.world.device)
         missing = []
         for use in uses:
             name = self.writer.cache.name(identifying_files, use.sample.window)

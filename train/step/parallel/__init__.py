@@ -6,6 +6,8 @@ from .dtypes import (
     FLOAT32_PARTS,
     attention,
     computes_in,
+    dtype_of,
+    float32_parts,
     for_inference,
     freeze,
     inference,

@@ -8,6 +8,7 @@ from torch import nn
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from ....shared.process.device import default as default_device
+from ...bases.base import is_float32
 from ...config import Parallel
 
 FLOAT32_PARTS = (
@@ -32,6 +33,20 @@ def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
     if config.precision == "auto":
         return torch.bfloat16 if device.type == "cuda" and not is_old_gpu(device) else torch.float32
     return torch.float32 if config.precision == "float32" else torch.bfloat16
+
+
+def dtype_of(network: nn.Module, config: Parallel, device: torch.device) -> torch.dtype:
+    """Returns the dtype in which a network computes. Some bases need their VAE in float32, whatever the options say."""
+    return torch.float32 if is_float32(network) else computes_in(config, device)
+
+
+def float32_parts(network: nn.Module) -> list[nn.Module]:
+    """Returns the submodules that always compute in float32: `FLOAT32_PARTS`, and those that the base marks."""
+    return [
+        part
+        for name, part in network.named_modules()
+        if name.rpartition(".")[2] in FLOAT32_PARTS or (is_float32(part) and part is not network)
+    ]
 
 
 def reduces_in(config: Parallel, num_ranks: int) -> torch.dtype:
@@ -67,16 +82,17 @@ def attention(config: Parallel, device: torch.device) -> Iterator[None]:
 def freeze(module: nn.Module, config: Parallel, device: torch.device) -> None:
     """Freezes a module, and casts it to bfloat16 if that is the compute dtype on `device`.
 
-    `FLOAT32_PARTS` stay float32, and so do the parts that diffusers keeps in float32, such as rotary tables.
+    Its `float32_parts` stay float32, and so do the parts that diffusers keeps in float32, such as rotary tables.
     """
     module.requires_grad_(False).eval()
-    dtype = computes_in(config, device)
+    dtype = dtype_of(module, config, device)
     if dtype == torch.float32:
         return
 
-    float32_names = {*FLOAT32_PARTS, *(getattr(module, "_keep_in_fp32_modules", None) or ())}
+    float32_tensors = {tensor for part in float32_parts(module) for tensor in (*part.parameters(), *part.buffers())}
+    float32_names = set(getattr(module, "_keep_in_fp32_modules", None) or ())
     for name, tensor in (*module.named_parameters(), *module.named_buffers()):
-        if tensor.is_floating_point() and float32_names.isdisjoint(name.split(".")):
+        if tensor.is_floating_point() and tensor not in float32_tensors and float32_names.isdisjoint(name.split(".")):
             tensor.data = tensor.data.to(dtype)
 
 

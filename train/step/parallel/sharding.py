@@ -23,7 +23,7 @@ from torch.distributed.fsdp import (
 from torch.distributed.tensor import DTensor, Partial
 
 from ...config import Parallel
-from .dtypes import FLOAT32_PARTS, computes_in, reduces_in
+from .dtypes import FLOAT32_PARTS, dtype_of, float32_parts, reduces_in
 from .world import World
 
 
@@ -54,17 +54,16 @@ def shard_network(module: nn.Module, config: Parallel, world: World) -> None:
     warnings.filterwarnings("ignore", message="FSDP2-wrapped module .* returned a view tensor")
 
     mesh = world.mesh(num_shards(config, world))
-    dtype = computes_in(config, world.device)
+    dtype = dtype_of(module, config, world.device)
     policy = MixedPrecisionPolicy(
         param_dtype=dtype, reduce_dtype=reduces_in(config, world.size), cast_forward_inputs=False
     )
     offload = CPUOffloadPolicy(pin_memory=world.device.type == "cuda") if config.offload else OffloadPolicy()
     shard = partial(fully_shard, mesh=mesh, offload_policy=offload, reshard_after_forward=True)
 
-    for name, submodule in module.named_modules():
-        if name.rpartition(".")[2] in FLOAT32_PARTS:
-            broadcast_weights(submodule, world)
-            shard(submodule)
+    for part in float32_parts(module):
+        broadcast_weights(part, world)
+        shard(part)
     for block in [*blocks(module), module]:
         broadcast_weights(block, world)
         shard(block, mp_policy=policy)
