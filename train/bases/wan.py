@@ -57,6 +57,9 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
     It has the same name as the class of diffusers, so a saved model loads as that class.
     """
 
+    is_sharded_whole = True
+    """Its blocks pass on their state in lists. FSDP2 would give each sharded block a copy, and lose its changes."""
+
     @property
     def computes_in_float32(self) -> bool:
         """Whether the VAE ignores mixed precision. It is False for the runs and models of earlier releases."""
@@ -98,11 +101,13 @@ class Float32TimeEmbedding(WanTimeTextImageEmbedding):
     """
 
     @classmethod
-    def convert(cls, embedder: WanTimeTextImageEmbedding) -> None:
+    def convert(cls, embedder: Any) -> None:
         """Turns the embedder of diffusers into this class, in place. Its weights keep their names."""
         embedder.__class__ = cls
         for layer in (embedder.time_embedder, embedder.time_proj):
-            vars(layer.float())["computes_in_float32"] = True
+            layer.computes_in_float32 = True
+            for weight in layer.parameters():  # with `model.dtype=bfloat16`, they were loaded in that dtype
+                weight.data = weight.data.float()
 
     def forward(
         self,

@@ -80,8 +80,10 @@ def shard_network(module: nn.Module, config: Parallel, world: World) -> None:
 def blocks(module: nn.Module) -> Iterator[nn.Module]:
     """Yields the blocks of a network, which are the modules with parameters in its outermost `ModuleList`s.
 
-    `FLOAT32_PARTS` are skipped, because each is sharded as a whole.
+    `FLOAT32_PARTS` are skipped, because each is sharded as a whole. A network with `is_sharded_whole` has no blocks.
     """
+    if getattr(module, "is_sharded_whole", False):
+        return
     for name, child in module.named_children():
         if isinstance(child, nn.ModuleList):
             yield from (submodule for submodule in child if any(True for _ in submodule.parameters()))
