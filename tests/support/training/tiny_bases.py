@@ -2,6 +2,7 @@
 
 import io
 import json
+import shutil
 from pathlib import Path
 
 import diffusers
@@ -133,6 +134,26 @@ def write(name: str, folder: Path) -> Path:
         flow = {"prediction_type": "flow_prediction", "use_flow_sigmas": True, "flow_shift": 5.0}
         diffusers.UniPCMultistepScheduler(**flow).save_pretrained(folder / "scheduler")
     assert (folder / "transformer" / "diffusion_pytorch_model.safetensors.index.json").exists()
+    return folder
+
+
+_NARROW_SHAPES = {
+    "cogvideox": {"attention_head_dim": 64, "sample_height": 60, "sample_width": 90, "sample_frames": 49},
+    "wan-2.2": {"attention_head_dim": 128, "freq_dim": 256, "rope_max_seq_len": 1024},
+}
+
+
+def write_narrow(name: str, folder: Path, num_layers: int) -> Path:
+    """Saves a tiny base whose transformer has the published position tables, and one head of the published size."""
+    write(name, folder)
+    tiny = PARTS[name]()["transformer"]
+    options = {key: value for key, value in tiny.config.items() if not key.startswith("_")}
+    transformer = type(tiny)(**options | _NARROW_SHAPES[name] | {"num_attention_heads": 1, "num_layers": num_layers})
+    if name == "cogvideox":  # it starts as sines, which would hide whether the learned table is used
+        transformer.patch_embed.pos_embedding.normal_()
+
+    shutil.rmtree(folder / "transformer")
+    transformer.save_pretrained(folder / "transformer")
     return folder
 
 
