@@ -191,6 +191,7 @@ class Request:
                 base_replaces_defaults=False,
                 encodes_whole_batches=False,
                 shards_over_all_ranks=False,
+                has_published_precision=upgrade.has_published_precision(self.run),
             )
             return StartingPoint(checkpoint=None, record=new_history, goes_back=goes_back)
 

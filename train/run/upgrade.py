@@ -132,6 +132,15 @@ def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: Worl
     return folder if any(world.gather(has_entries)) else None
 
 
+def has_published_precision(run_folder: AnyPath) -> bool:
+    """Decides `TrainingHistory.has_published_precision` for a run without a checkpoint.
+
+    It is False if an earlier release has started the run, which may have spent hours on filling its latent cache.
+    """
+    starts = [event for event in log.read(run_folder / "events.jsonl") if event["event"] == "start"]
+    return all(event.get("has_published_precision") for event in starts)
+
+
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:
     """Reads a legacy checkpoint, which release 0.1.0 wrote with `torch.distributed.checkpoint`.
 

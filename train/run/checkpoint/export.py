@@ -148,7 +148,8 @@ def _build_from_verified_base(run_folder: AnyPath, training: TrainingHistory) ->
 
 def build(run_folder: AnyPath, training: TrainingHistory) -> Models:
     """Builds the model with which the run started, from the base that it pinned."""
-    models = world_model.build(pins.locate(training.recipe, run_folder, training.pins).model.changed(fps=training.fps))
+    config = pins.locate(training.recipe, run_folder, training.pins).model.changed(fps=training.fps)
+    models = world_model.build(config, has_published_precision=training.has_published_precision)
     return replace(models, config=training.recipe.model.changed(fps=training.fps))
 
 

@@ -121,6 +121,8 @@ class TrainingHistory(BaseModel):
     """True for a run that a release up to 0.2.1728 started; see `Models.encodes_whole_batches`."""
     shards_over_all_ranks: bool = True
     """True for a run that was started before the mode `hybrid` existed. For it, `auto` never chooses that mode."""
+    has_published_precision: bool = False
+    """False for a run that an earlier release started; see `Base.set_published_precision`."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Starts a new range of steps in the history. `data` and `changes` describe its datasets and new options."""

@@ -24,6 +24,7 @@ from ...step.costs import memory, traffic
 from ...step.parallel import World
 from ..callbacks import previews
 from ..checkpoint import pins
+from ..checkpoint.record import TrainingHistory
 from ..data import Data
 from ..request import Command, Request
 from . import cache_plan, checks, duration, layout, overview
@@ -75,7 +76,7 @@ def report(
     data = checks.open_data(recipe, dataset_folders, selection, machine)
 
     back_to = typed.back_to if typed else None
-    recipe, shards_over_all_ranks = _resolve_recipe(
+    recipe, history = _resolve_recipe(
         Request(
             recipe=recipe,
             outs=dataset_folders,
@@ -91,7 +92,8 @@ def report(
         previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)
     checks.check_sizes(recipe)
     with torch.device("meta"):
-        models = world_model.build(recipe.model)
+        has_published_precision = history is None or history.has_published_precision
+        models = world_model.build(recipe.model, has_published_precision=has_published_precision)
 
     rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
     counts = supervision.count_pixels(recipe, dataset_folders[0], data.selection) if has_shards else {}
@@ -112,7 +114,7 @@ def report(
     rows.append(("Model", _describe_base(recipe.model.base)))
     if world.spans_machines:
         device_bytes = layout.device_bytes(world.device)
-        if not shards_over_all_ranks:
+        if history is None or not history.shards_over_all_ranks:
             recipe = recipe.changed(
                 parallel=layout.choose(recipe.changed(sizes=data.sizes), models, world, device_bytes)
             )
@@ -124,7 +126,7 @@ def report(
     ]
 
     plan = cache_plan.plan_cache(
-        recipe, paths.of(run), data, models, parallel.computes_in(recipe.parallel, world.device)
+        recipe, paths.of(run), data, models, parallel.dtype_of(models.vae, recipe.parallel, world.device)
     )
     if plan.folder is not None and plan.num_windows:
         size = latent_cache.describe_bytes(plan.needed_bytes)
@@ -155,17 +157,17 @@ def report(
     return Forecast(rows=rows, details=details, findings=findings)
 
 
-def _resolve_recipe(request: Request) -> tuple[TrainRecipe, bool]:
+def _resolve_recipe(request: Request) -> tuple[TrainRecipe, TrainingHistory | None]:
     """Returns the recipe that the run would use, with its inherited options and its pinned base model.
 
-    The second result is the run's `TrainingHistory.shards_over_all_ranks`.
+    The second result is the run's history, or None if the run is finished.
     """
     history = None if request.is_done() else request.start().record
     recipe = history.recipe if history else request.recipe
     pinned = pins.read(request.run)
     if recipe.model.base not in pinned and Path(recipe.model.base).is_dir():  # other bases would have to be downloaded
         integrity.check_base(recipe.model)
-    return pins.locate(recipe, request.run, pinned), history is not None and history.shards_over_all_ranks
+    return pins.locate(recipe, request.run, pinned), history
 
 
 def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command | None) -> bool:

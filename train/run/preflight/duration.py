@@ -28,6 +28,10 @@ TRAINING_FLOPS = 384e12
 """The operations per second that one H200 reached on the 5B transformer (tests/benchmarks/bench_step.py)."""
 ENCODER_FLOPS = 200e12
 """The assumed FLOP/s of the frozen encoders on an H200. Convolutions use a GPU less well than a transformer."""
+TF32_SLOWDOWN = 2.0
+"""How much longer a VAE takes in float32. Its convolutions then use TF32, which has half the rate by the data sheet."""
+FLOAT32_FLOPS = 50e12
+"""The assumed FLOP/s of matrix products in float32 on an H200, whose data sheet gives 67e12."""
 RECEIVED_BYTES_PER_SECOND = 1.7e9
 """The rate at which one thread copied samples out of shared memory, as it does to pin them, on a virtual AVX2 core."""
 BUCKET_BYTES_PER_SECOND = 25e9 / 8
@@ -84,7 +88,7 @@ class Forecaster:
         windows = self.cache_plan.pre_encoded
         if not windows:
             return None
-        vae_seconds = _mean(windows, lambda size: self._encoder_flops(size).window) / ENCODER_FLOPS
+        vae_seconds = _mean(windows, lambda size: self._encoder_flops(size).window) / self._vae_rate
         loading = self._time_loading(self.data.stream.with_batch(1), Generator(), miss_share=1.0, hit_share=0.0)
         seconds, bottleneck = self._find_bottleneck({"the VAE": vae_seconds}, loading)
         return Duration("filling the cache", seconds * windows.total() / self.num_gpus, bottleneck)
@@ -111,13 +115,19 @@ class Forecaster:
         """The number of samples that the GPUs work on at the same time, for a micro-batch of 1."""
         return self.num_gpus // self.recipe.parallel.sequence_parallel
 
+    @property
+    def _vae_rate(self) -> float:
+        """The assumed FLOP/s of the VAE."""
+        return ENCODER_FLOPS / TF32_SLOWDOWN if self.models.has_published_precision else ENCODER_FLOPS
+
     def _time_gpu(self, phase: ScheduledPhase, use: CacheUse) -> dict[str, float]:
         """Estimates the GPU seconds that one sample takes in each network of a training phase, from their FLOPs."""
         sizes = Counter(map(self.data.stream_of(phase).size, range(NUM_COUNTED_STEPS)))
         trained = stages.networks([phase.options], self.models)
-        seconds = {"the VAE": _mean(sizes, partial(self._count_vae_flops, phase, use)) / ENCODER_FLOPS}
+        seconds = {"the VAE": _mean(sizes, partial(self._count_vae_flops, phase, use)) / self._vae_rate}
         if "dit" in trained:
             seconds["the transformer"] = _mean(sizes, self._count_transformer_flops) / TRAINING_FLOPS
+            seconds["the transformer"] += _mean(sizes, self._count_float32_flops) / FLOAT32_FLOPS
             conditioning = _mean(sizes, lambda size: self._encoder_flops(size).conditioning)
             seconds["encoding the prompt and the first frame"] = conditioning / ENCODER_FLOPS
         if "dpt" in trained:
@@ -132,6 +142,11 @@ class Forecaster:
         # The rate was measured with selective checkpointing, so it already includes that much recomputation.
         slowdown = shape.executed(tokens, config.activation_checkpointing) / shape.executed(tokens, "selective")
         return slowdown * flops.per_sample(self.models, {"dit"}, size) / config.sequence_parallel
+
+    def _count_float32_flops(self, size: Size) -> float:
+        """Counts the FLOPs of a forward and backward pass through the transformer's parts that stay in float32."""
+        num_tokens = flops.transformer(self.models).tokens(size)
+        return 3 * self.models.base.num_float32_flops(self.models.dit, num_tokens)
 
     def _count_vae_flops(self, phase: ScheduledPhase, use: CacheUse, size: Size) -> float:
         """Estimates the mean FLOPs of the VAE per training sample, given the miss rate of the latent cache.

@@ -117,7 +117,10 @@ def _build_transformer(models: Models, num_layers: int) -> Any:
     """Builds the model's transformer with another depth."""
     # A private entry lists the options that once had their defaults, and would undo the widening.
     options = {name: value for name, value in models.dit.config.items() if not name.startswith("_")}
-    return type(models.dit).from_config(options, num_layers=num_layers)
+    transformer = type(models.dit).from_config(options, num_layers=num_layers)
+    if models.has_published_precision:
+        models.base.set_published_precision(transformer)
+    return transformer
 
 
 def _predict(models: Models, transformer: Any, size: Size, num_samples: int) -> Tensor:

@@ -20,7 +20,7 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
     """Estimates the peak bytes of tensors on each device in a training step, over all phases and video sizes."""
     size = largest_size(recipe.sizes)
     weights = frozen_bytes(recipe, models, world.device) + _device_share(recipe, world) * _weight_bytes(recipe, models)
-    encoding = activations.of_encoding(models, size, parallel.computes_in(recipe.parallel, world.device))
+    encoding = activations.of_encoding(models, size, parallel.dtype_of(models.vae, recipe.parallel, world.device))
 
     peaks = []
     for phase in _costliest_phases(recipe):
@@ -126,7 +126,7 @@ def _device_share(recipe: TrainRecipe, world: World) -> float:
 def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
     """Estimates a device's peak bytes during a preview: the weights, the optimizer state and VAE decoding."""
     state = state_bytes(recipe, models) - 4.0 * _max_trained_weights(recipe, models)
-    dtype = parallel.computes_in(recipe.parallel, world.device)
+    dtype = parallel.dtype_of(models.vae, recipe.parallel, world.device)
     decoding = activations.of_vae_decoder(models, largest_size(recipe.sizes), dtype)
     return frozen_bytes(recipe, models, world.device) + state * _device_share(recipe, world) + decoding
 
@@ -164,10 +164,10 @@ def _weight_bytes(recipe: TrainRecipe, models: Models) -> float:
 
 def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> float:
     """Returns the bytes of the frozen networks, which every rank holds in full. The text encoder keeps its dtype."""
-    itemsize = parallel.computes_in(recipe.parallel, device).itemsize
     networks = *models.frozen(stages.networks(recipe.phases, models)), *models.extra_networks
     text = models.text.encoder.parameters() if isinstance(models.text, text_encoders.T5) else ()
-    return float(sum(itemsize * _num_weights(part) for part in networks) + sum(p.nbytes for p in text))
+    sizes = (parallel.dtype_of(part, recipe.parallel, device).itemsize * _num_weights(part) for part in networks)
+    return float(sum(sizes) + sum(p.nbytes for p in text))
 
 
 def _num_weights_of_trained_networks(recipe: TrainRecipe, models: Models) -> int:

@@ -34,8 +34,9 @@ def of_step(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: W
 
 def _bytes_by_weight(networks: list[nn.Module], dtype: torch.dtype) -> dict[nn.Parameter, int]:
     """Returns the size of each weight in `dtype`, or in float32 for the parts that always use that."""
-    sizes = {}
-    for name, weight in nn.ModuleList(networks).named_parameters():
-        is_float32 = any(part in parallel.FLOAT32_PARTS for part in name.split("."))
-        sizes[weight] = weight.numel() * (torch.float32 if is_float32 else dtype).itemsize
-    return sizes
+    together = nn.ModuleList(networks)
+    float32_weights = {weight for part in parallel.float32_parts(together) for weight in part.parameters()}
+    return {
+        weight: weight.numel() * (torch.float32 if weight in float32_weights else dtype).itemsize
+        for weight in together.parameters()
+    }

@@ -3,7 +3,6 @@
 # ruff: noqa: F401
 
 from .dtypes import (
-    FLOAT32_PARTS,
     attention,
     computes_in,
     dtype_of,
