@@ -12,10 +12,11 @@ from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.video import photo
 from ...train.config.inputs import registered_conditions
+from ...train.generate import lists
 from ...train.generate.sampling import Sampler
 from ..common import viewer
-from ..generate import lists, test_sets
 from ..generate import run as command
+from ..generate import test_sets
 
 PathLike = str | os.PathLike[str]
 

@@ -139,8 +139,9 @@ def generate(
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from an image and a prompt."""
     from ...shared.video import photo
+    from ...train.generate import lists
     from ..common import hub
-    from ..generate import lists, test_sets
+    from ..generate import test_sets
 
     *run, out = run_and_out
     if len(run) > 1:

@@ -26,8 +26,6 @@ from ...train.encoding import text_encoders
 from ...train.experiments import windows
 from ...train.generate import placement, requests, sampling
 from ...train.generate.sampling import NOTHING, Requested, Sampler
-from ...train.inputs.camera import paths as camera_paths
-from ...train.inputs.camera.condition import Camera
 from ...train.models import camera_range, integrity, world_model
 from ...train.run.checkpoint import export, record
 from ...train.step import parallel
@@ -99,7 +97,7 @@ class ClipGenerator:
         self._frames = frames
         self._overlap = overlap
         self.conditions = models.config.conditions.active
-        self.takes_camera_paths = isinstance(self.conditions.get("camera"), Camera)
+        self.takes_camera_paths = requests.takes_camera_paths(models.config.conditions)
         # Rows of a list often share a file. The cache reads it, and prints its warnings, only once.
         self._read = lru_cache(maxsize=1024)(partial(requests.read, models.config.conditions))
 
@@ -131,10 +129,8 @@ class ClipGenerator:
 
         texts = {**self._default_texts, **texts}
         values = {name: self._read(name, text, frames, size.height, size.width) for name, text in texts.items()}
-        if self.takes_camera_paths and "camera" in values:
-            scale = self.camera_scale if camera_scale is None else camera_scale
-            values["camera"] = camera_paths.scale_translations(values["camera"], scale)
-        return values
+        scale = self.camera_scale if camera_scale is None else camera_scale
+        return requests.scale_camera_path(self._models.config.conditions, values, scale)
 
     def measure_path(self, image: Image, values: np.ndarray) -> camera_range.Extent:
         """Measures the largest move and turn of a camera path within any window of frames that is generated at once."""

@@ -21,8 +21,8 @@ from ...shared.process.terminal import number
 from ...train.config.inputs import registered_conditions
 from ...train.data import sample
 from ...train.generate import requests, sampling
+from ...train.generate.lists import CAMERA_SCALE, GenerationInput, ImageList, without_hash
 from .generator import SCALE_OPTION, ClipGenerator, Image
-from .lists import CAMERA_SCALE, GenerationInput, ImageList, without_hash
 
 
 @dataclass(frozen=True, kw_only=True)

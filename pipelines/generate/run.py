@@ -17,11 +17,11 @@ from ...shared.output import Output, kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...train.config import Size
+from ...train.generate.lists import GenerationInput, ImageList
 from ...train.generate.sampling import Sampler
 from ...train.step import parallel
 from . import resuming, steering
 from .generator import ClipGenerator, locate, read_recipe
-from .lists import GenerationInput, ImageList
 
 log = logging.getLogger(__name__)
 

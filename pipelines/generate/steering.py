@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from ...train.generate.lists import GenerationInput
 from ...train.models.camera_range import Extent
 from .generator import ClipGenerator, Image
-from .lists import GenerationInput
 
 _TOLERANCE = 1.05
 """A model's range is stored with two significant digits, so a path may exceed it by this factor."""

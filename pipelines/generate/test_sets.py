@@ -12,7 +12,7 @@ from ...shared.process import terminal
 from ...shared.shards.kept import read_kept
 from ...shared.shards.row_types import ClipRow, SelectionRow
 from ...shared.shards.selection import CURATED, check_current, has_selection, iter_selection
-from .lists import GenerationInput, ImageList
+from ...train.generate.lists import GenerationInput, ImageList
 
 
 def read(source: str, test_set: str | None = None) -> ImageList | list[GenerationInput]:
@@ -38,7 +38,9 @@ def read(source: str, test_set: str | None = None) -> ImageList | list[Generatio
             "For a table, leave that option out."
         )
     paths.require_local(source, "a table of images")
-    return ImageList(source)
+    table = ImageList(source)
+    table.check_video_names()
+    return table
 
 
 def rows(dataset_folder: str, test_set: str) -> list[SelectionRow]:

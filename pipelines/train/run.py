@@ -12,9 +12,10 @@ from ...shared.process import device, messages
 from ...shared.process.terminal import number
 from ...train import bases, loop
 from ...train.config import TrainRecipe
-from ...train.data import clips, prompts
+from ...train.data import clips, prompts, unlabeled
 from ...train.encoding import text_encoders
 from ...train.models import origin, text_cache, world_model
+from ...train.run import cached_prompts
 from ...train.run.request import Command
 from ..common import viewer
 from ..engine.cluster.ranks import run_here, run_on_cluster
@@ -95,14 +96,20 @@ def _show_outcome(outcome: loop.Outcome, run_folder: str) -> None:
 def cache_text(dataset_folder: str, folder: str, recipe: TrainRecipe) -> None:
     """Precomputes the text embeddings of a dataset's prompts, so that training need not load the text encoder.
 
-    It writes those of every prompt that the recipe can sample, and of the empty prompt, to `folder`.
+    It writes those of every prompt that the recipe can sample, of its previews and of the empty prompt, to `folder`.
+    The recipe may be that of a run which already reads the cache.
     """
     output.check(folder, kinds.TEXT_CACHE, inputs=[dataset_folder])
-    clips.check_current(dataset_folder)
-    selection = clips.Selection(dataset_folder, shards_elsewhere=True)  # no shard is read
-    captions = sorted(set(prompts.of_selection(selection, recipe)))
+    if recipe.unlabeled:
+        selection = clips.Selection(unlabeled.selection(dataset_folder))
+    else:
+        clips.check_current(dataset_folder)
+        selection = clips.Selection(dataset_folder, shards_elsewhere=True)  # no shard is read
+    captions = sorted(cached_prompts.list_all(selection, recipe))
 
-    model = origin.inherit(recipe).model
+    if recipe.model.text.kind == "cached":
+        text_cache.check_exists(recipe.model)
+    model = text_cache.without_cache(origin.inherit(recipe).model)
     encoder = world_model.text_encoder(model)
     assert isinstance(encoder, text_encoders.T5)
     encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))

@@ -68,17 +68,19 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
     return f"{instance['class'] or 'object'} moves {instance['direction'] or ''}".replace("_", " ").rstrip()
 
 
-def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
-    """Yields the text prompts that training can build for the usable clips of all splits.
+def of_selection(selection: Selection, recipe: TrainRecipe, splits: Collection[str] | None = None) -> Iterator[str]:
+    """Yields the text prompts that training can build for the usable clips of `splits`, by default of all.
 
     A clip's prompts are its caption, the caption with a description of the motion, and their rewordings by
     augmentations, at each frame rate that its samples may have. A prompt that several clips share is yielded
     once for each of them.
     """
-    columns = ("caption", "fps", "seconds", "camera_motion", "object_motion")
+    columns = ("caption", "split", "fps", "seconds", "camera_motion", "object_motion")
     augmentations = recipe.augmentations.active.values()
     for batch in selection.batches(columns):
         for row in batch.filter(sampling_weights(batch, recipe.partial_clips) > 0).to_pylist():
+            if splits is not None and row["split"] not in splits:
+                continue
             rows = [row] + [
                 at_rate_of(row, start, size.frames)
                 for size in recipe.sizes
@@ -91,6 +93,11 @@ def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
                 accepted = list(filter(augmentation.applies_to, texts))
                 texts += [augmentation.reword(text, n) for text in accepted for n in range(augmentation.variants)]
             yield from dict.fromkeys(texts)
+
+
+def list_frame_rates(selection: Selection) -> set[float]:
+    """Returns the distinct frame rates of a selection's clips."""
+    return {fps for batch in selection.batches(("fps",)) for fps in batch["fps"].unique().to_pylist() if fps}
 
 
 def shorten(text: str, fits: Fits) -> str:

@@ -4,7 +4,7 @@ import bisect
 import hashlib
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
@@ -94,6 +94,11 @@ class CachedText:
 
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
         return torch.stack([self._read(caption) for caption in captions])
+
+    def find_missing(self, captions: Iterable[str]) -> list[str]:
+        """Returns the distinct captions that have no embedding. It lists the folder once, and opens no file."""
+        names = set(os.listdir(self.folder))
+        return sorted({caption for caption in captions if _text_path(self.folder, caption).name not in names})
 
     def _read(self, caption: str) -> Float[Tensor, "L D"]:
         """Loads a caption's precomputed text embedding. Raises InputError if the cache folder does not have it."""

@@ -14,6 +14,7 @@ from ...shared.errors import InputError
 from ...shared.output import checksums
 from ..config import Conditions
 from ..config.inputs import registered_conditions
+from ..inputs.camera import paths as camera_paths
 from ..inputs.camera.condition import Camera
 
 
@@ -46,6 +47,20 @@ def check_camera_scale(scale: object, subject: str) -> None:
     """Raises InputError unless the value can multiply the translations of a camera path."""
     if not isinstance(scale, Real) or not 0 <= float(scale) < math.inf:
         raise InputError(f"{subject} is {scale!r}, expected a number that is 0 or more, such as 0.1.")
+
+
+def takes_camera_paths(conditions: Conditions) -> bool:
+    """Whether a model has the built-in condition `camera`, and not a plug-in of that name."""
+    return isinstance(conditions.active.get("camera"), Camera)
+
+
+def scale_camera_path(
+    conditions: Conditions, values: Mapping[str, np.ndarray], scale: float | None
+) -> Mapping[str, np.ndarray]:
+    """Multiplies the translations of the camera path among a clip's conditioning inputs, if there is one."""
+    if scale is None or "camera" not in values or not takes_camera_paths(conditions):
+        return values
+    return {**values, "camera": camera_paths.scale_translations(values["camera"], scale)}
 
 
 def identify(texts: Mapping[str, str]) -> dict[str, str]:

@@ -16,6 +16,7 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Clip, num_keys
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ..bases import diffusion
+from ..config import ModelConfig
 from ..data import sample
 from ..data.noise import Noise
 from ..extensions import Slot
@@ -212,8 +213,13 @@ def denoise(
 
 def texts(models: Models, prompt: str, sampler: Sampler) -> list[str]:
     """Returns the texts to encode: the prompt, with any unusual frame rate, and with guidance the negative prompt."""
-    prompt = sample.prompt(prompt, (sampler.fps or models.fps) / models.config.upscale)
+    prompt = with_frame_rate(prompt, sampler.fps or models.fps, models.config)
     return [prompt] if sampler.guidance == 1 else [prompt, sampler.negative_prompt or ""]
+
+
+def with_frame_rate(prompt: str, fps: float, config: ModelConfig) -> str:
+    """Returns the text that asks for a finished clip of `fps`. The transformer's video may have fewer frames."""
+    return sample.prompt(prompt, fps / config.upscale)
 
 
 def _keep_fixed(

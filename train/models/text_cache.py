@@ -27,6 +27,15 @@ def claim(folder: Path, encoder: T5, model: ModelConfig) -> None:
     files.write_whole(folder / _ENCODER, configs.save(Encoder(base=model.base, text=model.text)))
 
 
+def check_exists(model: ModelConfig) -> None:
+    """Raises InputError if the model's text cache has not been written, so that its text encoder is not known."""
+    if not CachedText.exists(Path(model.text.folder)):
+        raise InputError(
+            f"{model.text.folder}: is not a text cache yet. To create one, run `worldreel tools cache-text` without "
+            "the option model.text.kind=cached."
+        )
+
+
 def is_written_by(folder: Path, encoder: T5) -> bool:
     """Checks that a cache of text embeddings comes from this encoder, by comparing their empty-prompt embeddings.
 

@@ -20,7 +20,7 @@ from ..models import camera_range
 from ..models.world_model import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
-from . import cache_folder, finished, saved_options, upgrade
+from . import cache_folder, cached_prompts, finished, saved_options, upgrade
 from .callbacks import (
     Callbacks,
     cameras,
@@ -138,6 +138,7 @@ def _build_trainer(
     data = data.for_model(recipe.model)
     has_previews = recipe.validation.prompts or recipe.logging.sample_every
     with world.together():
+        cached_prompts.check_samples(data.selection, recipe, start.record.step)
         examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data) if has_previews else []
     networks = _load_networks(start, request.run, data, world)
 

@@ -1,6 +1,5 @@
 """Generates clips during training, because the losses do not show whether generation works."""
 
-import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -9,16 +8,16 @@ import numpy as np
 import torch
 from jaxtyping import UInt8
 
-from ....shared import tables
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
-from ....shared.video import photo
 from ...config import Size
-from ...config.inputs import registered_conditions
+from ...data import prompts
 from ...data.stream import size_for
-from ...generate import requests
+from ...generate import requests, sampling
+from ...generate.lists import CAMERA_SCALE, ImageList
 from ...generate.sampling import Requested, generate
 from ...step.networks import Networks
+from .. import cached_prompts
 from ..data import Data
 from ..monitoring import preview
 from . import Callback, Step
@@ -130,46 +129,64 @@ class Previews(Callback):
         return clip
 
     def _write_page(self, notes: Sequence[str] = ()) -> None:
-        prompts = [example.prompt for example in self.examples]
-        self.state.world.on_first(lambda: preview.write_page(self.state.folder / "samples", prompts, notes))
+        texts = [example.prompt for example in self.examples]
+        self.state.world.on_first(lambda: preview.write_page(self.state.folder / "samples", texts, notes))
 
 
 def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[PreviewInput]:
     """Reads the first frame, prompt and conditions of each preview video from the table file `table`.
 
-    Without a table, there is one preview, which starts from the first training sample.
+    Without a table, there is one preview, which starts from the first training sample. Raises InputError if a row is
+    unusable, or if the run's text cache lacks a prompt.
     """
+    model = data.model
+    examples = _read_table(table, sizes, data) if table else [_read_first_sample(sizes, data)]
+
+    model_fps = (model.fps or data.stream.fps) * model.upscale
+    texts = (sampling.with_frame_rate(example.prompt, example.fps or model_fps, model) for example in examples)
+    cached_prompts.check(model, texts, table or "the preview")
+    return examples
+
+
+def _read_first_sample(sizes: Sequence[Size], data: Data) -> PreviewInput:
+    """Returns the first training sample as the input of a preview, with the prompt that it is trained on."""
     stream = data.stream
-    if not table:
-        batch = data.read(stream, [0], {"rgb"}).batch
-        image = batch.rgb[0, 0].numpy()
-        size = size_for(image.shape, sizes)
-        return [
-            PreviewInput(
-                image=image, prompt=batch.captions[0], size=size, seed=stream.seed, fps=stream.row(stream[0])["fps"]
-            )
-        ]
+    batch = data.read(stream, [0], {"rgb"}).batch
+    image = batch.rgb[0, 0].numpy()
+    sampled = stream[0]
+    fps = prompts.at_rate_of(stream.row(sampled), sampled.start, sampled.size.frames)["fps"]
+    return PreviewInput(
+        image=image,
+        prompt=batch.captions[0],
+        size=size_for(image.shape, sizes),
+        seed=stream.seed,
+        fps=fps * data.model.upscale,
+    )
+
+
+def _read_table(table: str, sizes: Sequence[Size], data: Data) -> list[PreviewInput]:
+    """Reads the table as `generate --list` does. A `camera_scale` without camera paths is ignored with a warning."""
+    conditions = data.model.conditions
+    image_list = ImageList(table)
+    has_paths = requests.takes_camera_paths(conditions) and image_list.has_camera_paths
+    unusable_columns = () if has_paths or CAMERA_SCALE in conditions.active else (CAMERA_SCALE,)
 
     examples = []
-    rows = list(tables.rows(table, ("image", "prompt", *registered_conditions())))
-    has_paths = requests.has_camera_paths(rows, table)
-    for number, row in enumerate(rows):
-        if "image" not in row.cells:
-            raise InputError(
-                f"{row.where}: this row has no `image`. Give the path of the video's first frame in that column."
-            )
-
-        image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
+    for number, item in enumerate(image_list.items(unusable_columns)):
+        image = item.read_image()
         size = size_for(image.shape, sizes)
-        conditions = {
-            name: requests.read(data.model.conditions, name, text, size.frames, size.height, size.width)
-            for name, text in requests.texts_of_row(row.cells, table).items()
-            if name != "camera" or has_paths
+        values = {
+            name: requests.read(conditions, name, text, size.frames, size.height, size.width)
+            for name, text in item.conditions.items()
         }
-        prompt = str(row.cells.get("prompt", ""))
         examples.append(
             PreviewInput(
-                image=image, prompt=prompt, size=size, seed=stream.seed, suffix=f"-{number}", conditions=conditions
+                image=image,
+                prompt=item.prompt,
+                size=size,
+                seed=data.stream.seed,
+                suffix=f"-{number}",
+                conditions=requests.scale_camera_path(conditions, values, item.camera_scale),
             )
         )
     return examples

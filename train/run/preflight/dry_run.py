@@ -22,6 +22,7 @@ from ...models import integrity, world_model
 from ...step import parallel
 from ...step.costs import memory, traffic
 from ...step.parallel import World
+from .. import cached_prompts
 from ..callbacks import previews
 from ..checkpoint import pins
 from ..checkpoint.record import TrainingHistory
@@ -88,6 +89,8 @@ def report(
         )
     )
     data = data.for_model(recipe.model)
+    if has_shards:
+        cached_prompts.check_samples(data.selection, recipe)
     if recipe.validation.prompts:
         previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)
     checks.check_sizes(recipe)

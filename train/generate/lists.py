@@ -1,4 +1,4 @@
-"""Reads the table of images and prompts that `generate --list` takes."""
+"""Reads the table of images and prompts that `generate --list` and the previews of training take."""
 
 import logging
 import os
@@ -17,8 +17,8 @@ from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.process.terminal import number
 from ...shared.video import photo
-from ...train.config.inputs import registered_conditions
-from ...train.generate import requests
+from ..config.inputs import registered_conditions
+from . import requests
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ class GenerationInput:
 class ImageList:
     """The user's table of images and prompts, with one row for each clip to generate.
 
-    The constructor raises InputError if the table is empty, or if a row lacks an image or a usable name.
+    The constructor raises InputError if a row lacks an image.
     """
 
     def __init__(self, uri: str) -> None:
@@ -65,8 +65,20 @@ class ImageList:
         self._known_columns = (*_BASIC_COLUMNS, *registered_conditions(), CAMERA_SCALE)
         self._rows = list(tables.rows(uri, self._known_columns))
         self._names = list(map(_choose_video_name, self._rows))
+
+    def check_video_names(self) -> None:
+        """Raises InputError unless the table has rows, and the name of each row's video is a valid file name."""
         if not self._rows:
-            raise InputError(f"{uri}: has no rows. Expected one row with an image and a prompt for each video.")
+            raise InputError(f"{self._uri}: has no rows. Expected one row with an image and a prompt for each video.")
+
+        for row, name in zip(self._rows, self._names):
+            if not name.isprintable() or {"/", "\\"} & set(name) or not 0 < len(name.encode()) <= _MAX_NAME_BYTES:
+                raise InputError(
+                    f"{row.where}: {name!r} cannot be a file name. Give the video another name in the column `name`."
+                )
+
+    def list_prompts(self) -> list[str]:
+        return [_text(row, "prompt") for row in self._rows]
 
     @cached_property
     def has_camera_paths(self) -> bool:
@@ -184,19 +196,13 @@ def without_hash(name: str) -> str:
 def _choose_video_name(row: tables.Row) -> str:
     """Returns the name of a row's output video: its `name` cell, or else the stem of its image file.
 
-    Raises InputError if the row has no image, or if the name is not a valid file name.
+    Raises InputError if the row has no image.
     """
     if not (image := _text(row, "image")):
         raise InputError(
             f"{row.where}: has no column `image`. Expected the path of the image that the video starts with."
         )
-
-    name = _text(row, "name") or os.path.splitext(os.path.basename(image))[0]
-    if not name.isprintable() or {"/", "\\"} & set(name) or not 0 < len(name.encode()) <= _MAX_NAME_BYTES:
-        raise InputError(
-            f"{row.where}: {name!r} cannot be a file name. Give the video another name in the column `name`."
-        )
-    return name
+    return _text(row, "name") or os.path.splitext(os.path.basename(image))[0]
 
 
 def _text(row: tables.Row, column: str) -> str:

@@ -1,0 +1,75 @@
+"""A text cache holds every prompt that a run needs, and a run is refused before its first step if it lacks one."""
+
+from pathlib import Path
+
+import pytest
+from PIL import Image
+
+from tests.support import living, scene, shot
+from tests.support.training import ranks
+from tests.support.training.runs import only_steps, saved_steps, train
+from worldreel.pipelines.train.run import cache_text
+from worldreel.shared.errors import InputError
+from worldreel.train.data.clips import Selection
+from worldreel.train.run import cached_prompts
+from worldreel.train.run.preflight import dry_run
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def dataset(tmp_path, monkeypatch):
+    """Writes the dataset `out`, whose frame rate is so unusual that the prompts name it, and a table for previews."""
+    monkeypatch.chdir(tmp_path)
+    clip = scene.tiny("orbit", frames=9).with_(fps=24.0, caption="to the left")
+    shot.store([clip], tmp_path / "out")
+    living.curate(tmp_path / "out", min_frames=5, duplicates=None, splits={"validation": 0})
+    Image.new("RGB", (48, 16)).save("first.png")
+    Path("prompts.csv").write_text("image,prompt\nfirst.png,a kite rises\n")
+
+
+def live(steps=1, **changes):
+    return ranks.generator(steps, **{"model": {"sampling_steps": 1}, **changes})
+
+
+def cached(recipe):
+    return recipe.changed(model=recipe.model.changed(text=recipe.model.text.changed(kind="cached", folder="texts")))
+
+
+@pytest.mark.parametrize("model", [{}, {"fps": 12}], ids=str)
+def test_run_with_a_text_cache_generates_its_previews(model):
+    recipe = live(validation={"prompts": "prompts.csv"}, model={"sampling_steps": 1, **model})
+    cache_text("out", "texts", recipe)
+
+    with only_steps():
+        assert train(cached(recipe), "out", "run").finished
+    assert Path("run/samples/00000001-0.mp4").exists()
+
+
+def test_preview_prompt_that_was_added_later_is_refused_until_the_advice_is_followed():
+    cache_text("out", "texts", live())
+    with only_steps():
+        train(cached(live()), "out", "run")
+    extended = cached(live(2, validation={"prompts": "prompts.csv"}))
+
+    message = r"lacks 1 prompt of prompts.csv, such as 'a kite rises \(24 frames a second\)'.*cache-text"
+    with pytest.raises(InputError, match=message):
+        dry_run.report(extended, "out", "run", 1)
+    with pytest.raises(InputError, match=message):
+        train(extended, "out", "run")
+    assert saved_steps(Path("run")) == [1]
+
+    cache_text("out", "texts", extended)
+    with only_steps():
+        assert train(extended, "out", "run").finished
+
+
+def test_missing_prompts_of_clips_are_refused_only_if_the_remaining_steps_encode_them():
+    cache_text("out", "texts", live())
+    mirrored = cached(ranks.recipe(phases=ranks.BASE.phases[:2], augmentations={"mirror": {}}))
+
+    with pytest.raises(InputError, match="of the clips, such as 'to the right"):
+        cached_prompts.check_samples(Selection("out"), mirrored)
+    cached_prompts.check_samples(Selection("out"), mirrored, step=1)  # only the decoder's phase is left
+    cached_prompts.check_samples(Selection("out"), mirrored.changed(splits=("test",)))
+    cached_prompts.check_samples(Selection("out"), cached(live()))
