@@ -16,16 +16,14 @@ from ...shared.clip import AnnotatedClip
 from ...shared.config import digest, load
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
-from ...shared.geometry.resize import covering_size
 from ...shared.process import device, messages
 from ...train.bases import snapshot
 from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.config.model import SHIPPED
 from ...train.data import stream
-from ...train.encoding import text_encoders
 from ...train.experiments import windows
-from ...train.generate import placement, requests, sampling
-from ...train.generate.sampling import NOTHING, Requested, Sampler
+from ...train.generate import input_warnings, placement, requests, sampling, trained
+from ...train.generate.sampling import NOTHING, PendingClip, Requested, Sampler
 from ...train.models import camera_range, integrity, world_model
 from ...train.run.checkpoint import export, record
 from ...train.step import parallel
@@ -84,7 +82,8 @@ class ClipGenerator:
         if run is not None and messages.is_first_rank():
             export.announce_step(root, folder, step)
         training_metadata = snapshot.read_json(folder, record.TRAINING)
-        self._recipe = _with_used_sizes(read_recipe(root), training_metadata)
+        self._recipe = read_recipe(root, folder)
+        self._untrained = trained.describe_untrained(models.config, training_metadata)
         self.is_shipped = folder.resolve().is_relative_to(SHIPPED.resolve())
         self.camera_range = camera_range.read(folder)
         self.camera_scale = float(camera_scale)
@@ -167,8 +166,7 @@ class ClipGenerator:
     def measure_crop(self, image: Image) -> float:
         """Returns the fraction of an image that is lost by cropping it to the model's aspect ratio."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
-        height, width = covering_size(image.shape[:2], (size.height, size.width))
-        return 1 - size.height * size.width / (height * width)
+        return input_warnings.measure_crop(image.shape, size)
 
     def __call__(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> AnnotatedClip:
         """Generates a video with depth, cameras and motion labels from its first frame `image` and a prompt.
@@ -176,14 +174,17 @@ class ClipGenerator:
         `conditions` are further inputs, such as a camera path. `more` is metadata to store with the clip, such as its
         name, and also changes the clip's ID.
         """
+        return self.start(image, prompt, conditions, **more)()
+
+    def start(self, image: Image, prompt: str, conditions: Requested = NOTHING, **more: Any) -> PendingClip:
+        """Does the part of a call that needs the device, and returns the rest, which may run in another thread."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
-        prompts = [prompt, *self._then]
         overlap, count = self._plan_windows(size)
         with parallel.precision(self._parallel, self._device):
-            clip, drifts = windows.generate_long(
+            finish_windows = windows.start_long(
                 self._models,
                 image,
-                prompts,
+                [prompt, *self._then],
                 num_windows=count,
                 overlap=overlap,
                 **size.model_dump(),
@@ -191,6 +192,18 @@ class ClipGenerator:
                 conditions=conditions,
             )
 
+        clip_id = self.clip_id(image, prompt, conditions, **more)
+        return lambda: self._complete(*finish_windows(), clip_id, conditions, more)
+
+    def _complete(
+        self,
+        clip: AnnotatedClip,
+        drifts: Sequence[windows.Drift],
+        clip_id: str,
+        conditions: Requested,
+        more: Mapping[str, Any],
+    ) -> AnnotatedClip:
+        """Cuts a clip to the requested length, and gives it its ID and its provenance."""
         for window_number, drift in enumerate(drifts, 1):
             differences = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
             log.debug(
@@ -199,21 +212,21 @@ class ClipGenerator:
         if self._frames is not None and self._frames < len(clip.rgb):
             clip = windows.shorten(clip, self._frames)
 
-        provenance = clip.provenance["generate"] | self.settings | more
+        provenance = clip.provenance["generate"] | self.settings | dict(more)
         if conditions:
             provenance["conditions"] = sorted(conditions)
         provenance["vae_tiles"] = getattr(self._models.vae, "use_tiling", False)
-        return replace(clip, id=self.clip_id(image, prompt, conditions, **more), provenance={"generate": provenance})
+        return replace(clip, id=clip_id, provenance={"generate": provenance})
 
     def warn(self, prompts: Sequence[tuple[str | None, str]]) -> None:
-        """Warns about sampling options that the model was not trained for, and about prompts that it cannot fully read.
+        """Warns about untrained networks, unsuitable sampling options, and prompts that the model cannot fully read.
 
         `prompts` has the name, if any, and the prompt of each clip.
         """
         stages = [phase.stage for phase in self._recipe.phases if isinstance(phase.stage, Generator | Joint)]
         steps = self._sampler.steps
 
-        notes = []
+        notes = [f"{sentence} {trained.REMEDY}" for sentence in self._untrained]
         if stages and steps != 1 and all(stage.least_time == 1 for stage in stages):
             notes.append(
                 f"This model was trained for one denoising step, so {steps} steps may give artifacts; use --steps 1."
@@ -225,33 +238,9 @@ class ClipGenerator:
         if self._sampler.guidance == 1 and self._sampler.negative_prompt:
             notes.append("The negative prompt has no effect, because guidance is 1. Raise --guidance to use it.")
 
-        for name, prompt in (*prompts, *((None, later) for later in self._then)):
-            text, *negative = sampling.texts(self._models, prompt, self._sampler)
-            notes += self._check_prompt(f"{name}: the prompt" if name else f"the prompt {_quote(prompt)}", text)
-            notes += self._check_prompt("the negative prompt", "".join(negative))
-
-        for note in dict.fromkeys(notes):
+        all_prompts = [*prompts, *((None, later) for later in self._then)]
+        for note in (*notes, *input_warnings.describe_prompts(self._models, self._sampler, all_prompts)):
             log.warning(note)
-
-    def _check_prompt(self, subject: str, text: str) -> list[str]:
-        """Returns warnings if a prompt has words that the text encoder does not know, or exceeds its token limit.
-
-        `subject` names the prompt in these warnings. A model that reads cached text embeddings raises an error instead,
-        if its cache lacks the prompt.
-        """
-        encoder = self._models.text
-        notes = []
-        if not isinstance(encoder, text_encoders.T5):
-            encoder([text])  # a prompt that the cache lacks is refused before any work
-            return notes
-
-        if unknown := encoder.unknown_words(text):
-            notes.append(f"{subject} has unknown words, which the text encoder cannot read: {', '.join(unknown)}")
-        if cut := encoder.cut_part(text):
-            notes.append(
-                f"{subject} is too long for the text encoder's {encoder.length} tokens; cut off: {_quote(cut)}"
-            )
-        return notes
 
 
 def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
@@ -266,17 +255,8 @@ def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
     return root, export.folder(root, step)
 
 
-def read_recipe(root: AnyPath) -> TrainRecipe:
-    """Reads the recipe of a run folder, a published model or a bare model folder."""
+def read_recipe(root: AnyPath, model: Path) -> TrainRecipe:
+    """Reads the recipe of what `locate` has found, with only those sizes that were trained."""
     path = root / "recipe.yaml"
-    return load(TrainRecipe, path) if path.exists() else record.read_model(root).recipe
-
-
-def _with_used_sizes(recipe: TrainRecipe, trained: Mapping[str, Any]) -> TrainRecipe:
-    """Restricts the recipe to the clip sizes that occurred in training, if the model's metadata lists them."""
-    used = tuple(size for size in recipe.sizes if size.model_dump() in trained.get("used_sizes", ()))
-    return recipe.changed(sizes=used) if used else recipe
-
-
-def _quote(text: str) -> str:
-    return repr(text if len(text) <= 100 else f"{text[:48]} ... {text[-48:]}")
+    recipe = load(TrainRecipe, path) if path.exists() else record.read_model(root).recipe
+    return trained.with_trained_sizes(recipe, snapshot.read_json(model, record.TRAINING))

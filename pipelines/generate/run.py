@@ -7,27 +7,27 @@ import logging
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
-from ...shared.errors import InputError
+from ...shared.errors import InputError, StorageError
 from ...shared.output import Output, kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...train.config import Size
+from ...train.generate import input_warnings
 from ...train.generate.lists import GenerationInput, ImageList
-from ...train.generate.sampling import Sampler
+from ...train.generate.sampling import PendingClip, Sampler
 from ...train.step import parallel
 from . import resuming, steering
+from .background import Background
 from .generator import ClipGenerator, locate, read_recipe
 
 log = logging.getLogger(__name__)
 
-_NOTABLE_CROP = 0.2
-"""Cropping more than this share of an image gives a warning. 16:9 to 3:2, or 3:2 to 4:3, crops less."""
-_MAX_LISTED = 5
 _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 """A clip's ID, encoded files and index row. Each rank sends them to the first rank, which alone writes files."""
 
@@ -44,7 +44,8 @@ def generate(
 ) -> list[str]:
     """Generates the clips that the output folder still lacks, and returns the IDs of all requested clips.
 
-    Under torchrun, the ranks share the work. `step` selects a checkpoint, and `options` go to `ClipGenerator`.
+    Under torchrun, the ranks share the work. `step` selects a checkpoint, and `options` go to `ClipGenerator`. A clip
+    is labeled and written while the next one is denoised.
 
     Raises:
         InputError: Before any clip is generated, if an input cannot be read or, without `redo`, if a clip would
@@ -75,23 +76,40 @@ def generate(
         ids, missing = world.gather(([clip.id for clip in planned], missing))[0]
 
         bar = stack.enter_context(messages.ProgressBar())
+        background = stack.enter_context(Background())
         started = time.monotonic()
-        for first in range(0, len(missing), world.size):
-            if world.is_first and len(items) > 1:
-                _show_progress(bar, first, len(missing), time.monotonic() - started)
 
-            # Each rank generates one clip, and the first rank writes them all.
-            batch = missing[first : first + world.size]
-            encoded_clip = None
+        def finish_batch(batch: Sequence[int], finish_clip: PendingClip | None, num_done: int) -> None:
+            """Labels this rank's clip of a batch, and lets the first rank write the clips of all ranks."""
             with world.together():
-                if world.rank < len(batch):
-                    encoded_clip = _encode(_generate_clip(clip_generator, items[batch[world.rank]]))
+                encoded_clip = None if finish_clip is None else _encode(finish_clip())
             clips = world.gather(encoded_clip)
-            with world.together():
-                for index, clip in zip(batch, clips):
-                    if target is not None:
+            with world.together(), background.writing():
+                if target is not None:
+                    for index, clip in zip(batch, clips):
                         _commit(target, planned[index].name, ids[index], clip, planned[index].facts)
+                    if len(items) > 1 and num_done < len(missing):
+                        _show_progress(bar, num_done, len(missing), time.monotonic() - started)
+
+        if world.is_first and missing and len(items) > 1:
+            _show_progress(bar, 0, len(missing), 0)
+
+        # Each rank generates one clip of a batch. From here on, only the background thread talks to the other ranks.
+        for first in range(0, len(missing), world.size):
+            batch = missing[first : first + world.size]
+            try:
+                finish_clip = _start_clip(clip_generator, items[batch[world.rank]]) if world.rank < len(batch) else None
+            except (InputError, StorageError) as error:
+                background.submit(partial(_raise_on_all_ranks, world, error))
+                break
+            background.submit(partial(finish_batch, batch, finish_clip, first + len(batch)))
+        background.wait()
     return ids
+
+
+def _raise_on_all_ranks(world: parallel.World, error: Exception) -> None:
+    with world.together():
+        raise error
 
 
 def read(output_folder: str, ids: Sequence[str]) -> Iterator[AnnotatedClip]:
@@ -110,13 +128,12 @@ def _plan_clips(clip_generator: ClipGenerator, items: Sequence[GenerationInput])
     Raises InputError for an unusable input, and for a `--camera-scale` without a camera path.
     """
     planned = []
-    cropped = []
+    crops = []
     camera_paths = []
     for item in items:
         image = item.read_image()
         planned.append(resuming.plan_clip(clip_generator, item, image))
-        if (cropped_share := clip_generator.measure_crop(image)) > _NOTABLE_CROP:
-            cropped.append(f"{cropped_share:.0%} of {item.name or 'the image'}")
+        crops.append((item.name, clip_generator.measure_crop(image)))
         if path := steering.measure_request(clip_generator, item, image):
             camera_paths.append(path)
 
@@ -125,12 +142,8 @@ def _plan_clips(clip_generator: ClipGenerator, items: Sequence[GenerationInput])
     if clip_generator.camera_range is not None:
         steering.warn_beyond_range(camera_paths, clip_generator.camera_range)
 
-    if cropped:
-        more = f", and much of {len(cropped) - _MAX_LISTED} more images" if len(cropped) > _MAX_LISTED else ""
-        messages.warning(
-            f"Cropping to the model's aspect ratio cuts off {', '.join(cropped[:_MAX_LISTED])}{more}. "
-            "To choose what stays in view, crop your images first."
-        )
+    for note in input_warnings.describe_crops(crops):
+        messages.warning(note)
     clip_generator.warn([(item.name, item.prompt) for item in items])
     if clip_generator.is_shipped:
         messages.note(
@@ -144,14 +157,19 @@ def _show_progress(bar: messages.ProgressBar, done: int, total: int, seconds: fl
     bar.update(f"Generating: {done} of {number(total, 'clip')} done{remaining}", done, total)
 
 
-def _generate_clip(clip_generator: ClipGenerator, item: GenerationInput) -> AnnotatedClip:
-    """Generates one clip from an image and a prompt, and logs how well it follows conditions such as a camera path."""
+def _start_clip(clip_generator: ClipGenerator, item: GenerationInput) -> PendingClip:
+    """Runs the networks for one clip. Finishing it also logs how well it follows conditions such as a camera path."""
     image = item.read_image()
     conditions = clip_generator.request(image, item.conditions, item.camera_scale)
-    clip = clip_generator(image, item.prompt, conditions, **item.provenance)
-    for sentence in clip_generator.describe(clip, conditions):
-        log.info(terminal.plain(f"{item.name}: {sentence}" if item.name else sentence))
-    return clip
+    finish_clip = clip_generator.start(image, item.prompt, conditions, **item.provenance)
+
+    def finish_and_describe() -> AnnotatedClip:
+        clip = finish_clip()
+        for sentence in clip_generator.describe(clip, conditions):
+            log.info(terminal.plain(f"{item.name}: {sentence}" if item.name else sentence))
+        return clip
+
+    return finish_and_describe
 
 
 def _encode(clip: AnnotatedClip) -> _Encoded:
@@ -174,8 +192,8 @@ def generator(run: str | None, *, render: bool = True, match_objects: bool = Fal
 
 
 def size_of(run: str | None) -> Size:
-    """Returns the first of the clip sizes in a model's training recipe."""
-    return read_recipe(locate(run)[0]).clip_sizes[0]
+    """Returns the first of the clip sizes that a model was trained on."""
+    return read_recipe(*locate(run)).clip_sizes[0]
 
 
 def save_clip(clip: AnnotatedClip, out: str) -> None:

@@ -460,7 +460,7 @@ def test_preview_is_saved_as_an_image_and_a_video_without_changing_the_losses(ro
     logging = ranks.BASE.logging.model_copy(update={"sample_every": 2})
     train(ranks.generator(2, logging=logging), root, tmp_path)
 
-    video, image, _ = sorted((tmp_path / "samples").iterdir())
+    video, image, _ = sorted((tmp_path / "samples").glob("[!.]*"))
     assert (video.name, image.name) == ("00000002.mp4", "00000002.png")
     assert cv2.imread(str(image)).shape == (6 * 16, 5 * 48, 3)
     assert codecs.decode_rgb(video.read_bytes()).shape == (9, 3 * 16, 2 * 48, 3)

@@ -218,6 +218,11 @@ class Validating(Config):
     shows them."""
 
 
+def upscale_size(size: Size, factor: int) -> Size:
+    """Returns the size of the clips that a model with `upscale` set to `factor` generates from a training size."""
+    return Size(frames=(size.frames - 1) * factor + 1, height=size.height * factor, width=size.width * factor)
+
+
 class TrainRecipe(Config):
     """The options of a training run."""
 
@@ -333,11 +338,7 @@ class TrainRecipe(Config):
     @property
     def clip_sizes(self) -> tuple[Size, ...]:
         """The sizes of the clips that the model generates: the training sizes, upsampled by `model.upscale`."""
-        factor = self.model.upscale
-        return tuple(
-            Size(frames=(size.frames - 1) * factor + 1, height=size.height * factor, width=size.width * factor)
-            for size in self.sizes
-        )
+        return tuple(upscale_size(size, self.model.upscale) for size in self.sizes)
 
     @property
     def num_steps(self) -> int:

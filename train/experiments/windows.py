@@ -6,7 +6,7 @@ renders its video, regions that come back into view are repainted from earlier f
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -46,7 +46,7 @@ class Drift:
 
 
 @torch.no_grad()
-def generate_long(
+def start_long(
     models: Models,
     image: UInt8[np.ndarray, "H W 3"],
     prompts: Sequence[str],
@@ -58,14 +58,15 @@ def generate_long(
     width: int,
     sampler: Sampler,
     conditions: Requested = NOTHING,
-) -> tuple[AnnotatedClip, list[Drift]]:
+) -> Callable[[], tuple[AnnotatedClip, list[Drift]]]:
     """Generates a long clip as `num_windows` overlapping windows, each of which continues the one before.
 
     Each window has `frames` frames, and shares `overlap` (4N + 1) of them with the next. It has its own prompt; the
     last prompt holds for all that follow, and so does the last value of a condition.
 
-    Returns the joined clip, and the drift between each pair of neighboring windows. Raises InputError for sizes that
-    the model cannot generate, and for overlaps that do not end at a latent frame.
+    The returned function labels the last window, on the CPU and in any thread. It gives the joined clip, and the drift
+    between each pair of neighboring windows. Raises InputError for sizes that the model cannot generate, and for
+    overlaps that do not end at a latent frame.
     """
     models.check_size(frames, height, width)
     if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:
@@ -75,24 +76,21 @@ def generate_long(
         )
 
     first_frame = sample.image(image, height, width).to(models.device)
+    restores = sampler.render and (models.config.warp or models.renderer is not None)
     clip = None
     drifts = []
     overlap_latents = None
-    for number in range(num_windows):
+
+    def start_window(number: int) -> tuple[Tensor, sampling.PendingClip]:
         prompt = prompts[min(number, len(prompts) - 1)]
         window_sampler = replace(sampler, seed=sampler.seed + number)
         window_conditions = {name: cut_values(values, number, frames, overlap) for name, values in conditions.items()}
         z0 = denoise(models, first_frame, prompt, frames, window_sampler, overlap_latents, window_conditions)
-        window = sampling.decode(models, z0, first_frame, prompt, window_sampler)
+        return z0, sampling.start_decoding(models, z0, first_frame, prompt, window_sampler)
 
-        if clip is None:
-            clip = window
-        else:
-            drift, window = _align(clip, window, overlap)
-            if sampler.render and (models.config.warp or models.renderer is not None):
-                window = _restore_revisited_regions(clip, window, overlap)
-            clip = join(clip, window, overlap)
-            drifts = [*drifts, drift]
+    for number in range(num_windows - 1):
+        z0, finish_window = start_window(number)
+        clip, window, drifts = _append(clip, finish_window(), drifts, overlap, restores=restores)
 
         overlap_rgb = sample.normalize_rgb(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
         first_frame = overlap_rgb[0, 0]
@@ -100,8 +98,30 @@ def generate_long(
         if overlap > KEY_STRIDE * models.config.output_factor:
             overlap_latents = _encode_overlap(models, z0, overlap_rgb)
 
-    assert clip is not None
-    return replace(clip, caption=", then ".join(prompts), scores={**clip.scores, **_worst_drift_scores(drifts)}), drifts
+    _, finish_last_window = start_window(num_windows - 1)
+
+    def finish() -> tuple[AnnotatedClip, list[Drift]]:
+        whole, _, all_drifts = _append(clip, finish_last_window(), drifts, overlap, restores=restores)
+        scores = {**whole.scores, **_worst_drift_scores(all_drifts)}
+        return replace(whole, caption=", then ".join(prompts), scores=scores), all_drifts
+
+    return finish
+
+
+def _append(
+    clip: AnnotatedClip | None, window: AnnotatedClip, drifts: list[Drift], overlap: int, *, restores: bool
+) -> tuple[AnnotatedClip, AnnotatedClip, list[Drift]]:
+    """Continues a clip with a window. Returns the longer clip, the window as it was joined, and all drifts so far.
+
+    With `restores`, regions that come back into view are repainted from earlier frames.
+    """
+    if clip is None:
+        return window, window, drifts
+
+    drift, window = _align(clip, window, overlap)
+    if restores:
+        window = _restore_revisited_regions(clip, window, overlap)
+    return join(clip, window, overlap), window, [*drifts, drift]
 
 
 def cut_values(values: np.ndarray, window: int, frames: int, overlap: int) -> np.ndarray:

@@ -15,6 +15,7 @@ from jaxtyping import UInt8
 from ...shared import tables
 from ...shared.config import digest
 from ...shared.errors import InputError
+from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.video import photo
 from ..config.inputs import registered_conditions
@@ -105,9 +106,9 @@ class ImageList:
             by_cells.setdefault(cells, item)
 
         if num_duplicates := len(self._rows) - len(by_cells):
-            log.warning(f"{self._uri}: skipping {number(num_duplicates, 'row')} with the same cells as an earlier row.")
+            _warn(f"{self._uri}: skipping {number(num_duplicates, 'row')} with the same cells as an earlier row.")
         if num_empty := sum(not item.prompt for item in by_cells.values()):
-            log.warning(f"{self._uri}: the column `prompt` is empty in {number(num_empty, 'row')}.")
+            _warn(f"{self._uri}: the column `prompt` is empty in {number(num_empty, 'row')}.")
 
         name_counts = Counter(name.casefold() for name, *_ in by_cells)
         return [
@@ -124,7 +125,7 @@ class ImageList:
         present = {column for row in self._rows for column in row.cells if _text(row, column)}
         unknown = present - set(self._known_columns)
         if unknown:
-            log.warning(f"{self._uri}: these columns are not read: {', '.join(sorted(unknown))}")
+            _warn(f"{self._uri}: these columns are not read: {', '.join(sorted(unknown))}")
 
         reasons = {}
         for column in present - unknown - set(_BASIC_COLUMNS):
@@ -140,7 +141,7 @@ class ImageList:
             reasons[CAMERA_SCALE] = "none of its cells is a number"
 
         for column, reason in sorted(reasons.items()):
-            log.warning(f"{self._uri}: the column `{column}` is not read, because {reason}.")
+            _warn(f"{self._uri}: the column `{column}` is not read, because {reason}.")
         return tuple(sorted({*unknown, *reasons}))
 
     def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> GenerationInput:
@@ -203,6 +204,11 @@ def _choose_video_name(row: tables.Row) -> str:
             f"{row.where}: has no column `image`. Expected the path of the image that the video starts with."
         )
     return _text(row, "name") or os.path.splitext(os.path.basename(image))[0]
+
+
+def _warn(text: str) -> None:
+    if messages.is_first_rank():  # every rank reads the table
+        log.warning(text)
 
 
 def _text(row: tables.Row, column: str) -> str:

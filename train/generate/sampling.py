@@ -75,7 +75,9 @@ class Sampler:
         return replace(self, **{name: value for name, value in defaults.items() if getattr(self, name) is None})
 
 
-POSTPROCESSING = Slot[Callable[[Models, Tensor, Tensor, str, Sampler], AnnotatedClip]]("the post-processing of clips")
+PendingClip = Callable[[], AnnotatedClip]
+"""A clip whose networks have run. Calling it derives the labels of all frames, on the CPU and in any thread."""
+POSTPROCESSING = Slot[Callable[[Models, Tensor, Tensor, str, Sampler], PendingClip]]("the post-processing of clips")
 """The extension that decodes and post-processes a clip, given the models, latents, first frame, prompt and sampler."""
 
 
@@ -121,22 +123,42 @@ def decode(
 
     The clip also stores the input image `first`, the sampling options, and the post-processing that was applied.
     """
+    return start_decoding(models, z0, first, prompt, sampler)()
+
+
+def start_decoding(
+    models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
+) -> PendingClip:
+    """Does the part of `decode` that needs the model's device, and returns the rest, which holds no GPU memory."""
     sampler = sampler.resolve(models)
     config = models.config
     if config.postprocessing or sampler.match_objects:
-        clip = POSTPROCESSING.get()(models, z0, first, prompt, sampler)
+        derive_labels = POSTPROCESSING.get()(models, z0, first, prompt, sampler)
     else:
-        video, predicted = models.decode(z0)
-        latent_frame_labels = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
-        clip = unlabeled(models, video[0], prompt, sampler)
-        clip = outputs.annotate(clip, latent_frame_labels, models.geometry_video(z0), config.latent.min_flow_diagonals)
-        clip = outputs.with_sky(clip, predicted.sky_logit[0])
+        derive_labels = _run_decoders(models, z0, prompt, sampler)
 
     postprocessing = [option for option in config.postprocessing if sampler.render or option != "warp=true"]
     if models.renderer is None:  # a renderer makes the labels itself
         postprocessing += [f"{name}=true" for name in ("gate_scene_flow", "match_objects") if getattr(sampler, name)]
     settings = {"prompt": prompt, **vars(sampler), "postprocessing": postprocessing}
-    return clip.with_(input_image=pixels(first), provenance={"generate": settings})
+    input_image = pixels(first)
+    return lambda: derive_labels().with_(input_image=input_image, provenance={"generate": settings})
+
+
+def _run_decoders(models: Models, z0: Float[Tensor, "1 F Z h w"], prompt: str, sampler: Sampler) -> PendingClip:
+    """Runs the VAE and the DPT of a model without post-processing, and copies their results to the CPU."""
+    video, predicted = models.decode(z0)
+    clip = unlabeled(models, video[0], prompt, sampler)
+    predicted = predicted.cpu()
+    geometry = models.geometry_video(z0)
+    geometry = None if geometry is None else geometry.cpu()
+
+    def derive_labels() -> AnnotatedClip:
+        latent_frame_labels = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
+        labeled = outputs.annotate(clip, latent_frame_labels, geometry, models.config.latent.min_flow_diagonals)
+        return outputs.with_sky(labeled, predicted.sky_logit[0])
+
+    return derive_labels
 
 
 def unlabeled(models: Models, rgb: Float[Tensor, "T H W 3"], prompt: str, sampler: Sampler) -> Clip:

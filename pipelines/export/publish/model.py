@@ -20,10 +20,13 @@ from ....shared.config import digest, load, save
 from ....shared.files import paths
 from ....shared.output import kinds
 from ....shared.output.record import FOLDER
+from ....shared.video import photo
 from ....train import bases
-from ....train.config import ModelConfig, TrainRecipe
+from ....train.bases import snapshot
+from ....train.config import ModelConfig, Size, TrainRecipe
 from ....train.config.model import SHIPPED
-from ....train.data import sample
+from ....train.data import sample, stream
+from ....train.generate import trained
 from ....train.models import integrity, upgrade, world_model
 from ....train.run.checkpoint import export, lineage, record
 from ....train.run.checkpoint.lineage import LicenceCounts
@@ -71,6 +74,8 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
         ancestry, clips = lineage.find_licences(history, run_folder)
         licence = model_licence.find_inherited_licence(model, ancestry)
         card = _render_model_card(model, history, clips, ancestry, licence, Path(dest).name, repository)
+        for sentence in _describe_untrained(model):
+            log.warning(f"{sentence} The model card says so. {trained.REMEDY}")
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
 
@@ -115,7 +120,7 @@ def _render_model_card(
     repository: str | None,
 ) -> str:
     """Renders the README.md of a published model, with usage examples, its training history and its licence."""
-    recipe = history.recipe
+    recipe = trained.with_trained_sizes(history.recipe, snapshot.read_json(model, record.TRAINING))
     base = recipe.model.base
     index = model / "model_index.json"
     restricted = _describe_restrictions([*clips, *(group for earlier in ancestry.runs for group in earlier.clips)])
@@ -130,12 +135,12 @@ def _render_model_card(
     if hub.was_downloaded(base):
         metadata["base_model"] = base
 
+    size = stream.size_for(photo.read(str(SHIPPED / "room.png")).shape, recipe.sizes)  # as `generate` chooses it
     return f"""---
 {yaml.safe_dump(metadata, sort_keys=False)}---
 # {(repository or folder).rpartition("/")[2]}
 
-From one image and a prompt, this model generates a video of {recipe.clip_sizes[-1].frames} frames with depth, pointmaps, cameras,
-scene flow and a motion mask. It was trained with worldreel from `{base}`, for {history.step:,} steps;
+{_render_summary(recipe, _describe_untrained(model))} It was trained with worldreel from `{base}`, for {history.step:,} steps;
 `recipe.yaml` holds every option.
 
 ## Use it
@@ -145,7 +150,7 @@ scene flow and a motion mask. It was trained with worldreel from `{base}`, for {
 ```
 
 This generates the video with all labels, and a page that shows it in 3-D.
-{_render_diffusers_example(index, recipe, repository) if index.exists() else ""}
+{_render_diffusers_example(index, size, repository) if index.exists() else ""}
 ## What it was trained on
 
 {_describe_run(history.describe(), clips)}
@@ -158,6 +163,20 @@ This generates the video with all labels, and a page that shows it in 3-D.
 """
 
 
+def _describe_untrained(model: Path) -> list[str]:
+    options = load(ModelConfig, model / "model.yaml")
+    return trained.describe_untrained(options, snapshot.read_json(model, record.TRAINING))
+
+
+def _render_summary(recipe: TrainRecipe, untrained: list[str]) -> str:
+    """Renders the first sentences of the model card. It promises labels only if all networks have been trained."""
+    lengths = " or ".join(map(str, sorted({size.frames for size in recipe.clip_sizes})))
+    video = f"From one image and a prompt, this model generates a video of {lengths} frames"
+    if untrained:
+        return f"**{' '.join(untrained)}**\n{video}."
+    return f"{video} with depth, pointmaps, cameras,\nscene flow and a motion mask."
+
+
 def _render_shell_example(repository: str | None) -> str:
     generate = f'worldreel generate {repository or "."} new --image {_IMAGE} --prompt "{_PROMPT}"'
     if repository:
@@ -165,9 +184,8 @@ def _render_shell_example(repository: str | None) -> str:
     return f"{generate}  # in this folder"
 
 
-def _render_diffusers_example(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
+def _render_diffusers_example(index: Path, size: Size, repository: str | None) -> str:
     """Renders the section of the model card that shows how to run the model with diffusers alone."""
-    size = recipe.sizes[-1]
     model = load(ModelConfig, index.with_name("model.yaml"))
     fps = model.fps or sample.FPS
     has_geometry = model.geometry_latent

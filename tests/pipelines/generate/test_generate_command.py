@@ -54,10 +54,8 @@ def test_repeated_generate_redoes_only_missing_or_changed_rows_and_rejects_a_new
 ):
     out = tmp_path / "out"
     generated_prompts = []
-    call = ClipGenerator.__call__
-    monkeypatch.setattr(
-        ClipGenerator, "__call__", lambda *a, **more: generated_prompts.append(a[2]) or call(*a, **more)
-    )
+    call = ClipGenerator.start
+    monkeypatch.setattr(ClipGenerator, "start", lambda *a, **more: generated_prompts.append(a[2]) or call(*a, **more))
 
     worldreel("generate", model, out, "--list", table)
     for clip in shards.read_clips(str(out)):

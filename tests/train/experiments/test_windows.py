@@ -77,7 +77,7 @@ def test_drift_measures_color_and_camera_mismatches_between_overlapping_windows(
 
 @pytest.mark.slow
 def test_long_generation_joins_overlapping_windows_and_reports_their_drift():
-    whole, drifts = windows.generate_long(
+    whole, drifts = windows.start_long(
         examples.built(),
         scene.tiny("orbit").rgb[0],
         ["a room"],
@@ -87,7 +87,7 @@ def test_long_generation_joins_overlapping_windows_and_reports_their_drift():
         height=48,
         width=64,
         sampler=Sampler(steps=2, guidance=1.0, seed=1),
-    )
+    )()
 
     assert whole.shape == (17, 48, 64)
     assert whole.motion.key_scene_flow.shape == (4, 48, 64, 3)
@@ -131,7 +131,7 @@ def test_shortening_a_clip_also_cuts_its_flow_and_scene_flow():
 
 def test_long_generation_rejects_an_overlap_that_is_not_4n_plus_1_frames():
     with pytest.raises(InputError, match="overlap by 4"):
-        windows.generate_long(
+        windows.start_long(
             examples.built(),
             scene.tiny("orbit").rgb[0],
             [""],
@@ -174,6 +174,6 @@ def test_long_generation_conditions_each_window_on_its_part_of_the_camera_path()
     options = {"frames": 9, "height": 16, "width": 32, "sampler": Sampler(steps=1, guidance=1.0)}
     image = np.zeros((16, 32, 3), np.uint8)
     with patch.object(Camera, "maps", note_translations):
-        windows.generate_long(models, image, [""], num_windows=2, overlap=1, conditions={"camera": path}, **options)
+        windows.start_long(models, image, [""], num_windows=2, overlap=1, conditions={"camera": path}, **options)
 
     np.testing.assert_allclose(translations, [[0, 0, 0], [0, 0.05, 0.1]], atol=1e-6)

@@ -1,6 +1,6 @@
 """Generates clips during training, because the losses do not show whether generation works."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 
@@ -11,11 +11,12 @@ from jaxtyping import UInt8
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ...config import Size
+from ...config.run import upscale_size
 from ...data import prompts
 from ...data.stream import size_for
-from ...generate import requests, sampling
+from ...generate import input_warnings, requests, sampling, trained
 from ...generate.lists import CAMERA_SCALE, ImageList
-from ...generate.sampling import Requested, generate
+from ...generate.sampling import Requested, Sampler, generate
 from ...step.networks import Networks
 from .. import cached_prompts
 from ..data import Data
@@ -39,6 +40,8 @@ class PreviewInput:
     prompt: str
     size: Size
     seed: int
+    name: str | None = None
+    """The name of the table's row, for warnings. It is None for the preview of a training sample."""
     suffix: str = ""
     """What follows the step in the names of the preview's files."""
     fps: float | None = None
@@ -54,6 +57,20 @@ class Previews(Callback):
     examples: Sequence[PreviewInput]
     every: int
     show: Show | None
+
+    def on_run_start(self) -> None:
+        """Warns about the table's images and prompts, as `generate` does."""
+        rows = [example for example in self.examples if example.name is not None]
+        if not rows:
+            return
+
+        models = self.networks.models
+        crops = [(row.name, input_warnings.measure_crop(row.image.shape, row.size)) for row in rows]
+        named_prompts = [(row.name, row.prompt) for row in rows]
+        notes = input_warnings.describe_crops(crops)
+        notes += input_warnings.describe_prompts(models, Sampler().resolve(models), named_prompts)
+        for note in notes:
+            self.state.log.warn("preview_input", f"{self.state.record.recipe.validation.prompts}: {note}")
 
     def on_step_end(self, step: Step) -> None:
         """Generates the preview videos if they are due. Running out of GPU memory only causes a warning."""
@@ -77,6 +94,8 @@ class Previews(Callback):
     def _write_previews(self) -> None:
         """Generates, saves and logs a preview video for each example. It ends early if any rank is asked to stop."""
         state = self.state
+        history = state.record.model_dump(mode="json") | {"new_parts": self.networks.models.new_parts}
+        untrained = " ".join(trained.describe_untrained(self.networks.models.config, history))
         videos = []
         for example in self.examples:
             if any(state.world.gather(state.stop.is_set())):
@@ -85,6 +104,7 @@ class Previews(Callback):
             if state.world.is_first:
                 path = state.folder / "samples" / f"{state.step:08d}{example.suffix}"
                 preview.write(clip, path)
+                preview.add_caption(path, preview.Caption(prompt=example.prompt, warning=untrained))
                 videos.append((example.prompt, path.parent / f"{path.name}.mp4"))
                 if self.show is not None:
                     self.show(clip, str(path))
@@ -129,17 +149,22 @@ class Previews(Callback):
         return clip
 
     def _write_page(self, notes: Sequence[str] = ()) -> None:
-        texts = [example.prompt for example in self.examples]
-        self.state.world.on_first(lambda: preview.write_page(self.state.folder / "samples", texts, notes))
+        self.state.world.on_first(lambda: preview.write_page(self.state.folder / "samples", notes))
 
 
-def read_examples(table: str, sizes: Sequence[Size], data: Data) -> list[PreviewInput]:
+def read_examples(
+    table: str, sizes: Sequence[Size], data: Data, earlier_sizes: Collection[Size] = ()
+) -> list[PreviewInput]:
     """Reads the first frame, prompt and conditions of each preview video from the table file `table`.
 
     Without a table, there is one preview, which starts from the first training sample. Raises InputError if a row is
     unusable, or if the run's text cache lacks a prompt.
+
+    `sizes` are the recipe's `clip_sizes`. Previews use only those for which `data` has clips, and the `earlier_sizes`
+    that a resumed run has already trained.
     """
     model = data.model
+    sizes = trained.select_sizes(sizes, [upscale_size(size, model.upscale) for size in (*earlier_sizes, *data.sizes)])
     examples = _read_table(table, sizes, data) if table else [_read_first_sample(sizes, data)]
 
     model_fps = (model.fps or data.stream.fps) * model.upscale
@@ -185,6 +210,7 @@ def _read_table(table: str, sizes: Sequence[Size], data: Data) -> list[PreviewIn
                 prompt=item.prompt,
                 size=size,
                 seed=data.stream.seed,
+                name=item.name,
                 suffix=f"-{number}",
                 conditions=requests.scale_camera_path(conditions, values, item.camera_scale),
             )

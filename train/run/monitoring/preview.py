@@ -1,8 +1,10 @@
 """Writes a contact sheet and a video of each clip that is generated during training, and a page that shows them."""
 
 import html
+import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
 
 import numpy as np
 from jaxtyping import UInt8
@@ -16,23 +18,60 @@ from ....shared.shards import codecs
 from . import sheet
 
 NUM_COLUMNS = 5
+_CAPTIONS = ".captions.json"
+"""The file that holds the `Caption` of each video. The table of prompts may be edited, so it cannot tell them later."""
 
 
-def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = ()) -> None:
-    """Writes an index.html that shows all preview videos, with a row for each step and a column for each prompt."""
-    rows = dict[int, dict[int, str]]()  # the table cells, by step and prompt number
+@dataclass(frozen=True, kw_only=True)
+class Caption:
+    """What the page says about one preview video."""
+
+    prompt: str
+    warning: str = ""
+    """Which networks were still untrained at the video's step."""
+
+
+_UNKNOWN = Caption(prompt="(prompt not recorded)")
+"""The caption of a video that an earlier release wrote."""
+
+
+def add_caption(path: AnyPath, caption: Caption) -> None:
+    """Records the caption of the video that `write` has saved for `path`."""
+    _write_captions(path.parent, _read_captions(path.parent) | {path.name: caption})
+
+
+def _read_captions(folder: AnyPath) -> dict[str, Caption]:
+    path = folder / _CAPTIONS
+    stored = json.loads(path.read_bytes()) if path.exists() else {}
+    return {name: Caption(**caption) for name, caption in stored.items()}
+
+
+def _write_captions(folder: AnyPath, captions: Mapping[str, Caption]) -> None:
+    stored = {name: asdict(caption) for name, caption in captions.items()}
+    files.write_whole(folder / _CAPTIONS, json.dumps(stored, indent=1).encode())
+
+
+def write_page(folder: AnyPath, notes: Sequence[str] = ()) -> None:
+    """Writes an index.html that shows all preview videos, with a row for each step and a column for each prompt.
+
+    A new header begins wherever the prompts differ from those of the row above.
+    """
+    names_by_step = dict[int, dict[int, str]]()
     for path in folder.glob("*.mp4"):
         if match := re.fullmatch(r"(\d+)(?:-(\d+))?\.mp4", path.name):
-            step, prompt_number = int(match[1]), int(match[2] or 0)
-            video = f"<video src='{path.name}' controls loop muted></video>"
-            page = f"{path.name.removesuffix('.mp4')}/index.html"
-            linked = f"<a href='{page}'>in 3-D</a>" if (folder / page).exists() else ""
-            rows.setdefault(step, {})[prompt_number] = f"<td>{video}<br>{linked}</td>"
+            number = -1 if match[2] is None else int(match[2])
+            names_by_step.setdefault(int(match[1]), {})[number] = path.name.removesuffix(".mp4")
 
-    head = "".join(f"<th>{html.escape(prompt)}</th>" for prompt in prompts)
+    captions = _read_captions(folder)
     body = ""
-    for step in sorted(rows, reverse=True):
-        cells = "".join(cell for _, cell in sorted(rows[step].items()))
+    previous_head = None
+    for step in sorted(names_by_step, reverse=True):
+        names = [name for _, name in sorted(names_by_step[step].items())]
+        head = "".join(f"<th>{html.escape(captions.get(name, _UNKNOWN).prompt)}</th>" for name in names)
+        if head != previous_head:
+            body += f"<tr><th>step</th>{head}</tr>"
+        previous_head = head
+        cells = "".join(_render_cell(folder, name, captions.get(name, _UNKNOWN)) for name in names)
         body += f"<tr><th>{step}</th>{cells}</tr>"
 
     style = "body { font-family: sans-serif } th { text-align: left; font-weight: normal } video { max-width: 40vw }"
@@ -40,9 +79,17 @@ def write_page(folder: AnyPath, prompts: Sequence[str], notes: Sequence[str] = (
     page = (
         "<!doctype html><meta charset='utf-8'><title>Clips of "
         f"{html.escape(folder.parent.name)}</title><style>{style}</style>"
-        f"{paragraphs}<table><tr><th>step</th>{head}</tr>{body}</table>"
+        f"{paragraphs}<table>{body}</table>"
     )
     files.write_whole(folder / "index.html", page.encode())
+
+
+def _render_cell(folder: AnyPath, name: str, caption: Caption) -> str:
+    video = f"<video src='{name}.mp4' controls loop muted></video>"
+    page = f"{name}/index.html"
+    link = f"<a href='{page}'>in 3-D</a>" if (folder / page).exists() else ""
+    warning = f"<p>{html.escape(caption.warning)}</p>" if caption.warning else ""
+    return f"<td>{video}<br>{link}{warning}</td>"
 
 
 def abandon_after(folder: AnyPath, step: int) -> None:
@@ -57,6 +104,9 @@ def abandon_after(folder: AnyPath, step: int) -> None:
             _remove_page(path)
         else:
             files.remove(path)
+
+    if captions := _read_captions(folder):
+        _write_captions(folder, {name: caption for name, caption in captions.items() if int(name[:8]) <= step})
 
 
 def _remove_page(folder: AnyPath) -> None:

@@ -23,7 +23,7 @@ def test_page_lists_the_newest_step_first_and_its_videos_in_the_order_of_the_pro
     for name in (*videos, "00000004-1 copy.mp4"):
         (tmp_path / name).touch()
 
-    preview.write_page(tmp_path, [f"prompt {number}" for number in range(12)])
+    preview.write_page(tmp_path)
 
     assert re.findall(r"src='(.*?)'", (tmp_path / "index.html").read_text()) == videos
 
@@ -31,6 +31,20 @@ def test_page_lists_the_newest_step_first_and_its_videos_in_the_order_of_the_pro
 def test_page_shows_the_default_preview_whose_name_has_no_prompt_number(tmp_path: Path) -> None:
     (tmp_path / "00000004.mp4").touch()
 
-    preview.write_page(tmp_path, ["a red ball"])
+    preview.write_page(tmp_path)
 
     assert "src='00000004.mp4'" in (tmp_path / "index.html").read_text()
+
+
+def test_page_gives_no_prompt_to_a_video_that_has_none_on_record(tmp_path: Path) -> None:
+    """The video of step 2 is from an earlier release, and that of step 6 replaces one that was abandoned."""
+    for step, prompt in (4, "a kite"), (6, "abandoned"):
+        preview.add_caption(tmp_path / f"{step:08d}-0", preview.Caption(prompt=prompt))
+    preview.abandon_after(tmp_path, 4)
+    for step in 2, 4, 6:
+        (tmp_path / f"{step:08d}-0.mp4").touch()
+
+    preview.write_page(tmp_path)
+
+    headers = re.findall(r"<th>step</th><th>(.*?)</th>", (tmp_path / "index.html").read_text())
+    assert headers == ["(prompt not recorded)", "a kite", "(prompt not recorded)"]

@@ -1,0 +1,88 @@
+"""Says what training has prepared a model for: which clip sizes it has seen, and which networks it has trained.
+
+Previews, `generate` and the model card all ask this module. They read their tables with `lists`.
+"""
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from .. import bases
+from ..config import ModelConfig, Size, TrainRecipe
+
+REMEDY = "Use a step after the phase that trains it, or add such a phase to the run."
+_STAGES = {
+    "transformer": {"generator", "joint", "renderer"},
+    "decoder": {"decoder", "joint", "self_supervised"},
+    "renderer": {"renderer"},
+}
+"""The kinds of stages that can train each network."""
+_DESCRIBED_STAGE = re.compile(r"steps \d+ to \d+(?: \(\d+ skipped\))?: (\w+) at ")
+"""Finds the stage in a line of an earlier run's history, which is stored only as text."""
+
+
+def select_sizes(sizes: Sequence[Size], used: Collection[Size]) -> tuple[Size, ...]:
+    """Returns those of a recipe's sizes for which there were clips, or all of them if that was not recorded."""
+    return tuple(size for size in sizes if size in used) or tuple(sizes)
+
+
+def with_trained_sizes(recipe: TrainRecipe, history: Mapping[str, Any]) -> TrainRecipe:
+    """Restricts a recipe to the sizes that were trained. `history` is the content of a model's training.json."""
+    used = [Size.model_validate(size) for size in history.get("used_sizes", ())]
+    return recipe.changed(sizes=select_sizes(recipe.sizes, used))
+
+
+def describe_untrained(model: ModelConfig, history: Mapping[str, Any]) -> list[str]:
+    """Returns a sentence for each network that no run has trained yet, which says what is wrong with the results.
+
+    `history` is the content of a model's training.json. If it does not tell, a network counts as trained.
+    """
+    untrained = _find_untrained(history)
+    sentences = []
+    if "transformer" in untrained and _began_with_random_weights(history):
+        sentences.append("The transformer has not been trained yet, so the video is noise.")
+    elif "transformer" in untrained and model.geometry_latent:
+        sentences.append("The transformer has not learned to generate geometry yet, so only the video is meaningful.")
+
+    if model.renderer and "renderer" in untrained:
+        sentences.append("The renderer has not been trained yet, so it does not improve the video or its labels.")
+
+    # A trained renderer makes the labels, and has learned to correct whatever the decoder gives it.
+    has_trained_renderer = model.renderer and "renderer" not in untrained
+    if "decoder" in untrained and not has_trained_renderer:
+        sentences.append(
+            "The decoder has not been trained yet, so depth, cameras and motion come from random weights and are "
+            "meaningless."
+        )
+    return sentences
+
+
+def _find_untrained(history: Mapping[str, Any]) -> set[str]:
+    """Returns the networks that were untrained when the run started, and that none of its steps has trained."""
+    at_start = set(history.get("new_parts", ()))
+    earlier_stages = _list_earlier_stages(history)
+    if earlier_stages is not None:
+        at_start |= {network for network, stages in _STAGES.items() if stages.isdisjoint(earlier_stages)}
+
+    own_stages = {span["stage"] for span in history.get("spans", ()) if span["steps"] > span["skipped"]}
+    return {network for network, stages in _STAGES.items() if network in at_start and stages.isdisjoint(own_stages)}
+
+
+def _list_earlier_stages(history: Mapping[str, Any]) -> set[str] | None:
+    """Returns the kinds of stages that trained the run's base model, or None if they are not all known."""
+    ancestry = history.get("ancestry")
+    if ancestry is None:
+        return None
+
+    stages = set[str]()
+    for run in ancestry["runs"]:
+        of_run = {match[1] for line in run["steps"] if (match := _DESCRIBED_STAGE.match(line))}
+        if not of_run:
+            return None
+        stages |= of_run
+    return stages
+
+
+def _began_with_random_weights(history: Mapping[str, Any]) -> bool:
+    ancestry = history.get("ancestry")
+    return ancestry is not None and not bases.is_published(ancestry["first_base"])
