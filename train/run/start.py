@@ -139,7 +139,10 @@ def _build_trainer(
     has_previews = recipe.validation.prompts or recipe.logging.sample_every
     with world.together():
         cached_prompts.check_samples(data.selection, recipe, start.record.step)
-        examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data) if has_previews else []
+        examples = []
+        if has_previews:
+            earlier_sizes = start.record.used_sizes
+            examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data, earlier_sizes)
     networks = _load_networks(start, request.run, data, world)
 
     state = RunState(request, start, world, locked_folder, stop, data.describe())

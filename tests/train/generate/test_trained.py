@@ -153,3 +153,26 @@ def history(own, earlier=(), base="published", **more):
 )
 def test_network_is_reported_only_if_the_history_shows_that_no_run_trained_it(stored, expected):
     assert [sentence.split()[1] for sentence in trained.describe_untrained(ModelConfig(), stored)] == expected
+
+
+@pytest.mark.slow
+def test_decoder_that_was_removed_from_a_trained_base_is_reported(finished, tmp_path):
+    folder, _ = finished
+    shutil.copytree(folder / "run/model", tmp_path / "base", ignore=shutil.ignore_patterns("decoder"))
+    train(ranks.generator(1, model={"base": str(tmp_path / "base")}), folder / "out", tmp_path / "run")
+
+    assert UNTRAINED_DECODER in terminal_output("publish", tmp_path / "run", tmp_path / "shared")
+
+
+@pytest.mark.slow
+def test_previews_keep_a_size_that_only_the_earlier_data_had(finished, tmp_path):
+    folder = Path(shutil.copytree(finished[0], tmp_path / "copy"))
+    shot.store([scene.clip("orbit", frames=9, height=64, width=32, focal=60.0).with_(fps=8.0)], folder / "tall")
+    living.curate(folder / "tall", min_frames=5, duplicates=None, splits={"validation": 0})
+    phases = ranks.BASE.phases[0], ranks.BASE.phases[1].changed(steps=2)
+    extended = recipe(folder, phases=phases, allow_other_selection=True)
+
+    shapes = set()
+    with only_steps():
+        loop.train(extended, str(folder / "tall"), str(folder / "run"), show=lambda clip, _: shapes.add(clip.shape))
+    assert shapes == {(9, 16, 48)}

@@ -73,3 +73,13 @@ def test_missing_prompts_of_clips_are_refused_only_if_the_remaining_steps_encode
     cached_prompts.check_samples(Selection("out"), mirrored, step=1)  # only the decoder's phase is left
     cached_prompts.check_samples(Selection("out"), mirrored.changed(splits=("test",)))
     cached_prompts.check_samples(Selection("out"), cached(live()))
+
+
+def test_training_and_its_dry_run_refuse_a_cache_without_the_prompts_of_the_clips():
+    cache_text("out", "texts", live())
+    mirrored = cached(live(augmentations={"mirror": {}}))
+
+    with pytest.raises(InputError, match="of the clips, such as 'to the right"):
+        dry_run.report(mirrored, "out", "run", 1)
+    with pytest.raises(InputError, match="of the clips, such as 'to the right"):
+        train(mirrored, "out", "run")

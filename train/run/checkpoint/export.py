@@ -289,6 +289,7 @@ def _save_with_metadata(models: Models, path: Path, training: TrainingHistory, c
     models.save(path)
 
     metadata: dict[str, Any] = {"averaged": training.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
+    metadata["new_parts"] = models.new_parts  # `train.generate.trained` reads it
     metadata |= integrity.describe_files(path)
     facts = training.model_dump(mode="json", exclude={"health", "frozen_weights"})
     content = json.dumps(facts | metadata, indent=1).encode()
