@@ -10,7 +10,7 @@ from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Paral
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
 from worldreel.train.models import world_model
-from worldreel.train.run.preflight import checks
+from worldreel.train.run.preflight import trials
 from worldreel.train.step import parallel, stages
 from worldreel.train.step.costs import activations, memory
 
@@ -158,18 +158,18 @@ def test_generator_can_be_trained_after_a_phase_that_trains_the_vae(small, tmp_p
 
 
 def test_preflight_rejects_a_gpu_without_room_for_the_optimizer_state(small, tmp_path, monkeypatch):
-    check_gradients = checks.check_gradients
+    try_steps = trials.try_steps
 
-    def check_on_a_small_gpu(recipe, data, networks):
+    def try_on_a_small_gpu(needs, networks):
         with card.memory() as counted:
             before = counted.now
-            checks._check_gradient(recipe.schedule[0], data, networks)
+            trials._check_gradient(needs.recipe.schedule[0], needs.data, networks)
             step_bytes = counted.peak - before
         one_moment = sum(parameter.nbytes for parameter in networks.models.dit.parameters())
         with card.memory(free=step_bytes + one_moment):
-            check_gradients(recipe, data, networks)
+            try_steps(needs, networks)
 
-    monkeypatch.setattr(checks, "check_gradients", check_on_a_small_gpu)
+    monkeypatch.setattr(trials, "try_steps", try_on_a_small_gpu)
 
-    with pytest.raises(InputError, match=r"ran out of memory in a trial step of the stage `generator`.*more GPUs"):
+    with pytest.raises(InputError, match=r"ran out of memory in a trial step of the stage `generator`.*Use .*GPUs"):
         runs.train(ranks.quick(("generator", 1), preflight=True), small, tmp_path)

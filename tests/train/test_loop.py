@@ -38,7 +38,7 @@ from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import dry_run
 from worldreel.train.run.start import WORKING
 from worldreel.train.step import optimizer, parallel
-from worldreel.train.step.costs import memory
+from worldreel.train.step.costs import host, memory
 from worldreel.train.step.parallel import World
 
 
@@ -347,7 +347,8 @@ def test_memory_estimate_reflects_8_bit_adam_offloading_and_preview_length():
     # Offloading moves the training state to the host.
     offloaded = ranks.recipe(parallel=Parallel(offload=True, activation_checkpointing="none"))
     assert memory.of_step(offloaded, models, world) < default_bytes
-    assert memory.of_host(offloaded, models) == memory.state_bytes(ranks.BASE, models)
+    added_bytes = host.of_checkpoint(offloaded, models, world, 1) - host.of_checkpoint(ranks.BASE, models, world, 1)
+    assert added_bytes == memory.state_bytes(ranks.BASE, models)
 
     # A longer preview needs more memory.
     preview_bytes = {

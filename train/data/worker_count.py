@@ -83,11 +83,8 @@ def _most_workers(reading: Reading, tensor_bytes: Sequence[float], machine: Mach
     """
     by_cores = max(1, int(CORE_SHARE * machine.num_cores / machine.num_ranks))
 
-    # Batches wait for a GPU in pinned memory, where torch rounds each tensor up to a power of two.
     batch_bytes = sum(tensor_bytes)
-    pinned_bytes = sum(2 ** math.ceil(math.log2(num_bytes)) for num_bytes in tensor_bytes if num_bytes)
-    worker_bytes = _IDLE_WORKER_BYTES + reading.memory_gb * 2**30
-    worker_bytes += reading.prefetch * pinned_bytes + _BATCHES_WHILE_DECODING * batch_bytes
+    worker_bytes = _worker_bytes(reading, tensor_bytes) + reading.memory_gb * 2**30
     by_memory = max(1, int(MEMORY_SHARE * machine.memory_bytes / machine.num_ranks / worker_bytes))
 
     num_shared_batches = machine.shared_memory_bytes / machine.num_ranks / batch_bytes - _BATCHES_IN_TRAINER
@@ -103,6 +100,21 @@ def _most_workers(reading: Reading, tensor_bytes: Sequence[float], machine: Mach
         ),
     ]
     return min(candidates, key=lambda candidate: candidate.count)
+
+
+def loader_bytes(reading: Reading, sizes: Sequence[Size], micro_batch: int, num_workers: int) -> float:
+    """Estimates the main memory of one rank's data loader, without the samples that it keeps for later epochs."""
+    tensor_bytes = _measure_tensors(sizes, micro_batch)
+    if not num_workers:
+        return _BATCHES_WHILE_DECODING * sum(tensor_bytes)
+    return num_workers * _worker_bytes(reading, tensor_bytes) + _BATCHES_IN_TRAINER * sum(tensor_bytes)
+
+
+def _worker_bytes(reading: Reading, tensor_bytes: Sequence[float]) -> float:
+    """Estimates the main memory of one worker, with the micro-batches that it has decoded in advance."""
+    # Batches wait for a GPU in pinned memory, where torch rounds each tensor up to a power of two.
+    pinned_bytes = sum(2 ** math.ceil(math.log2(num_bytes)) for num_bytes in tensor_bytes if num_bytes)
+    return _IDLE_WORKER_BYTES + reading.prefetch * pinned_bytes + _BATCHES_WHILE_DECODING * sum(tensor_bytes)
 
 
 def _check_shared_memory(num_workers: int, bytes_per_worker: float, machine: Machine) -> None:

@@ -36,7 +36,7 @@ class Muon(torch.optim.AdamW):
         super().__init__(parameters, **options)
         self._dtype = dtype
         named = (pair for network in networks for pair in network.named_parameters())
-        self._hidden = {id(weight) for name, weight in named if _is_hidden_matrix(name, weight)}
+        self._hidden = {id(weight) for name, weight in named if is_hidden_matrix(name, weight)}
 
     @torch.no_grad()
     def step(self, closure: None = None) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -81,7 +81,7 @@ def orthogonalize(matrix: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
     return x.to(matrix.dtype)
 
 
-def _is_hidden_matrix(name: str, weight: Tensor) -> bool:
+def is_hidden_matrix(name: str, weight: Tensor) -> bool:
     """Decides whether Muon updates a weight: a matrix or kernel, not too narrow, in a layer such as `blocks.3`.
 
     Input and output layers are left to AdamW, because they need large updates of low rank.

@@ -1,12 +1,11 @@
 """Opens a run's data, and checks the run before it begins, so that it does not fail in its third hour.
 
-The checks read a sample of every dataset, compare the needed memory and disk space with what there is, compute a
-gradient for every phase, and write and read a checkpoint.
+The checks read a sample of every dataset, and compare the forecasts of `needs.py` with what the machine has.
+`trials.py` then tries what the run will do later.
 """
 
 import io
 import logging
-import os
 import shutil
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext
@@ -21,24 +20,24 @@ from ....shared.errors import InputError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import kinds
-from ....shared.process import compiler, device, limits
+from ....shared.process import compiler, device
 from ... import bases
-from ...config import ScheduledPhase, TrainRecipe
+from ...config import ScheduledPhase, Size, TrainRecipe
 from ...data import unlabeled, worker_count
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection
-from ...data.noise import Noise
+from ...data.latent_cache import describe_bytes
 from ...data.sample import check_size
 from ...data.stream import Stream
 from ...models.world_model import Models
-from ...step import parallel, stages
+from ...step import parallel
 from ...step.costs import memory
-from ...step.networks import Networks
 from ...step.parallel import World
 from ..cache_folder import find_sharing_ranks
-from ..checkpoint.checkpoints import Checkpoints, find
 from ..data import Data
 from ..monitoring.log import check as check_trackers
+from . import layout, remedies
+from .needs import Needs, disk_bytes
 
 log = logging.getLogger(__name__)
 
@@ -202,9 +201,14 @@ def check_sizes(recipe: TrainRecipe) -> None:
         check_size(size.frames, size.height, size.width, side, recipe.model.detail)
 
 
-def check_disk(recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None) -> None:
-    """Raises InputError if the checkpoints and the model have no room. With a `world`, every rank must call it."""
-    needed, free = disk_gib(recipe, models, run_folder, world)
+def check_disk(
+    recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None, previews: Sequence[Size] = ()
+) -> None:
+    """Raises InputError if the checkpoints, the model and the previews of these sizes have no room.
+
+    With a `world`, every rank must call it.
+    """
+    needed, free = disk_gib(recipe, models, run_folder, world, previews)
     with world.together() if world else nullcontext():
         if needed <= free:
             return
@@ -214,14 +218,15 @@ def check_disk(recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: 
                 f"uploaded to {run_folder}. They need {needed:.1f} GiB there, but only {free:.1f} GiB are free. "
                 "Set the environment variable XDG_CACHE_HOME to a folder on a larger disk."
             )
+        contents = "the checkpoints, the previews and the model" if previews else "the checkpoints and the model"
         raise InputError(
-            f"{run_folder}: the checkpoints and the model need {needed:.1f} GiB, but only {free:.1f} GiB are free. "
-            "Use a larger disk, or keep fewer checkpoints with `--set checkpoints.keep=1`."
+            f"{run_folder}: {contents} need {describe_bytes(needed * 2**30)}, but only {describe_bytes(free * 2**30)} "
+            f"are free. {remedies.for_disk(recipe, models, previews, free * 2**30)}"
         )
 
 
 def disk_gib(
-    recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None
+    recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None, previews: Sequence[Size] = ()
 ) -> tuple[float, float]:
     """Returns the disk space that a run needs, and the free space of that disk, in GiB.
 
@@ -231,7 +236,7 @@ def disk_gib(
         needed_bytes = _upload_bytes(recipe, models, world)
         local_folder = local_copy.cache_folder()
     else:
-        needed_bytes = memory.on_disk(recipe, models)
+        needed_bytes = disk_bytes(recipe, models, previews)
         local_folder = next(
             path for path in (run_folder / "checkpoints", run_folder, *run_folder.absolute().parents) if path.exists()
         )
@@ -266,129 +271,26 @@ def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> 
                 )
 
 
-def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
-    """Raises InputError if a training step is estimated to need more GPU memory than there is.
+def check_memory(needs: Needs) -> None:
+    """Raises InputError if the run is forecast to need more GPU memory or main memory than there is.
 
-    With CPU offloading, host memory is checked too. Training on a CPU is not checked.
+    Training on a CPU is not checked.
     """
-    if world.device.type != "cuda":
+    if needs.world.device.type != "cuda":
         return
 
-    needed_gib = memory.of_step(recipe, models, world) / 2**30
-    available_gib = torch.cuda.get_device_properties(world.device).total_memory / 2**30
-    log.debug("A step needs about %.1f GiB of the GPU's %.1f GiB.", needed_gib, available_gib)
-    if needed_gib > available_gib:
+    gpu_bytes = layout.device_bytes(needs.world.device)
+    needed_bytes = needs.gpu_bytes()
+    log.debug("The run needs about %s of the GPU's %s.", describe_bytes(needed_bytes), describe_bytes(gpu_bytes))
+    if needed_bytes > gpu_bytes:
         raise InputError(
-            f"Weights, gradients, optimizer and activations take about {needed_gib:.0f} GiB on each GPU, "
-            f"which has only {available_gib:.0f} GiB. {_advise_on_memory(recipe, world)}"
+            f"Weights, gradients, optimizer and activations take about {describe_bytes(needed_bytes)} on each GPU, "
+            f"which has only {describe_bytes(gpu_bytes)}. {remedies.for_gpu(needs, gpu_bytes)}"
         )
 
-    share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / parallel.num_shards(recipe.parallel, world)
-    host_needed = share * memory.of_host(recipe, models) / 2**30
-    host_available = limits.memory_gib()
-    if host_needed > host_available:
-        remedy = (
-            "Use more machines" if recipe.parallel.mode != "hybrid" else "Use parallel.mode=fsdp on several machines"
-        )
+    activity, needed_bytes = max(needs.host_bytes().items(), key=lambda entry: entry[1])
+    if needed_bytes > needs.machine.memory_bytes:
         raise InputError(
-            "With parallel.offload, weights, "
-            f"gradients and optimizer take {host_needed:.0f} GiB of this machine's memory, "
-            f"which has only {host_available:.0f} GiB. {remedy}, or set adam.bits=8 or model.lora_rank=64."
+            f"While it {activity}, the run takes about {describe_bytes(needed_bytes)} of this machine's main memory, "
+            f"which has only {describe_bytes(needs.machine.memory_bytes)}. {remedies.for_host(needs, gpu_bytes)}"
         )
-
-
-def _advise_on_memory(recipe: TrainRecipe, world: World) -> str:
-    """Says how to need less memory on each GPU. More GPUs help only if the model is sharded over all of them."""
-    has_replicas = parallel.num_shards(recipe.parallel, world) < world.size
-    remedy = "Shard the model over all GPUs with parallel.mode=fsdp" if has_replicas else "Use more GPUs"
-    return (
-        f"{remedy}, or set one of parallel.activation_checkpointing=full, adam.bits=8, model.lora_rank=64 and "
-        "parallel.offload=true. docs/train.md explains these options."
-    )
-
-
-def check_gradients(recipe: TrainRecipe, data: Data, networks: Networks) -> None:
-    """Runs a trial forward and backward pass for every training phase, without an optimizer step.
-
-    Raises InputError if a pass runs out of GPU memory, or if its gradient is not finite.
-    """
-    world = networks.world
-    for phase in recipe.schedule:
-        # Real steps run beside the optimizer's state and the moving averages, which do not exist yet.
-        reserved_bytes = memory.optimizer_bytes(recipe, phase.stage, networks.models, world)
-        reserved_bytes += memory.average_bytes(recipe, networks.models, world)
-        try:
-            reservation = torch.empty(int(reserved_bytes), dtype=torch.uint8, device=world.device)
-            _check_gradient(phase, data, networks)
-            del reservation
-        except torch.OutOfMemoryError:
-            raise InputError(
-                f"The GPU ran out of memory in a trial step of the stage `{phase.stage.kind}`, which reserved "
-                f"{reserved_bytes / 2**30:.1f} GiB for the optimizer. {_advise_on_memory(recipe, world)}"
-            ) from None
-
-
-def _check_gradient(phase: ScheduledPhase, data: Data, networks: Networks) -> None:
-    """Computes the gradient of one phase and discards it. Raises InputError if it is not finite."""
-    world = networks.world
-    stream = data.stream_of(phase)
-    parameters = networks.unfreeze(phase.stage)
-    with world.together():
-        loaded = data.read(stream, _trial_positions(phase, stream, world), phase.stage.parts)
-    noise = Noise(seed=stream.seed, positions=loaded.positions)
-
-    # A second micro-batch needs more memory, because it runs beside the gradient of the first.
-    for is_last in (False, True) if phase.num_micro_batches(world.data_size) > 1 else (True,):
-        batch = loaded.batch.to(world.device)
-        with networks.accumulating(is_last=is_last):
-            with networks.autocast():
-                losses = stages.loss(phase.stage, networks.models, batch, noise)
-            losses["total"].backward()
-
-    if not parallel.clip(parameters, 1.0).isfinite():
-        raise InputError(
-            f"In a trial step of the stage `{phase.stage.kind}`, the gradient is not finite. Inspect the labels of "
-            f"these clips with `worldreel look`: {', '.join(loaded.batch.ids)}"
-        )
-    networks.zero_grad()
-
-
-def _trial_positions(phase: ScheduledPhase, stream: Stream, world: World) -> Sequence[int]:
-    """Chooses the samples of the trial step before training, and returns their positions in the stream.
-
-    They are those of the first step. On a GPU, samples of the largest size are preferred, to test the peak memory.
-    """
-    largest = memory.largest_size([stream.size(0), *(size for _, size in stream.sources())])
-    if largest == stream.size(0) or world.device.type == "cpu":
-        return stream.positions(0, world.data_rank, world.data_size)[: phase.micro_batch]
-    dataset = next(dataset for dataset, size in stream.sources() if size == largest)
-    return [stream.position_of(dataset, largest, number) for number in range(phase.micro_batch)]
-
-
-def check_checkpoint(networks: Networks, folder: AnyPath) -> None:
-    """Tests checkpointing by saving, zeroing and restoring the weights. Raises InputError if a weight has changed.
-
-    `folder` receives the test checkpoint, and is deleted if the test passes. Every rank must call it.
-    """
-    world = networks.world
-    trained = networks.trained
-    parameters = networks.parameters()
-    originals = networks.copy_parameters()
-
-    checkpoints = Checkpoints(folder, world)
-    checkpoints.save(trained, torch.optim.AdamW(parameters.values(), lr=0.0), {}, {"step": 0}, wait=True)
-    with torch.no_grad():
-        for parameter in parameters.values():
-            parameter.zero_()
-    saved = find(folder, 0, world)
-
-    with world.together():
-        checkpoints.restore(saved, trained, None, {})
-        for name, parameter in parameters.items():
-            if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
-                raise InputError(
-                    f"{folder}: a test checkpoint was saved and loaded again, and the tensor {name} had changed. "
-                    "Check this storage, or put the run folder elsewhere."
-                )
-
-    world.on_first(lambda: files.remove_folder(folder))

@@ -15,7 +15,7 @@ from ....shared import files
 from ....shared.files import paths
 from ....shared.process import device, messages
 from ....shared.process.terminal import number
-from ...config import TrainRecipe
+from ...config import Size, TrainRecipe
 from ...data import latent_cache, supervision, worker_count
 from ...data.clips import Selection
 from ...models import integrity, world_model
@@ -29,6 +29,7 @@ from ..checkpoint.record import TrainingHistory
 from ..data import Data
 from ..request import Command, Request
 from . import cache_plan, checks, duration, layout, overview
+from .needs import Needs, disk_bytes, has_previews
 
 MAX_CPU_PARAMETERS = 100_000_000
 """A larger transformer is forecast for GPUs, even if the dry run is made on a machine without one."""
@@ -41,6 +42,8 @@ class Forecast:
     """The report of `train --dry-run`: a table of the data, memory and time that a run needs, and warnings."""
 
     rows: list[tuple[str, str]]
+    needs: Needs
+    """The forecasts that the rows on memory and disk space show, before rounding."""
     details: list[str]
     """Further lines, for `--verbose`."""
     findings: list[overview.Finding]
@@ -91,8 +94,7 @@ def report(
     data = data.for_model(recipe.model)
     if has_shards:
         cached_prompts.check_samples(data.selection, recipe)
-    if recipe.validation.prompts:
-        previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)
+    preview_sizes = _list_preview_sizes(recipe, data)
     checks.check_sizes(recipe)
     with torch.device("meta"):
         has_published_precision = history is None or history.has_published_precision
@@ -123,10 +125,8 @@ def report(
             )
         rows.append(("Layout", layout.describe(recipe.parallel, world)))
         rows.append(("", f"assuming that a GPU has {_format_gib(device_bytes)}"))
-    rows += [
-        *_describe_memory(recipe, data, models, world),
-        *_describe_disk(recipe, models, paths.of(run)),
-    ]
+    needs = Needs(recipe=recipe, data=data, models=models, world=world, machine=machine, previews=preview_sizes)
+    rows += [*_describe_memory(needs), *_describe_disk(needs, paths.of(run))]
 
     plan = cache_plan.plan_cache(
         recipe, paths.of(run), data, models, parallel.dtype_of(models.vae, recipe.parallel, world.device)
@@ -157,7 +157,7 @@ def report(
         # The run would use this machine, so it must have room for the workers.
         worker_count.choose(recipe.reading, data.sizes, recipe.largest_micro_batch, worker_count.Machine.here())
         rows.append(("Time", "not estimated for a CPU"))
-    return Forecast(rows=rows, details=details, findings=findings)
+    return Forecast(rows=rows, needs=needs, details=details, findings=findings)
 
 
 def _resolve_recipe(request: Request) -> tuple[TrainRecipe, TrainingHistory | None]:
@@ -173,6 +173,13 @@ def _resolve_recipe(request: Request) -> tuple[TrainRecipe, TrainingHistory | No
     return pins.locate(recipe, request.run, pinned), history
 
 
+def _list_preview_sizes(recipe: TrainRecipe, data: Data) -> list[Size]:
+    """Returns the size of each preview video. Raises InputError if their table is unusable."""
+    if recipe.validation.prompts:
+        return [example.size for example in previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)]
+    return [memory.largest_size(recipe.changed(sizes=data.sizes).clip_sizes)] if has_previews(recipe) else []
+
+
 def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command | None) -> bool:
     """Guesses whether the run will use GPUs. A large run counts, since people plan those on machines without one."""
     is_on_cluster = typed is not None and any(word.startswith("--address") for word in typed.launch)
@@ -180,38 +187,44 @@ def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command |
     return is_on_cluster or is_large or checks.is_long(recipe) or device.default().type == "cuda"
 
 
-def _describe_memory(
-    recipe: TrainRecipe, data: Data, models: world_model.Models, world: World
-) -> Iterator[tuple[str, str]]:
-    """Yields the (title, text) rows of the dry run's report that estimate the memory for training and previews."""
-    actual_recipe = recipe.changed(sizes=data.sizes)
+def _describe_memory(needs: Needs) -> Iterator[tuple[str, str]]:
+    """Yields the (title, text) rows of the dry run's report that estimate the GPU memory and the main memory."""
+    recipe = needs.recipe
+    world = needs.world
     where = "for weights, optimizer and activations"
     if world.device.type == "cuda":
         where = "on one GPU" if world.size == 1 else f"on each of {world.size} GPUs"
-    yield "Memory", f"{_format_gib(memory.of_step(actual_recipe, models, world))} {where}"
+    yield "Memory", f"{_format_gib(needs.gpu_bytes())} {where}"
 
     largest = memory.largest_size(recipe.sizes)
-    if memory.largest_size((*data.sizes, largest)) not in data.sizes:
-        needed = _format_gib(memory.of_step(recipe, models, world))
+    if memory.largest_size((*needs.data.sizes, largest)) not in needs.data.sizes:
+        needed = _format_gib(memory.of_step(recipe, needs.models, world))
         yield "", f"{needed} with clips of the recipe's largest size, {overview.describe_size(largest)}"
-    if recipe.validation.prompts or recipe.logging.sample_every:
-        yield "", f"{_format_gib(memory.of_video(recipe, models, world))} while generating a preview"
-    if recipe.parallel.offload:
-        num_replicas = world.size // parallel.num_shards(recipe.parallel, world)
-        yield "", f"{_format_gib(num_replicas * memory.of_host(recipe, models))} of host memory, over all machines"
+    if needs.previews:
+        yield "", f"{_format_gib(needs.preview_gpu_bytes())} while generating a preview"
+    if world.device.type == "cuda":
+        machine = " on the first machine" if world.spans_machines else ""
+        yield "", f"{_format_gib(max(needs.host_bytes().values()))} of main memory{machine}"
 
 
-def _describe_disk(
-    recipe: TrainRecipe, models: world_model.Models, run_folder: paths.AnyPath
-) -> Iterator[tuple[str, str]]:
+def _describe_disk(needs: Needs, run_folder: paths.AnyPath) -> Iterator[tuple[str, str]]:
     """Yields the (title, text) rows of the dry run's report that compare the needed and the free disk space."""
-    in_run_folder = f"{_format_gib(memory.on_disk(recipe, models))} for checkpoints and the model"
-    local_gib, free_gib = checks.disk_gib(recipe, models, run_folder)
+    recipe = needs.recipe
+    contents = "checkpoints, previews and the model" if needs.previews else "checkpoints and the model"
+    in_run_folder = f"{_format_gib(disk_bytes(recipe, needs.models, needs.previews))} for {contents}"
+    local_gib, free_gib = checks.disk_gib(recipe, needs.models, run_folder)
     if files.is_remote(run_folder):
         yield "Disk", f"{in_run_folder}, in the bucket"
         yield "", f"{_format_gib(local_gib * 2**30)} on local disks during their upload ({free_gib:,.0f} GiB free here)"
     else:
         yield "Disk", f"{in_run_folder} ({free_gib:,.0f} GiB free)"
+    if Path(recipe.model.base).is_dir():
+        yield "", f"{_format_gib(count_weight_bytes(recipe.model.base))} for the run's copy of the base model"
+
+
+def count_weight_bytes(folder: str) -> int:
+    """Returns the size of the weight files of a model in a local folder."""
+    return sum(path.stat().st_size for path in Path(folder).rglob("*.safetensors"))
 
 
 def _format_gib(num_bytes: float) -> str:
@@ -285,8 +298,7 @@ def _larger_batch_helps(recipe: TrainRecipe, models: world_model.Models, world: 
 def _describe_base(base: str) -> str:
     """Describes where the base model comes from: a local folder, a bucket, the hub or random weights."""
     if Path(base).is_dir():
-        size = sum(path.stat().st_size for path in Path(base).rglob("*.safetensors")) / 1e6
-        return f"{base} ({size:,.0f} MB of weights)"
+        return f"{base} ({count_weight_bytes(base) / 1e6:,.0f} MB of weights)"
     if files.is_remote(base):
         return f"{base} (will be copied from its bucket)"
     if "/" not in base:

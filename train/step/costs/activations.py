@@ -101,6 +101,16 @@ def _measure_training_pass(models: Models, workload: Workload, num_layers: int) 
     return stored, peak.most
 
 
+def of_transformer_forward(models: Models, workload: Workload) -> float:
+    """Measures the transformer's peak activation bytes in a pass without gradients, as in validation and previews."""
+    with workload.counting(), torch.no_grad():
+        transformer = _build_transformer(models, num_layers=2)
+        parallel.freeze(transformer, workload.config, workload.device)
+        with Peak() as peak, workload.autocast():
+            _predict(models, transformer, workload.size, workload.micro_batch)
+    return peak.most / workload.config.sequence_parallel
+
+
 def of_denoising(models: Models, size: Size) -> float:
     """Measures the transformer's peak activation bytes in one denoising step with classifier-free guidance."""
     config = Parallel(precision="float32" if models.dit.dtype == torch.float32 else "bfloat16")
@@ -138,17 +148,50 @@ def _predict(models: Models, transformer: Any, size: Size, num_samples: int) -> 
 
 def of_decoder(models: Models, stage: Decoder | Joint | SelfSupervised, workload: Workload) -> float:
     """Measures the peak activation bytes of a forward and backward pass through the decoder and its losses."""
-    shapes = empty_batch(workload.size, workload.micro_batch)
-    with workload.counting():
-        batch = shapes.map_tensors(lambda tensor: torch.ones(tensor.shape, dtype=tensor.dtype))
-        decoder, latent = dpt.build_example(models.dpt.config, workload.size, models.base.channels, models.base.cell)
-        latent = torch.randn(workload.micro_batch, *latent.shape[1:])
+    with _decoder_example(models, workload) as (decoder, latent, batch):
         _prepare_for_training(decoder, workload)
-
         with Peak() as peak:
             with workload.autocast():
                 loss = _sum_losses(stage, decoder(latent), batch)
             loss.backward()
+    return peak.most
+
+
+def of_decoder_forward(
+    models: Models, workload: Workload, stage: Decoder | Joint | SelfSupervised | None = None
+) -> float:
+    """Measures the peak activation bytes of the decoder without gradients, and of a stage's losses if one is given."""
+    with _decoder_example(models, workload) as (decoder, latent, batch), torch.no_grad():
+        parallel.freeze(decoder, workload.config, workload.device)
+        with Peak() as peak, workload.autocast():
+            predicted = decoder(latent)
+            if stage is not None:
+                _sum_losses(stage, predicted, batch)
+    return peak.most
+
+
+@contextmanager
+def _decoder_example(models: Models, workload: Workload) -> Iterator[tuple[nn.Module, Tensor, Batch]]:
+    """Yields a copy of the decoder, a latent for it and a batch of labels, inside `Workload.counting`."""
+    shapes = empty_batch(workload.size, workload.micro_batch)
+    with workload.counting():
+        batch = shapes.map_tensors(lambda tensor: torch.ones(tensor.shape, dtype=tensor.dtype))
+        decoder, latent = dpt.build_example(models.dpt.config, workload.size, models.base.channels, models.base.cell)
+        yield decoder, torch.randn(workload.micro_batch, *latent.shape[1:]), batch
+
+
+def of_autoencoder(models: Models, workload: Workload) -> float:
+    """Measures the peak activation bytes of a forward and backward pass through the VAE's encoder and decoder."""
+    size = workload.size
+    with workload.counting():
+        vae = type(models.vae).from_config(models.vae.config)
+        _prepare_for_training(vae, workload)
+        is_float32 = parallel.dtype_of(models.vae, workload.config, workload.device) == torch.float32
+        with Peak() as peak:
+            video = torch.zeros(workload.micro_batch, 3, size.frames, size.height, size.width)
+            with nullcontext() if is_float32 else workload.autocast():
+                error = vae.decode(vae.encode(video).latent_dist.mean).sample.float() - video
+            (error.abs() + error.square()).mean().backward()
     return peak.most
 
 

@@ -1,14 +1,20 @@
-"""Estimates the memory of a training run before it starts. It needs no weights; see `activations.py`."""
+"""Estimates the device memory and the disk space of a training run before it starts.
 
-from collections.abc import Iterable
+It needs no weights; see `activations.py`. `host.py` estimates the main memory.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 
-from ...config import Decoder, Joint, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
+from ...config import Autoencoder, Decoder, Joint, Phase, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
 from ...encoding import text_encoders
+from ...models import world_model
 from ...models.world_model import Models
-from .. import parallel, stages
+from .. import muon, parallel, stages
+from ..networks import find_frozen_weights
 from ..parallel import World
 from . import activations
 
@@ -16,28 +22,73 @@ GATHERED_BLOCKS = 3
 """The copies of block weights that FSDP holds: one computes, and the next is gathered into a buffer and copied out."""
 
 
-def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
-    """Estimates the peak bytes of tensors on each device in a training step, over all phases and video sizes."""
+@dataclass(frozen=True, kw_only=True)
+class StepActivations:
+    """The peak activation bytes of each network, for one micro-batch of a training phase."""
+
+    encoding: float
+    transformer: activations.TransformerBytes
+    decoding: float
+    """Those of the geometry decoder with its losses, or of the VAE in a phase that trains it."""
+
+
+def measure_activations(recipe: TrainRecipe, models: Models, device: torch.device) -> dict[int, StepActivations]:
+    """Measures the activations of the phases that may need the most memory, by their index. This is the slow part."""
     size = largest_size(recipe.sizes)
-    weights = frozen_bytes(recipe, models, world.device) + _device_share(recipe, world) * _weight_bytes(recipe, models)
-    encoding = activations.of_encoding(models, size, parallel.dtype_of(models.vae, recipe.parallel, world.device))
+    encoding = activations.of_encoding(models, size, parallel.dtype_of(models.vae, recipe.parallel, device))
+
+    measured = {}
+    for phase in _costliest_phases(recipe):
+        workload = activations.Workload(size, phase.micro_batch, recipe.parallel, device)
+        transformer = activations.TransformerBytes()
+        if "dit" in stages.trainable(phase.stage, models):
+            transformer = activations.of_transformer(models, workload)
+
+        decoding = 0.0
+        if isinstance(phase.stage, Decoder | Joint | SelfSupervised):
+            decoding = activations.of_decoder(models, phase.stage, workload)
+        elif isinstance(phase.stage, Autoencoder):
+            decoding = activations.of_autoencoder(models, workload)
+        measured[phase.index] = StepActivations(
+            encoding=phase.micro_batch * encoding, transformer=transformer, decoding=decoding
+        )
+    return measured
+
+
+def of_step(
+    recipe: TrainRecipe, models: Models, world: World, measured: Mapping[int, StepActivations] | None = None
+) -> float:
+    """Estimates the peak bytes of tensors on each device in a training step, over all phases and video sizes.
+
+    Pass the result of `measure_activations` as `measured` if it is already known.
+    """
+    measured = measured or measure_activations(recipe, models, world.device)
+    sample_bytes = activations.of_sample(largest_size(recipe.sizes))
 
     peaks = []
-    for phase in _costliest_phases(recipe):
-        resident = weights + optimizer_bytes(recipe, phase.stage, models, world)
-        resident += phase.micro_batch * activations.of_sample(size)
-        peaks.append(resident + _working_bytes(recipe, phase, models, world, phase.micro_batch * encoding))
+    for index, step_activations in measured.items():
+        phase = recipe.schedule[index]
+        resident = resident_bytes(recipe, phase.options, models, world) + phase.micro_batch * sample_bytes
+        peaks.append(resident + _working_bytes(recipe, phase, models, world, step_activations))
     return max(peaks)
+
+
+def resident_bytes(recipe: TrainRecipe, phase: Phase, models: Models, world: World) -> float:
+    """Returns the bytes that stay on each device throughout a phase: all weights, the EMA and the optimizer's state."""
+    weights = frozen_bytes(recipe, models, world.device) + _device_share(recipe, world) * weight_bytes(recipe, models)
+    return weights + optimizer_bytes(recipe, phase, models, world)
 
 
 def _costliest_phases(recipe: TrainRecipe) -> list[ScheduledPhase]:
     """Returns the training phases that may need the most memory, because estimating every phase would be slow.
 
     Training the transformer or the geometry decoder alone takes less memory than training both. So such a phase is
-    included only if its batch is larger than that of every phase that trains both.
+    included only if its batch is larger than that of every phase that trains both with AdamW. Muon has less state.
     """
     joint_batches = [
-        phase.batch for phase in recipe.schedule if isinstance(phase.stage, Joint) and not phase.stage.freeze_backbone
+        phase.batch
+        for phase in recipe.schedule
+        if isinstance(phase.stage, Joint) and not phase.stage.freeze_backbone and phase.options.optimizer == "adamw"
     ]
     largest_joint_batch = max(joint_batches, default=0)
     return [
@@ -47,23 +98,17 @@ def _costliest_phases(recipe: TrainRecipe) -> list[ScheduledPhase]:
     ]
 
 
-def _working_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: World, encoding: float) -> float:
-    """Estimates the peak bytes of a training step's activations, gradients and FSDP-gathered weights.
-
-    `encoding` is the peak bytes of encoding a micro-batch with the VAE.
-    """
-    workload = activations.Workload(largest_size(recipe.sizes), phase.micro_batch, recipe.parallel, world.device)
-    transformer = activations.TransformerBytes()
-    if "dit" in stages.trainable(phase.stage, models):
-        transformer = activations.of_transformer(models, workload)
-    decoder = 0.0
-    if isinstance(phase.stage, Decoder | Joint | SelfSupervised):
-        decoder = activations.of_decoder(models, phase.stage, workload)
+def _working_bytes(
+    recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: World, measured: StepActivations
+) -> float:
+    """Estimates the peak bytes of a training step's activations, gradients and FSDP-gathered weights."""
+    transformer = measured.transformer
 
     # The backward pass starts with all activations and no gradient, and ends the other way round.
-    gathered = _gathered_bytes(recipe, phase, models, world)
+    gathered = _gathered_bytes(recipe, stages.networks([phase.options], models), models, world, is_backward=True)
     accumulated, gradients = _gradient_bytes(recipe, phase.stage, models, world)
-    early_peak = max(encoding, gathered + transformer.stored + decoder, gathered + transformer.in_last_block)
+    in_networks = max(transformer.stored + measured.decoding, transformer.in_last_block)
+    early_peak = max(measured.encoding, gathered + in_networks)
     late_peak = gathered + transformer.in_first_block + gradients
 
     # A second micro-batch runs beside the gradients of the first.
@@ -87,33 +132,35 @@ def _gradient_bytes(recipe: TrainRecipe, stage: Stage, models: Models, world: Wo
     return exchanged, exchanged if dtype == torch.float32 else exchanged + final
 
 
-def _gathered_bytes(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: World) -> float:
-    """Estimates the bytes of the unsharded weights and gradients that FSDP holds during the backward pass."""
+def _gathered_bytes(
+    recipe: TrainRecipe, names: Iterable[str], models: Models, world: World, *, is_backward: bool
+) -> float:
+    """Estimates the bytes of the unsharded weights and gradients that FSDP holds in a pass through these networks."""
     if not parallel.uses_fsdp(recipe.parallel, world):
         return 0.0
     itemsize = parallel.computes_in(recipe.parallel, world.device).itemsize
 
+    bytes_per_weight = GATHERED_BLOCKS * itemsize
+    if is_backward:  # one block's gradient is being computed, while that of the block after it is reduced in float32
+        bytes_per_weight += itemsize + 4
+
     by_network = []
-    for name in stages.networks([phase.options], models):
+    for name in names:
         network = getattr(models, name)
         block_sizes = [_num_weights(block) for block in parallel.blocks(network)]
         outside_blocks = _num_weights(network) - sum(block_sizes)
-        # One block's gradient is being computed, while that of the block after it is reduced in float32.
-        bytes_per_weight = GATHERED_BLOCKS * itemsize + itemsize + 4
         by_network.append(itemsize * outside_blocks + bytes_per_weight * max(block_sizes, default=0))
     return float(max(by_network))
 
 
-def optimizer_bytes(recipe: TrainRecipe, stage: Stage, models: Models, world: World) -> float:
-    """Returns the bytes of Adam's two moments on each device while it trains this stage."""
-    return 2 * recipe.adam.bits / 8 * _num_trained(stage, models) * _device_share(recipe, world)
+def optimizer_bytes(recipe: TrainRecipe, phase: Phase, models: Models, world: World) -> float:
+    """Returns the bytes of the optimizer's state on each device during a phase."""
+    return recipe.adam.bits / 8 * _num_moments(phase, models) * _device_share(recipe, world)
 
 
 def average_bytes(recipe: TrainRecipe, models: Models, world: World) -> float:
     """Returns the bytes of the weights' moving averages on each device."""
-    if recipe.adam.ema_decay is None:
-        return 0.0
-    return 4.0 * _num_weights_of_trained_networks(recipe, models) * _device_share(recipe, world)
+    return 4.0 * _num_averages(recipe, models) * _device_share(recipe, world)
 
 
 def _device_share(recipe: TrainRecipe, world: World) -> float:
@@ -123,17 +170,37 @@ def _device_share(recipe: TrainRecipe, world: World) -> float:
     return 1 / parallel.num_shards(recipe.parallel, world)
 
 
+def measure_validation(recipe: TrainRecipe, stage: Stage, size: Size, models: Models, device: torch.device) -> float:
+    """Measures the peak bytes of a validation sample of this size, and of the activations that a stage has for it."""
+    workload = activations.Workload(size, 1, recipe.parallel, device)
+    peaks = [activations.of_encoding(models, size, parallel.dtype_of(models.vae, recipe.parallel, device))]
+    if stage.trains_transformer:
+        peaks.append(activations.of_transformer_forward(models, workload))
+    if isinstance(stage, Decoder | Joint | SelfSupervised):
+        peaks.append(activations.of_decoder_forward(models, workload, stage))
+    elif isinstance(stage, Autoencoder):
+        peaks.append(activations.of_vae_decoder(models, size, parallel.dtype_of(models.vae, recipe.parallel, device)))
+    return activations.of_sample(size) + max(peaks)
+
+
+def of_evaluation(recipe: TrainRecipe, phase: Phase, models: Models, world: World, activation_bytes: float) -> float:
+    """Estimates a device's peak bytes in a pass without gradients between the steps of a phase."""
+    gathered = _gathered_bytes(recipe, stages.networks(recipe.phases, models), models, world, is_backward=False)
+    return resident_bytes(recipe, phase, models, world) + gathered + activation_bytes
+
+
 def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
-    """Estimates a device's peak bytes during a preview: the weights, the optimizer state and VAE decoding."""
-    state = state_bytes(recipe, models) - 4.0 * _max_trained_weights(recipe, models)
-    dtype = parallel.dtype_of(models.vae, recipe.parallel, world.device)
-    decoding = activations.of_vae_decoder(models, largest_size(recipe.sizes), dtype)
-    return frozen_bytes(recipe, models, world.device) + state * _device_share(recipe, world) + decoding
-
-
-def of_host(recipe: TrainRecipe, models: Models) -> float:
-    """Returns the bytes of training state that each replica of the model offloads to host memory, if any."""
-    return state_bytes(recipe, models) if recipe.parallel.offload else 0.0
+    """Estimates a device's peak bytes during a preview of the recipe's largest size."""
+    size = largest_size(recipe.sizes)
+    workload = activations.Workload(size, 1, recipe.parallel, world.device)
+    guided = activations.Workload(size, 2, recipe.parallel, world.device)
+    vae = activations.of_vae_decoder(models, size, parallel.dtype_of(models.vae, recipe.parallel, world.device))
+    activation_bytes = max(
+        activations.of_transformer_forward(models, guided),
+        activations.of_decoder_forward(models, workload),
+        activations.of_video(size) + vae,  # the video of depth and flow is decoded beside the RGB video
+    )
+    return max(of_evaluation(recipe, phase, models, world, activation_bytes) for phase in recipe.phases)
 
 
 def on_disk(recipe: TrainRecipe, models: Models) -> float:
@@ -142,24 +209,53 @@ def on_disk(recipe: TrainRecipe, models: Models) -> float:
 
 
 def checkpoint_bytes(recipe: TrainRecipe, models: Models) -> float:
-    """Returns the size of the largest checkpoint. It holds Adam's two moments in float32, but no gradients."""
-    return _weight_bytes(recipe, models) + 2 * 4.0 * _max_trained_weights(recipe, models)
+    """Returns the size of the largest checkpoint.
+
+    It holds the optimizer's state in float32, but neither gradients nor the weights that no phase updates.
+    """
+    num_moments = max(_num_moments(phase, models) for phase in recipe.phases)
+    return 4.0 * (_num_updated(recipe, models) + _num_averages(recipe, models) + num_moments)
 
 
 def model_bytes(models: Models) -> float:
-    """Returns the bytes of all weights. The exported model has about this size, or less if it is saved in float16."""
-    return float(sum(parameter.nbytes for module in models.modules for parameter in module.parameters()))
+    """Returns the size of the exported model."""
+    largest_itemsize = getattr(torch, models.config.export_dtype).itemsize
+    converted = [network for network in exported_networks(models) if network not in models.extra_networks]
+    tensors = [tensor for network in converted for tensor in _list_tensors(network)]
+    converted_bytes = sum(tensor.numel() * min(tensor.itemsize, largest_itemsize) for tensor in tensors)
+    return converted_bytes + sum(map(network_bytes, models.extra_networks))
+
+
+def exported_networks(models: Models) -> list[nn.Module]:
+    """Lists the networks of the exported model. It has the base's text encoder even if training reads a text cache."""
+    if not isinstance(models.text, text_encoders.CachedText):
+        return models.modules
+    with torch.device("meta"):
+        text = world_model.encoder_behind_cache(models.built_from or models.config)
+    return models.modules if text is None else [*models.modules, text.encoder]
+
+
+def network_bytes(network: nn.Module) -> float:
+    """Returns the bytes of a network's parameters and buffers, in the precision that they have now."""
+    return float(sum(tensor.numel() * tensor.itemsize for tensor in _list_tensors(network)))
+
+
+def _list_tensors(network: nn.Module) -> list[Tensor]:
+    return [*network.parameters(), *network.buffers()]
 
 
 def state_bytes(recipe: TrainRecipe, models: Models) -> float:
     """Bytes of the trained weights, their moving averages, and the largest phase's gradient and optimizer state."""
-    return _weight_bytes(recipe, models) + (4.0 + 2 * recipe.adam.bits / 8) * _max_trained_weights(recipe, models)
+    by_phase = [
+        4.0 * _num_trained(phase.stage, models) + recipe.adam.bits / 8 * _num_moments(phase, models)
+        for phase in recipe.phases
+    ]
+    return weight_bytes(recipe, models) + max(by_phase)
 
 
-def _weight_bytes(recipe: TrainRecipe, models: Models) -> float:
+def weight_bytes(recipe: TrainRecipe, models: Models) -> float:
     """Returns the bytes of the trained networks and of their moving averages, over all ranks."""
-    copies = 1 if recipe.adam.ema_decay is None else 2
-    return 4.0 * copies * _num_weights_of_trained_networks(recipe, models)
+    return 4.0 * (_num_weights_of_trained_networks(recipe, models) + _num_averages(recipe, models))
 
 
 def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> float:
@@ -175,9 +271,27 @@ def _num_weights_of_trained_networks(recipe: TrainRecipe, models: Models) -> int
     return sum(_num_weights(getattr(models, name)) for name in stages.networks(recipe.phases, models))
 
 
-def _max_trained_weights(recipe: TrainRecipe, models: Models) -> int:
-    """The largest number of weights that one phase trains."""
-    return max(_num_trained(phase.stage, models) for phase in recipe.phases)
+def _num_updated(recipe: TrainRecipe, models: Models) -> int:
+    """Counts the weights that any phase updates."""
+    frozen = find_frozen_weights(recipe.phases, models).values()
+    num_frozen = sum(weight.numel() for weight in frozen if isinstance(weight, nn.Parameter))
+    return _num_weights_of_trained_networks(recipe, models) - num_frozen
+
+
+def _num_averages(recipe: TrainRecipe, models: Models) -> int:
+    return 0 if recipe.adam.ema_decay is None else _num_updated(recipe, models)
+
+
+def _num_moments(phase: Phase, models: Models) -> int:
+    """Counts the values of a phase's optimizer state. AdamW has two for each weight, and Muon has one."""
+    num_trained = _num_trained(phase.stage, models)
+    if phase.optimizer == "adamw":
+        return 2 * num_trained
+
+    trained = set(nn.ModuleList(stages.trainable(phase.stage, models).values()).parameters())
+    named = (pair for name in stages.networks([phase], models) for pair in getattr(models, name).named_parameters())
+    hidden = (weight for name, weight in named if weight in trained and muon.is_hidden_matrix(name, weight))
+    return 2 * num_trained - sum(weight.numel() for weight in hidden)
 
 
 def _num_trained(stage: Stage, models: Models) -> int:
