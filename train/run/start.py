@@ -36,7 +36,8 @@ from .checkpoint import checkpoints, export, frozen, lineage, pins, trained_on
 from .checkpoint.record import TrainingHistory
 from .data import Data, Loader
 from .monitoring import first_samples, predictions, waiting
-from .preflight import checks, layout, overview
+from .preflight import checks, layout, overview, trials
+from .preflight.needs import Needs
 from .request import WENT_BACK, Command, Request, StartingPoint
 from .state import RunState
 from .trainer import Outcome, Trainer
@@ -143,7 +144,7 @@ def _build_trainer(
         if has_previews:
             earlier_sizes = start.record.used_sizes
             examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data, earlier_sizes)
-    networks = _load_networks(start, request.run, data, world)
+    networks = _load_networks(start, request.run, data, world, examples)
 
     state = RunState(request, start, world, locked_folder, stop, data.describe())
     world.on_first(lambda: lineage.record_training_data(state.record, state.folder, data.folders))
@@ -201,7 +202,13 @@ def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
     return loader
 
 
-def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, world: parallel.World) -> Networks:
+def _load_networks(
+    start: StartingPoint,
+    run_folder: paths.AnyPath,
+    data: Data,
+    world: parallel.World,
+    examples: Sequence[previews.PreviewInput],
+) -> Networks:
     """Builds the networks from the base model, then runs the preflight checks or restores the run's checkpoint."""
     history = start.record
     recipe = history.recipe
@@ -220,20 +227,22 @@ def _load_networks(start: StartingPoint, run_folder: paths.AnyPath, data: Data, 
         recipe = recipe.changed(parallel=world.gather(chosen)[0])
 
     needs_preflight = recipe.preflight and start.checkpoint is None
+    preview_sizes = [example.size for example in examples]
+    needs = None
     if needs_preflight:
         checks.check_data(recipe.schedule, data, world)
         with world.together():
-            checks.check_memory(recipe.changed(sizes=data.sizes), models, world)
-        checks.check_disk(recipe, models, run_folder, world)
+            needs = Needs.on_this_machine(recipe, data, models, world, preview_sizes)
+            checks.check_memory(needs)
+        checks.check_disk(recipe, models, run_folder, world, preview_sizes)
     if is_on_hub:
         models = world.on_first(lambda: export.build(run_folder, history)) or models
         if needs_preflight:  # the download may have used the same disk
-            checks.check_disk(recipe, models, run_folder, world)
+            checks.check_disk(recipe, models, run_folder, world, preview_sizes)
     history.frozen_weights = world.gather(world.on_first(lambda: frozen.identify(models, history, start.checkpoint)))[0]
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world, history.frozen_weights)
-    if needs_preflight:
-        checks.check_gradients(recipe, data, networks)
-        checks.check_checkpoint(networks, run_folder / "preflight")
+    if needs is not None:
+        trials.try_all(needs, networks, examples, run_folder / "preflight")
 
     if recipe.adam.ema_decay is not None:
         networks.ema = networks.copy_parameters()

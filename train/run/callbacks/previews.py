@@ -100,7 +100,7 @@ class Previews(Callback):
         for example in self.examples:
             if any(state.world.gather(state.stop.is_set())):
                 break
-            clip = self._generate(example)
+            clip = generate_preview(self.networks, example)
             if state.world.is_first:
                 path = state.folder / "samples" / f"{state.step:08d}{example.suffix}"
                 preview.write(clip, path)
@@ -112,44 +112,45 @@ class Previews(Callback):
         self._write_page()
         state.log.videos(state.step, videos)
 
-    def _generate(self, example: PreviewInput) -> AnnotatedClip:
-        """Generates one preview clip. If any rank runs out of memory, all ranks raise OutOfMemoryError.
-
-        If the other ranks are left waiting for that rank's shards instead, it ends the job with an InputError.
-        """
-        models = self.networks.models
-        clip = None
-        reason = ""
-        try:
-            with self.networks.autocast():
-                clip = generate(
-                    models,
-                    example.image,
-                    example.prompt,
-                    **example.size.model_dump(),
-                    conditions=example.conditions,
-                    steps=min(NUM_STEPS, models.config.sampling_steps),
-                    guidance=models.config.guidance,
-                    seed=example.seed,
-                    fps=example.fps,
-                )
-        except torch.OutOfMemoryError as error:
-            reason = str(error)
-
-        world = self.state.world
-        reasons = world.gather_within(OUT_OF_MEMORY_TIMEOUT, reason) if reason else world.gather(reason)
-        if reasons is None:
-            raise InputError(
-                f"Rank {world.rank} ran out of memory in a preview, and the other ranks cannot go on without it. To "
-                f"resume without previews, set logging.sample_every=0 and validation.prompts=''. {reason}"
-            )
-        if any(reasons):
-            raise torch.OutOfMemoryError(next(filter(None, reasons)))
-        assert clip is not None
-        return clip
-
     def _write_page(self, notes: Sequence[str] = ()) -> None:
         self.state.world.on_first(lambda: preview.write_page(self.state.folder / "samples", notes))
+
+
+def generate_preview(networks: Networks, example: PreviewInput, max_steps: int = NUM_STEPS) -> AnnotatedClip:
+    """Generates one preview clip. If any rank runs out of memory, all ranks raise OutOfMemoryError.
+
+    If the other ranks are left waiting for that rank's shards instead, it ends the job with an InputError.
+    """
+    models = networks.models
+    clip = None
+    reason = ""
+    try:
+        with networks.autocast():
+            clip = generate(
+                models,
+                example.image,
+                example.prompt,
+                **example.size.model_dump(),
+                conditions=example.conditions,
+                steps=min(max_steps, models.config.sampling_steps),
+                guidance=models.config.guidance,
+                seed=example.seed,
+                fps=example.fps,
+            )
+    except torch.OutOfMemoryError as error:
+        reason = str(error)
+
+    world = networks.world
+    reasons = world.gather_within(OUT_OF_MEMORY_TIMEOUT, reason) if reason else world.gather(reason)
+    if reasons is None:
+        raise InputError(
+            f"Rank {world.rank} ran out of memory in a preview, and the other ranks cannot go on without it. To "
+            f"resume without previews, set logging.sample_every=0 and validation.prompts=''. {reason}"
+        )
+    if any(reasons):
+        raise torch.OutOfMemoryError(next(filter(None, reasons)))
+    assert clip is not None
+    return clip
 
 
 def read_examples(

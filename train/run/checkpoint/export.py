@@ -226,6 +226,7 @@ def save(
                 weights[parameter_name] = parallel.gather_full_tensor(average).cpu()
         if exported is not None:
             getattr(exported, name).load_state_dict(weights)
+        del weights  # this copy would stay in memory beside the next network's, and while the model is saved
 
     with world.together():
         if exported is not None and target is not None:

@@ -112,7 +112,8 @@ def checkpoint_activations(module: nn.Module, mode: str) -> None:
         for block in blocks(module):
             block.forward = partial(run_checkpointed, block.forward)
     elif hasattr(module, "enable_gradient_checkpointing"):
-        module.enable_gradient_checkpointing(run_checkpointed)  # pyright: ignore[reportCallIssue]
+        if getattr(module, "_supports_gradient_checkpointing", True):  # Wan's VAE does not
+            module.enable_gradient_checkpointing(run_checkpointed)  # pyright: ignore[reportCallIssue]
     else:
         for submodule in module.modules():
             if hasattr(submodule, "gradient_checkpointing"):
