@@ -279,7 +279,7 @@ class TrainRecipe(Config):
     its disk. Once the cache is full, other samples are encoded each time they are used."""
     preflight: Annotated[bool, FREE] = True
     """Test a new run before its first step: read a sample of every dataset, check memory and disk space, compute a
-    gradient for every phase, and save and load a checkpoint."""
+    gradient for every phase, save and load a checkpoint, and try a validation and a preview."""
     shards_elsewhere: Annotated[bool, FREE] = False
     """Allow the dataset's selection.parquet to refer to shards outside its folder, as the selections of `evaluate
     sweep` do. Enable this only for a selection that you made yourself."""
