@@ -22,6 +22,7 @@ from typing import Any
 
 import worldreel_old_imports
 
+from ...shared import version
 from ...shared.errors import InputError
 from .tasks import Done, Failure, Outcome, Task, Worker
 from .workers.pool import LocalPool, completed_future, groups
@@ -368,6 +369,7 @@ def _package_folder() -> str:
     for name in worldreel_old_imports.PACKAGES:
         shutil.copytree(_ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(_ROOT / "worldreel.py", copy / "__init__.py")
+    (copy / version.COMMIT_FILE).write_text(version.describe_commit())
     return str(copy)
 
 
