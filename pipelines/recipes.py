@@ -277,7 +277,8 @@ def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
     except InputError as error:
         if not download_errors.is_denied(error):
             raise
-        return f"the download failed: {error}"
+        problem = str(error).removesuffix(f". {network.alternative}")  # the caller falls back by itself
+        return f"the download failed: {problem}"
     return None
 
 

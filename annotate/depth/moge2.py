@@ -21,6 +21,7 @@ from ..networks.batches import in_batches
 from ..networks.cpu.idle_cores import map_frames
 from ..networks.sharing import shareable
 from ..networks.weights import Network, device_of, get
+from .transformers import ZOE_DEPTH
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -89,8 +90,17 @@ class MoGe2(Annotator):
                 num_bytes=num_bytes,
                 licence=self.terms(),
                 build=self._build,
+                alternative="" if self.weights else self._suggest_zoe_depth(),
             ),
         )
+
+    def _suggest_zoe_depth(self) -> str:
+        """Tells the user with which options ZoeDepth replaces MoGe-2 on the same device."""
+        options = ["kind=transformers", f"model={ZOE_DEPTH.source}", f"weights_licence={ZOE_DEPTH.licence}"]
+        if self.gpus:
+            options.append(f"gpus={self.gpus:g}")
+        arguments = " ".join(f"--set depth.{option}" for option in options)
+        return f"To use ZoeDepth instead, with which the figures in the manual were measured, add `{arguments}`"
 
     def _build(self) -> "moge2.MoGe2":
         from ..networks import moge2

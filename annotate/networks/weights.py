@@ -94,6 +94,8 @@ class Network:
     licence: str
     notice: str = ""
     """Terms that the user has to accept first; empty if there are none."""
+    alternative: str = field(default="", compare=False)
+    """A sentence that tells the user what to use if the weights cannot be downloaded; empty if nothing can."""
     build: Callable[[], Loadable] | None
     """Builds the network without weights; None if transformers or an external model loads them."""
     is_pretrained: bool = False
@@ -119,6 +121,10 @@ class Network:
     def is_unpinned(self) -> bool:
         """Whether worldreel would take the weights from the hub's main branch, which may move."""
         return not (self.revision or self.is_url or self.is_file or self.cache)
+
+    def with_alternative(self, problem: object) -> str:
+        """Returns the message for weights that cannot be had: the problem, and what to use in their place."""
+        return f"{problem}. {self.alternative}" if self.alternative else str(problem)
 
     @property
     def place(self) -> Path:
@@ -292,18 +298,19 @@ def get(network: Network, fetch_command: str = "worldreel tools weights fetch") 
     try:
         with _reporting_progress():
             return download_errors.retry(network.name, lambda: download(_apply_pinned_revision(network)))
-    except StorageError:
-        raise
+    except StorageError as error:
+        raise StorageError(network.with_alternative(error)) from None
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
         reason = " ".join(str(error).split()).split(". ")[0][:160]
         if network.signed and not isinstance(error, OSError | InputError):  # it may quote the address
             reason = "the address is invalid, or has a login, which is not supported"
         hub_files = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
         server, wanted_files = ("its server", network.source) if network.is_url else ("the hub", hub_files)
-        raise InputError(
+        problem = (
             f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `{fetch_command}` "
             f"with an internet connection, or put {wanted_files} at {network.place}"
-        ) from None
+        )
+        raise InputError(network.with_alternative(problem)) from None
 
 
 @contextlib.contextmanager
@@ -399,10 +406,13 @@ def ask_hub(network: Network) -> Any:
     url = hf_hub_url(network.source, network.file, revision=network.revision)
     try:
         return download_errors.retry(network.name, lambda: get_hf_file_metadata(url, timeout=_ANSWER_TIMEOUT_S))
-    except StorageError:
-        raise
+    except StorageError as error:
+        raise StorageError(network.with_alternative(error)) from None
     except Exception as error:  # offline, gated, moved: the client raises a dozen kinds
-        raise download_errors.explain(f"{network.source} at {network.revision or 'main'}", error) from None
+        explained = download_errors.explain(f"{network.source} at {network.revision or 'main'}", error)
+        if isinstance(explained, NotFound):  # the caller chooses another network itself
+            raise explained from None
+        raise InputError(network.with_alternative(explained)) from None
 
 
 def find_revision(network: Network) -> str | None:

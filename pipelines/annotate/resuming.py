@@ -1,6 +1,8 @@
 """Compares an `annotate` command with what its dataset folder has recorded, and records the run that begins."""
 
 import logging
+from collections.abc import Callable
+from typing import Any
 
 from ...annotate.networks import weights
 from ...shared import config, files
@@ -12,6 +14,7 @@ from ..dataset.manifest import LabelingSetup
 from ..dataset.tars import Tars
 from ..maintain import changes, replacement
 from ..maintain.options import label_options, stored_options
+from ..maintain.stored import DatasetContents
 from ..recipes import AnnotateRecipe
 from .redo import find_conflicts, label_keys
 
@@ -20,15 +23,20 @@ log = logging.getLogger(__name__)
 _REVISIONS = "revisions"
 
 
-def refuse_other_recipe(dataset_folder: str, recipe: AnnotateRecipe) -> None:
-    """Raises InputError if the dataset was labeled with another recipe, and names the first option that differs."""
-    if not (manifest.list_files(dataset_folder) and (saved := manifest.saved_recipe(dataset_folder))):
-        return
+def find_changed_options(dataset_folder: str, recipe: AnnotateRecipe) -> dict[str, tuple[Any, Any]]:
+    """Returns the saved and the new value of each option with which `recipe` would give a dataset other labels."""
+    saved = manifest.saved_recipe(dataset_folder)
+    if not saved:
+        return {}
     options = config.load(type(recipe), saved).model_dump(mode="json")
     options["cut"] |= upgrade.cut_options(saved)
+    return find_conflicts(options, recipe)
 
-    changed_options = find_conflicts(options, recipe)
-    if changed_options:
+
+def refuse_other_recipe(dataset_folder: str, recipe: AnnotateRecipe, has_clips: Callable[[], bool]) -> None:
+    """Raises InputError if the dataset has clips of another recipe, and names the first option that differs."""
+    changed_options = find_changed_options(dataset_folder, recipe)
+    if changed_options and has_clips():
         path, (old, new) = next(iter(changed_options.items()))
         advice = "choose another folder, or add --redo to relabel it"
         raise InputError(f"{dataset_folder}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
@@ -43,17 +51,25 @@ def begin_run(
     the last run. Raises InputError if labels would be replaced without `redo`, or if relabeling would lose clips.
     """
     files.check_writable(target.folder)
+    if not redo:
+        refuse_other_recipe(target.folder, recipe, lambda: DatasetContents(target).has_clips())
     setup, previous_setup = _choose_setup(target, listing.source, recipe, redo=redo)
-    if previous_setup is not None and not redo and not manifest.saved_recipe(target.folder):
+    replaces_labels = previous_setup is not None and DatasetContents(target).has_clips()
+    if replaces_labels and not redo and not manifest.saved_recipe(target.folder):
         advice = "restore it, repeat the options of the first command, or add --redo to relabel the folder"
         raise InputError(
             f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
         )
 
     source_changes = changes.sync_with_source(listing, target)
-    if previous_setup is not None:
+    if replaces_labels:
         replacement.refuse_losing_clips(target, setup)
     replacement.begin_run(target, setup)
+    if previous_setup is not None and not replaces_labels:
+        # No reader needs the earlier setup meanwhile, so the new clips are visible at once, as in a new folder.
+        replacement.commit(target, source_changes.replacing)
+        unpin_revisions(target)
+        previous_setup = None
     files.write_whole(target.uri("recipe.yaml"), config.save(without_secrets(recipe)))
     if retry is not None:
         replacement.begin_retry(target, retry)
@@ -89,6 +105,11 @@ def pin_revisions(
                 "To prevent that, run `worldreel tools weights fetch` with your recipe on this machine."
             )
     return revisions
+
+
+def unpin_revisions(target: Output) -> None:
+    """Lets a dataset without clips take the newest weights again."""
+    target.commit({_REVISIONS: None})
 
 
 def _choose_setup(

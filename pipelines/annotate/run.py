@@ -26,6 +26,7 @@ from ..recipes import AnnotateRecipe
 from ..sources import left_out
 from . import given_labels, pools, preflight, resuming
 from .batches import OpenBatches
+from .failed_start import EarlierRecipe
 from .options import complete_recipe
 from .scheduling.display import Display
 from .scheduling.scheduler import Scheduler
@@ -77,30 +78,32 @@ def annotate(
     preflight.check_annotators(recipe, skipped_stages)
     preflight.check_device(recipe, skipped_stages, on_cluster=on_cluster)
     preflight.check_codecs()
-    if not redo:
-        resuming.refuse_other_recipe(dataset_folder, recipe)
+    if not redo:  # the saved count may lag behind, so `begin_run` looks for the clips themselves
+        resuming.refuse_other_recipe(dataset_folder, recipe, lambda: Progress.find(dataset_folder).annotated > 0)
 
     with manifest.remembered(dataset_folder), folder.open_for_writing(dataset_folder) as target:
-        # 2. Record the recipe, the changes of the source and the revisions of the networks.
+        # 2. Record the recipe and the changes of the source.
+        earlier_recipe = EarlierRecipe(target, recipe)
         previous_setup, source_changes = resuming.begin_run(target, listing, recipe, redo=redo, retry=retry)
         artifacts = artifacts_folder(dataset_folder, recipe.fleet.scratch, on_cluster=on_cluster)
         folders = Folders(out=dataset_folder, artifacts=artifacts)
-        revisions = resuming.pin_revisions(target, recipe, skipped_stages, on_cluster=on_cluster, redo=redo)
-
-        # 3. Cut, label and pack the unfinished videos. Each worker runs a `TaskRunner` of worker.py.
-        start_pool = start_pool or pools.make_pool_factory(
-            recipe,
-            source,
-            folders,
-            previous_setup,
-            revisions,
-            inline=inline,
-            address=address,
-            skipped_stages=skipped_stages,
-        )
         stored = DatasetContents(target)
         batches = OpenBatches(stored, listing, source_changes, size=recipe.fleet.videos_per_shard, limit=limit)
-        new_clips = _label_batches(batches, recipe, folders, start_pool, Display(out, recipe.cut), on_cluster)
+
+        # 3. Cut, label and pack the unfinished videos. Each worker runs a `TaskRunner` of worker.py.
+        with earlier_recipe.restored_after_failure(batches.progress):
+            revisions = resuming.pin_revisions(target, recipe, skipped_stages, on_cluster=on_cluster, redo=redo)
+            start_pool = start_pool or pools.make_pool_factory(
+                recipe,
+                source,
+                folders,
+                previous_setup,
+                revisions,
+                inline=inline,
+                address=address,
+                skipped_stages=skipped_stages,
+            )
+            new_clips = _label_batches(batches, recipe, folders, start_pool, Display(out, recipe.cut), on_cluster)
         _write_left_out(listing, target)
 
         # 4. Replace the clips that were labeled again, count the results, and clean up.

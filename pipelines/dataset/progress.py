@@ -108,6 +108,13 @@ class Progress:
             self.timed_clips += 1
             self.timed_bytes += done.value["bytes"]
 
+    @classmethod
+    def find(cls, dataset_folder: str) -> "Progress":
+        """Reads the counts that `annotate` saved in a dataset folder. They are 0 if the file is missing or damaged."""
+        with suppress(ValueError):
+            return cls.read(dataset_folder)
+        return cls()
+
     def restore_timing(self, dataset_folder: str) -> None:
         """Restores the stage timings that an earlier `annotate` command saved in the dataset folder."""
         with suppress(ValueError):

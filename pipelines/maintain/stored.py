@@ -158,6 +158,10 @@ class DatasetContents(Tars):
         """The rows of a video's annotated clips."""
         return [row for row in self.rows(video) if row["status"] == "annotated"]
 
+    def has_clips(self) -> bool:
+        """Whether the dataset has any annotated clip, packed or not. A shard that has lost a file may hold one."""
+        return any(map(self.clips, self.videos())) or any(map(self.find_incomplete, self.by_batch))
+
     def sha256(self, video: StoredVideo) -> str | None:
         """Returns the SHA-256 that a source video had when it was cut into clips.
 

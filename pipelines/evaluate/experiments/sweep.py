@@ -7,7 +7,8 @@ Repeating the command resumes the sweep. All models are evaluated on the same he
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ from ....curate.config import CurateRecipe
 from ....curate.verdicts import clip_lists, reviews
 from ....shared import files, output, shards
 from ....shared.config import dump, load, precedence
-from ....shared.errors import InputError
+from ....shared.errors import InputError, StorageError
 from ....shared.files import url_secrets
 from ....shared.geometry import metrics
 from ....shared.output import kinds
@@ -91,7 +92,8 @@ def sweep(dataset_folder: str, folder: str, recipe: SweepRecipe) -> list[dict[st
         for number, point in enumerate(list_points(recipe)):
             point_folder = sweep_folder / "points" / f"{number:03d}"
             if not (point_folder / "result.json").exists():
-                result = _run_point(dataset_folder, point_folder, point, recipe, held_out, results)
+                with _forgetting_failed_recipe(sweep_folder):
+                    result = _run_point(dataset_folder, point_folder, point, recipe, held_out, results)
                 files.write_whole(str(point_folder / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
             results.append(json.loads((point_folder / "result.json").read_text()))
             _write_results(sweep_folder, results, trivial)
@@ -99,6 +101,21 @@ def sweep(dataset_folder: str, folder: str, recipe: SweepRecipe) -> list[dict[st
     messages.result(*(sweep_folder / "table.md").read_text("utf-8").splitlines())
     messages.result("", f"Table: {sweep_folder / 'table.md'}", f"Plot: {sweep_folder / 'sweep.png'}")
     return results
+
+
+@contextmanager
+def _forgetting_failed_recipe(sweep_folder: Path) -> Iterator[None]:
+    """Frees the folder for another recipe if this block fails before any training has begun, as after a bad download.
+
+    sweep.yaml stays, so that the user can try the same recipe again.
+    """
+    try:
+        yield
+    except (InputError, StorageError):
+        has_begun = any(sweep_folder.glob("points/*/result.json")) or any(sweep_folder.glob("points/*/run/recipe.yaml"))
+        if not has_begun:
+            (sweep_folder / "sweep.json").unlink()
+        raise
 
 
 def _strip_url_secrets(recipe: SweepRecipe) -> SweepRecipe:

@@ -165,6 +165,16 @@ def test_a_sweep_is_refused_when_its_recipe_has_changed(out: str, resumed: Resum
 
 
 @pytest.mark.slow
+def test_a_sweep_forgets_a_recipe_whose_base_model_cannot_be_downloaded(out: str, tmp_path: Path) -> None:
+    options = [*FAST, f"held_out={Path(out).parent / 'true'}"]
+    with pytest.raises(InputError, match="nobody/nothing"):
+        sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*options, "train.model.base=nobody/nothing"]))
+
+    assert sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*options, "strictness=[1000000]"]))
+    assert "nobody/nothing" not in (tmp_path / "sweep.yaml").read_text()
+
+
+@pytest.mark.slow
 def test_a_sweep_resumes_if_its_saved_recipe_lacks_a_newer_option(out: str, tmp_path: Path) -> None:
     recipe = sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
     rows = sweep.sweep(out, str(tmp_path), recipe)

@@ -1,0 +1,135 @@
+"""A recipe that fails before its first clip, as after a failed download, costs a dataset folder nothing."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.command import KNOWN_FOCAL, TINY, refusal, terminal_output, worldreel
+from worldreel.annotate.depth.transformers import ZOE_DEPTH
+from worldreel.annotate.networks import weights
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import worker
+from worldreel.pipelines.dataset import manifest
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+
+VIDEO = Path(__file__).parents[2] / "released" / "orbit.mp4"
+QUICK = (*TINY, "--set=cut.fps=8", KNOWN_FOCAL, "--inline")
+
+pytestmark = pytest.mark.usefixtures("with_cached_work")
+
+
+@pytest.fixture(autouse=True)
+def without_weights(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
+
+
+@pytest.fixture
+def out(tmp_path: Path) -> Path:
+    return tmp_path / "out"
+
+
+def fail_to_download(out: Path, *options: object) -> str:
+    printed = terminal_output("annotate", VIDEO, out, "--recipe", "light", *QUICK, *options, code=1)
+    assert "MoGe-2 S: not on this machine" in printed
+    return printed
+
+
+def interrupt_before_the_first_clip(out: Path, *options: object) -> None:
+    def press_ctrl_c(*arguments: object, **keywords: object) -> None:
+        raise KeyboardInterrupt
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(worker.TaskRunner, "__init__", press_ctrl_c)
+        terminal_output("annotate", VIDEO, out, *QUICK, *options, code=None)
+    assert (out / "recipe.yaml").exists()
+
+
+def read_shards(out: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")}
+
+
+@pytest.mark.parametrize("name", ["light", "open"])
+def test_the_error_gives_the_options_that_replace_moge_by_zoedepth_on_the_same_device(name: str) -> None:
+    moge = recipes.ANNOTATE[name].depth
+    with pytest.raises(InputError, match="ZoeDepth") as refused:
+        weights.get(moge.networks()[0])
+
+    depth = recipes.annotate_recipe(name, re.findall(r"--set ([^ `]+)", str(refused.value))).depth
+    assert (depth.model, depth.terms(), depth.gpus) == (ZOE_DEPTH.source, "MIT", moge.gpus)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("next_recipe", ["auto", "embedded"])
+def test_after_a_failed_download_the_folder_is_labeled_like_a_new_one(out: Path, next_recipe: str) -> None:
+    out.mkdir()
+    (out / "notes.txt").write_text("mine")
+    assert "does not keep this recipe" in fail_to_download(out, "--set=motion.max_speed_ratio=3")
+
+    worldreel("annotate", VIDEO, out, "--recipe", next_recipe, *QUICK)
+
+    worldreel("annotate", VIDEO, out.with_name("new"), "--recipe", next_recipe, *QUICK)
+    assert read_shards(out) == read_shards(out.with_name("new")) != {}
+    assert (out / "notes.txt").read_text() == "mine"
+
+
+@pytest.mark.slow
+def test_a_failed_redo_leaves_the_dataset_with_its_recipe_and_clips(out: Path) -> None:
+    worldreel("annotate", VIDEO, out, "--recipe", "embedded", *QUICK)
+    recipe_text = (out / "recipe.yaml").read_text()
+    clips = read_shards(out)
+
+    assert "keeps its earlier recipe" in fail_to_download(out, "--redo")
+
+    assert (out / "recipe.yaml").read_text() == recipe_text
+    assert "1 labeled" in worldreel("status", out)
+    worldreel("annotate", VIDEO, out, "--inline")
+    assert read_shards(out) == clips
+
+
+@pytest.mark.slow
+def test_an_interrupted_recipe_survives_the_failure_of_another_one(out: Path) -> None:
+    interrupt_before_the_first_clip(out, "--recipe", "embedded", "--set=motion.max_speed_ratio=3")
+    fail_to_download(out)
+
+    worldreel("annotate", VIDEO, out, "--inline")
+
+    assert manifest.saved_recipe(str(out))["motion"]["max_speed_ratio"] == 3
+    assert len(list(shards.read_clips(out))) == 1
+
+
+@pytest.mark.slow
+def test_a_failing_recipe_that_the_folder_had_before_is_set_aside(out: Path) -> None:
+    interrupt_before_the_first_clip(out, "--recipe", "light")
+    edited = (out / "recipe.yaml").read_text() + "# my note\n"
+    (out / "recipe.yaml").write_text(edited)
+
+    assert "MoGe-2 S" in refusal("annotate", VIDEO, out, "--inline")
+
+    assert "Labeled 1 clip" in worldreel("annotate", VIDEO, out, *QUICK)
+    assert (out / "failed-recipe.yaml").read_text() == edited
+
+
+@pytest.mark.slow
+def test_a_folder_whose_videos_gave_no_clip_takes_other_options_without_redo(out: Path) -> None:
+    assert "too short" in refusal("annotate", VIDEO, out, "--recipe", "embedded", "--inline")
+
+    assert "Labeled 1 clip" in worldreel("annotate", VIDEO, out, *QUICK)
+    assert shards.read_index(str(out))["status"].to_pylist() == ["annotated"]
+
+
+@pytest.mark.slow
+def test_a_folder_with_clips_keeps_its_recipe_whatever_its_saved_counts_say(out: Path, tmp_path: Path) -> None:
+    worldreel("annotate", VIDEO, out, "--recipe", "embedded", *QUICK)
+    (out / "progress.json").unlink()
+    assert "another recipe" in refusal("annotate", VIDEO, out, "--recipe", "light", *QUICK)
+
+    other_video = shutil.copy(VIDEO, tmp_path / "other.mp4")
+    with open(other_video, "ab") as file:
+        file.write(b"\0" * 8)  # no longer a duplicate
+    assert "no Ray cluster" in refusal("annotate", other_video, out, "--address", "127.0.0.1:1")
+    assert manifest.saved_recipe(str(out))["cut"]["frames"] == 9
