@@ -27,7 +27,7 @@ from worldreel.shared.shards import codecs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test does the work of all
 
-LAST_RELEASE = "5667d731"
+LAST_RELEASE = "a1270cda"
 OLD, _, NEW = os.environ.get("WORLDREEL_COMPARE", LAST_RELEASE).partition("..")
 ABSENT = "absent"
 HERE = Path(__file__).parent

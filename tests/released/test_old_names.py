@@ -144,6 +144,10 @@ DOCUMENTED = {
         shared.files: list_files open_input
         worldreel: ClipDataset stream_clips
     """,
+    "a1270cd": """
+        train.data.sample: Batch
+        worldreel: __version__
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py

@@ -32,6 +32,7 @@ OLDER = (
     "ff3c33c",
     "c9ccd00",
     "53de6f2",
+    "5667d73",
 )
 """The releases whose tests are all left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
