@@ -7,8 +7,9 @@ strict (`err_detect=explode`).
 
 import contextlib
 import hashlib
+import itertools
 import math
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from fractions import Fraction
 from typing import Any
@@ -43,6 +44,8 @@ _BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
 _LATE_STREAM = IndexError
 """The error that PyAV raises after the last packet, if the file has a stream that is not in its header."""
 _PACKETS_UNTIL_A_FRAME = 300
+_ORDER_CHECK_FRAMES = 120
+"""At most this many frames are decoded to find out whether a file's timestamps are in decoding order."""
 _FALLBACK_FPS = 25.0
 _LOCAL_BUFFER_BYTES = 1 << 15
 
@@ -152,6 +155,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
             num_frames=num_frames,
             identity=hashlib.blake2b(f"{known_as} {packets.digest.hexdigest()}".encode(), digest_size=16).hexdigest(),
             sequential=not is_indexed,
+            has_decoding_times=is_indexed and _has_decoding_times(uri, stream, packets.pts),
             decoder=decoder if is_plain else "pyav",
             pixel_aspect=1 / pixel_aspect if is_transposed else pixel_aspect,
             bits_per_second=8 * packets.num_bytes / seconds if seconds > 0 else 0.0,
@@ -165,6 +169,23 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
             pts=pts,
         )
         return replace(video, stated_seconds=video.duration + max((packets.promised_seconds() or 0.0) - seconds, 0.0))
+
+
+def _has_decoding_times(uri: str, stream: av.VideoStream, packet_pts: list[int | None]) -> bool:
+    """Tells whether a file's timestamps follow the order of decoding, although its frames are shown in another order.
+
+    AVI cannot store when a frame is shown, and a copy of its stream in another container has the same fault. FFmpeg
+    restores these times only for older codecs. Frames are decoded only if the packets raise that suspicion.
+    """
+    may_reorder = stream.codec_context.name in ("h264", "hevc") and stream.codec_context.has_b_frames
+    if not may_reorder or not _is_ascending(packet_pts):
+        return False
+    return not _is_ascending(frame.pts for frame in itertools.islice(decode_all(uri), _ORDER_CHECK_FRAMES))
+
+
+def _is_ascending(timestamps: Iterable[int | None]) -> bool:
+    known = (timestamp for timestamp in timestamps if timestamp is not None)
+    return all(earlier <= later for earlier, later in itertools.pairwise(known))
 
 
 def _choose_fps(stream: av.VideoStream, num_steps: int, seconds: float) -> float:

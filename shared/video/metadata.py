@@ -28,6 +28,11 @@ class Video:
     caption: str = ""
     sequential: bool = False
     """Whether frames must be counted from the start of the file, because timestamps cannot verify a seek."""
+    has_decoding_times: bool = False
+    """Whether the file gives its timestamps to the frames in decoding order, as AVI does for H.264 with B-frames.
+
+    The sorted timestamps are right, but a decoded frame may carry that of a neighbor.
+    """
     unused: str = ""
     """How much of the file is unreadable and why, such as "10.25 of 13.00 s: damaged at frame 33", or else ""."""
     stated_seconds: float = 0.0
@@ -61,6 +66,11 @@ class Video:
     def seconds(self) -> Float64[np.ndarray, " N"]:
         """When each frame is shown; the first at 0."""
         return (self.pts - self.pts[:1]) * float(self.time_base)
+
+    @property
+    def is_seekable(self) -> bool:
+        """Whether a decoded frame can be identified by its timestamp. Otherwise, frames are counted from the start."""
+        return not self.sequential and not self.has_decoding_times
 
     @property
     def duration(self) -> float:

@@ -48,8 +48,8 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     if video.decoder == "decord":
         from . import decord_reader
 
-        if video.sequential or not video.plain_seeks:
-            why = "not seekable" if video.sequential else "a container without an index or open GOPs"
+        if not video.is_seekable or not video.plain_seeks:
+            why = "a container without an index or open GOPs" if video.is_seekable else "not seekable"
             raise InputError(
                 f"{video.uri}: decord would return wrong frames for this video ({why}). Set cut.decoder=pyav."
             )
@@ -69,7 +69,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     if video.is_folder:
         for number, frame in read_images(video, sorted(needed)):
             take(number, frame)
-    elif video.sequential or not decoding.decode_window(video.uri, video.pts, sorted(needed), take):
+    elif not video.is_seekable or not decoding.decode_window(video.uri, video.pts, sorted(needed), take):
         _decode_up_to(video, min(needed), max(needed), take)
     return np.stack([images[number] for number in wanted.tolist()])
 
@@ -136,7 +136,7 @@ def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any]
     from . import decoding
 
     for number, frame in zip(_undamaged_numbers(video), decoding.decode_all(video.uri)):
-        if not video.sequential and number >= first and frame.pts != video.pts[number]:
+        if video.is_seekable and number >= first and frame.pts != video.pts[number]:
             raise InputError(
                 f"{video.uri}: frame {number} is decoded out of order, so frames cannot be read reliably. Encode the "
                 "video again."

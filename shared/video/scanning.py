@@ -112,9 +112,9 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     if video.is_folder:
         for number, frame in read_images(video, wanted):
             take(number, frame)
-    elif video.sequential or not decoding.decode_window(video.uri, video.pts, wanted, take):
+    elif not video.is_seekable or not decoding.decode_window(video.uri, video.pts, wanted, take):
         for count, frame in enumerate(decoding.decode_all(video.uri)):
-            number = count if video.sequential else int(np.searchsorted(video.pts, frame.pts or 0))
+            number = int(np.searchsorted(video.pts, frame.pts or 0)) if video.is_seekable else count
             if number >= wanted.stop:
                 break
             take(number, frame)

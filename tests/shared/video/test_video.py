@@ -1,6 +1,5 @@
 """Seeking gives the same pixels as a full decode in every format, and damaged files are reported clearly."""
 
-import contextlib
 import gc
 import os
 import re
@@ -485,11 +484,43 @@ def test_fuzzed_videos_give_frames_of_the_right_size_or_a_one_line_error(kind: s
     assert len(set(outcomes)) > 3, "the mutations are not felt"
 
 
-def test_strided_reads_of_h264_in_avi_are_right_although_its_timestamps_are_in_decoding_order(tmp_path: Path) -> None:
+@pytest.fixture(params=["avi", "mkv"])
+def with_decoding_times(request: pytest.FixtureRequest, tmp_path: Path) -> video.Video:
+    """H.264 with B-frames in an AVI, which stores no presentation times, or copied from there into another format."""
     options = {"x264-params": "bframes=3:b-adapt=0:keyint=24"}
-    probed = video.probe(str(videos.write(tmp_path / "a.avi", videos.numbered(48), options=options)))
+    avi = videos.write(tmp_path / "a.avi", videos.numbered(48), options=options)
+    if request.param == "avi":
+        return video.probe(avi)
 
-    for first in range(30):
-        for wanted in ([first, first + 3], [first, first + 4]):
-            with contextlib.suppress(InputError):  # a refusal is better than another frame
-                assert [identify_frame(rgb) for rgb in video.read(probed, np.array(wanted))] == wanted
+    with av.open(avi) as source, av.open(str(tmp_path / "a.mkv"), "w") as copy:
+        stream = copy.add_stream_from_template(source.streams.video[0])
+        for packet in source.demux():
+            if packet.size:
+                packet.stream = stream
+                copy.mux(packet)
+    return video.probe(str(tmp_path / "a.mkv"))
+
+
+def test_reads_are_right_although_timestamps_are_in_decoding_order(with_decoding_times: video.Video) -> None:
+    for first in (0, 1, 2, 3, 22, 25):
+        for wanted in ([first], [first, first + 1], [first, first + 4]):
+            assert [identify_frame(rgb) for rgb in video.read(with_decoding_times, np.array(wanted))] == wanted
+
+
+def test_scan_of_a_range_is_complete_although_timestamps_are_in_decoding_order(
+    with_decoding_times: video.Video,
+) -> None:
+    of_whole: list[video.Thumbnail] = []
+    of_range: list[video.Thumbnail] = []
+    video.scan(with_decoding_times, of_whole.append)
+
+    assert video.scan_range(with_decoding_times, range(10, 40), of_range.append).unused == ""
+    assert [thumbnail.number for thumbnail in of_range] == list(range(10, 40))
+    for thumbnail in of_range:
+        differences = [np.abs(thumbnail.luma.astype(int) - other.luma).mean() for other in of_whole]
+        assert np.argmin(differences) == thumbnail.number
+
+
+@pytest.mark.parametrize("name", ["h264_b_frames.mp4", "mpeg4_b_frames.avi"])
+def test_video_with_b_frames_and_presentation_times_is_seekable(name: str, write: Write) -> None:
+    assert video.probe(str(write(name))).is_seekable
