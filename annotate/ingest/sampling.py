@@ -156,6 +156,8 @@ def _cut_at_one_rate(
     gapless_fps = source_fps if is_constant else 1 / float(steps.max())
     if gapless_fps < cut.fps * (1 - _SAME_RATE) and cut.max_fps == cut.fps:
         reason = f"too slow: {gapless_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
+        if source_fps >= cut.fps * (1 - _SAME_RATE):
+            reason += "; it is that slow only where frames were dropped, so set cut.max_fps=null to get a clip"
         return [Window(frames=np.arange(len(times)), fps=cut.fps, reason=reason)]
 
     rates = [fps for fps in _list_candidate_rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
@@ -356,9 +358,37 @@ def _merge_short_ranges(seconds: Seconds, short: list[Window], cut: Cut) -> Wind
     frames = np.concatenate([window.frames for window in short])
     duration = sum(part.sum() for part in frame_ranges.durations(seconds[frames], 1 / cut.fps))
     expected = f"expected at least {min(cut.min_frames, cut.frames)} without a gap (cut.min_frames)"
-    return Window(
-        frames=frames, fps=cut.fps, reason=f"{_TOO_SHORT}: {len(frames)} frames in {duration:.2f} s, {expected}"
-    )
+    reason = f"{_TOO_SHORT}: {len(frames)} frames in {duration:.2f} s, {expected}"
+    if cause := _blame_options(seconds[frames], cut):
+        reason += f"; {cause}"
+    return Window(frames=frames, fps=cut.fps, reason=reason)
+
+
+def _blame_options(times: Seconds, cut: Cut) -> str:
+    """Explains how `cut.max_fps` or `cut.bridge_drops` keeps these frames from giving a clip, or returns ""."""
+    if cut.max_fps is None and cut.bridges_drops:
+        return ""
+    relaxed = cut.changed(max_fps=None, bridge_drops=True)
+    if not choose_clips(times, 0, len(times), relaxed).frames:
+        return ""
+
+    longest = longest_step(cut)
+    num_parts = len(frame_ranges.split(times, 1, longest))
+    is_uneven = num_parts > len(frame_ranges.split_at_pauses(times, longest))
+    remedies = ["cut.max_fps=null"] if cut.max_fps else []
+    if is_uneven and cut.bridge_drops is False:
+        remedies.append("cut.bridge_drops=true")
+
+    if is_uneven and not cut.bridges_drops:
+        setting = "cut.bridge_drops is off" if cut.bridge_drops is False else "cut.max_fps equals cut.fps"
+        cause = f"dropped frames or changes of frame rate split them into {num_parts} parts, because {setting}"
+    elif cut.max_fps is None:
+        return ""
+    elif is_uneven:
+        cause = f"the video has dropped frames or an uneven rate, and too few frames remain at {cut.max_fps:g} fps"
+    else:
+        cause = f"too few of them remain at {cut.max_fps:g} fps"
+    return f"{cause}, so set {' and '.join(remedies)} to get a clip"
 
 
 def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Window], cut: Cut) -> Windows:

@@ -1,5 +1,9 @@
 """Which frames of a shot become clips, from their times alone."""
 
+import json
+import re
+from typing import Any
+
 import numpy as np
 import pytest
 
@@ -150,6 +154,43 @@ def test_shot_with_frequent_timestamp_gaps_is_skipped_as_too_short() -> None:
         [],
         "too short: 100 frames in 6.87 s, expected at least 17 without a gap (cut.min_frames)",
     )
+
+
+@pytest.mark.parametrize(
+    ("num_frames", "num_dropped", "options", "cause", "remedy"),
+    [
+        (90, 5, {"fps": 10, "max_fps": 10}, "dropped frames .* 2 parts, because cut.max_fps equals", {"max_fps": None}),
+        (50, 5, {"max_fps": 10}, "has dropped frames .* too few frames remain at 10 fps", {"max_fps": None}),
+        (40, 0, {"max_fps": 10}, "; too few of them remain at 10 fps", {"max_fps": None}),
+        (32, 5, {"bridge_drops": False}, "dropped frames .* because cut.bridge_drops is off", {"bridge_drops": True}),
+    ],
+)
+def test_shot_that_an_option_makes_too_short_names_the_cause_and_a_remedy_that_works(
+    num_frames: int, num_dropped: int, options: dict[str, Any], cause: str, remedy: dict[str, Any]
+) -> None:
+    seconds = np.delete(np.arange(num_frames) / 30, num_frames // 2 + np.arange(num_dropped))
+    ((option, value),) = remedy.items()
+
+    (refused,) = choose_clips(seconds, 0, len(seconds), Cut(**options)).parts
+
+    assert re.fullmatch(
+        f"too short: .*{cause}.*, so set cut.{option}={json.dumps(value)} to get a clip", refused.reason
+    )
+    assert choose_clips(seconds, 0, len(seconds), Cut(**options | remedy)).frames
+
+
+@pytest.mark.parametrize(("source_fps", "dropped"), [(10, [8, 16, 24, 32, 40]), (5, [])])
+def test_shot_that_is_too_slow_says_if_dropped_frames_are_the_cause(source_fps: int, dropped: list[int]) -> None:
+    seconds = np.delete(np.arange(48) / source_fps, dropped)
+    (refused,) = choose_clips(seconds, 0, len(seconds), Cut(fps=10, max_fps=10)).parts
+
+    assert refused.reason.startswith("too slow: 5 frames/s")
+    assert ("dropped" in refused.reason) == bool(dropped)
+
+
+def test_shot_that_is_too_short_at_any_rate_does_not_blame_max_fps() -> None:
+    (refused,) = choose_clips(np.arange(12) / 30, 0, 12, Cut(fps=10, max_fps=10)).parts
+    assert refused.reason.endswith("(cut.min_frames)")
 
 
 def test_max_clips_per_shot_spreads_the_clips_over_the_shot() -> None:
