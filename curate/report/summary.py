@@ -70,6 +70,8 @@ class Summary:
     """The number of clips whose verdict could change if the scores of a newer release were measured."""
     kept_frames: Counter[float] = field(default_factory=Counter)
     """Frame rate -> kept frames."""
+    kept_qualities: Counter[float] = field(default_factory=Counter)
+    """The number of kept clips with each quality score, which is rounded to two decimals."""
     kept_captions: int = 0
     """Kept clips that have a caption."""
     kept_of: Counter[str] = field(default_factory=Counter)
@@ -141,6 +143,7 @@ class Summary:
         _add_counts(self.scale_sources, kept["scale_source"].drop_null())
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
             self.kept_frames[fps] += frames
+        self.kept_qualities.update(kept["quality"].to_numpy().astype(float).round(2).tolist())
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
         _add_counts(self.kept_of, kept["dataset"])
         _add_counts(self.split, kept["split"])
@@ -177,8 +180,9 @@ class Summary:
         return f"{3600 * self.kept_hours:.3g}", "seconds"
 
     def to_dict(self) -> dict[str, Any]:
-        """Returns the statistics as a dictionary for JSON, without the sample of scores."""
-        return {name: dict(v) if isinstance(v, Counter) else v for name, v in vars(self).items() if name != "sample"}
+        """Returns the statistics as a dictionary for JSON, without the scores of single clips."""
+        values = {name: value for name, value in vars(self).items() if name not in ("sample", "kept_qualities")}
+        return {name: dict(value) if isinstance(value, Counter) else value for name, value in values.items()}
 
 
 def _count_first_reasons(table: pa.Table) -> Counter[str]:

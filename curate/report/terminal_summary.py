@@ -1,17 +1,24 @@
 """Words the summary of a selection for the terminal: its result, its warnings and its notes."""
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator
+from statistics import median
 
 from ...shared import scale
 from ...shared.process import messages
 from ...shared.process.terminal import number, some_of
 from ..verdicts.evidence import UNTESTED
 from ..verdicts.explain import DROPPED, FLAGGED, PARTLY_USABLE, advice
+from ..verdicts.quality import FAIL_FACTOR
 from .summary import Summary
 
 MOST_REASONS = 4
 """How many reasons are listed for each verdict."""
+LOW_QUALITY = FAIL_FACTOR
+"""A quality score below this counts as low, because a clip that fails a check can reach it."""
+MANY_LOW_SHARE = 0.25
+"""The option `best` is suggested if at least this share of the kept clips has a low quality score."""
 
 
 def show(summary: Summary, out: str) -> None:
@@ -24,7 +31,7 @@ def show(summary: Summary, out: str) -> None:
 
 
 def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
-    """Yields the lines that `curate` prints: how many clips were kept, and why clips were flagged or dropped."""
+    """Yields the lines that `curate` prints: how many clips were kept, why others were not, and the quality scores."""
     line = f"Kept {summary.kept} of {number(summary.status['annotated'], 'clip')}"
     if summary.kept:
         line += f" ({messages.duration(3600 * summary.kept_hours)} of video)"
@@ -40,6 +47,7 @@ def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
     yield from _reason_lines("kept with an exclusion", summary.exclusion_complaints, max_reasons)
     yield from _reason_lines(PARTLY_USABLE, summary.partial_complaints, max_reasons)
     yield from _reason_lines(DROPPED, summary.main_complaints - summary.partial_complaints, max_reasons)
+    yield from _quality_lines(summary.kept_qualities)
     if verbose:
         yield from _detail_lines(summary)
     if summary.newly_kept or summary.newly_dropped or summary.newly_partial:
@@ -51,6 +59,29 @@ def _reason_lines(state: str, complaints: Counter[str], max_reasons: int | None)
     yield from (f"  {count} {state}: {words}" for words, count in reasons)
     if rest := complaints.total() - sum(count for _, count in reasons):
         yield f"  {rest} {state} for other reasons (add `--verbose` to see all)"
+
+
+def _quality_lines(counts: Counter[float]) -> Iterator[str]:
+    """Yields the spread of the kept clips' quality scores, and suggests the option `best` if many of them are low."""
+    if not counts:
+        return
+    scores = sorted(counts.elements())
+    if len(scores) == 1:
+        yield f"The kept clip has the quality score {scores[0]:.2f}, on a scale from 0 to 1."
+        return
+    lowest, highest = scores[0], scores[-1]
+    yield f"Quality scores of the kept clips: lowest {lowest:.2f}, median {median(scores):.2f}, highest {highest:.2f}."
+
+    num_low = bisect_left(scores, LOW_QUALITY)
+    if num_low < MANY_LOW_SHARE * len(scores):
+        return
+    if num_others := len(scores) - num_low:
+        yield (
+            f"  {num_low} of {len(scores)} {'is' if num_low == 1 else 'are'} below {LOW_QUALITY}. "
+            f"To train only on the rest, add `--set best.clips={num_others}`."
+        )
+    else:
+        yield f"  All are below {LOW_QUALITY}. To train only on the N best clips, add `--set best.clips=N`."
 
 
 def _detail_lines(summary: Summary) -> Iterator[str]:

@@ -41,7 +41,7 @@ def clips(
     top: Annotated[int, typer.Option(min=1, help="The number of clips that --search and --like list.")] = 10,
     json_: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
 ) -> None:
-    """List the clips of a dataset, each with its ID, its source video, and what `curate` decided and why.
+    """List the clips of a dataset, each with its ID, its source video, its quality score, its verdict and the reasons.
 
     --search and --like need an embedding of each clip. Compute those with `worldreel tools embed`.
     """

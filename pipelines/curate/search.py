@@ -22,52 +22,81 @@ from ...shared.shards.selection import USABILITY, check_current, is_current, ite
 log = logging.getLogger(__name__)
 
 _MAX_ORDERED = 1000
+_FRAME_RANGE = ("first_frame", "last_frame")
+_NOT_IN_JSON = ("shard", "work_key", *_FRAME_RANGE)
+"""The columns that are read only to print a clip's line."""
 
 
 def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
-    """Prints the ID, verdict, source and reasons of each clip, for `worldreel clips`.
+    """Prints the ID, verdict, quality score, source and reasons of each clip, for `worldreel clips`.
 
-    A pipe gets exactly one line per clip, which scripts rely on. Raises InputError if only `kept` clips are wanted and
-    the dataset has not been curated since its labels last changed.
+    Raises InputError if only `kept` clips are wanted and the dataset has not been curated since its labels last
+    changed.
     """
     clips = list_clips(dataset_folder, kept=kept, reason=reason)
-    for clip in clips if as_json else _add_frames(dataset_folder, clips):
+    for clip in clips if as_json else _add_frame_ranges(dataset_folder, clips):
         if as_json:
-            print(json.dumps(clip, ensure_ascii=False))
+            print(json.dumps({key: clip[key] for key in clip if key not in _NOT_IN_JSON}, ensure_ascii=False))
         elif sys.stdout.isatty():
             messages.result(*_format_for_terminal(clip))
         else:
-            reasons = "; ".join(_format_reasons(list_reasons(clip), as_stored=True))
-            fields = clip["clip_id"], f"{clip['verdict']:<13}", clip["source"] or "-", reasons
-            messages.result("  ".join(fields) + clip.get("frames", ""))
+            messages.result(_format_for_pipe(clip))
 
 
-def _add_frames(dataset_folder: str, clips: Iterator[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Adds the frame range to each clip, and yields the clips in the order of the index.
+def _add_frame_ranges(dataset_folder: str, clips: Iterator[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Adds the frame range to the clips of a selection, and yields them in the order of the index.
 
-    A list of more than `_MAX_ORDERED` clips is passed on unchanged, so that it need not fit into memory.
+    Only the indexes of their shards are read. A list of more than `_MAX_ORDERED` clips is passed on unchanged, so that
+    it need not fit into memory. So are clips that come from the index, which have their frame range and no `shard`.
     """
-    by_id = {clip["clip_id"]: clip for clip in itertools.islice(clips, _MAX_ORDERED + 1)}
-    if len(by_id) <= _MAX_ORDERED:
-        for table in shards.iter_index(dataset_folder, ["clip_id", "first_frame", "last_frame"]):
-            for row in table.drop_null().to_pylist():
-                if clip := by_id.pop(row["clip_id"], None):
-                    yield clip | {"frames": f"  frames {row['first_frame']} to {row['last_frame']}"}
-            if not by_id:
-                break
-    yield from itertools.chain(by_id.values(), clips)
+    first_clips = list(itertools.islice(clips, _MAX_ORDERED + 1))
+    tars = {clip["shard"].rpartition("/")[2] for clip in first_clips if clip.get("shard")}
+    if len(first_clips) > _MAX_ORDERED or not tars:
+        yield from itertools.chain(first_clips, clips)
+        return
+
+    by_id = {clip["clip_id"]: clip for clip in first_clips}
+    for table in shards.iter_index(dataset_folder, ["clip_id", *_FRAME_RANGE], tars=tars):
+        for row in table.drop_null().to_pylist():
+            if clip := by_id.pop(row["clip_id"], None):
+                yield clip | row
+    yield from by_id.values()
+
+
+def _format_for_pipe(clip: dict[str, Any]) -> str:
+    """Formats a clip as exactly one line.
+
+    Scripts rely on the first four fields and on the frame range at the end, and find flagged clips by the verdict
+    "kept". So the flag and the quality score stand between them.
+    """
+    reasons = "; ".join(_format_reasons(list_reasons(clip), as_stored=True))
+    grade = ", ".join(filter(None, ("flagged" if _is_flagged(clip) else "", _format_quality(clip))))
+    fields = clip["clip_id"], f"{clip['verdict']:<13}", clip["source"] or "-", reasons
+    return "  ".join((*fields, *filter(None, (grade, _format_frame_range(clip)))))
 
 
 def _format_for_terminal(clip: dict[str, Any]) -> list[str]:
-    """Formats a clip as a line with its ID, verdict and source, and an indented line for each reason against it."""
+    """Formats a clip as a line with its ID, verdict, quality and source, and an indented line for each reason."""
     state = {"annotated": "labeled", "screened": "skipped"}.get(clip["verdict"], clip["verdict"])
-    if state == KEPT and clip["outcome"] != "pass":
+    if _is_flagged(clip):
         state = FLAGGED
     source = (clip["source"] or "-").removeprefix(f"{Path.cwd()}/")
-    return [
-        f"{clip['clip_id']}  {state:<13}  {source}{clip.get('frames', '')}",
-        *(f"  {reason}" for reason in _format_reasons(list_reasons(clip))),
-    ]
+    fields = clip["clip_id"], f"{state:<13}", _format_quality(clip), source, _format_frame_range(clip)
+    return ["  ".join(filter(None, fields)), *(f"  {reason}" for reason in _format_reasons(list_reasons(clip)))]
+
+
+def _is_flagged(clip: dict[str, Any]) -> bool:
+    return clip["verdict"] == KEPT and clip["outcome"] != "pass"
+
+
+def _format_quality(clip: dict[str, Any]) -> str:
+    """Formats a clip's quality score, or returns "" if the clip has no labels or was not curated."""
+    has_score = clip.get("work_key") is not None and clip.get("quality") is not None
+    return f"quality {clip['quality']:.2f}" if has_score else ""
+
+
+def _format_frame_range(clip: dict[str, Any]) -> str:
+    return "" if clip.get("first_frame") is None else f"frames {clip['first_frame']} to {clip['last_frame']}"
 
 
 def _format_reasons(reasons: list[str], *, as_stored: bool = False) -> list[str]:
@@ -170,17 +199,17 @@ def _has_reason(reasons: list[str], text: str) -> bool:
 
 def _read_selection(dataset_folder: str) -> Iterator[dict[str, Any]]:
     absent = check_current(dataset_folder)
-    columns = ["clip_id", "source", "keep", "outcome", "reasons", "shard", *USABILITY.names]
+    columns = ["clip_id", "source", "keep", "outcome", "reasons", "shard", "work_key", *USABILITY.names]
     for rows in iter_selection(dataset_folder, columns):
         for row in rows:
-            if row.pop("shard") not in absent:
+            if row["shard"] not in absent:
                 verdict = verdict_of(row)
                 # Scripts find all kept clips by the verdict "kept", and tell the flagged ones by `outcome`.
                 yield {"verdict": KEPT if row.pop("keep") else verdict, **row}
 
 
 def _read_indexes(dataset_folder: str) -> Iterator[dict[str, Any]]:
-    for table in shards.iter_index(dataset_folder, ["clip_id", "status", "source", "reason"]):
+    for table in shards.iter_index(dataset_folder, ["clip_id", "status", "source", "reason", *_FRAME_RANGE]):
         for row in table.to_pylist():
             reason = row.pop("reason")
             yield {"verdict": row.pop("status"), **row, "reasons": [reason] if reason else []}

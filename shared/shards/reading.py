@@ -35,7 +35,9 @@ def read_index(shards_uri: files.Uri) -> pa.Table:
     return pa.concat_tables(tables, promote_options="default") if tables else INDEX.empty_table()
 
 
-def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) -> Iterator[pa.Table]:
+def iter_index(
+    shards_uri: files.Uri, columns: Collection[str] | None = None, *, tars: Collection[str] | None = None
+) -> Iterator[pa.Table]:
     """Yields the index table of one shard after the other, so that the whole index need not fit into memory.
 
     If some tars are missing, it warns and yields the other shards. It also leaves out, with a warning, the clips that
@@ -44,6 +46,7 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
     Args:
         shards_uri: A folder of shards, a dataset folder, or one tar.
         columns: The only columns to read, which is much faster. Scores that a shard does not have are left out.
+        tars: The file names of the only tars of a folder whose indexes are read.
 
     Raises:
         InputError: If all tars are missing, if the folder has no shard and was not written by worldreel, or if an
@@ -54,7 +57,7 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
     removed_ids = removals.clip_ids(dataset_folder)
     read_columns = [*columns, *removals.COLUMNS] if removed_ids and columns is not None else columns
     if name is None:
-        tables = _iter_stored_indexes(shards_uri, folder, read_columns)
+        tables = _iter_stored_indexes(shards_uri, folder, read_columns, tars)
     else:
         tables = [read_stored_index(shards_uri, read_columns)]
 
@@ -80,7 +83,9 @@ def read_stored_index(tar_uri: files.Uri, columns: Collection[str] | None = None
     return _read_rows(name, CurrentShard(index if has_index else tar, "", has_index), columns)
 
 
-def _iter_stored_indexes(shards_uri: files.Uri, folder: str, columns: Collection[str] | None) -> Iterator[pa.Table]:
+def _iter_stored_indexes(
+    shards_uri: files.Uri, folder: str, columns: Collection[str] | None, tars: Collection[str] | None
+) -> Iterator[pa.Table]:
     """Yields the stored index of each current shard in `folder`. `shards_uri` is the path that the user gave."""
     listing = current.list_shards(folder)
     absent.warn_of_missing_files(listing)
@@ -89,8 +94,9 @@ def _iter_stored_indexes(shards_uri: files.Uri, folder: str, columns: Collection
             f"{os.fspath(shards_uri)}: holds no clips: run `worldreel annotate` first, or fetch a tar of the dataset"
         )
 
-    tables = map_ahead(lambda name: _read_rows(name, listing.present[name], columns), listing.present, folder)
-    for table, shard in zip(tables, listing.present.values()):
+    wanted = {name: shard for name, shard in listing.present.items() if tars is None or f"{name}.tar" in tars}
+    tables = map_ahead(lambda name: _read_rows(name, wanted[name], columns), wanted, folder)
+    for table, shard in zip(tables, wanted.values()):
         has_version = VERSION in (columns or ())
         yield table.append_column(VERSION, pa.repeat(shard.version, len(table))) if has_version else table
 

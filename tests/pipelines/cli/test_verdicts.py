@@ -2,6 +2,7 @@
 
 import json
 import re
+import statistics
 import sys
 from pathlib import Path
 
@@ -15,6 +16,8 @@ from worldreel.curate.report import terminal_summary
 from worldreel.curate.verdicts.explain import explain
 from worldreel.pipelines.curate import search
 from worldreel.shared.process import messages
+from worldreel.shared.shards import reading
+from worldreel.shared.shards.selection import USABILITY
 
 VERDICTS = {"good": "kept", "drifting": "kept, flagged", "wrong": "partly usable", "fading": "dropped"}
 LABELS = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
@@ -130,6 +133,65 @@ def test_clips_are_listed_in_the_order_of_their_frames(is_curated, tmp_path):
     assert lines[1].endswith("  frames 49 to 97")
     assert broken.startswith("broken")
     assert "frames" not in broken
+
+
+def test_list_of_clips_shows_the_flag_and_the_quality_score(tmp_path, monkeypatch, capsys):
+    rows = [row("good", annotators=LABELS), row("drifting", annotators=LABELS, score_scale_drift=0.025)]
+    out = write(tmp_path, [*rows, row("skipped", status="screened", work_key=None)])
+    select.curate(out, ALL)
+    clips = {clip["clip_id"]: clip for clip in map(json.loads, worldreel("clips", out, "--json").splitlines())}
+    good, drifting = (f"quality {clips[name]['quality']:.2f}" for name in ("good", "drifting"))
+    assert good != drifting
+
+    piped = {line.split()[0]: re.split("  +", line) for line in worldreel("clips", out).splitlines()}
+    assert good in piped["good"]
+    assert f"flagged, {drifting}" in piped["drifting"]
+    assert "quality" not in " ".join(piped["skipped"][3:])
+
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    search.show(out)
+    assert f"drifting  kept, flagged  {drifting}  " in capsys.readouterr().out
+
+
+def test_list_of_clips_as_json_keeps_its_keys(tmp_path):
+    out = write(tmp_path, [row("clip", first_frame=0, last_frame=48)])
+    assert list(json.loads(worldreel("clips", out, "--json"))) == ["verdict", "clip_id", "source", "reasons"]
+    select.curate(out, ALL)
+    keys = ["verdict", "clip_id", "source", "outcome", "reasons", *USABILITY.names]
+    assert list(json.loads(worldreel("clips", out, "--json"))) == keys
+
+
+@pytest.mark.parametrize("status", ["screened", "failed"])
+@pytest.mark.parametrize("is_curated", [False, True])
+def test_list_of_clips_reads_no_index_that_it_does_not_need(is_curated, status, tmp_path, monkeypatch):
+    frames = {"first_frame": 3, "last_frame": 9} if status == "screened" else {"first_frame": None, "last_frame": None}
+    out = write(tmp_path, *([row(f"clip{n}")] for n in range(3)), [row("last", status=status, reason="odd", **frames)])
+    if is_curated:
+        select.curate(out, ALL)
+    read_names = []
+    read_rows = reading._read_rows
+    monkeypatch.setattr(reading, "_read_rows", lambda name, *more: read_names.append(name) or read_rows(name, *more))
+
+    (line,) = worldreel("clips", out, "--reason=odd").splitlines()
+
+    assert line.endswith("frames 3 to 9") == (status == "screened")
+    assert len(read_names) == (1 if is_curated else 4)
+
+
+@pytest.mark.parametrize(("num_good", "num_poor", "advice"), [(3, 2, "3"), (4, 1, None), (0, 2, "N"), (2, 0, None)])
+def test_summary_gives_the_spread_of_quality_and_names_best_if_many_are_low(num_good, num_poor, advice, tmp_path):
+    good = [row(f"good{n}", annotators=LABELS) for n in range(num_good)]
+    poor = [row(f"poor{n}", annotators=LABELS, score_size_error=0.9) for n in range(num_poor)]
+    out = write(tmp_path, [*good, *poor, row("wrong", annotators=LABELS, score_is_poor_fit=1.0)])
+
+    printed = "\n".join(terminal_summary.result_lines(select.curate(out, ALL)))
+
+    scores = [clip["quality"] for clip in search.list_clips(out) if clip["verdict"] == "kept"]
+    assert f"lowest {min(scores):.2f}, median {statistics.median(scores):.2f}, highest {max(scores):.2f}." in printed
+    assert re.findall(r"best\.clips=(\w+)", printed) == ([advice] if advice else [])
+    if advice and num_good:
+        select.curate(out, curate_recipe(ALL, [f"best.clips={advice}"]))
+        assert {clip["clip_id"] for clip in search.list_clips(out, kept=True)} == {clip["clip_id"] for clip in good}
 
 
 def test_a_long_list_of_clips_is_complete(tmp_path):
