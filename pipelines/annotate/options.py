@@ -34,13 +34,13 @@ def resolve_recipe(
     Args:
         name_or_file: The value of `--recipe`.
         on_cluster: Whether other machines do the work, so that this one needs no GPU.
-        fetch: Whether `auto` may download and test networks. A local source must then exist.
+        fetch: Whether `auto` may download and test networks. The source must then exist.
         video_folder: The folder at which the relative paths of a list start.
     """
     base, network_warning = name_or_file, ""
     if name_or_file == "auto":
-        if fetch and (place := sources.place(source)).startswith("/") and not os.path.lexists(place):
-            raise files.NotFound(f"{place}: no such file or folder")
+        if fetch:
+            _refuse_missing_source(source, dataset_folder)
         source_labels = _predict_labels_for_auto(source, dataset_folder, overrides, video_folder)
         base, network_warning = recipes.choose_auto_recipe(dataset_folder, fetch=fetch, given_labels=source_labels)
 
@@ -68,6 +68,22 @@ def complete_recipe(recipe: recipes.AnnotateRecipe, source: str, dataset_folder:
     """
     recipe = recipes.with_source_defaults(recipe, source)
     return recipes.with_saved_cut_options(recipe, files.absolute(dataset_folder))
+
+
+def _refuse_missing_source(source: str, dataset_folder: str) -> None:
+    """Raises NotFound if the source does not exist, so that no network is downloaded and tested in vain."""
+    place = sources.place(source)
+    if not files.is_remote(place):
+        is_missing = place.startswith("/") and not os.path.lexists(place)
+    elif manifest.saved_recipe(dataset_folder):
+        return  # no network is chosen, and a finished dataset needs no source
+    elif files.is_web(source):
+        files.size(source)  # its error says how the server answered
+        return
+    else:
+        is_missing = not files.exists(place)
+    if is_missing:
+        raise files.NotFound(f"{place}: no such file or folder")
 
 
 def _predict_labels_for_auto(

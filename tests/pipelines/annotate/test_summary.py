@@ -11,8 +11,11 @@ from tests.support.command import KNOWN_FOCAL, TINY, terminal_output
 from tests.support.curation import row, write
 from tests.support.miniatures import drawing
 from tests.support.workers import quick
+from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate import options
 from worldreel.pipelines.annotate.summary import Summary
-from worldreel.shared import shards
+from worldreel.pipelines.dataset import manifest
+from worldreel.shared import files, shards
 from worldreel.shared.errors import StorageError
 from worldreel.shared.process import messages
 from worldreel.shared.shards import codecs
@@ -89,6 +92,29 @@ def test_a_missing_source_is_refused_before_networks_are_chosen(
     printed = terminal_output("annotate", source, "out", "--inline", code=1)
     assert "no such file or folder" in printed
     assert "Recipe" not in printed
+
+
+@pytest.mark.parametrize("source", ["{bucket}/nope.mp4", "{bucket}/nope/*.mp4", "sintel:{bucket}/nope"])
+def test_a_missing_source_in_a_bucket_is_refused_before_networks_are_chosen(
+    source: str, bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recipes, "choose_auto_recipe", lambda *_, **__: pytest.fail("networks would be downloaded"))
+    printed = terminal_output("annotate", source.format(bucket=bucket), tmp_path / "out", "--inline", code=1)
+    assert re.search(f"{bucket}/nope.*: no such file or folder", printed)
+
+
+@pytest.mark.parametrize("source", ["", "/in", "/in/a.mp4", "/in/*.mp4"])
+def test_a_source_in_a_bucket_that_exists_is_not_refused(
+    source: str, bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files.write_whole(f"{bucket}/in/a.mp4", b"video")
+    monkeypatch.setattr(recipes, "choose_auto_recipe", lambda *_, **__: (recipes.ANNOTATE["embedded"], ""))
+    assert options.resolve_recipe("auto", ["cut.frames=9"], bucket + source, str(tmp_path / "out")).cut.frames == 9
+
+
+def test_an_existing_dataset_does_not_need_its_source_in_a_bucket(bucket: str, annotated: Path) -> None:
+    recipe = options.resolve_recipe("auto", [], f"{bucket}/gone", str(annotated / "data"))
+    assert recipe.cut.frames == manifest.saved_recipe(str(annotated / "data"))["cut"]["frames"]
 
 
 @pytest.mark.slow
