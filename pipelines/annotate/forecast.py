@@ -10,14 +10,12 @@ import itertools
 import tempfile
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
-from statistics import fmean
 
 import numpy as np
 
-from ...annotate.datasets.dataset import Dataset
-from ...annotate.ingest import cut_list, sampling, video_options
+from ...annotate.ingest import cut_list
 from ...annotate.ingest.options import Cut
-from ...shared import files, label_files, video
+from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
@@ -30,10 +28,10 @@ from ..engine.tasks import Task
 from ..engine.workers import pool
 from ..recipes import AnnotateRecipe
 from ..sources import Entry
-from . import pools, redo
+from . import clip_counts, given_labels, pools, redo
 from .overview import size
 from .scheduling.display import warn_of_crop
-from .worker import TaskRunner, assumed_fps
+from .worker import TaskRunner
 
 _SAMPLE_VIDEOS = 20
 _TRIAL_PIXELS = 49 * 240 * 368
@@ -41,6 +39,11 @@ _TRIAL_PIXELS = 49 * 240 * 368
 _MIN_TRIAL_FRAMES = 17
 _TRIAL_SECONDS = 10.0
 """How many seconds of a video are searched for the trial clip."""
+_DEPTH_NETWORK_FACTOR = 1.2
+"""How much a depth network enlarges the trial clip, by giving every pixel a depth and a scene flow.
+
+It was measured with ZoeDepth on real videos.
+"""
 _ADVICE = "For a better forecast, label a few videos with `--limit 20`, then repeat this dry run."
 
 
@@ -83,19 +86,20 @@ def estimate(
         cost = _average_earlier_cost(progress, dataset_folder)
         basis = f"The {number(progress.videos, 'video')} in {dataset_folder} gave {number(progress.annotated, 'clip')}."
     else:
-        lengths = {entry.key: _predict_clip_lengths(entry, recipe) for entry in sample}
-        all_clip_lengths = [length for clip_lengths in lengths.values() for length in clip_lengths]
-        usable_videos = [entry for entry in sample if lengths[entry.key]]
+        predictions = clip_counts.predict(sample, recipe)
+        usable_videos = [entry for entry, count in zip(sample, predictions.by_video) if count.clips]
         if not usable_videos:
-            raise InputError(f"{source}: no sampled video is readable and long enough")
-        num_clips = num_videos * len(all_clip_lengths) / len(sample)
+            raise InputError(f"{source}: no sampled video is readable, long enough and suitable for labeling")
+        sample_clips = sum(count.clips for count in predictions.by_video)
+        sample_frames = sum(count.frames for count in predictions.by_video)
+        num_clips = num_videos * sample_clips / len(sample)
         if progress.timed_clips:
             cost = _average_earlier_cost(progress, dataset_folder)
         else:
-            cost = _measure_trial_cost(usable_videos, recipe, fmean(all_clip_lengths))
-        basis = (
-            f"The number of clips is estimated from the length of {number(len(sample), 'video')}, ignoring scene cuts."
-        )
+            cost = _measure_trial_cost(usable_videos, recipe, sample_frames / sample_clips)
+            if _runs_depth_network(source, recipe, video_folder):
+                cost = replace(cost, num_bytes=cost.num_bytes * _DEPTH_NETWORK_FACTOR)
+        basis = predictions.basis
 
     # Either the workers or the networks that they share are the bottleneck.
     workers, num_network_copies = _count_workers(recipe, address)
@@ -134,37 +138,6 @@ def _read_matching_progress(dataset_folder: str, recipe: AnnotateRecipe) -> Prog
     return Progress()
 
 
-def _predict_clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
-    """Predicts the number of frames of each clip of a video, ignoring scene cuts. An unreadable video has no clips."""
-    cut = recipe.cut
-    try:
-        if isinstance(recipe.source, Dataset):
-            from ...annotate.datasets.importing import clips as importing  # it imports torch
-
-            return [
-                len(span.frames)
-                for span in importing.cut_scene(recipe.source.open(entry.uri), cut, {})
-                if not span.reason
-            ]
-
-        probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe), raw_fps=entry.fps)
-        used_frames = video_options.frames_between(probed, *entry.time_range(probed))
-        seconds = probed.seconds
-
-        # With imported labels, clips can use only the frames that have a camera pose.
-        if entry.label_file:
-            labels = label_files.open_labels(entry.label_file, with_depth=getattr(recipe.source, "depth", True))
-            match = entry.match_frames(labels, probed)
-            seconds = seconds[np.intersect1d(match.frames, used_frames)]
-            used_frames = range(len(seconds))
-    except ValueError:
-        return []
-
-    if not used_frames:
-        return []
-    return [len(frames) for frames in sampling.choose_clips(seconds, used_frames.start, used_frames.stop, cut).frames]
-
-
 def _average_earlier_cost(progress: Progress, dataset_folder: str) -> _ClipCost:
     return _ClipCost(
         seconds=sum(progress.stage_seconds.values()) / progress.timed_clips,
@@ -195,6 +168,11 @@ def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frame
             scale = mean_frames / frames
             return _ClipCost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
     raise InputError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
+
+
+def _runs_depth_network(source: str, recipe: AnnotateRecipe, video_folder: str | None) -> bool:
+    plan = recipe.plan.without(recipe.plan.replaced_by(given_labels.predict(source, recipe, video_folder)))
+    return any(stage.networks and "raw_depth" in stage.provides for stage in plan.stages)
 
 
 def _list_methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:

@@ -113,6 +113,14 @@ def test_dry_run_downloads_no_networks_and_says_that_their_time_is_not_included(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("without_weights")
+def test_dry_run_adds_disk_space_for_the_dense_labels_of_a_depth_network(videos: Path, tmp_path: Path) -> None:
+    command = ("annotate", videos, tmp_path / "out", *TINY, KNOWN_FOCAL, "--dry-run")
+    embedded, light = (_megabytes(worldreel(*command, f"--recipe={name}")) for name in ("embedded", "light"))
+    assert 1.1 * embedded < light < 1.3 * embedded
+
+
+@pytest.mark.slow
 def test_dry_run_counts_cluster_workers_and_only_warns_if_the_cluster_is_unreachable(
     annotated: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
