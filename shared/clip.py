@@ -255,7 +255,7 @@ class Motion(ShortRepr):
     """True where `key_scene_flow` is known."""
     scene_flow_confidence: Float32[np.ndarray, "P H W"] | None = None
     """How well the video confirms the vectors of a 4-D model, from 0 to 1. From 0.5 on, they have their full weight in
-    training. It is 1 at all other pixels, and None if no model gave scene flow."""
+    training. It is 1 at static pixels, and None if no model gave scene flow."""
     key_scene_flow_confidence: Float32[np.ndarray, "Q H W"] | None = None
     """The same for `key_scene_flow`."""
     sky: Bool[np.ndarray, "T H W"] | None = None

@@ -40,6 +40,8 @@ SIZE_NOISE = 0.005
 
 It is added to an object's motion, by which the error is divided.
 """
+MIN_CONFIRMED_SHARE = 0.25
+"""With fewer confirmed vectors, a 4-D model's change of size is not measured, because stray regions would decide it."""
 
 
 class SceneFlow(Check):
@@ -112,7 +114,7 @@ class ModelMotion(Check):
     """The share of the camera's motion that the model's vectors show on the static scene, where they should be 0."""
     sf_model_bias: Thresholds | None = Thresholds(fail_above=0.3)
     """The share by which the vectors are longer or shorter, on average, than the motion that the video shows. It is
-    about 0.5 for halved vectors and 2 for reversed ones. Noise does not count."""
+    about 0.5 for halved vectors and 2 for reversed ones. Noise counts little."""
     sf_model_error: Thresholds | None = Thresholds(fail_above=0.6)
     """The mean error of the vectors over four frames, as a share of their length. Predicting no motion gives 1.
     Only pixels whose colors the video finds again are tested."""
@@ -185,10 +187,15 @@ def _with_confirmed_vectors(clip: AnnotatedClip) -> AnnotatedClip:
     if motion is None or motion.scene_flow_confidence is None:
         return clip
 
-    valid = motion.scene_flow_valid & (motion.scene_flow_confidence >= FULL_CONFIDENCE)
+    def keep_confirmed(valid: np.ndarray, confidence: np.ndarray, stride: int) -> np.ndarray:
+        moving = valid & motion.dynamic[:-stride:stride]
+        confirmed = moving & (confidence >= FULL_CONFIDENCE)
+        return confirmed & (confirmed.sum() >= MIN_CONFIRMED_SHARE * moving.sum())
+
+    valid = keep_confirmed(motion.scene_flow_valid, motion.scene_flow_confidence, 1)
     key_valid = motion.key_scene_flow_valid
     if key_valid is not None and motion.key_scene_flow_confidence is not None:
-        key_valid = key_valid & (motion.key_scene_flow_confidence >= FULL_CONFIDENCE)
+        key_valid = keep_confirmed(key_valid, motion.key_scene_flow_confidence, KEY_STRIDE)
     return clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
 
 

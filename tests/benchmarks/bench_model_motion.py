@@ -40,15 +40,16 @@ def main() -> None:
         ("exact, followed and plain", [model_vectors.paint_plain(clip) for clip in followed], Errors()),
     ]
 
-    print(f"{'vectors':32} trained  mean weight  dynamic share of the room")
+    print(f"{'vectors':32} trained  mean weight  room: dynamic, unknown")
     for name, clips, errors in rows:
         figures = []
         for seed, truth in enumerate(clips, options.seed):
             with tempfile.TemporaryDirectory() as folder:
                 outcome = model_vectors.run(Path(folder), truth, model_vectors.predict(truth, errors, seed))
-            figures.append((outcome.trained_share, outcome.weights.mean(), outcome.dynamic_room_share))
-        trained, weight, room = np.mean(figures, axis=0)
-        print(f"{name:32} {trained:7.1%} {weight:12.2f} {room:10.2%}", flush=True)
+            room_shares = outcome.dynamic_room_share, outcome.unknown_room_share
+            figures.append((outcome.trained_share, outcome.weights.mean(), *room_shares))
+        trained, weight, dynamic, unknown = np.mean(figures, axis=0)
+        print(f"{name:32} {trained:7.1%} {weight:12.2f} {dynamic:14.2%} {unknown:8.2%}", flush=True)
 
 
 if __name__ == "__main__":

@@ -72,6 +72,7 @@ class Outcome:
     weights: np.ndarray
     """The training weight in all directions of each moving pixel, or 0 if its stored vector is not the stand-in's."""
     dynamic_room_share: float
+    unknown_room_share: float
 
     @property
     def trained_share(self) -> float:
@@ -105,4 +106,5 @@ def run(folder: Path, truth: AnnotatedClip, vectors: dict[str, np.ndarray]) -> O
         row=row,
         weights=(weights * is_of_model)[true_lengths > MIN_MOTION_M],
         dynamic_room_share=float(clip.motion.dynamic[~truth.motion.dynamic].mean()),
+        unknown_room_share=float(clip.motion.unknown[~truth.motion.dynamic].mean()),
     )

@@ -13,6 +13,7 @@ from ....shared.geometry import warp
 
 Pixels = tuple[Int[np.ndarray, " N"], Int[np.ndarray, " N"]]
 """The rows and the columns of some pixels, as `np.nonzero` returns them."""
+Positions = Float[np.ndarray, "N 2"]
 _NEAR = 1e-6
 
 
@@ -23,6 +24,14 @@ def centers(pixels: Pixels) -> Float[np.ndarray, "N 2"]:
 def pixels_of(mask: Bool[np.ndarray, "H W"]) -> Pixels:
     rows, columns = np.nonzero(mask)
     return rows, columns
+
+
+def sparse_grid(size: tuple[int, ...]) -> Bool[np.ndarray, "H W"]:
+    """Marks a regular grid of pixels, which is enough for statistics of the static scene."""
+    spacing = max(1, max(size) // 32)
+    on_grid = np.zeros(size, bool)
+    on_grid[::spacing, ::spacing] = True
+    return on_grid
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -15,7 +15,7 @@ from ....shared import camera
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras
 from ...labels import RawSceneFlow
 from . import noise, regions
-from .frame_pair import FramePair, centers, pixels_of
+from .frame_pair import FramePair, centers, pixels_of, sparse_grid
 
 Mask = Bool[np.ndarray, "H W"]
 Masks = Bool[np.ndarray, "T H W"]
@@ -25,6 +25,8 @@ MOVING_SIGMAS = 4.5
 """A vector stands out if it is this many standard deviations long. Gaussian noise does so at one pixel in 7,000."""
 DOUBTFUL_SIGMAS = 2.0
 """A shorter vector beside a moving region leaves its pixel in doubt, as on a slow torso between fast arms."""
+DOUBTFUL_REACH = 0.04
+"""How far from the moving region such a pixel may be, as a share of the image's longer side."""
 SAME_SURFACE = 0.02
 """A moved point lies on a pixel's surface if their depths differ by less than this share."""
 PATH_CURVATURE = 0.5
@@ -82,9 +84,13 @@ def _mark_frames_of_pair(
     moving = regions.keep_plausible(pair, significance > MOVING_SIGMAS, vectors)
     if not moving.any():
         return
-    newly_found = moving & ~regions.keep_covered(moving, masks.moving[pair.start], min_share=0.5)
+    newly_found = regions.keep_new(moving, masks.moving[pair.start])
     masks.moving[pair.start] |= moving
-    masks.doubtful[pair.start] |= regions.keep_covered(significance > DOUBTFUL_SIGMAS, moving, min_share=0.05)
+
+    z = pair.z[pair.start]
+    distances_px, nearest_z = _find_nearest(np.where(moving, z, np.float32("inf")))
+    is_beside = (distances_px < DOUBTFUL_REACH * max(z.shape)) & (np.abs(z - nearest_z) < SAME_SURFACE * nearest_z)
+    masks.doubtful[pair.start] |= is_beside & (significance > DOUBTFUL_SIGMAS)
 
     # Some frames have no vectors of their own, and a slow object may stand out only over four frames.
     for t in range(pair.start + 1, pair.end + 1):
@@ -95,9 +101,16 @@ def _mark_frames_of_pair(
         masks.moving[t] |= on_path
         masks.doubtful[t] |= near_path
 
+    # An object that has just come into view was not in the previous map of vectors.
+    stride = pair.end - pair.start
+    for t in range(max(0, pair.start - stride + 1), pair.start):
+        if not has_steps[t]:
+            _, near_path = _carry(replace(pair, end=t), moving, vectors, (t - pair.start) / stride)
+            masks.doubtful[t] |= near_path
+
 
 def _carry(pair: FramePair, mask: Mask, vectors: Float32[np.ndarray, "H W 3"], share: float) -> tuple[Mask, Mask]:
-    """Moves a mask by this share of its vectors, into the pair's later frame.
+    """Moves a mask by this share of its vectors, into the pair's frame `end`.
 
     Returns the pixels that show the moved surface, and those that may show it if its path is curved.
     """
@@ -111,16 +124,21 @@ def _carry(pair: FramePair, mask: Mask, vectors: Float32[np.ndarray, "H W 3"], s
     np.minimum.at(moved_z, pair.nearest_pixels(uv[is_visible]), z[is_visible].astype(np.float32))
 
     # Moved points leave gaps between them, so each pixel is compared with the nearest one.
-    is_empty = np.isinf(moved_z)
-    distances_px, nearest = cv2.distanceTransformWithLabels(
-        is_empty.view(np.uint8), cv2.DIST_L2, 3, labelType=cv2.DIST_LABEL_PIXEL
-    )
-    nearest_z = moved_z[~is_empty][nearest - 1]
+    distances_px, nearest_z = _find_nearest(moved_z)
     depth_misses = np.abs(pair.z[pair.end] - nearest_z) - SAME_SURFACE * nearest_z
 
     straying = PATH_CURVATURE * np.linalg.norm(vectors[pixels], axis=-1).mean()
     straying_px = straying * pair.cameras.intrinsics[pair.end, 0] / np.median(z[is_visible])
     return (distances_px < 1.5) & (depth_misses < 0), (distances_px < 1.5 + straying_px) & (depth_misses < straying)
+
+
+def _find_nearest(z: Float32[np.ndarray, "H W"]) -> tuple[Float32[np.ndarray, "H W"], Float32[np.ndarray, "H W"]]:
+    """Returns each pixel's distance to the nearest pixel that has a finite depth, and that depth."""
+    is_empty = np.isinf(z)
+    distances_px, nearest = cv2.distanceTransformWithLabels(
+        is_empty.view(np.uint8), cv2.DIST_L2, 3, labelType=cv2.DIST_LABEL_PIXEL
+    )
+    return distances_px, z[~is_empty][nearest - 1]
 
 
 def _to_unit_of_depth(clip: AnnotatedClip, z: Float32[np.ndarray, "T H W"], static: Masks) -> Cameras:
@@ -130,9 +148,7 @@ def _to_unit_of_depth(clip: AnnotatedClip, z: Float32[np.ndarray, "T H W"], stat
     """
     assert clip.cameras is not None
     assert clip.flow is not None
-    on_grid = np.zeros(clip.shape[1:], bool)
-    spacing = max(1, max(on_grid.shape) // 32)
-    on_grid[::spacing, ::spacing] = True
+    on_grid = sparse_grid(clip.shape[1:])
 
     observed, per_unit = [], []
     for t, flow in enumerate(clip.flow.forward):
@@ -157,6 +173,6 @@ def _add_whole_instances(moving: Masks, ids: InstanceIds) -> Masks:
     """Extends the masks to all pixels of each instance, in the frames in which enough of it moves."""
     extended = moving.copy()
     for mask, frame_ids in zip(extended, ids):
-        shares = np.bincount(frame_ids.ravel(), mask.ravel()) / np.bincount(frame_ids.ravel()).clip(min=1)
+        shares = regions.average(mask.ravel(), frame_ids.ravel())
         mask |= (shares >= MIN_INSTANCE_SHARE)[frame_ids] & (frame_ids > 0)
     return extended

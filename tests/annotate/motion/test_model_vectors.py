@@ -7,9 +7,12 @@ import pytest
 
 from tests.support import curation, jointed, labeling, model_vectors
 from tests.support.model_vectors import Errors
+from worldreel.annotate.labels import RawSceneFlow
+from worldreel.annotate.motion.model import mask
 from worldreel.annotate.motion.model.noise import measure_significance
 from worldreel.curate import measure
 from worldreel.shared import shards
+from worldreel.shared.labels.pixel_filter import near_step
 from worldreel.shared.labels.weights import LabelWeights
 
 pytestmark = pytest.mark.slow
@@ -51,6 +54,7 @@ def test_noise_of_a_good_model_is_trained_and_leaves_the_room_static(kind, tmp_p
 
     assert outcome.trained_share > 0.85
     assert outcome.dynamic_room_share < 0.01
+    assert outcome.unknown_room_share < 0.04
 
 
 def test_larger_noise_lowers_the_weight_of_a_stored_clip_and_of_its_frame_ranges(tmp_path_factory):
@@ -80,7 +84,7 @@ def test_confidence_is_read_with_the_validity_mask_as_training_reads_it(tmp_path
         ({"factor": 0.5}, "sf_model_bias"),
         ({"factor": 0.5, "noise": 0.2}, "sf_model_bias"),
         ({"factor": -1}, "sf_model_bias"),
-        ({"factor": 0}, "sf_model_bias"),
+        ({"factor": 0}, "sf_model_error"),
         ({"includes_camera": True}, "sf_model_camera"),
         ({"noise": 2}, "sf_model_error"),
     ],
@@ -97,6 +101,68 @@ def test_halved_vectors_are_excluded_although_the_optical_flow_loses_the_object(
     outcome = run(tmp_path, render(action="enters_and_leaves", camera="turning"), factor=0.5)
 
     assert "sf_model_bias" in failed_scores(outcome)
+
+
+@pytest.mark.parametrize("factor", [0.5, -1])
+def test_wrong_vectors_are_excluded_although_the_object_is_plain(factor, tmp_path):
+    outcome = run(tmp_path, model_vectors.paint_plain(render(action="passes_post")), factor=factor)
+
+    assert "sf_model_bias" in failed_scores(outcome)
+
+
+def test_motion_in_depth_that_the_depth_maps_do_not_show_is_an_error(tmp_path):
+    truth = render()
+    ends = truth.pointmap()[:-4:4] + truth.motion.key_scene_flow
+    rays = ends - truth.cameras.world_from_cam[4::4, None, None, :3, 3]
+    wrong = truth.motion.key_scene_flow + 0.3 * rays * truth.motion.dynamic[:-4:4, ..., None]
+
+    assert "sf_model_error" in failed_scores(model_vectors.run(tmp_path, truth, {"key_scene_flow": wrong}))
+
+
+def test_small_offset_is_not_taken_for_the_motion_of_a_camera(tmp_path):
+    truth = render(action="passes_post")
+    leak = model_vectors.predict(truth, Errors(includes_camera=True))
+    vectors = {name: 0.9 * getattr(truth.motion, name) + 0.1 * array for name, array in leak.items()}
+
+    assert model_vectors.run(tmp_path, truth, vectors).trained_share > 0.9
+
+
+def derive_masks(truth, vectors, *, camera_unit=1.0, ids=None):
+    world_from_cam = truth.cameras.world_from_cam.copy()
+    world_from_cam[:, :3, 3] *= camera_unit
+    clip = truth.with_(cameras=replace(truth.cameras, world_from_cam=world_from_cam))
+    model = RawSceneFlow.of_model(truth.depth.z, truth.cameras.world_from_cam, vectors.astype(np.float32), None)
+    return mask.derive(clip, model, np.zeros(truth.shape, bool), ids)
+
+
+def test_masks_do_not_depend_on_the_unit_of_the_cameras():
+    truth = render()
+    vectors = model_vectors.predict(truth, Errors(noise=0.2, has_outliers=True))["scene_flow"]
+
+    same, other = (derive_masks(truth, vectors, camera_unit=unit).moving for unit in (1.0, 30.0))
+
+    assert (same != other).mean() < 1e-4
+
+
+def test_noise_along_depth_edges_leaves_the_room_static():
+    truth = render()
+    is_edge = np.stack([near_step(z, z > 0, reach=1) for z in truth.depth.z[:-1]])
+    noise = np.random.default_rng(0).normal(size=truth.motion.scene_flow.shape)
+
+    moving = derive_masks(truth, truth.motion.scene_flow + noise * np.where(is_edge, 0.02, 0.002)[..., None]).moving
+
+    assert moving[~truth.motion.dynamic].mean() < 0.01
+
+
+def test_instance_moves_as_a_whole_only_if_a_good_part_of_it_does():
+    truth = render()
+    vectors = truth.motion.scene_flow.copy()
+    vectors[:, 80:] = 0
+    person = truth.motion.instances
+    room = np.ones_like(person)
+
+    assert derive_masks(truth, vectors, ids=person).moving[0][person[0] > 0].all()
+    assert derive_masks(truth, vectors, ids=room).moving.mean() < 0.1
 
 
 def test_vectors_that_nothing_can_test_get_half_the_weight_and_are_reported(tmp_path):

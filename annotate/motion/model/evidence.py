@@ -1,0 +1,153 @@
+"""Finds where the video shows a model's moving pixels again, and measures how far their vectors miss that position.
+
+Our own scene flow agrees with our optical flow by construction. A model's is independent, so it disagrees a little,
+and sometimes the optical flow is the wrong one. The colors therefore decide which of several candidates shows where a
+pixel really goes. On a plain object, only its outline and its depth can.
+"""
+
+from dataclasses import dataclass
+
+import numpy as np
+from jaxtyping import Bool, Float, Float32
+
+from ....shared.clip import AnnotatedClip, Flow
+from . import matching, regions
+from .frame_pair import FramePair, Pixels, Positions, centers
+
+WRONG_FACTORS = (0.5, 2.0, -1.0)
+"""Multiples of a vector that are candidates too. They reveal a wrong length or sign where the optical flow is lost."""
+DEPTH_NOISE = 0.02
+"""How much a good model's depth of an object varies between frames, as a share of that depth."""
+MIN_TESTED_SHARE = 0.1
+"""An object or a clip counts as tested if this share of its pixels is. Fewer may match by chance."""
+OUTLINE_NOISE = 0.02
+"""The share of an object's points that miss it in the later frame even with exact vectors."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class PixelTests:
+    """The results of testing some pixels of one frame.
+
+    A motion has three components, all in pixels and without the camera's motion: two in the image, and one in depth.
+    """
+
+    objects: np.ndarray
+    """The number of each pixel's object."""
+    is_tested: Bool[np.ndarray, " N"]
+    predicted: Float[np.ndarray, "N 3"]
+    observed: Float[np.ndarray, "N 3"]
+    """The motion that the video shows. It is meaningless at untested pixels."""
+    depth_noise_px: float
+
+    @property
+    def length_px(self) -> Float[np.ndarray, " N"]:
+        """The length of each pixel's motion. It is the observed one where the vector is too short."""
+        in_image = np.linalg.norm(self.observed[:, :2], axis=-1) * self.is_tested
+        return np.maximum(np.linalg.norm(self.predicted, axis=-1), in_image)
+
+    @property
+    def error_px(self) -> Float[np.ndarray, " N"]:
+        """By how much each vector misses, beyond the noise of the depth maps. It is 0 at untested pixels."""
+        misses = self.predicted - self.observed
+        in_image = np.linalg.norm(misses[:, :2], axis=-1)
+        in_depth = (np.abs(misses[:, 2]) - self.depth_noise_px).clip(min=0)
+        return np.hypot(in_image, in_depth).clip(max=2 * self.length_px) * self.is_tested
+
+
+def collect(clip: AnnotatedClip, flow: Flow, n: int, pixels: Pixels, vectors: Float32[np.ndarray, "N 3"]) -> PixelTests:
+    """Tests the world-frame vectors of some pixels in the `n`-th pair of frames of `flow`."""
+    assert clip.depth is not None
+    assert clip.cameras is not None
+    assert clip.flow is not None
+    assert clip.motion is not None
+    start = n * flow.stride
+    pair = FramePair(rgb=clip.rgb, z=clip.depth.z, cameras=clip.cameras, start=start, end=start + flow.stride)
+    objects = _find_objects(clip, start)[pixels]
+
+    points = pair.unproject(pixels)
+    in_camera = vectors @ clip.cameras.world_from_cam[start, :3, :3]
+    static, moved, *multiples = (pair.project(points + factor * in_camera) for factor in (0, 1, *WRONG_FACTORS))
+    candidates = [moved[0], centers(pixels) + flow.forward[n][pixels], *(uv for uv, _ in multiples)]
+    if flow.stride > 1:  # small steps keep an object that one large step loses
+        candidates.append(_follow_flow(clip.flow.forward[pair.start : pair.end], pair, pixels))
+    observed_uv, is_tested = _choose_by_color(pair, pixels, objects, candidates)
+
+    # Where the colors say nothing, a multiple of the vectors may still land on the object far better than they do.
+    is_plain = regions.average(is_tested, objects) < MIN_TESTED_SHARE
+    misses = [_measure_misses(pair, clip.motion.dynamic[pair.end], objects, *target) for target in (static, moved)]
+    misses_to_beat = np.minimum(*misses) / 2
+    for uv, z in multiples:
+        own_misses = _measure_misses(pair, clip.motion.dynamic[pair.end], objects, uv, z)
+        is_better = is_plain & (own_misses < misses_to_beat)
+        misses_to_beat = np.where(is_better, own_misses, misses_to_beat)
+        observed_uv = np.where(is_better[objects, None], uv, observed_uv)
+        is_tested = is_tested | is_better[objects]
+
+    focal_px = clip.cameras.intrinsics[pair.end, 0]
+    px_per_depth = focal_px / points[:, 2]
+    predicted = np.column_stack((moved[0] - static[0], px_per_depth * (moved[1] - static[1])))
+    return PixelTests(
+        objects=objects,
+        is_tested=is_tested & pair.is_inside(observed_uv),
+        predicted=predicted,
+        observed=_add_motion_in_depth(pair, observed_uv, static, px_per_depth, predicted),
+        depth_noise_px=float(focal_px * DEPTH_NOISE),
+    )
+
+
+def _add_motion_in_depth(
+    pair: FramePair,
+    observed_uv: Positions,
+    static: tuple[Positions, np.ndarray],
+    px_per_depth: Float[np.ndarray, " N"],
+    predicted: Float[np.ndarray, "N 3"],
+) -> Float[np.ndarray, "N 3"]:
+    """Returns the observed motion, with the change of depth that the depth maps show at the observed positions."""
+    static_uv, static_z = static
+    in_image = observed_uv - static_uv
+    observed_z = pair.z[pair.end][pair.nearest_pixels(observed_uv)]
+    in_depth = np.where(observed_z > 0, px_per_depth * (observed_z - static_z), predicted[:, 2])
+
+    # At an outline, the depth may be that of another surface.
+    largest = 3 * np.maximum(np.linalg.norm(predicted, axis=-1), np.linalg.norm(in_image, axis=-1))
+    return np.column_stack((in_image, in_depth.clip(-largest, largest)))
+
+
+def _measure_misses(
+    pair: FramePair, is_dynamic: Bool[np.ndarray, "H W"], objects: np.ndarray, uv: Positions, z: np.ndarray
+) -> Float[np.ndarray, " R"]:
+    """Returns the share of each object's points that land on no dynamic surface at their depth in the later frame."""
+    there = pair.nearest_pixels(uv)
+    lands = pair.is_inside(uv) & is_dynamic[there] & (np.abs(pair.z[pair.end][there] - z) < DEPTH_NOISE * z)
+    return regions.average(~lands, objects) + OUTLINE_NOISE
+
+
+def _follow_flow(steps: Float32[np.ndarray, "S H W 2"], pair: FramePair, pixels: Pixels) -> Positions:
+    """Returns where the pixels arrive after all these steps of optical flow."""
+    uv = centers(pixels)
+    for step in steps:
+        uv = uv + step[pair.nearest_pixels(uv)]
+    return uv
+
+
+def _choose_by_color(
+    pair: FramePair, pixels: Pixels, objects: np.ndarray, candidates: list[Positions]
+) -> tuple[Positions, Bool[np.ndarray, " N"]]:
+    """Returns each pixel's candidate position whose colors fit best, and whether they fit well enough to match.
+
+    Windows sometimes match by chance, so a candidate counts only on the objects of which it matches a good part.
+    """
+    errors, matches = matching.compare_windows(pair, pixels, candidates)
+    for of_candidate in matches.T:
+        of_candidate &= (regions.average(of_candidate, objects) >= MIN_TESTED_SHARE)[objects]
+
+    best = np.where(matches, errors, np.inf).argmin(1)
+    return np.stack(candidates)[best, np.arange(len(best))], matches.any(1)
+
+
+def _find_objects(clip: AnnotatedClip, t: int) -> np.ndarray:
+    """Numbers the moving objects of a frame: its instances, and the connected regions of its other dynamic pixels."""
+    assert clip.motion is not None
+    ids = np.zeros(clip.shape[1:], np.int32) if clip.motion.instances is None else clip.motion.instances[t]
+    unnamed = regions.number(clip.motion.dynamic[t] & (ids == 0))
+    return np.where(ids > 0, ids + unnamed.max(), unnamed)
