@@ -292,11 +292,15 @@ class Request:
     def _base(self) -> str:
         return pins.locate(self.recipe, self.run, pins.read(self.run)).model.base
 
+    @cached_property
+    def _saved_model(self) -> ModelConfig | None:
+        """The model options in the run's recipe.yaml, or None if it has none for the requested base."""
+        saved = saved_options.read_recipe(self.run)
+        return saved.model if saved and saved.model.base == self.recipe.model.base else None
+
     def _first_recipe(self) -> TrainRecipe:
         """Returns the recipe for step 0. It inherits the same options as an earlier start from this base did."""
-        saved = saved_options.read_recipe(self.run)
-        has_same_base = saved is not None and saved.model.base == self.recipe.model.base
-        return origin.inherit(self.recipe, self._base, saved.model if saved and has_same_base else None)
+        return origin.inherit(self.recipe, self._base, self._saved_model)
 
     def resolve_recipe(self, history: TrainingHistory) -> TrainRecipe:
         """Returns the recipe for resuming a run, completed by the model options that the run has inherited.
@@ -309,7 +313,19 @@ class Request:
 
         if history.base_replaces_defaults:
             recipe = upgrade.unset_default_options(recipe, self.command.options)
-        return origin.inherit(recipe, self._base, history.recipe.model)
+        return origin.inherit(recipe, self._base, self._with_later_changes(history.recipe.model))
+
+    def _with_later_changes(self, model: ModelConfig) -> ModelConfig:
+        """Updates a checkpoint's model options with those that a command has changed since, such as its guidance.
+
+        Only recipe.yaml has these values, for example after a finished run has been exported again.
+        """
+        if self._saved_model is None:
+            return model
+        changes = {
+            name: value for name, value in self._saved_model if _get_change_policy(f"model.{name}") is Change.FREE
+        }
+        return model.model_copy(update=changes)
 
     def _changes_data(self, history: TrainingHistory) -> bool:
         return any(_get_change_policy(option) is Change.DATA for option in self._find_changes(history))

@@ -109,3 +109,30 @@ def test_model_in_a_bucket_is_exported_again(small, bucket):
 
     assert model_options(run).guidance == 2
     assert transformer.read_bytes() == before
+
+
+def test_fine_tuned_model_keeps_options_that_were_changed_to_their_defaults_when_the_run_is_extended(small, tmp_path):
+    base, run = tmp_path / "base", tmp_path / "run"
+    world_model.build(ModelConfig(warp=True, guidance=2, sampling_steps=3)).save(base)
+    train(quick(("generator", 1), model={"base": str(base)}), small, run)
+    inherited = model_options(run)
+    assert (inherited.warp, inherited.guidance, inherited.sampling_steps) == (True, 2, 3)
+
+    worldreel("train", small, run, "--set=model.warp=false", "--set=model.guidance=null")
+    worldreel("train", small, run, "--set=phases.0.steps=2")
+
+    assert model_options(run) == inherited.changed(warp=False, guidance=None)
+
+
+def test_model_is_not_exported_again_from_a_base_whose_frozen_weights_differ(small, tmp_path, monkeypatch):
+    """A random base has no files whose change could be noticed, so only the checkpoint's checksums protect it."""
+    run = tmp_path / "run"
+    train(quick(("generator", 1), model={"lora_rank": 2}), small, run)
+    before = snapshot(run)
+    build = world_model.build
+    monkeypatch.setattr(world_model, "build", lambda model, **named: build(model.changed(seed=1), **named))
+
+    message = refusal("train", small, run, "--set=model.guidance=2")
+
+    assert "needs the frozen weights of the base model" in message
+    assert snapshot(run) == before
