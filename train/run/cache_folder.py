@@ -3,22 +3,24 @@
 import posixpath
 import shutil
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
 
 from ...shared import files
 from ...shared.errors import InputError, StorageError
 from ...shared.files import local_copy, paths
 from ...shared.files.paths import AnyPath
-from ..config import TrainRecipe
+from ..config import Size, TrainRecipe
 from ..data.latent_cache import existing_parent
 from ..models.world_model import Models
 from ..step.costs import memory
 from ..step.parallel import World
 from .checkpoint import checkpoints
+from .disk_space import disk_bytes
 
 _MAX_MARGIN_BYTES = 2**30
 _MARGIN_SHARE = 0.01
-"""The cache leaves this share of a disk for logs and previews, but no more than `_MAX_MARGIN_BYTES`."""
+"""The cache leaves this share of a disk for logs and other small files, but no more than `_MAX_MARGIN_BYTES`."""
 
 
 def locate(latent_cache: str, run_folder: AnyPath) -> AnyPath | None:
@@ -72,10 +74,13 @@ def find_sharing_ranks(folder: AnyPath, world: World) -> list[int]:
     return ranks
 
 
-def reserved_bytes(folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, models: Models) -> float:
+def reserved_bytes(
+    folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, models: Models, previews: Sequence[Size], step: int = 0
+) -> float:
     """Returns the bytes that the latent cache in `folder` must leave free on its disk, or 0 in a bucket.
 
-    That is a small margin, plus room for the checkpoints and the model if they are written to the same disk.
+    That is a small margin, plus room for the checkpoints, the model and the previews after `step`, if they are written
+    to the same disk. `previews` has the size of each preview video.
     """
     if not isinstance(folder, Path):
         return 0.0
@@ -91,5 +96,5 @@ def reserved_bytes(folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, mo
     if isinstance(run_folder, Path):
         # The checkpoints of an earlier phase can be much smaller than the ones that will replace them.
         saved_bytes = sum(sum(files.sizes(path).values()) for path in checkpoints.list_committed(checkpoint_folder))
-        needed_bytes = max(needed_bytes, memory.on_disk(recipe, models) - saved_bytes)
+        needed_bytes = max(needed_bytes, disk_bytes(recipe, models, previews, step) - saved_bytes)
     return margin + needed_bytes

@@ -15,7 +15,7 @@ from ...shared.files import buckets, paths
 from ...shared.output import kinds
 from ...shared.process import messages, signals, spawning
 from .. import bases
-from ..config import TrainRecipe
+from ..config import Size, TrainRecipe
 from ..models import camera_range
 from ..models.world_model import Models
 from ..step import parallel, stages
@@ -148,7 +148,8 @@ def _build_trainer(
 
     state = RunState(request, start, world, locked_folder, stop, data.describe())
     world.on_first(lambda: lineage.record_training_data(state.record, state.folder, data.folders))
-    trainer = Trainer(state, networks, _build_loader(state, data, networks.models), recipe.adam)
+    loader = _build_loader(state, data, networks.models, [example.size for example in examples])
+    trainer = Trainer(state, networks, loader, recipe.adam)
     validation_stream = data.open_validation_stream(recipe.sizes)
     held_out = None if "validation" in recipe.splits else validation_stream
     check_folders = partial(checks.check_folders, data.folders, str(state.folder), unlabeled=recipe.unlabeled)
@@ -171,7 +172,7 @@ def _build_trainer(
     return trainer
 
 
-def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
+def _build_loader(state: RunState, data: Data, models: Models, preview_sizes: Sequence[Size]) -> Loader:
     """Builds the data loader and sets up its latent cache. Warns if the machines do not share that cache."""
     recipe = state.record.recipe
     world = state.world
@@ -191,7 +192,9 @@ def _build_loader(state: RunState, data: Data, models: Models) -> Loader:
     if folder is None:
         return loader
 
-    loader.cache_reserved_bytes = cache_folder.reserved_bytes(folder, state.folder, recipe, models)
+    loader.cache_reserved_bytes = cache_folder.reserved_bytes(
+        folder, state.folder, recipe, models, preview_sizes, state.step
+    )
     loader.num_cache_writers = min(world.gather(len(cache_folder.find_sharing_ranks(folder, world))))
     if loader.num_cache_writers < world.size:
         state.log.warn(

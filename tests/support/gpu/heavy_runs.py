@@ -27,7 +27,8 @@ from worldreel.pipelines.train.run import cache_text
 from worldreel.shared import config
 from worldreel.train import loop
 from worldreel.train.config import Size, TrainRecipe
-from worldreel.train.run.preflight import dry_run, needs
+from worldreel.train.run import disk_space
+from worldreel.train.run.preflight import dry_run
 
 from . import meter
 from .meter import Usage
@@ -81,7 +82,7 @@ class Inputs:
         return Usage(
             gpu=max(forecast.gpu_bytes(), forecast.preview_gpu_bytes() if forecast.previews else 0),
             host=max(forecast.host_bytes().values()),
-            disk=needs.disk_bytes(recipe, forecast.models, forecast.previews),
+            disk=disk_space.disk_bytes(recipe, forecast.models, forecast.previews),
         )
 
     def train(self, recipe: TrainRecipe, run: Path, machine: Usage = AMPLE) -> Usage:

@@ -17,9 +17,10 @@ from tests.support.training.runs import events, losses, train, without_export
 from worldreel.shared import files
 from worldreel.shared.files import local_copy, paths
 from worldreel.train import loop
+from worldreel.train.config import Size
 from worldreel.train.encoding import latents
 from worldreel.train.models import world_model
-from worldreel.train.run import cache_folder, request
+from worldreel.train.run import cache_folder, disk_space, request
 from worldreel.train.run.checkpoint.record import TrainingHistory
 from worldreel.train.run.preflight import cache_plan, checks
 from worldreel.train.step.costs import memory
@@ -208,9 +209,34 @@ def test_latent_cache_reserves_disk_space_for_the_larger_checkpoints_of_a_later_
     models = world_model.build(longer_recipe.model)
     saved_bytes = sum(path.stat().st_size for path in tmp_path.glob("checkpoints/*/*.safetensors"))
 
-    reserved_bytes = cache_folder.reserved_bytes(tmp_path / "latents", tmp_path, longer_recipe, models)
+    reserved_bytes = cache_folder.reserved_bytes(tmp_path / "latents", tmp_path, longer_recipe, models, previews=())
 
     assert saved_bytes + reserved_bytes == pytest.approx(memory.on_disk(longer_recipe, models), rel=0.01)
+
+
+@pytest.mark.parametrize(("step", "num_previews"), [(0, 3), (3, 2)])
+def test_latent_cache_leaves_the_disk_space_of_the_remaining_previews(tmp_path, step, num_previews):
+    options = ranks.quick(("generator", 5), checkpoints={"every": 2})
+    models = world_model.build(options.model)
+    previews = [Size(frames=9, height=96, width=96)] * 4
+
+    without_previews, with_previews = (
+        cache_folder.reserved_bytes(tmp_path / "latents", tmp_path, options, models, sizes, step)
+        for sizes in ((), previews)
+    )
+
+    preview_bytes = 4 * (9 * 96 * 96) * disk_space.PREVIEW_FILE_BYTES_PER_PIXEL
+    assert with_previews - without_previews == pytest.approx(num_previews * preview_bytes)
+
+
+def test_training_caches_no_latents_if_its_previews_need_the_whole_disk(small, tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_space, "PREVIEW_FILE_BYTES_PER_PIXEL", shutil.disk_usage(tmp_path).total)
+    options = recipe(logging=ranks.BASE.logging.changed(sample_every=100), model={"sampling_steps": 1})
+
+    assert train(options, small, tmp_path).finished
+
+    assert events(tmp_path, "cache_too_small")
+    assert entries(tmp_path / "latents") == []
 
 
 @pytest.mark.parametrize(("cache", "room_bytes"), [("latents", 5000), ("../shared", 0)])

@@ -49,13 +49,24 @@ class CachePlan:
     """How each phase that reads the cache uses it, by the phase's index."""
 
 
-def plan_cache(recipe: TrainRecipe, run_folder: AnyPath, data: Data, models: Models, dtype: torch.dtype) -> CachePlan:
-    """Forecasts the size of the latent cache and its miss rate in each phase. `dtype` is the VAE's precision."""
+def plan_cache(
+    recipe: TrainRecipe,
+    run_folder: AnyPath,
+    data: Data,
+    models: Models,
+    dtype: torch.dtype,
+    previews: Sequence[Size] = (),
+    step: int = 0,
+) -> CachePlan:
+    """Forecasts the size of the latent cache and its miss rate in each phase.
+
+    `dtype` is the VAE's precision. The cache leaves room for previews of these sizes after `step`.
+    """
     folder = cache_folder.locate(recipe.latent_cache, run_folder)
     if folder is None:
         return CachePlan()
 
-    reserved_bytes = cache_folder.reserved_bytes(folder, run_folder, recipe, models)
+    reserved_bytes = cache_folder.reserved_bytes(folder, run_folder, recipe, models, previews, step)
     limit_bytes = (recipe.latent_cache_gb or math.inf) * 2**30
     disk_bytes = latent_cache.free_bytes(folder, reserved_bytes) + _count_own_bytes(folder, run_folder)
     plan = CachePlan(folder=folder, room_bytes=min(limit_bytes, disk_bytes))

@@ -35,9 +35,10 @@ from ...step.costs import memory
 from ...step.parallel import World
 from ..cache_folder import find_sharing_ranks
 from ..data import Data
+from ..disk_space import disk_bytes
 from ..monitoring.log import check as check_trackers
 from . import layout, remedies
-from .needs import Needs, disk_bytes
+from .needs import Needs
 
 log = logging.getLogger(__name__)
 

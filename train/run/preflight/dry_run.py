@@ -27,9 +27,10 @@ from ..callbacks import previews
 from ..checkpoint import pins
 from ..checkpoint.record import TrainingHistory
 from ..data import Data
+from ..disk_space import disk_bytes
 from ..request import Command, Request
 from . import cache_plan, checks, duration, layout, overview
-from .needs import Needs, disk_bytes, has_previews
+from .needs import Needs, has_previews
 
 MAX_CPU_PARAMETERS = 100_000_000
 """A larger transformer is forecast for GPUs, even if the dry run is made on a machine without one."""
@@ -128,9 +129,9 @@ def report(
     needs = Needs(recipe=recipe, data=data, models=models, world=world, machine=machine, previews=preview_sizes)
     rows += [*_describe_memory(needs), *_describe_disk(needs, paths.of(run))]
 
-    plan = cache_plan.plan_cache(
-        recipe, paths.of(run), data, models, parallel.dtype_of(models.vae, recipe.parallel, world.device)
-    )
+    vae_dtype = parallel.dtype_of(models.vae, recipe.parallel, world.device)
+    first_step = history.step if history else 0
+    plan = cache_plan.plan_cache(recipe, paths.of(run), data, models, vae_dtype, preview_sizes, first_step)
     if plan.folder is not None and plan.num_windows:
         size = latent_cache.describe_bytes(plan.needed_bytes)
         rows.append(

@@ -4,7 +4,6 @@ The forecasts cover its steps, validations, previews, checkpoints and export. Th
 compare them with what the machine has.
 """
 
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
@@ -20,9 +19,6 @@ from ...step.parallel import World
 from ..callbacks import validation
 from ..data import Data
 from . import cache_plan
-
-PREVIEW_FILE_BYTES_PER_PIXEL = 2
-"""The size of a preview's video, contact sheet and 3-D view, for each pixel of each frame. It was measured."""
 
 
 @dataclass
@@ -145,10 +141,3 @@ def build_shapes(models: Models, **options: object) -> Models:
     with torch.device("meta"):
         config = (models.built_from or models.config).changed(**options)
         return world_model.build(config, has_published_precision=models.has_published_precision)
-
-
-def disk_bytes(recipe: TrainRecipe, models: Models, previews: Sequence[Size]) -> float:
-    """Forecasts the disk space of the checkpoints, the model and the previews, which are never deleted."""
-    num_previews = math.ceil(recipe.num_steps / (recipe.logging.sample_every or recipe.checkpoints.every))
-    num_pixels = num_previews * sum(size.frames * size.height * size.width for size in previews)
-    return memory.on_disk(recipe, models) + PREVIEW_FILE_BYTES_PER_PIXEL * num_pixels

@@ -12,8 +12,9 @@ from ....shared.process import terminal
 from ... import bases
 from ...config import Size, TrainRecipe
 from ...models.world_model import Models
+from ..disk_space import disk_bytes
 from . import layout
-from .needs import Needs, build_shapes, disk_bytes, has_previews
+from .needs import Needs, build_shapes, has_previews
 
 Remedy = tuple[str, ...]
 """Values of `--set` that belong together."""
@@ -133,9 +134,15 @@ def _advise(recipe: TrainRecipe, hardware: str, remedies: Sequence[Remedy], fits
         alternatives = [sum(chosen, ()) for chosen in combinations(remedies, count)]
         working = [options for options in alternatives if _fits_with(recipe, options, fits)]
         if working:
-            commands = (" ".join(terminal.command("--set", option) for option in options) for options in working)
-            return f"Use {hardware}, or add {' or '.join([f'`{command}`' for command in commands][:MAX_NAMED])}."
+            advice = " or ".join(map(_format_remedy, working[:MAX_NAMED]))
+            return f"Use {hardware}, or add {advice}."
     return f"Use {hardware}."
+
+
+def _format_remedy(options: Remedy) -> str:
+    """Returns the arguments that the user must add to the command, in backticks."""
+    arguments = " ".join(terminal.command("--set", option) for option in options)
+    return f"`{arguments}`"
 
 
 def _fits_with(recipe: TrainRecipe, options: Remedy, fits: Callable[[TrainRecipe], bool]) -> bool:
