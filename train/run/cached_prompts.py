@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 from pathlib import Path
 
-from ...shared.errors import InputError
+from ...shared.errors import InputError, StorageError
+from ...shared.process import messages
 from ...shared.process.terminal import number
 from ..config import Generator, Joint, ModelConfig, Rendering, TrainRecipe
 from ..data import prompts, sample
@@ -21,9 +22,21 @@ def list_all(selection: Selection, recipe: TrainRecipe) -> set[str]:
     texts = set(prompts.of_selection(selection, recipe))
     if recipe.validation.prompts:
         rates = [recipe.model.fps] if recipe.model.fps else prompts.list_frame_rates(selection)
-        for prompt in ImageList(recipe.validation.prompts).list_prompts():
+        for prompt in _read_preview_prompts(recipe.validation.prompts):
             texts.update(sample.prompt(prompt, fps) for fps in rates)
     return texts
+
+
+def _read_preview_prompts(table: str) -> list[str]:
+    """Warns if the table cannot be read. It may be written later, or exist only on the machine that trains."""
+    try:
+        return ImageList(table).list_prompts()
+    except (InputError, StorageError) as error:
+        messages.warning(
+            "The prompts of the previews are not cached, because the table in `validation.prompts` cannot be read "
+            f"({error}). Training with previews needs them, so run this command again once it can be read."
+        )
+        return []
 
 
 def check_samples(selection: Selection, recipe: TrainRecipe, step: int = 0) -> None:

@@ -2,10 +2,13 @@
 
 from pathlib import Path
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 
 from tests.support import living, scene, shot
+from tests.support.command import terminal_output
 from tests.support.training import ranks
 from tests.support.training.runs import only_steps, saved_steps, train
 from worldreel.pipelines.train.run import cache_text
@@ -83,3 +86,30 @@ def test_training_and_its_dry_run_refuse_a_cache_without_the_prompts_of_the_clip
         dry_run.report(mirrored, "out", "run", 1)
     with pytest.raises(InputError, match="of the clips, such as 'to the right"):
         train(mirrored, "out", "run")
+
+
+@pytest.mark.parametrize("table", ["later.csv", "unfinished.csv", "prompts.csv"])
+def test_table_of_previews_that_cannot_be_read_yet_is_left_out_with_a_warning(table):
+    Path("unfinished.csv").write_text("image,prompt\n,a kite rises\n")
+
+    printed = terminal_output(
+        "tools", "cache-text", "out", "texts", "--recipe=tiny", f"--set=validation.prompts={table}"
+    )
+
+    assert ("`validation.prompts`" in printed) == (table != "prompts.csv")
+    cached_prompts.check_samples(Selection("out"), cached(live()))
+
+
+def test_prompts_of_validation_clips_are_needed_only_by_a_run_that_validates():
+    cache_text("out", "texts", live())
+    (path,) = Path("out").rglob("selection.parquet")
+    table = pq.read_table(path)
+    held_out = [row | {"split": "validation", "caption": "held out"} for row in table.to_pylist()]
+    pq.write_table(pa.concat_tables([table, pa.Table.from_pylist(held_out, table.schema)]), path)
+
+    def validating(every):
+        return cached(live(splits=("train",), logging=ranks.BASE.logging.changed(validate_every=every)))
+
+    cached_prompts.check_samples(Selection("out"), validating(0))
+    with pytest.raises(InputError, match="of the clips, such as 'held out"):
+        cached_prompts.check_samples(Selection("out"), validating(1))
