@@ -4,11 +4,11 @@ Previews, `generate` and the model card all ask this module. They read their tab
 """
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from .. import bases
-from ..config import ModelConfig, Size, TrainRecipe
+from ..config import Decoder, Joint, ModelConfig, Rendering, SelfSupervised, Size, Stage, TrainRecipe
 
 REMEDY = "Use a step after the phase that trains it, or add such a phase to the run."
 _STAGES = {
@@ -16,9 +16,9 @@ _STAGES = {
     "decoder": {"decoder", "joint", "self_supervised"},
     "renderer": {"renderer"},
 }
-"""The kinds of stages that can train each network."""
+"""The kinds of stages that can train each network. Earlier releases recorded only the kind of a stage."""
 _DESCRIBED_STAGE = re.compile(r"steps \d+ to \d+(?: \(\d+ skipped\))?: (\w+) at ")
-"""Finds the stage in a line of an earlier run's history, which is stored only as text."""
+"""Finds the kind of stage in a line of text, which is all that earlier releases recorded of a base model's steps."""
 
 
 def select_sizes(sizes: Sequence[Size], used: Collection[Size]) -> tuple[Size, ...]:
@@ -57,30 +57,62 @@ def describe_untrained(model: ModelConfig, history: Mapping[str, Any]) -> list[s
     return sentences
 
 
+def list_networks_of_stage(stage: Stage) -> list[str]:
+    """Returns the networks that a stage trains. The motion branch alone does not count as the decoder."""
+    is_trained = {
+        "transformer": stage.trains_transformer,
+        "decoder": _trains_decoder(stage),
+        "renderer": isinstance(stage, Rendering),
+    }
+    return [network for network in is_trained if is_trained[network]]
+
+
+def _trains_decoder(stage: Stage) -> bool:
+    if isinstance(stage, Decoder):
+        return stage.trains == "all"
+    if isinstance(stage, Joint):
+        return stage.dpt_weight > 0
+    return isinstance(stage, SelfSupervised)
+
+
+def find_networks_of_spans(spans: Iterable[Mapping[str, Any]]) -> set[str]:
+    """Returns the networks that the steps of a run have trained. `spans` are those of its training.json."""
+    networks = set[str]()
+    for span in spans:
+        if span["steps"] > span["skipped"]:
+            recorded = span.get("networks")
+            networks.update(_find_networks_of_kinds([span["stage"]]) if recorded is None else recorded)
+    return networks
+
+
+def _find_networks_of_kinds(kinds: Collection[str]) -> set[str]:
+    return {network for network, stages in _STAGES.items() if not stages.isdisjoint(kinds)}
+
+
 def _find_untrained(history: Mapping[str, Any]) -> set[str]:
     """Returns the networks that were untrained when the run started, and that none of its steps has trained."""
     at_start = set(history.get("new_parts", ()))
-    earlier_stages = _list_earlier_stages(history)
-    if earlier_stages is not None:
-        at_start |= {network for network, stages in _STAGES.items() if stages.isdisjoint(earlier_stages)}
-
-    own_stages = {span["stage"] for span in history.get("spans", ()) if span["steps"] > span["skipped"]}
-    return {network for network, stages in _STAGES.items() if network in at_start and stages.isdisjoint(own_stages)}
+    trained_earlier = _find_networks_of_base(history)
+    if trained_earlier is not None:
+        at_start |= _STAGES.keys() - trained_earlier
+    return at_start - find_networks_of_spans(history.get("spans", ()))
 
 
-def _list_earlier_stages(history: Mapping[str, Any]) -> set[str] | None:
-    """Returns the kinds of stages that trained the run's base model, or None if they are not all known."""
+def _find_networks_of_base(history: Mapping[str, Any]) -> set[str] | None:
+    """Returns the networks that earlier runs have trained in the run's base model, or None if that is not known."""
     ancestry = history.get("ancestry")
     if ancestry is None:
         return None
 
-    stages = set[str]()
+    networks = set[str]()
     for run in ancestry["runs"]:
-        of_run = {match[1] for line in run["steps"] if (match := _DESCRIBED_STAGE.match(line))}
-        if not of_run:
+        if run.get("networks") is not None:
+            networks.update(run["networks"])
+        elif kinds := [match[1] for line in run["steps"] if (match := _DESCRIBED_STAGE.match(line))]:
+            networks.update(_find_networks_of_kinds(kinds))
+        else:
             return None
-        stages |= of_run
-    return stages
+    return networks
 
 
 def _began_with_random_weights(history: Mapping[str, Any]) -> bool:

@@ -17,9 +17,9 @@ from tests.support.training import ranks
 from tests.support.training.runs import events, only_steps, train
 from worldreel.shared import shards
 from worldreel.train import loop
-from worldreel.train.config import ModelConfig, Size
+from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Phase, Rendering, SelfSupervised, Size
 from worldreel.train.generate import trained
-from worldreel.train.run.checkpoint.record import Span
+from worldreel.train.run.checkpoint.record import Span, TrainingHistory
 
 UNTRAINED_DECODER = "The decoder has not been trained"
 SIZES = [Size(frames=41, height=16, width=48), Size(frames=9, height=16, width=48), Size(frames=9, height=48, width=16)]
@@ -153,6 +153,52 @@ def history(own, earlier=(), base="published", **more):
 )
 def test_network_is_reported_only_if_the_history_shows_that_no_run_trained_it(stored, expected):
     assert [sentence.split()[1] for sentence in trained.describe_untrained(ModelConfig(), stored)] == expected
+
+
+@pytest.mark.parametrize(
+    ("stage", "expected"),
+    [
+        (Generator(), ["decoder"]),
+        (Decoder(), ["transformer"]),
+        (Decoder(trains="motion_branch"), ["transformer", "decoder"]),
+        (Decoder(trains="motion_blend"), ["transformer", "decoder"]),
+        (SelfSupervised(), ["transformer"]),
+        (Joint(), []),
+        (Joint(dpt_weight=0), ["decoder"]),
+        (Rendering(latent_weight=0), ["transformer", "decoder"]),
+        (Rendering(latent_weight=1), ["decoder"]),
+    ],
+)
+def test_options_of_a_stage_decide_which_networks_it_trains(stage, expected):
+    record = TrainingHistory(recipe=ranks.BASE)
+    record.begin_span(Phase(stage=stage, steps=1, learning_rate=1), "out", "")
+    record.spans[0].steps = 1
+
+    sentences = trained.describe_untrained(ModelConfig(), history(record.spans))
+    assert [sentence.split()[1] for sentence in sentences] == expected
+
+
+@pytest.mark.slow
+def test_base_that_trained_only_the_motion_branch_has_an_untrained_decoder(finished, tmp_path):
+    out = finished[0] / "out"
+    decoder = ModelConfig().decoder_config.changed(motion_branch=4)
+    phase = Phase(stage=Decoder(trains="motion_branch"), steps=1, learning_rate=0.01)
+    train(ranks.generator(1, model={"decoder": decoder}).changed(phases=[phase]), out, tmp_path / "first")
+    train(ranks.generator(1, model={"base": str(tmp_path / "first/model")}), out, tmp_path / "run")
+
+    assert UNTRAINED_DECODER in terminal_output("publish", tmp_path / "run", tmp_path / "shared")
+
+
+def test_steps_are_described_in_the_words_that_earlier_releases_stored():
+    """Their models have only these lines of their base, which are parsed, and compared with the base's own lines."""
+    lines = [
+        "steps 1 to 2: generator at learning rate 1 on out",
+        "steps 1 to 2 (1 skipped): autoencoder at learning rate 1 on out",
+    ]
+    assert list(map(str, spans("generator") + spans("autoencoder", skipped=1))) == lines
+
+    (sentence,) = trained.describe_untrained(ModelConfig(), history([], [lines[:1], lines[1:]]))
+    assert sentence.startswith(UNTRAINED_DECODER)
 
 
 @pytest.mark.slow

@@ -170,7 +170,9 @@ def _trace_ancestry(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
         base_run = EarlierRun(model=name, steps=[], clips=[None])
     else:
         ancestry, clips = find_licences(history.model_copy(update={"ancestry": ancestry}), find_run(name))
-        base_run = EarlierRun(model=name, steps=history.describe(), clips=clips)
+        base_run = EarlierRun(
+            model=name, steps=history.describe(), networks=history.list_trained_networks(), clips=clips
+        )
     return ancestry.model_copy(update={"runs": [*ancestry.runs, base_run]})
 
 

@@ -9,6 +9,7 @@ from ....shared import config, tables
 from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
 from ...config import Phase, Size, TrainRecipe
+from ...generate import trained
 from ...models.camera_range import CameraRange
 from ...models.integrity import TRAINING
 from ...step.health import Health
@@ -26,6 +27,8 @@ class Span(BaseModel):
     skipped: int = 0
     """The number of steps that changed no weight: spikes, and steps without a readable sample."""
     stage: str
+    networks: list[str] | None = None
+    """The networks that the stage trains, see `train.generate.trained`. Earlier releases did not record them."""
     learning_rate: float
     data: str
     """The span's datasets and their shares, in words."""
@@ -59,6 +62,8 @@ class EarlierRun(BaseModel):
     model: str
     steps: list[str]
     """The lines of `TrainingHistory.describe`."""
+    networks: list[str] | None = None
+    """The networks that the run has trained; None if they were not recorded."""
     clips: list[LicensedClips | None]
     """The run's data. None stands for data whose licences are not known."""
 
@@ -127,7 +132,14 @@ class TrainingHistory(BaseModel):
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Starts a new range of steps in the history. `data` and `changes` describe its datasets and new options."""
         facts = {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "selection": self.selection}
-        self.spans.append(Span(first=self.step, data=data, changes=changes, **facts))
+        networks = trained.list_networks_of_stage(phase.stage)
+        self.spans.append(Span(first=self.step, networks=networks, data=data, changes=changes, **facts))
+
+    def list_trained_networks(self) -> list[str] | None:
+        """Returns the networks that this run's steps have trained, or None if there is no record of its steps."""
+        if not self.spans:
+            return None
+        return sorted(trained.find_networks_of_spans(span.model_dump() for span in self.spans))
 
     def describe(self) -> list[str]:
         """Returns a line of text for each span of steps, and one for the damaged clips if there are any."""
