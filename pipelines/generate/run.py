@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -77,22 +78,10 @@ def generate(
 
         bar = stack.enter_context(messages.ProgressBar())
         background = stack.enter_context(Background())
-        started = time.monotonic()
-
-        def finish_batch(batch: Sequence[int], finish_clip: PendingClip | None, num_done: int) -> None:
-            """Labels this rank's clip of a batch, and lets the first rank write the clips of all ranks."""
-            with world.together():
-                encoded_clip = None if finish_clip is None else _encode(finish_clip())
-            clips = world.gather(encoded_clip)
-            with world.together(), background.writing():
-                if target is not None:
-                    for index, clip in zip(batch, clips):
-                        _commit(target, planned[index].name, ids[index], clip, planned[index].facts)
-                    if len(items) > 1 and num_done < len(missing):
-                        _show_progress(bar, num_done, len(missing), time.monotonic() - started)
-
-        if world.is_first and missing and len(items) > 1:
-            _show_progress(bar, 0, len(missing), 0)
+        writer = _BatchWriter(
+            world=world, background=background, target=target, planned=planned, num_missing=len(missing), bar=bar
+        )
+        writer.show_progress(0)
 
         # Each rank generates one clip of a batch. From here on, only the background thread talks to the other ranks.
         for first in range(0, len(missing), world.size):
@@ -102,9 +91,53 @@ def generate(
             except (InputError, StorageError) as error:
                 background.submit(partial(_raise_on_all_ranks, world, error))
                 break
-            background.submit(partial(finish_batch, batch, finish_clip, first + len(batch)))
+            background.submit(partial(writer.finish_batch, batch, finish_clip, first + len(batch)))
         background.wait()
     return ids
+
+
+@dataclass(frozen=True, kw_only=True)
+class _BatchWriter:
+    """The work of the background thread: it labels the denoised clips, writes them, and shows the progress."""
+
+    world: parallel.World
+    background: Background
+    target: Output | None
+    """The locked output folder. Only the first rank has it."""
+    planned: Sequence[resuming.PlannedClip]
+    """All requested clips. Only the first rank has them."""
+    num_missing: int
+    """The number of clips that this command generates."""
+    bar: messages.ProgressBar
+    started: float = field(default_factory=time.monotonic)
+
+    def finish_batch(self, batch: Sequence[int], finish_clip: PendingClip | None, num_done: int) -> None:
+        """Labels this rank's clip of a batch, and lets the first rank write the clips of all ranks.
+
+        `batch` has indices into `planned`, and `num_done` counts the clips up to the end of this batch.
+        """
+        with self.world.together():
+            encoded_clip = None if finish_clip is None else _encode(finish_clip())
+        clips = self.world.gather(encoded_clip)
+
+        with self.world.together(), self.background.writing():
+            if self.target is not None:
+                for index, clip in zip(batch, clips):
+                    plan = self.planned[index]
+                    _commit(self.target, plan.name, plan.id, clip, plan.facts)
+                self.show_progress(num_done)
+
+    def show_progress(self, num_done: int) -> None:
+        """Updates the bar on the first rank, if several clips were requested and some are still missing."""
+        total = self.num_missing
+        if len(self.planned) <= 1 or num_done == total:
+            return
+
+        text = f"Generating: {num_done} of {number(total, 'clip')} done"
+        if num_done:
+            seconds_per_clip = (time.monotonic() - self.started) / num_done
+            text += f", about {messages.duration(seconds_per_clip * (total - num_done))} left"
+        self.bar.update(text, num_done, total)
 
 
 def _raise_on_all_ranks(world: parallel.World, error: Exception) -> None:
@@ -150,11 +183,6 @@ def _plan_clips(clip_generator: ClipGenerator, items: Sequence[GenerationInput])
             "The included model is a demonstration that only knows synthetic rooms. Photographs will dissolve into fog."
         )
     return planned
-
-
-def _show_progress(bar: messages.ProgressBar, done: int, total: int, seconds: float) -> None:
-    remaining = f", about {messages.duration(seconds * (total - done) / done)} left" if done else ""
-    bar.update(f"Generating: {done} of {number(total, 'clip')} done{remaining}", done, total)
 
 
 def _start_clip(clip_generator: ClipGenerator, item: GenerationInput) -> PendingClip:
