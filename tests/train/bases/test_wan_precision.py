@@ -117,6 +117,24 @@ def test_run_of_an_earlier_release_keeps_its_precision_and_its_cache(model, smal
     assert len(list((run_folder / "latents").iterdir())) == 1
 
 
+@pytest.mark.parametrize("is_earlier_release", [False, True])
+def test_run_that_starts_again_without_a_checkpoint_keeps_its_precision(small, tmp_path, is_earlier_release):
+    recipe = ranks.quick(("generator", 2))
+    if is_earlier_release:
+        begin_as_an_earlier_release(recipe, small, tmp_path)
+    else:
+        with runs.only_steps():
+            runs.train(recipe, small, tmp_path)
+    shutil.rmtree(tmp_path / "checkpoints")
+
+    with runs.only_steps():
+        runs.train(recipe, small, tmp_path)
+
+    *_, restart = runs.events(tmp_path, "start")
+    assert restart["step"] == 0
+    assert restart["has_published_precision"] != is_earlier_release
+
+
 @pytest.mark.parametrize("mode", ["frozen", "sharded"])
 @pytest.mark.parametrize("name", tiny_bases.WAN_SIZES)
 def test_time_embedding_under_autocast_equals_that_of_diffusers_in_float32(name, mode, tmp_path, monkeypatch):
