@@ -275,8 +275,8 @@ class TrainRecipe(Config):
     is inside the run folder, even if that is in a bucket. All machines should see the same cache, and several runs
     can share one. With an empty value, nothing is cached."""
     latent_cache_gb: Annotated[Annotated[float, Field(gt=0)] | None, FREE] = None
-    """The size limit of the latent cache, in GiB. With null, it grows as needed, but leaves room for the checkpoints on
-    its disk. Once the cache is full, other samples are encoded each time they are used."""
+    """The size limit of the latent cache, in GiB. With null, it grows as needed, but leaves room for the checkpoints
+    and previews on its disk. Once the cache is full, other samples are encoded each time they are used."""
     preflight: Annotated[bool, FREE] = True
     """Test a new run before its first step: read a sample of every dataset, check memory and disk space, compute a
     gradient for every phase, save and load a checkpoint, and try a validation and a preview."""
