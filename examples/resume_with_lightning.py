@@ -2,6 +2,10 @@
 
 If the folder RUN has a checkpoint, training continues with the batches that an uninterrupted run would have had. It
 needs `pip install lightning torchdata`.
+
+Copy the class `LightningLoader`, and set `max_steps`. To shorten an epoch, use the stream's `with_epoch`, which counts
+for each worker, and not `limit_train_batches`. Lightning saves only the first rank's state, so do not drop clips with
+`.select()` on several ranks.
 """
 
 import sys

@@ -1,6 +1,25 @@
 """Shows what harmless edits, another commit and each camera rule do to the labels of real videos.
 
-It needs no ground truth. docs/contributing/benchmark.md explains its three tables.
+It needs no ground truth. It takes one clip of 17 frames from the first 20 seconds of each video, and makes four edited
+versions of it. It labels all of them, curates them without the search for duplicates, and prints three tables.
+
+The first table has one row for each kind of edit, and counts the edits after which:
+
+    cameras, depth  The label would be wrong if the unedited one were the ground truth.
+    masks, unknown  That mask differs in more than 5% of the image, with an IoU below 0.6.
+    verdict         The verdict changes, or `curate` excludes a different set of labels.
+    unnoticed       The cameras, depth or masks changed, but `curate` accepts both versions, although one must be wrong.
+    lost, gained    `curate` accepts one of these labels only before the edit, or only after it.
+    static graphic  Most of an added graphic is trained as static, although the camera moves.
+
+The second table lists the clips, edited ones included, whose labels or verdicts differ between COMMIT and the checkout.
+
+The third table counts the unedited clips on which each camera rule `fired`, and those whose cameras or flags `changed`
+without it. With true cameras, it also says whether the rule `helped` or `harmed`. A rule that only sets a flag helped
+if the flagged cameras are wrong.
+
+OUT, which is build/stability/DATA by default, gets the details of every clip, and contact sheets of the clips that
+differ. ARGS=--help lists further options. Delete build/stability-cache after you change a plug-in or update a library.
 """
 
 import argparse

@@ -195,3 +195,5 @@ bonn-crowd:
       WildGS-SLAM: [0.016, null]
       DynaMoN: [0.035, null]
       DROID-SLAM: [0.052, null]
+    WildGS-SLAM, arXiv 2504.03886, table 3:  # from a third party's copy
+      MegaSaM: [0.016, null]

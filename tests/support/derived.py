@@ -28,7 +28,7 @@ def merge(dataset: str, to: str) -> None:
     """Merges a dataset with the curated dataset `second`, by the manual's script."""
     shutil.rmtree(to, ignore_errors=True)
     living.curate(dataset)
-    (script,) = re.findall(r"```python\n(.*?)```", (manual.ROOT / "docs/maintain.md").read_text(), re.DOTALL)
+    script = (manual.ROOT / "examples/merge_datasets.py").read_text()
     exec(script.replace('"first"', f'"{dataset}"').replace('"merged/', f'"{to}/'), {})
     living.curate(to)
 

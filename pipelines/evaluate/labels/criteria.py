@@ -108,4 +108,12 @@ REAL = Rule(
         Criterion("scene_flow", "scene_flow", "track.scene_flow_error", "above", 0.5),
     )
 )
-"""The rule for real ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it."""
+"""The rule for real ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it.
+
+The trajectory may also be off by 15% of the RMS distance of the true positions from their mean. The rotation is the
+largest error of a camera relative to the first frame, and may also be 10% of the largest true rotation. The focal error
+is averaged over the frames, and the zoom is how much the ratio of the estimated to the true focal length varies. The
+coverage is the share of the pixels with true depth that have valid estimated depth. `dynamic.false_share` counts the
+pixels that are marked as moving in a static scene. `track.error` is the 3-D position error of a tracked point, after
+one scale and shift, divided by its true motion. Only sequences with a single tracked point are judged by scene flow.
+"""

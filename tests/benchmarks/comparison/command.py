@@ -1,7 +1,7 @@
 """Runs the checkout beside a commit, and lists every difference in labels, readers, training and signatures.
 
 It exits with 0 if nothing differs, with 1 if something does, and with 2 if it could not compare everything.
-docs/contributing/benchmark.md says what it compares.
+tests/benchmarks/compare.py says what it compares.
 """
 
 import argparse

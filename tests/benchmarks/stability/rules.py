@@ -1,4 +1,40 @@
-"""Switches off each rule of the camera stages in turn, and measures what happens to the cameras without it."""
+"""Switches off each rule of the camera stages in turn, and measures what happens to the cameras without it.
+
+This is what goes wrong without each rule. Each figure comes from a single clip, so it does not show how common the
+failure is.
+
+* `_detect_attached_region`: A camera on a robot's wrist turns by 0.3° for a true 44°.
+* `estimate_focal`: The focal length of a fixed camera above a street is 42% too short.
+* `is_static`, `fit_steady_camera`: A fixed camera is not recognized. Behind a large truck, it seems to travel, and gets
+  no flag (synthetic).
+* `_solve_from_initializations`: The trajectory error of a drive rises from 0.05% to 5.3%.
+* `_solve_from_point_subsets`, `_refit_at_fixed_noise`: The camera follows a dog or a kite surfer, and the clip loses
+  its depth or its masks. On other clips, these restarts make the masks worse.
+* `bridge_blocked_frames`: A person who fills the view leaves the path 9° off instead of 4° (a dancer pasted into a real
+  video).
+* `choose_world`: The camera follows a passing bus, and gets no flag (synthetic).
+* `resolve_mirror`: Near and far can be swapped if the parallax is small.
+* `fit_on_tripod`: The zoom of a sports broadcast is estimated as travel.
+* `fit_while_moving`: A zoom during travel is missed (synthetic).
+* `fit_rotating`: A camera that only turns is solved as one that travels.
+* `find_tripod`: A rock and the forest behind it get the same depth in a telephoto shot.
+* `find_readout`: The rotations of most shaky clips are worse.
+* `_loses_tracking`: Nothing warns of a false turn of 27°.
+* `is_planar`: A flat scene gets no flag, although many camera paths explain it equally well.
+* `is_graphic`: Slides and screen recordings keep the relief that the depth network invents.
+
+The benchmark does not switch off these heuristics in `annotate/`, so test a change to them against another commit:
+
+* `fixed/regions.py`: A banner with a wavy edge turns a pan into a fixed camera.
+* `flow/large_motion.py`: The flow loses a fast wrist camera.
+* `cameras/given/drift.py`: Refinement reverses an exact path in front of a bus (synthetic).
+* `depth/sky.py`, `sky_verdict.py`, `far_masks.py`: The sky is trained as a near surface, or its mask flickers.
+* `depth/scene_layers/correction.py`: Errors of the flow spoil good depth, and a plain road gets holes.
+* `depth/scene_layers/trust.py`: Smoothing spoils the scene flow of exact depth (synthetic).
+* `instances/prompts.py`, `motion/limbs.py`, `motion/plain.py`: Masks lack undetected objects, fast limbs, or most of a
+  plain bus.
+* `motion/voting.py`, `verify.py`, `solid.py`: Parked cars, plain walls, video screens or smoke are dynamic.
+"""
 
 import pkgutil
 from collections.abc import Callable, Iterator, Mapping, Sequence

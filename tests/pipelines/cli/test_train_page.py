@@ -36,8 +36,6 @@ def test_commands_of_the_training_guide_run_at_a_tiny_size(
     for command, shown, _ in manual.find_examples(PAGE):
         if "weights fetch" in command:  # it downloads 21 GB; `export/test_hub` runs it on less
             continue
-        if "--back-to" in command:  # a run of one step has no earlier checkpoint; `test_histories` goes back
-            continue
         for text, substitute in SUBSTITUTES.items():
             command = command.replace(text, substitute)
         words = shlex.split(command)[1:]

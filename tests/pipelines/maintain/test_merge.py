@@ -41,8 +41,7 @@ def curate(folder: str, *options: str, reviews: dict[str, str] | None = None) ->
 
 
 def merge() -> str:
-    (script,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    exec(script, {})
+    exec((manual.ROOT / "examples/merge_datasets.py").read_text(), {})
     return terminal_output(*EXAMPLE.command.split()[1:])
 
 

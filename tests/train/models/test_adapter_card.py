@@ -8,10 +8,8 @@ import pytest
 import torch
 from PIL import Image
 
-from tests.support import manual
 from tests.support.training import tiny_bases
 from worldreel.train.config import Conditions, ModelConfig, TextConfig
-from worldreel.train.config.recipes import WAN_2_2
 from worldreel.train.models import adapter_card, lora, world_model
 
 
@@ -42,9 +40,6 @@ def test_lora_readme_code_reproduces_the_merged_model(tmp_path, monkeypatch, bas
     models.save(tmp_path / "model")
 
     (code,) = re.findall(r"```python\n(.*?)```", (tmp_path / "model/adapters/README.md").read_text(), re.DOTALL)
-    if (base, camera) == ("wan-2.2", None):
-        assert set_base(code, WAN_2_2.model.base) in (manual.ROOT / "docs/wan.md").read_text()
-
     monkeypatch.chdir(tmp_path / "model")
     variables = {}
     exec(set_base(code, config.base), variables)

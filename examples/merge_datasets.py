@@ -1,0 +1,37 @@
+"""Merges the curated dataset folders `first` and `second` into `merged`: python examples/merge_datasets.py
+
+Both folders may use the same shard names, so it links the shards under new names. docs/maintain.md gives the steps
+before and after it.
+"""
+
+import json
+import shutil
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+folders = [Path("first"), Path("second")]
+logs = [log for folder in folders for log in folder.rglob("removed.jsonl")]
+removals = [json.loads(line) for log in logs for line in log.read_text().splitlines() if line]
+removed_hashes = {removal.get("sha256", "") for removal in removals if "clip" not in removal}
+reviews = {}
+
+Path("merged/shards").mkdir(parents=True)
+for number, folder in enumerate(folders):
+    for tar in folder.glob("shards/*.tar"):
+        link = Path(f"merged/shards/{number}-{tar.name}")
+        link.symlink_to(tar.resolve())
+        index = shutil.copy(tar.with_suffix(".parquet"), link.with_suffix(".parquet"))
+        for row in pq.read_table(index).to_pylist():
+            assert row.get("source_sha256") not in removed_hashes, f"Remove {row['source']} from {folder} too."
+    for file in folder.glob("selection.reviews.json"):
+        for clip, mark in json.loads(file.read_text()).items():
+            assert reviews.setdefault(clip, mark) == mark, f"The reviews of {clip} disagree."
+
+Path("merged/removed.jsonl").write_text("\n".join(map(json.dumps, removals)))
+Path("merged/reviews.json").write_text(json.dumps(reviews))
+selections = [pq.read_table(folder / "selection.parquet") for folder in folders]
+columns = [name for name in selections[0].column_names if all(name in other.column_names for other in selections)]
+assert "split_key" in columns, "Curate both folders again, so that their videos keep their splits."
+pq.write_table(pa.concat_tables(table.select(columns) for table in selections), "merged/selection.parquet")
