@@ -1,6 +1,5 @@
 """Derives one dataset from another in the working directory, in each of the ways that the manual describes."""
 
-import re
 import shutil
 from unittest.mock import patch
 

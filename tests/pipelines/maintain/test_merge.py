@@ -1,7 +1,6 @@
 """Runs the steps of "Merge two datasets" as docs/maintain.md gives them."""
 
 import json
-import re
 import shutil
 from collections import Counter
 from pathlib import Path
