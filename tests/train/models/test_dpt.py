@@ -145,7 +145,7 @@ def test_scene_flow_head_keeps_its_output_when_loaded_from_old_or_current_weight
     if source == "model":
         loaded.load_state_dict(upgrade_decoder(as_stored(stored.state_dict().items()), stored.config))
     else:
-        tensors = as_stored(checkpoints._named_tensors({"dpt": stored}, None, {}))
+        tensors = as_stored(checkpoints._named_tensors({"dpt": stored}, None, {}, frozen_weights=()))
         checkpoints._write(tmp_path / "rank-00000.safetensors", tensors, dict.fromkeys(tensors, 0))
         checkpoints._write_state(tmp_path, {"ranks": 1})
         checkpoints.Checkpoints.restore(tmp_path, {"dpt": loaded}, None, {})

@@ -16,7 +16,8 @@ from worldreel.train.models import world_model
 from worldreel.train.run import request
 from worldreel.train.run.checkpoint.record import TrainingHistory
 from worldreel.train.run.monitoring.log import read
-from worldreel.train.run.preflight import checks
+from worldreel.train.run.preflight import checks, layout, remedies
+from worldreel.train.run.preflight.needs import Needs
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import memory, traffic
 
@@ -195,6 +196,11 @@ def test_the_second_machine_needs_disk_space_only_for_shards_that_the_first_lack
     assert needed_bytes == share * memory.checkpoint_bytes(BASE, models)
 
 
-@pytest.mark.parametrize(("mode", "advice"), [("fsdp", "more GPUs"), ("hybrid", "parallel.mode=fsdp")])
-def test_more_gpus_are_advised_only_if_they_would_save_memory(mode, advice):
-    assert advice in checks._advise_on_memory(with_parallel(BASE, mode=mode), WORLD)
+@pytest.mark.parametrize(("mode", "advice"), [("fsdp", "Use more GPUs"), ("hybrid", "Use GPUs with more memory")])
+def test_more_gpus_are_advised_only_if_they_would_save_memory(small, mode, advice):
+    recipe = with_parallel(BASE, mode=mode)
+    data = checks.open_data(recipe, (str(small),), checks.open_selection(recipe, [str(small)]))
+    needs = Needs.on_this_machine(recipe, data, examples.built(), WORLD, previews=())
+    fully_sharded = replace(needs, recipe=with_parallel(BASE, mode="fsdp"), world=replace(WORLD, size=8))
+
+    assert remedies.for_gpu(needs, fully_sharded.gpu_bytes() / layout.USABLE_SHARE).startswith(advice)
