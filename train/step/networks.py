@@ -16,7 +16,7 @@ def find_frozen_weights(phases: Sequence[Phase], models: Models) -> dict[str, Te
     """Returns the weights that no phase updates although their network is trained, such as those under LoRA adapters.
 
     Their names begin with that of the network, as in `dit.norm_out.linear.bias`. They include the weights that the
-    transformer keeps as buffers, such as CogVideoX's learned positions. It also works on the device `meta`.
+    transformer keeps as buffers, such as learned position embeddings. It also works on the device `meta`.
     """
     modules = [module for phase in phases for module in stages.trainable(phase.stage, models).values()]
     updated = {id(tensor) for module in modules for tensor in (*module.parameters(), *module.buffers())}

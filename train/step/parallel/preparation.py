@@ -112,7 +112,7 @@ def checkpoint_activations(module: nn.Module, mode: str) -> None:
         for block in blocks(module):
             block.forward = partial(run_checkpointed, block.forward)
     elif hasattr(module, "enable_gradient_checkpointing"):
-        if getattr(module, "_supports_gradient_checkpointing", True):  # Wan's VAE does not
+        if getattr(module, "_supports_gradient_checkpointing", True):  # some VAEs have the method, but refuse it
             module.enable_gradient_checkpointing(run_checkpointed)  # pyright: ignore[reportCallIssue]
     else:
         for submodule in module.modules():
