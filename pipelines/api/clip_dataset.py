@@ -20,6 +20,7 @@ class ClipDataset(Dataset[Item]):
     `unknown`, `scene_flow`, `scene_flow_valid` and `source_frames`, the number of each frame in the source video. It
     also has the plain values `id`, `source`, `caption`, `fps`, `metric` and `scale_source`. All items have the same
     shapes, so a plain `DataLoader` can batch them. To train on several ranks, use a `DistributedSampler`.
+    The scene flow is that between adjacent frames. Only `read_clips` gives `key_scene_flow`, which spans four.
 
     * `out` is a curated dataset folder, on a disk or in a bucket.
     * `split` is `"train"`, `"validation"` or `"test"`. By default, the dataset holds the clips of all three splits.

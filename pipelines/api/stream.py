@@ -66,8 +66,15 @@ def stream_clips(
     `with_epoch` and an endless `repeat` divide the clips anew for each pass, so that the selected clips are about
     equally frequent. A single pass of such a stream may repeat some clips and miss others.
 
-    Each iteration begins a new pass, so a preview costs the next epoch no clip. With `with_epoch`, it continues where
-    the last iteration stopped instead.
+    To drop clips, use `select` and `shuffle=True`. Otherwise, `with_epoch` and `repeat` repeat the clips of some ranks
+    more often. Give all ranks of a sequence-parallel group the same `rank`. With `ClipDataset`, such a group needs one
+    `seed`, and must call `set_epoch`. Call that on a `ClipDataset` too if you end epochs early, so that it goes through
+    all random windows.
+
+    A preview means reading a few batches ahead of training. Each iteration begins a new pass, so a preview costs the
+    next epoch no clip. With `with_epoch`, it continues where the last iteration stopped instead. Preview the stream,
+    and not its loader. `StatefulDataLoader` saves only its latest iteration, and if one rank previews a loader that
+    Accelerate prepared, epochs repeat some clips and miss others until all ranks call `set_epoch`.
 
     To resume training at epoch `n`, call `set_epoch(n)` on all ranks, on the stream or on the loader that Accelerate
     prepared. With `with_epoch`, a call that follows `set_epoch(n - 1)` returns to the end of the last finished epoch,
@@ -77,6 +84,9 @@ def stream_clips(
     To resume at any step, use `state_dict()` and `load_state_dict()`, which torchdata's `StatefulDataLoader` calls in
     each worker. After the stages `map`, `select`, `batched` and `with_epoch`, the stream reads no clip that it skips.
     After a stage that can hold clips back, such as `shuffle`, it reads the epoch's earlier clips again to skip them.
+    If you call these two methods yourself, preview a second stream. Otherwise the preview's position may be saved, or
+    the preview may use up the state that you have loaded. If a dataset of your own wraps the stream, let its `__iter__`
+    return `map(function, stream)`, because a generator hides the start of an epoch.
     """
     ranks = None if rank is None or world_size is None else (rank, world_size)
     if (rank, world_size) != (None, None) and not (ranks and 0 <= ranks[0] < ranks[1]):
