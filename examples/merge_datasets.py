@@ -2,6 +2,9 @@
 
 Both folders may use the same shard names, so it links the shards under new names. docs/maintain.md gives the steps
 before and after it.
+
+A video whose kept clips come from both folders may be exported as several shots. Different videos with the same path
+keep their own shots and splits, but a path in a filter or a list applies to all of them.
 """
 
 import json

@@ -9,6 +9,8 @@
 #
 # All folders must be in a bucket, or on a disk that the nodes share. If the job reaches its time limit, submit it again
 # to resume. docs/clusters.md has a complete example.
+#
+# RAY_PORT chooses the job's port. To connect to its Ray cluster yourself, also set RAY_AUTH_TOKEN.
 
 #SBATCH --job-name=worldreel
 #SBATCH --ntasks-per-node=1

@@ -5,6 +5,8 @@
 #
 # The job saves a checkpoint and stops five minutes before its time limit. To stop it earlier with a checkpoint, run
 # `scancel --signal=TERM JOB`. Submit it again to resume. docs/clusters.md has a complete example.
+#
+# MASTER_PORT chooses the job's port.
 
 #SBATCH --job-name=worldreel-train
 #SBATCH --ntasks-per-node=1

@@ -179,7 +179,8 @@ def _describe_world(sequence: ExportSequence) -> dict[str, Any]:
     """Returns JSON metadata on how the clips of an exported sequence were aligned in one world coordinate frame.
 
     It includes the method, the number of loop closures and the lens distortion. Sequences with the same `name` share
-    their coordinate frame.
+    their coordinate frame. `readout_frames` is the readout time of a rolling shutter, as a share of the time between
+    two labeled frames. It is negative if the readout runs from bottom to top, or right to left in an upright video.
     """
     world = sequence.shot.world
     return {

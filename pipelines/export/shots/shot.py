@@ -127,6 +127,10 @@ class Shot:
     """Consecutive clips of a video, read as one continuous sequence in a common world coordinate frame.
 
     If clips in the middle are filtered out, each remaining stretch is a shot of its own, in the same coordinate frame.
+
+    Where two clips meet, a moving object gets a new ID if it is not visible there. It is moved nearer or farther to
+    make its path continuous, so it may no longer touch the ground. If its path still jumps, its scene flow is not valid
+    there, and its tracks end.
     """
 
     world: World
