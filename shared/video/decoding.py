@@ -202,17 +202,17 @@ def _choose_fps(stream: av.VideoStream, num_steps: int, seconds: float) -> float
 
 
 def decode_all(
-    uri: str, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None
+    uri: str, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None, resumes: bool = True
 ) -> Iterator[av.VideoFrame]:
     """Yields all undamaged frames of a video file, in the decoder's order. The frame size may change mid-stream.
 
-    At damaged data it calls `on_damage` and resumes at the next keyframe. `rough` saves time by skipping the deblocking
-    of non-reference frames, which is invisible in thumbnails.
+    At damaged data it calls `on_damage`, and then goes on at the next keyframe if it `resumes`. `rough` saves time by
+    skipping the deblocking of non-reference frames, which is invisible in thumbnails.
     """
     with open_video(uri) as (container, stream):
         if rough:
             stream.codec_context.options |= {"skip_loop_filter": "noref"}
-        yield from _decode_skipping_damage(container, stream, on_damage)
+        yield from _decode_skipping_damage(container, stream, on_damage, resumes=resumes)
 
 
 def _decode_skipping_damage(
@@ -220,13 +220,16 @@ def _decode_skipping_damage(
     stream: av.VideoStream,
     on_damage: Callable[[], Any],
     unneeded: Container[int | None] = (),
+    *,
+    resumes: bool = True,
 ) -> Iterator[av.VideoFrame]:
     """Yields the frames of a stream. At damaged data, it calls `on_damage` and resumes at the next keyframe.
 
     In an open GOP, leading frames are stored after a keyframe but shown before it, and may depend on earlier frames. So
     they do not count as damage if they fail where decoding begins, and they are skipped after damage.
 
-    Frames with the `unneeded` timestamps may be left out, if no other frame depends on them.
+    Frames with the `unneeded` timestamps may be left out, if no other frame depends on them. Unless it `resumes`, it
+    ends at the first damage from the first keyframe on.
     """
     color_tags = colors.tags(stream.codec_context)
     key_pts: int | None = None
@@ -245,6 +248,8 @@ def _decode_skipping_damage(
         except av.FFmpegError:
             if has_started or key_pts is None or (packet.pts is not None and packet.pts >= key_pts):
                 on_damage()
+                if not resumes and key_pts is not None:
+                    return
                 stream.codec_context.flush_buffers()
                 has_started = False
                 is_resumed = True

@@ -31,7 +31,8 @@ class Video:
     has_decoding_times: bool = False
     """Whether the file gives its timestamps to the frames in decoding order, as AVI does for H.264 with B-frames.
 
-    The sorted timestamps are right, but a decoded frame may carry that of a neighbor.
+    The sorted timestamps are right, but a decoded frame may carry that of a neighbor. So they cannot tell how many
+    frames were lost to damage, and decoding ends there.
     """
     unused: str = ""
     """How much of the file is unreadable and why, such as "10.25 of 13.00 s: damaged at frame 33", or else ""."""

@@ -101,6 +101,19 @@ def number_frames(
         follows_damage = False
 
 
+def count_frames(video: Video) -> "Iterator[tuple[int, av.VideoFrame]]":
+    """Decodes a video from its start, and yields (frame number, frame) without looking at the frames' timestamps."""
+    first = video.num_leading if video.has_decoding_times else 0
+    return zip(_undamaged_numbers(video, first), _decode_all(video))
+
+
+def add_damage_advice(video: Video, problem: str) -> str:
+    """Adds the remedy to a message about missing frames, if the video cannot be decoded beyond its first damage."""
+    if not video.has_decoding_times:
+        return problem
+    return f"{problem}; this file's timestamps cannot identify frames after damage, so encode the video again"
+
+
 def read_images(video: Video, numbers: Sequence[int]) -> "Iterator[tuple[int, av.VideoFrame]]":
     """Reads the given frames of an image folder or an npz file, and yields (frame number, PyAV frame)."""
     import av
@@ -120,22 +133,23 @@ def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
 
     if video.is_folder:
         return (frame for _, frame in read_images(video, range(video.num_frames)))
-    return decoding.decode_all(video.uri, **options)
+    return decoding.decode_all(video.uri, resumes=not video.has_decoding_times, **options)
 
 
-def _undamaged_numbers(video: Video) -> Iterator[int]:
-    """Counts up from 0, skipping the frames that a scan has found to be damaged."""
-    return itertools.filterfalse(set(video.lost).__contains__, itertools.count())
+def _undamaged_numbers(video: Video, first: int = 0) -> Iterator[int]:
+    """Counts up from `first`, skipping the frames that a scan has found to be damaged."""
+    return itertools.filterfalse(set(video.lost).__contains__, itertools.count(first))
 
 
 def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:
     """Decodes a video from its start to the frame `last` without seeking, and calls `take(number, frame)` for each.
 
-    Raises InputError if the video ends before, or if a frame from `first` on has an unexpected timestamp.
+    Raises InputError if a frame from `first` to `last` cannot be decoded, or has an unexpected timestamp.
     """
-    from . import decoding
+    if video.has_decoding_times and first < video.num_leading:
+        raise InputError(f"{video.uri}: frame {first} cannot be decoded, because it comes before the first keyframe")
 
-    for number, frame in zip(_undamaged_numbers(video), decoding.decode_all(video.uri)):
+    for number, frame in count_frames(video):
         if video.is_seekable and number >= first and frame.pts != video.pts[number]:
             raise InputError(
                 f"{video.uri}: frame {number} is decoded out of order, so frames cannot be read reliably. Encode the "
@@ -144,4 +158,4 @@ def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any]
         take(number, frame)
         if number == last:
             return
-    raise InputError(f"{video.uri}: ends before frame {last}")
+    raise InputError(add_damage_advice(video, f"{video.uri}: ends before frame {last}"))

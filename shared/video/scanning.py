@@ -9,7 +9,7 @@ from jaxtyping import UInt8
 
 from ..errors import InputError
 from .metadata import Video, even_times
-from .reading import number_frames, read_images
+from .reading import add_damage_advice, count_frames, number_frames, read_images
 
 if TYPE_CHECKING:
     import av
@@ -113,16 +113,17 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
         for number, frame in read_images(video, wanted):
             take(number, frame)
     elif not video.is_seekable or not decoding.decode_window(video.uri, video.pts, wanted, take):
-        for count, frame in enumerate(decoding.decode_all(video.uri)):
+        for count, frame in count_frames(video):
             number = int(np.searchsorted(video.pts, frame.pts or 0)) if video.is_seekable else count
             if number >= wanted.stop:
                 break
             take(number, frame)
 
     if not num_shown:
-        raise InputError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
+        problem = f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded"
+        raise InputError(add_damage_advice(video, problem))
     lost = f"{(len(wanted) - num_shown) / video.fps:.2f} s: damaged between frames {wanted[0]} and {wanted[-1]}"
-    unused = lost if num_shown < len(wanted) else ""
+    unused = add_damage_advice(video, lost) if num_shown < len(wanted) else ""
     return replace(video, unused=unused, decoder=video.decoder if has_plain_colors else "pyav")
 
 
@@ -183,7 +184,7 @@ def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
         return ""
 
     if first_damaged is not None:
-        reason = f"damaged at frame {first_damaged}"
+        reason = add_damage_advice(video, f"damaged at frame {first_damaged}")
     else:
         reason = "begins between two key frames" if begins_late else f"breaks off after frame {video.num_frames - 1}"
     return f"{lost_seconds:.2f} of {video.stated_seconds:.2f} s: {reason}"

@@ -521,6 +521,57 @@ def test_scan_of_a_range_is_complete_although_timestamps_are_in_decoding_order(
         assert np.argmin(differences) == thumbnail.number
 
 
+@pytest.fixture
+def damaged_with_decoding_times(with_decoding_times: video.Video) -> video.Video:
+    """The same video with one destroyed packet, which takes the frames from 12 up to the keyframe 24 with it."""
+    with av.open(with_decoding_times.uri) as container:
+        packet = [bytes(packet) for packet in container.demux()][14]
+    path = Path(with_decoding_times.uri)
+    path.write_bytes(path.read_bytes().replace(packet, b"\xff" * len(packet)))
+    return video.probe(str(path))
+
+
+def test_frames_after_damage_are_refused_if_timestamps_are_in_decoding_order(
+    damaged_with_decoding_times: video.Video,
+) -> None:
+    assert identify_frame(video.read(damaged_with_decoding_times, np.array([11]))[0]) == 11
+    with pytest.raises(InputError, match="encode the video again"):
+        video.read(damaged_with_decoding_times, np.array([21]))
+    with pytest.raises(InputError, match="encode the video again"):
+        video.scan_range(damaged_with_decoding_times, range(21, 30), lambda thumbnail: None)
+
+
+def test_scans_end_at_damage_if_timestamps_are_in_decoding_order(damaged_with_decoding_times: video.Video) -> None:
+    of_range: list[video.Thumbnail] = []
+    partly_scanned = video.scan_range(damaged_with_decoding_times, range(2, 30), of_range.append)
+    scanned = video.scan(damaged_with_decoding_times, lambda thumbnail: None)
+
+    assert [thumbnail.number for thumbnail in of_range] == list(range(2, 12))
+    assert [(number, identify_frame(rgb)) for number, rgb in video.frames(scanned)] == [(n, n) for n in range(12)]
+    assert re.search("damaged at frame 12.*encode the video again", scanned.unused)
+    assert "encode the video again" in partly_scanned.unused
+
+
+def test_frames_before_the_first_keyframe_are_counted_if_timestamps_are_in_decoding_order(
+    with_decoding_times: video.Video, tmp_path: Path
+) -> None:
+    num_dropped = 9
+    with av.open(with_decoding_times.uri) as source, av.open(str(tmp_path / "late.mkv"), "w") as copy:
+        stream = copy.add_stream_from_template(source.streams.video[0])
+        for packet in [packet for packet in source.demux() if packet.size][num_dropped:]:
+            packet.stream = stream
+            copy.mux(packet)
+    probed = video.probe(str(tmp_path / "late.mkv"))
+    of_range: list[video.Thumbnail] = []
+
+    video.scan_range(probed, range(10, 30), of_range.append)
+
+    assert [thumbnail.number for thumbnail in of_range] == list(range(24 - num_dropped, 30))
+    assert identify_frame(video.read(probed, np.array([20]))[0]) == 20 + num_dropped
+    with pytest.raises(InputError, match="before the first keyframe"):
+        video.read(probed, np.array([3, 20]))
+
+
 @pytest.mark.parametrize("name", ["h264_b_frames.mp4", "mpeg4_b_frames.avi"])
 def test_video_with_b_frames_and_presentation_times_is_seekable(name: str, write: Write) -> None:
     assert video.probe(str(write(name))).is_seekable
