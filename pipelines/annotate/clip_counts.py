@@ -24,7 +24,7 @@ from ..sources import Entry
 from .worker import assumed_fps
 
 _CUT_VIDEOS = 8
-"""The number of videos that are really cut, which takes some seconds each."""
+"""Videos are really cut, which takes some seconds each, until so many of them have given a clip."""
 _CUT_SECONDS = 10.0
 """Of a longer video, only so many seconds are cut."""
 
@@ -81,7 +81,8 @@ def predict(entries: Sequence[Entry], recipe: AnnotateRecipe) -> Prediction:
         with contextlib.suppress(ValueError), warnings.catch_warnings(action="ignore", category=UnreadInput):
             footage = _open_footage(entry, recipe)
             count = footage.count_by_length()
-            if count.clips and len(by_cutting) < _CUT_VIDEOS:
+            num_usable = sum(cut_count.clips > 0 for cut_count in by_cutting.values())
+            if count.clips and num_usable < _CUT_VIDEOS:
                 by_cutting[index] = _count_by_cutting(footage, recipe)
             by_length[index] = count
 

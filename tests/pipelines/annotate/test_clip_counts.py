@@ -44,3 +44,15 @@ def test_fast_motion_multiplies_the_predicted_frames_as_it_does_the_real_ones(
     for uri, frames in real_frames.items():
         entries = [Entry(uri=str(tmp_path / "missing.mp4")), Entry(uri=uri), Entry(uri=uri)]
         assert [count.frames for count in clip_counts.predict(entries, RECIPE).by_video] == [0, frames, frames]
+
+
+def test_videos_that_give_no_clip_say_nothing_against_the_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(clip_counts, "_CUT_VIDEOS", 1)
+    dark = videos.write(tmp_path / "dark.mp4", np.zeros((72, 96, 128, 3), np.uint8))
+    pan = write_pan(tmp_path / "pan.mp4", 1)
+
+    prediction = clip_counts.predict([Entry(uri=dark), Entry(uri=pan)], RECIPE)
+
+    assert [count.frames for count in prediction.by_video] == [0, cut_frames(pan)]
