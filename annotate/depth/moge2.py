@@ -100,7 +100,7 @@ class MoGe2(Annotator):
         if self.gpus:
             options.append(f"gpus={self.gpus:g}")
         arguments = " ".join(f"--set depth.{option}" for option in options)
-        return f"To use ZoeDepth instead, with which the figures in the manual were measured, add `{arguments}`"
+        return f"To use ZoeDepth, which gave the manual's figures, add `{arguments}`"
 
     def _build(self) -> "moge2.MoGe2":
         from ..networks import moge2

@@ -306,11 +306,11 @@ def get(network: Network, fetch_command: str = "worldreel tools weights fetch") 
             reason = "the address is invalid, or has a login, which is not supported"
         hub_files = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
         server, wanted_files = ("its server", network.source) if network.is_url else ("the hub", hub_files)
-        problem = (
-            f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `{fetch_command}` "
-            f"with an internet connection, or put {wanted_files} at {network.place}"
-        )
-        raise InputError(network.with_alternative(problem)) from None
+        problem = f"{network.name}: not on this machine, and {server} did not provide it"
+        remedy = f"run `{fetch_command}` with an internet connection, or put {wanted_files} at {network.place}"
+        if network.alternative:
+            raise InputError(f"{network.with_alternative(problem)}. Otherwise, {remedy}. Cause: {reason}") from None
+        raise InputError(f"{problem} ({reason}): {remedy}") from None
 
 
 @contextlib.contextmanager

@@ -31,8 +31,10 @@ class EarlierRecipe:
         self._recipe_uri = target.uri("recipe.yaml")
         self._text = files.read_bytes(self._recipe_uri) if files.exists(self._recipe_uri) else None
         self._setup = Tars(target).run
-        self._progress = Progress.find(target.folder)
         self._recipe = recipe
+        self._progress: Progress | None = None
+        with suppress(ValueError):
+            self._progress = Progress.read(target.folder)
 
     @contextmanager
     def restored_after_failure(self, progress: Progress) -> Iterator[None]:
@@ -48,6 +50,15 @@ class EarlierRecipe:
                 with suppress(InputError, StorageError):  # it would hide why the command failed
                     self._restore()
             raise
+
+    def forget_if_all_skipped(self, progress: Progress) -> None:
+        """Removes the recipe from a folder that had none before, if the finished command has skipped every clip.
+
+        The recipe stays if a video or a clip has failed, because `--retry failed` continues with it.
+        """
+        all_skipped = progress.screened and not progress.annotated and not progress.failed
+        if all_skipped and self._text is None and not DatasetContents(self._target).has_clips():
+            self._forget()
 
     def _restore(self) -> None:
         """Puts the earlier recipe back, unless the folder has no clips and that recipe is the one that failed."""
@@ -66,12 +77,24 @@ class EarlierRecipe:
         messages.warning(f"This command labeled no clip, so {self._target.folder} keeps its earlier recipe.")
 
     def _cancel_relabeling(self, stored: DatasetContents) -> None:
-        """Returns a dataset with clips to its earlier setup, if the command has begun a `--redo`."""
+        """Returns a dataset with clips to its earlier setup, if the command has begun a `--redo`.
+
+        A recipe or counts that the folder lacked are removed again, because they describe the failed command.
+        """
         if self._setup is None or stored.run == self._setup:
             return
         replacement.begin_run(self._target, self._setup)
-        self._progress.write(self._target.folder)
-        self._warn_of_earlier_recipe()
+
+        if self._progress is None:
+            Progress.remove(self._target.folder)
+        else:
+            self._progress.write(self._target.folder)
+
+        if self._text is None:
+            files.remove(self._recipe_uri)
+            messages.warning(f"This command labeled no clip, so {self._target.folder} keeps its earlier labels.")
+        else:
+            self._warn_of_earlier_recipe()
 
     def _forget(self) -> None:
         """Removes the recipe from a folder without clips, so that the next command chooses one as for a new folder."""

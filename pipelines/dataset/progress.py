@@ -161,6 +161,12 @@ class Progress:
             files.write_whole(files.join(dataset_folder, "progress.json"), json.dumps(vars(self), indent=1).encode())
             files.write_whole(files.join(dataset_folder, "metrics.prom"), self._format_for_prometheus().encode())
 
+    @staticmethod
+    def remove(dataset_folder: str) -> None:
+        """Removes the files that `write` has saved in a dataset folder."""
+        for name in ("progress.json", "metrics.prom"):
+            files.remove(files.join(dataset_folder, name))
+
     @classmethod
     def read(cls, dataset_folder: str) -> "Progress":
         """Reads the labeling progress from a dataset's `progress.json`. Raises InputError if there is none."""

@@ -59,6 +59,7 @@ def test_the_error_gives_the_options_that_replace_moge_by_zoedepth_on_the_same_d
     with pytest.raises(InputError, match="ZoeDepth") as refused:
         weights.get(moge.networks()[0])
 
+    assert str(refused.value).index("ZoeDepth") < str(refused.value).index("weights fetch")
     depth = recipes.annotate_recipe(name, re.findall(r"--set ([^ `]+)", str(refused.value))).depth
     assert (depth.model, depth.terms(), depth.gpus) == (ZOE_DEPTH.source, "MIT", moge.gpus)
 
@@ -92,6 +93,41 @@ def test_a_failed_redo_leaves_the_dataset_with_its_recipe_and_clips(out: Path) -
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", ["recipe.yaml", "progress.json"])
+def test_a_failed_redo_leaves_no_false_record_in_place_of_a_missing_one(out: Path, name: str) -> None:
+    worldreel("annotate", VIDEO, out, "--recipe", "embedded", *QUICK)
+    (out / name).unlink()
+
+    fail_to_download(out, "--redo")
+
+    assert not (out / name).exists()
+    assert "No clip is new" in worldreel("annotate", VIDEO, out, "--recipe", "embedded", *QUICK)
+    assert "1 labeled" in worldreel("status", out)
+
+
+@pytest.mark.slow
+def test_a_failed_redo_leaves_no_relabeling_under_way(out: Path) -> None:
+    worldreel("annotate", VIDEO, out, "--recipe", "embedded", *QUICK)
+    setups = manifest.read_setups(str(out))
+
+    fail_to_download(out, "--redo")
+
+    assert manifest.read_setups(str(out)) == setups
+
+
+@pytest.mark.slow
+def test_a_shard_that_lost_its_index_still_protects_its_clips_from_another_recipe(out: Path) -> None:
+    worldreel("annotate", VIDEO, out, "--recipe", "embedded", *QUICK)
+    clips = read_shards(out)
+    (index,) = (out / "shards").glob("*.parquet")
+    index.unlink()
+    (out / "progress.json").unlink()
+
+    assert "another recipe" in refusal("annotate", VIDEO, out, *QUICK, "--set=motion.max_speed_ratio=3")
+    assert read_shards(out) == clips
+
+
+@pytest.mark.slow
 def test_an_interrupted_recipe_survives_the_failure_of_another_one(out: Path) -> None:
     interrupt_before_the_first_clip(out, "--recipe", "embedded", "--set=motion.max_speed_ratio=3")
     fail_to_download(out)
@@ -118,8 +154,32 @@ def test_a_failing_recipe_that_the_folder_had_before_is_set_aside(out: Path) -> 
 def test_a_folder_whose_videos_gave_no_clip_takes_other_options_without_redo(out: Path) -> None:
     assert "too short" in refusal("annotate", VIDEO, out, "--recipe", "embedded", "--inline")
 
-    assert "Labeled 1 clip" in worldreel("annotate", VIDEO, out, *QUICK)
+    assert "Labeled 1 clip" in worldreel("annotate", VIDEO, out, "--recipe", "embedded", *QUICK)
     assert shards.read_index(str(out))["status"].to_pylist() == ["annotated"]
+
+
+@pytest.mark.slow
+def test_a_new_folder_forgets_a_recipe_that_skipped_every_clip(out: Path) -> None:
+    options = ("--recipe=embedded", "--set=motion.max_speed_ratio=3", "--inline")
+    assert "does not keep this recipe" in terminal_output("annotate", VIDEO, out, *options, code=1)
+    assert "too short" in worldreel("status", out)
+    assert "too short" in worldreel("clips", out)
+    assert "too short" in refusal("annotate", VIDEO, out, *options)
+
+    worldreel("annotate", VIDEO, out, "--recipe=embedded", *QUICK)
+
+    worldreel("annotate", VIDEO, out.with_name("new"), "--recipe=embedded", *QUICK)
+    assert read_shards(out) == read_shards(out.with_name("new")) != {}
+
+
+@pytest.mark.slow
+def test_a_folder_whose_videos_failed_keeps_its_recipe_for_the_retry(out: Path, tmp_path: Path) -> None:
+    video = tmp_path / "video.mp4"
+    video.write_bytes(VIDEO.read_bytes()[:100])
+    assert "--retry failed" in refusal("annotate", video, out, "--recipe=embedded", *QUICK)
+    shutil.copy(VIDEO, video)
+
+    assert "Labeled 1 clip" in worldreel("annotate", video, out, "--retry=failed", "--inline")
 
 
 @pytest.mark.slow
