@@ -37,6 +37,7 @@ _SAME_RATE = 0.02
 """Frame rates that differ by less than this share count as equal, such as 23.976 and 24."""
 _SAME_STEP = 0.1
 _TOO_SHORT = "too short"
+_TO_GET_A_CLIP = "to get a clip (with --redo if the folder has other clips)"
 ROUNDING_SECONDS = 0.002
 """The tolerance of comparisons of times, in seconds, because files and lists round them to milliseconds."""
 
@@ -157,7 +158,7 @@ def _cut_at_one_rate(
     if gapless_fps < cut.fps * (1 - _SAME_RATE) and cut.max_fps == cut.fps:
         reason = f"too slow: {gapless_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
         if source_fps >= cut.fps * (1 - _SAME_RATE):
-            reason += "; it is that slow only where frames were dropped, so set cut.max_fps=null to get a clip"
+            reason += f"; it is that slow only where frames were dropped, so set cut.max_fps=null {_TO_GET_A_CLIP}"
         return [Window(frames=np.arange(len(times)), fps=cut.fps, reason=reason)]
 
     rates = [fps for fps in _list_candidate_rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
@@ -388,7 +389,7 @@ def _blame_options(times: Seconds, cut: Cut) -> str:
         cause = f"the video has dropped frames or an uneven rate, and too few frames remain at {cut.max_fps:g} fps"
     else:
         cause = f"too few of them remain at {cut.max_fps:g} fps"
-    return f"{cause}, so set {' and '.join(remedies)} to get a clip"
+    return f"{cause}, so set {' and '.join(remedies)} {_TO_GET_A_CLIP}"
 
 
 def _add_time_scores(seconds: Seconds, windows: list[Window], skipped: set[Window], cut: Cut) -> Windows:

@@ -82,6 +82,7 @@ def _quality_lines(counts: Counter[float]) -> Iterator[str]:
         )
     else:
         yield f"  All are below {LOW_QUALITY}. To train only on the N best clips, add `--set best.clips=N`."
+    yield "  That option keeps only clips that failed no check, so it also drops all partly usable clips."
 
 
 def _detail_lines(summary: Summary) -> Iterator[str]:

@@ -91,8 +91,9 @@ def _is_flagged(clip: dict[str, Any]) -> bool:
 
 def _format_quality(clip: dict[str, Any]) -> str:
     """Formats a clip's quality score, or returns "" if the clip has no labels or was not curated."""
-    has_score = clip.get("work_key") is not None and clip.get("quality") is not None
-    return f"quality {clip['quality']:.2f}" if has_score else ""
+    has_labels = clip.get("work_key") is not None  # only labeling gives a clip a work key
+    is_curated = clip.get("quality") is not None
+    return f"quality {clip['quality']:.2f}" if has_labels and is_curated else ""
 
 
 def _format_frame_range(clip: dict[str, Any]) -> str:

@@ -173,9 +173,8 @@ def test_shot_that_an_option_makes_too_short_names_the_cause_and_a_remedy_that_w
 
     (refused,) = choose_clips(seconds, 0, len(seconds), Cut(**options)).parts
 
-    assert re.fullmatch(
-        f"too short: .*{cause}.*, so set cut.{option}={json.dumps(value)} to get a clip", refused.reason
-    )
+    advice = rf"so set cut.{option}={json.dumps(value)} to get a clip \(with --redo if the folder has other clips\)"
+    assert re.fullmatch(f"too short: .*{cause}.*, {advice}", refused.reason)
     assert choose_clips(seconds, 0, len(seconds), Cut(**options | remedy)).frames
 
 

@@ -189,6 +189,7 @@ def test_summary_gives_the_spread_of_quality_and_names_best_if_many_are_low(num_
     scores = [clip["quality"] for clip in search.list_clips(out) if clip["verdict"] == "kept"]
     assert f"lowest {min(scores):.2f}, median {statistics.median(scores):.2f}, highest {max(scores):.2f}." in printed
     assert re.findall(r"best\.clips=(\w+)", printed) == ([advice] if advice else [])
+    assert ("only clips that failed no check" in printed) == bool(advice)
     if advice and num_good:
         select.curate(out, curate_recipe(ALL, [f"best.clips={advice}"]))
         assert {clip["clip_id"] for clip in search.list_clips(out, kept=True)} == {clip["clip_id"] for clip in good}
