@@ -7,7 +7,7 @@ from jaxtyping import Bool, Float, Float32
 
 from ....shared.clip import AnnotatedClip, Flow
 from ....shared.labels.weights import UNIT_SIGMA
-from . import evidence, regions
+from . import evidence, outlines, regions
 from .evidence import MIN_TESTED_SHARE, PixelTests
 from .frame_pair import pixels_of
 
@@ -58,10 +58,13 @@ def judge(
 
     is_dynamic = clip.motion.dynamic[: -flow.stride : flow.stride]
     errors = np.where(is_dynamic, np.float32("nan"), np.float32(0))
+    correction = outlines.find_correction(clip, flow.stride, vectors, is_of_model)
     frames = []
     for n in np.flatnonzero(is_of_model.any(axis=(1, 2))).tolist():
         pixels = pixels_of(is_of_model[n])
         tests = evidence.collect(clip, flow, n, pixels, vectors[n][pixels])
+        if correction is not None:
+            tests = tests.with_correction(correction)
         errors[n][pixels] = _measure_object_errors(tests, noise_px)[tests.objects]
         frames.append(_sum_up(tests, noise_px))
 

@@ -2,10 +2,10 @@
 
 Our own scene flow agrees with our optical flow by construction. A model's is independent, so it disagrees a little,
 and sometimes the optical flow is the wrong one. The colors therefore decide which of several candidates shows where a
-pixel really goes. On a plain object, only its outline and its depth can.
+pixel really goes. On a plain object, only the test of `outlines` can.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 from jaxtyping import Bool, Float, Float32
@@ -13,15 +13,12 @@ from jaxtyping import Bool, Float, Float32
 from ....shared.clip import AnnotatedClip, Flow
 from . import matching, regions
 from .frame_pair import FramePair, Pixels, Positions, centers
+from .outlines import WRONG_FACTORS
 
-WRONG_FACTORS = (0.5, 2.0, -1.0)
-"""Multiples of a vector that are candidates too. They reveal a wrong length or sign where the optical flow is lost."""
 DEPTH_NOISE = 0.02
 """How much a good model's depth of an object varies between frames, as a share of that depth."""
 MIN_TESTED_SHARE = 0.1
 """An object or a clip counts as tested if this share of its pixels is. Fewer may match by chance."""
-OUTLINE_NOISE = 0.02
-"""The share of an object's points that miss it in the later frame even with exact vectors."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,6 +50,12 @@ class PixelTests:
         in_depth = (np.abs(misses[:, 2]) - self.depth_noise_px).clip(min=0)
         return np.hypot(in_image, in_depth).clip(max=2 * self.length_px) * self.is_tested
 
+    def with_correction(self, factor: float) -> "PixelTests":
+        """Takes this multiple of the vectors for the observed motion of the objects that the colors could not test."""
+        is_plain = (regions.average(self.is_tested, self.objects) < MIN_TESTED_SHARE)[self.objects]
+        observed = np.where(is_plain[:, None], factor * self.predicted, self.observed)
+        return replace(self, is_tested=self.is_tested | is_plain, observed=observed)
+
 
 def collect(clip: AnnotatedClip, flow: Flow, n: int, pixels: Pixels, vectors: Float32[np.ndarray, "N 3"]) -> PixelTests:
     """Tests the world-frame vectors of some pixels in the `n`-th pair of frames of `flow`."""
@@ -71,17 +74,6 @@ def collect(clip: AnnotatedClip, flow: Flow, n: int, pixels: Pixels, vectors: Fl
     if flow.stride > 1:  # small steps keep an object that one large step loses
         candidates.append(_follow_flow(clip.flow.forward[pair.start : pair.end], pair, pixels))
     observed_uv, is_tested = _choose_by_color(pair, pixels, objects, candidates)
-
-    # Where the colors say nothing, a multiple of the vectors may still land on the object far better than they do.
-    is_plain = regions.average(is_tested, objects) < MIN_TESTED_SHARE
-    misses = [_measure_misses(pair, clip.motion.dynamic[pair.end], objects, *target) for target in (static, moved)]
-    misses_to_beat = np.minimum(*misses) / 2
-    for uv, z in multiples:
-        own_misses = _measure_misses(pair, clip.motion.dynamic[pair.end], objects, uv, z)
-        is_better = is_plain & (own_misses < misses_to_beat)
-        misses_to_beat = np.where(is_better, own_misses, misses_to_beat)
-        observed_uv = np.where(is_better[objects, None], uv, observed_uv)
-        is_tested = is_tested | is_better[objects]
 
     focal_px = clip.cameras.intrinsics[pair.end, 0]
     px_per_depth = focal_px / points[:, 2]
@@ -113,15 +105,6 @@ def _add_motion_in_depth(
     return np.column_stack((in_image, in_depth.clip(-largest, largest)))
 
 
-def _measure_misses(
-    pair: FramePair, is_dynamic: Bool[np.ndarray, "H W"], objects: np.ndarray, uv: Positions, z: np.ndarray
-) -> Float[np.ndarray, " R"]:
-    """Returns the share of each object's points that land on no dynamic surface at their depth in the later frame."""
-    there = pair.nearest_pixels(uv)
-    lands = pair.is_inside(uv) & is_dynamic[there] & (np.abs(pair.z[pair.end][there] - z) < DEPTH_NOISE * z)
-    return regions.average(~lands, objects) + OUTLINE_NOISE
-
-
 def _follow_flow(steps: Float32[np.ndarray, "S H W 2"], pair: FramePair, pixels: Pixels) -> Positions:
     """Returns where the pixels arrive after all these steps of optical flow."""
     uv = centers(pixels)
@@ -142,7 +125,7 @@ def _choose_by_color(
         of_candidate &= (regions.average(of_candidate, objects) >= MIN_TESTED_SHARE)[objects]
 
     best = np.where(matches, errors, np.inf).argmin(1)
-    return np.stack(candidates)[best, np.arange(len(best))], matches.any(1)
+    return np.stack(candidates)[best, np.arange(len(best))], np.asarray(matches.any(1))
 
 
 def _find_objects(clip: AnnotatedClip, t: int) -> np.ndarray:

@@ -81,13 +81,18 @@ def _mark_frames_of_pair(
     has_steps: Bool[np.ndarray, " T"],
 ) -> None:
     """Adds what one map of vectors moves to the masks of its own frame, and of the frames up to its end."""
-    moving = regions.keep_plausible(pair, significance > MOVING_SIGMAS, vectors)
+    z = pair.z[pair.start]
+    stands_out = significance > MOVING_SIGMAS
+
+    # Along a depth edge, a thin or distant object cannot be told from a network's noise.
+    masks.doubtful[pair.start] |= stands_out & regions.near_depth_edge(z)
+
+    moving = regions.keep_plausible(pair, stands_out, vectors)
     if not moving.any():
         return
     newly_found = regions.keep_new(moving, masks.moving[pair.start])
     masks.moving[pair.start] |= moving
 
-    z = pair.z[pair.start]
     distances_px, nearest_z = _find_nearest(np.where(moving, z, np.float32("inf")))
     is_beside = (distances_px < DOUBTFUL_REACH * max(z.shape)) & (np.abs(z - nearest_z) < SAME_SURFACE * nearest_z)
     masks.doubtful[pair.start] |= is_beside & (significance > DOUBTFUL_SIGMAS)

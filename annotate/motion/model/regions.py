@@ -94,15 +94,24 @@ def _look_like_objects(regions: Int32[np.ndarray, "H W"], z: Float32[np.ndarray,
     is_inside = regions > 0
     is_boundary = is_inside & (cv2.erode(is_inside.view(np.uint8), np.ones((3, 3), np.uint8)) == 0)
 
-    known_z = np.where(z > 0, z, np.finfo(np.float32).max)
+    known_z = _with_far_sky(z)
     nearest_inside = cv2.erode(np.where(is_inside, known_z, np.inf), _EDGE_WINDOW)
     farthest_outside = cv2.dilate(known_z * ~is_inside, _EDGE_WINDOW)
     is_step = farthest_outside / STEP_RATIO > nearest_inside
     is_outlined = average(is_step.ravel(), regions.ravel(), is_boundary.ravel()) >= MIN_OUTLINED_SHARE
 
     # Networks are noisiest along depth edges, so a region must also have an interior.
-    is_edge = cv2.dilate(known_z, _EDGE_WINDOW) / STEP_RATIO > cv2.erode(known_z, _EDGE_WINDOW)
-    return is_outlined & (average(is_edge.ravel(), regions.ravel()) < MAX_EDGE_SHARE)
+    return is_outlined & (average(near_depth_edge(z).ravel(), regions.ravel()) < MAX_EDGE_SHARE)
+
+
+def near_depth_edge(z: Float32[np.ndarray, "H W"]) -> Mask:
+    """Marks the pixels within three pixels of a step in depth, or of the sky."""
+    known_z = _with_far_sky(z)
+    return cv2.dilate(known_z, _EDGE_WINDOW) / STEP_RATIO > cv2.erode(known_z, _EDGE_WINDOW)
+
+
+def _with_far_sky(z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
+    return np.where(z > 0, z, np.finfo(np.float32).max)
 
 
 def number(mask: Mask) -> Int32[np.ndarray, "H W"]:

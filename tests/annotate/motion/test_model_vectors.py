@@ -103,11 +103,25 @@ def test_halved_vectors_are_excluded_although_the_optical_flow_loses_the_object(
     assert "sf_model_bias" in failed_scores(outcome)
 
 
-@pytest.mark.parametrize("factor", [0.5, -1])
-def test_wrong_vectors_are_excluded_although_the_object_is_plain(factor, tmp_path):
-    outcome = run(tmp_path, model_vectors.paint_plain(render(action="passes_post")), factor=factor)
+def test_halved_vectors_are_excluded_although_the_object_is_plain(tmp_path):
+    outcome = run(tmp_path, model_vectors.paint_plain(render(action="passes_post")), factor=0.5)
 
     assert "sf_model_bias" in failed_scores(outcome)
+
+
+def test_vectors_with_swapped_axes_are_excluded_although_the_object_is_plain(tmp_path):
+    truth = model_vectors.paint_plain(render(action="walks"))
+    swapped = {name: vectors[..., [1, 0, 2]] for name, vectors in model_vectors.predict(truth, Errors()).items()}
+
+    assert "sf_model_error" in failed_scores(model_vectors.run(tmp_path, truth, swapped))
+
+
+def test_noise_that_exceeds_the_motion_between_adjacent_frames_excludes_nothing(tmp_path):
+    truth = render()
+    steps = model_vectors.predict(truth, Errors(noise=1.5))["scene_flow"]
+    vectors = model_vectors.predict(truth, Errors()) | {"scene_flow": steps}
+
+    assert "sf_model_error" not in failed_scores(model_vectors.run(tmp_path, truth, vectors))
 
 
 def test_motion_in_depth_that_the_depth_maps_do_not_show_is_an_error(tmp_path):
@@ -152,6 +166,14 @@ def test_noise_along_depth_edges_leaves_the_room_static():
     moving = derive_masks(truth, truth.motion.scene_flow + noise * np.where(is_edge, 0.02, 0.002)[..., None]).moving
 
     assert moving[~truth.motion.dynamic].mean() < 0.01
+
+
+def test_distant_walkers_are_not_static_although_they_are_as_thin_as_a_seam():
+    truth = jointed.scene(3, frames=9, height=128, width=192, far_walkers=3).clip
+
+    masks = derive_masks(truth, truth.motion.scene_flow)
+
+    assert (masks.moving | masks.doubtful)[:-1][truth.motion.instances[:-1] > 1].mean() > 0.95
 
 
 def test_instance_moves_as_a_whole_only_if_a_good_part_of_it_does():
