@@ -92,7 +92,9 @@ def number_frames(
     number = 0
     expected = video.num_leading
     for frame in _decode_all(video, rough=rough, on_damage=note_damage):
-        position = expected if video.sequential or frame.pts is None else int(np.searchsorted(video.pts, frame.pts))
+        # After damage, decoding resumes at a keyframe, whose place is the same in decoding order and in display order.
+        is_located = not video.sequential and (follows_damage or not video.has_decoding_times)
+        position = int(np.searchsorted(video.pts, frame.pts)) if is_located and frame.pts is not None else expected
         if follows_damage:
             number += max(position - expected, 0)
         yield number, frame
@@ -104,12 +106,17 @@ def number_frames(
 def count_frames(video: Video) -> "Iterator[tuple[int, av.VideoFrame]]":
     """Decodes a video from its start, and yields (frame number, frame) without looking at the frames' timestamps."""
     first = video.num_leading if video.has_decoding_times else 0
-    return zip(_undamaged_numbers(video, first), _decode_all(video))
+    return zip(_undamaged_numbers(video, first), _decode_all(video, resumes=not _ends_at_damage(video)))
+
+
+def _ends_at_damage(video: Video) -> bool:
+    """Tells whether counting would go wrong after damage without notice, because no scan has listed the lost frames."""
+    return video.has_decoding_times and not video.sequential
 
 
 def add_damage_advice(video: Video, problem: str) -> str:
     """Adds the remedy to a message about missing frames, if the video cannot be decoded beyond its first damage."""
-    if not video.has_decoding_times:
+    if not _ends_at_damage(video):
         return problem
     return f"{problem}; this file's timestamps cannot identify frames after damage, so encode the video again"
 
@@ -133,7 +140,7 @@ def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
 
     if video.is_folder:
         return (frame for _, frame in read_images(video, range(video.num_frames)))
-    return decoding.decode_all(video.uri, resumes=not video.has_decoding_times, **options)
+    return decoding.decode_all(video.uri, **options)
 
 
 def _undamaged_numbers(video: Video, first: int = 0) -> Iterator[int]:

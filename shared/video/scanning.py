@@ -184,7 +184,7 @@ def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
         return ""
 
     if first_damaged is not None:
-        reason = add_damage_advice(video, f"damaged at frame {first_damaged}")
+        reason = f"damaged at frame {first_damaged}"
     else:
         reason = "begins between two key frames" if begins_late else f"breaks off after frame {video.num_frames - 1}"
     return f"{lost_seconds:.2f} of {video.stated_seconds:.2f} s: {reason}"

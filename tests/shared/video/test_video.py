@@ -521,14 +521,18 @@ def test_scan_of_a_range_is_complete_although_timestamps_are_in_decoding_order(
         assert np.argmin(differences) == thumbnail.number
 
 
+def destroy_packet(intact: video.Video, index: int) -> video.Video:
+    with av.open(intact.uri) as container:
+        packet = [bytes(packet) for packet in container.demux()][index]
+    path = Path(intact.uri)
+    path.write_bytes(path.read_bytes().replace(packet, b"\xff" * len(packet)))
+    return video.probe(str(path))
+
+
 @pytest.fixture
 def damaged_with_decoding_times(with_decoding_times: video.Video) -> video.Video:
     """The same video with one destroyed packet, which takes the frames from 12 up to the keyframe 24 with it."""
-    with av.open(with_decoding_times.uri) as container:
-        packet = [bytes(packet) for packet in container.demux()][14]
-    path = Path(with_decoding_times.uri)
-    path.write_bytes(path.read_bytes().replace(packet, b"\xff" * len(packet)))
-    return video.probe(str(path))
+    return destroy_packet(with_decoding_times, 14)
 
 
 def test_frames_after_damage_are_refused_if_timestamps_are_in_decoding_order(
@@ -541,15 +545,27 @@ def test_frames_after_damage_are_refused_if_timestamps_are_in_decoding_order(
         video.scan_range(damaged_with_decoding_times, range(21, 30), lambda thumbnail: None)
 
 
-def test_scans_end_at_damage_if_timestamps_are_in_decoding_order(damaged_with_decoding_times: video.Video) -> None:
+def test_scan_of_a_range_ends_at_damage_if_timestamps_are_in_decoding_order(
+    damaged_with_decoding_times: video.Video,
+) -> None:
     of_range: list[video.Thumbnail] = []
+
     partly_scanned = video.scan_range(damaged_with_decoding_times, range(2, 30), of_range.append)
-    scanned = video.scan(damaged_with_decoding_times, lambda thumbnail: None)
 
     assert [thumbnail.number for thumbnail in of_range] == list(range(2, 12))
-    assert [(number, identify_frame(rgb)) for number, rgb in video.frames(scanned)] == [(n, n) for n in range(12)]
-    assert re.search("damaged at frame 12.*encode the video again", scanned.unused)
     assert "encode the video again" in partly_scanned.unused
+
+
+@pytest.mark.parametrize("damaged_packet", [1, 9, 14, 15, 16])
+def test_scan_numbers_the_frames_after_damage_although_timestamps_are_in_decoding_order(
+    with_decoding_times: video.Video, damaged_packet: int
+) -> None:
+    scanned = video.scan(destroy_packet(with_decoding_times, damaged_packet), lambda thumbnail: None)
+
+    identified = {number: identify_frame(rgb) for number, rgb in video.frames(scanned)}
+    assert list(identified) == list(identified.values())
+    assert scanned.lost[-1] == 23
+    assert identify_frame(video.read(scanned, np.array([30]))[0]) == 30
 
 
 def test_frames_before_the_first_keyframe_are_counted_if_timestamps_are_in_decoding_order(
