@@ -109,7 +109,8 @@ def annotate(
         # 4. Replace the clips that were labeled again, count the results, and clean up.
         progress, problems = _replace_earlier_clips(target, batches, source_changes)
         summary = _summarize(target, progress, listing, recipe, out, can_redo=not source_changes.missing)
-        earlier_recipe.forget_if_all_skipped(progress)
+        if limit is None:  # the videos after a trial may give clips
+            earlier_recipe.forget_if_all_skipped(progress)
         for written_folder in (dataset_folder, folders.shards, target.uri("manifest")):
             files.sweep(written_folder)  # partial files of killed workers and schedulers
 

@@ -4,8 +4,10 @@ import re
 import shutil
 from pathlib import Path
 
+import numpy as np
 import pytest
 
+from tests.support import videos
 from tests.support.command import KNOWN_FOCAL, TINY, refusal, terminal_output, worldreel
 from worldreel.annotate.depth.transformers import ZOE_DEPTH
 from worldreel.annotate.networks import weights
@@ -47,6 +49,13 @@ def interrupt_before_the_first_clip(out: Path, *options: object) -> None:
         patch.setattr(worker.TaskRunner, "__init__", press_ctrl_c)
         terminal_output("annotate", VIDEO, out, *QUICK, *options, code=None)
     assert (out / "recipe.yaml").exists()
+
+
+def folder_with_dark_video(parent: Path) -> Path:
+    """Returns a new folder with one video, whose clip is skipped."""
+    (parent / "videos").mkdir()
+    videos.write(parent / "videos" / "dark.mp4", np.zeros((48, 96, 128, 3), np.uint8))
+    return parent / "videos"
 
 
 def read_shards(out: Path) -> dict[str, bytes]:
@@ -163,7 +172,7 @@ def test_a_new_folder_forgets_a_recipe_that_skipped_every_clip(out: Path) -> Non
     options = ("--recipe=embedded", "--set=motion.max_speed_ratio=3", "--inline")
     assert "does not keep this recipe" in terminal_output("annotate", VIDEO, out, *options, code=1)
     assert "too short" in worldreel("status", out)
-    assert "too short" in worldreel("clips", out)
+    assert "Too short" in worldreel("clips", out)
     assert "too short" in refusal("annotate", VIDEO, out, *options)
 
     worldreel("annotate", VIDEO, out, "--recipe=embedded", *QUICK)
@@ -174,12 +183,31 @@ def test_a_new_folder_forgets_a_recipe_that_skipped_every_clip(out: Path) -> Non
 
 @pytest.mark.slow
 def test_a_folder_whose_videos_failed_keeps_its_recipe_for_the_retry(out: Path, tmp_path: Path) -> None:
-    video = tmp_path / "video.mp4"
-    video.write_bytes(VIDEO.read_bytes()[:100])
-    assert "--retry failed" in refusal("annotate", video, out, "--recipe=embedded", *QUICK)
-    shutil.copy(VIDEO, video)
+    source = folder_with_dark_video(tmp_path)
+    (source / "walk.mp4").write_bytes(VIDEO.read_bytes()[:100])
+    assert "--retry failed" in terminal_output("annotate", source, out, "--recipe=embedded", *QUICK, code=1)
+    shutil.copy(VIDEO, source / "walk.mp4")
 
-    assert "Labeled 1 clip" in worldreel("annotate", video, out, "--retry=failed", "--inline")
+    assert "Labeled 1 clip" in worldreel("annotate", source, out, "--retry=failed", "--inline")
+
+
+@pytest.mark.slow
+def test_a_trial_that_skipped_every_clip_keeps_its_recipe_for_the_other_videos(out: Path, tmp_path: Path) -> None:
+    source = folder_with_dark_video(tmp_path)
+    shutil.copy(VIDEO, source / "walk.mp4")
+    refusal("annotate", source, out, "--recipe=embedded", "--limit=1", *QUICK)
+
+    assert "Labeled 1 clip" in worldreel("annotate", source, out, "--inline")
+
+
+@pytest.mark.slow
+def test_a_recipe_that_the_folder_had_before_stays_although_every_clip_is_skipped(out: Path, tmp_path: Path) -> None:
+    source = folder_with_dark_video(tmp_path)
+    refusal("annotate", source, out, "--recipe=embedded", "--limit=1", *QUICK)
+
+    refusal("annotate", source, out, "--inline")
+
+    assert (out / "recipe.yaml").exists()
 
 
 @pytest.mark.slow
