@@ -7,7 +7,7 @@ import pytest
 
 from tests.support import jointed, model_vectors
 from tests.support.model_vectors import Errors
-from worldreel.annotate.motion.model import camera_motion, confidence, outlines, regions
+from worldreel.annotate.motion.model import camera_motion, confidence, evidence, outlines, regions
 from worldreel.annotate.motion.model.frame_pair import FramePair
 from worldreel.curate import measure
 from worldreel.shared.clip import Cameras
@@ -21,7 +21,7 @@ def find_correction(clip, vectors, stride=4):
     return outlines.find_correction(clip, stride, vectors, clip.motion.dynamic[:-stride:stride])
 
 
-@pytest.mark.parametrize("factor", [0.25, 0.5, 2, 4, -1])
+@pytest.mark.parametrize("factor", [0.25, 0.5, 2, 4, -1, 10, 100])
 def test_outlines_reveal_the_factor_of_noisy_vectors(factor):
     truth = render()
     vectors = model_vectors.predict(truth, Errors(factor=factor, noise=0.1))
@@ -33,6 +33,38 @@ def test_vectors_that_end_in_empty_space_are_useless():
     truth = render()
 
     assert find_correction(truth, truth.motion.key_scene_flow[..., [1, 0, 2]]) == 0
+
+
+@pytest.mark.parametrize(("error", "correction"), [(0.35, None), (1.0, 0)])
+def test_vectors_may_miss_a_small_fast_ball_by_a_good_models_error(error, correction):
+    room = render(camera="fixed")
+    rows, columns = np.indices(room.shape[1:])
+    step_px = 6
+    is_ball = np.stack([np.hypot(rows - 64, columns - 40 - step_px * t) < 4 for t in range(9)])
+    z = np.where(is_ball, np.float32(4), np.float32(8))
+    clip = room.with_(depth=replace(room.depth, z=z), motion=replace(room.motion, dynamic=is_ball))
+    length_m = 4 * step_px * 4 / room.cameras.intrinsics[0, 0]
+    vectors = np.full((2, *room.shape[1:], 3), (length_m, error * length_m, 0), np.float32)
+
+    assert find_correction(clip, vectors) == correction
+
+
+def test_outlines_are_tested_along_the_cameras_axes():
+    truth = render()
+    turn = np.diag(np.float32([-1, 1, -1, 1]))
+    cameras = replace(truth.cameras, world_from_cam=turn @ truth.cameras.world_from_cam)
+
+    assert find_correction(truth.with_(cameras=cameras), truth.motion.key_scene_flow @ turn[:3, :3]) is None
+
+
+def test_correction_leaves_the_objects_alone_that_the_colors_have_tested():
+    is_textured = np.array([True, False])
+    motion = np.ones((2, 3))
+    tests = evidence.PixelTests(
+        objects=np.array([1, 2]), is_tested=is_textured, predicted=motion, observed=motion, depth_noise_px=0
+    )
+
+    assert (tests.with_correction(-1).error_px > 0).tolist() == [False, True]
 
 
 @pytest.mark.parametrize("action", jointed.ACTIONS)
