@@ -115,7 +115,8 @@ class ScriptedTrainer:
 
         if record.step < recipe.num_steps:
             return "stopped"
-        export._write(Mock(world_model.Models, save=self._save), self.run / "model", record, target=target)
+        models = Mock(world_model.Models, save=self._save, new_parts=())
+        export._write(models, self.run / "model", record, target=target)
         return "trained"
 
     def check(self, model: Model, is_last: bool) -> None:
