@@ -110,7 +110,7 @@ def publish(
     dest: Annotated[
         str,
         typer.Argument(
-            help="Where to publish: a folder, or a repository on the Hugging Face Hub. "
+            help="Where to publish: a folder on a disk or in a bucket, or a repository on the Hugging Face Hub. "
             "Write hf://datasets/USER/NAME for a dataset, and hf://USER/NAME for a model."
         ),
     ],

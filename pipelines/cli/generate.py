@@ -46,7 +46,7 @@ def generate(
             metavar="FILE",
             help="Generate one video for each row of this table, "
             "which has the columns image and prompt, and optionally name, "
-            "camera and camera_scale. Pass a curated dataset folder instead to generate its test set.",
+            "camera and camera_scale. Pass a curated dataset folder instead to use its validation clips.",
         ),
     ] = None,
     test_set: Annotated[

@@ -148,7 +148,7 @@ class Parallel(Config):
     """Keep weights, gradients and optimizer state in host memory, and run the optimizer there. A GPU holds only the
     blocks that it is computing, and with `mode=hybrid` also its share of the gradients."""
     precision: Literal["auto", "bfloat16", "float32", "float8"] = "auto"
-    """The precision of the computation; the trained weights are always float32. auto is bfloat16 on GPUs of compute
+    """The precision of the computation; the trained weights keep `model.dtype`. auto is bfloat16 on GPUs of compute
     capability 8 or higher, and otherwise float32. float8 is bfloat16 with 8-bit matrix products in the transformer, and
     needs torchao and an H100 or newer GPU."""
     activation_checkpointing: Literal["none", "full", "selective"] = "selective"
@@ -251,8 +251,8 @@ class TrainRecipe(Config):
     """The splits of the dataset that are used for training. If you add `validation` or `test`, those clips can no
     longer measure the model, and `train` warns about that."""
     partial_clips: Annotated[bool, LATER] = False
-    """Also train on partly usable clips, in which some labels failed a check of `curate`. The losses ignore the
-    labels that failed."""
+    """Also train on the frames of partly usable clips in which a label failed a check of `curate`. The losses ignore
+    the labels that failed."""
     motion_words: Annotated[Share, LATER] = 0.0
     """The probability that a sample's caption is followed by its camera motion and object motion in words, such as
     "Camera: truck left, slow, steady. Objects: dog moves left." A prompt can then ask for them."""
