@@ -60,6 +60,7 @@ NOT_TARGETS = {
     *("overlay", "depth.confidence", "motion.unknown", "motion.attached", "motion.instances", "motion.scene_flow"),
     *("motion.scene_flow_valid", "motion.key_scene_flow_valid", "flow.backward", "key_flow.backward"),
     *("flow.uncertainty", "key_flow.uncertainty", "points.valid", "tracks.p_world", "tracks.visible", "tracks.valid"),
+    *("motion.scene_flow_confidence", "motion.key_scene_flow_confidence"),
 }
 """The stored arrays that only weight or group the targets, or that training does not read."""
 
