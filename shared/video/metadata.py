@@ -32,7 +32,7 @@ class Video:
     """Whether the file gives its timestamps to the frames in decoding order, as AVI does for H.264 with B-frames.
 
     The sorted timestamps are right, but a decoded frame may carry that of a neighbor. So frames are counted,
-    and those after damage can be read only once `scan` has found out how many were lost.
+    and those after damage can be read only once `scan` has estimated how many were lost.
     """
     unused: str = ""
     """How much of the file is unreadable and why, such as "10.25 of 13.00 s: damaged at frame 33", or else ""."""

@@ -81,6 +81,9 @@ def number_frames(
 
     If the packets have timestamps, frames that are lost to damage leave a gap in the numbers. `on_damage` is called at
     damaged data, and `rough` decodes faster at a quality that is enough for thumbnails.
+
+    With `has_decoding_times`, a gap can be a few frames too short or too long. Do not correct that: stored clips find
+    their source frames by these numbers.
     """
     follows_damage = False
 
@@ -92,9 +95,7 @@ def number_frames(
     number = 0
     expected = video.num_leading
     for frame in _decode_all(video, rough=rough, on_damage=note_damage):
-        # After damage, decoding resumes at a keyframe, whose place is the same in decoding order and in display order.
-        is_located = not video.sequential and (follows_damage or not video.has_decoding_times)
-        position = int(np.searchsorted(video.pts, frame.pts)) if is_located and frame.pts is not None else expected
+        position = expected if video.sequential or frame.pts is None else int(np.searchsorted(video.pts, frame.pts))
         if follows_damage:
             number += max(position - expected, 0)
         yield number, frame

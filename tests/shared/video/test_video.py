@@ -556,16 +556,14 @@ def test_scan_of_a_range_ends_at_damage_if_timestamps_are_in_decoding_order(
     assert "encode the video again" in partly_scanned.unused
 
 
-@pytest.mark.parametrize("damaged_packet", [1, 9, 14, 15, 16])
-def test_scan_numbers_the_frames_after_damage_although_timestamps_are_in_decoding_order(
-    with_decoding_times: video.Video, damaged_packet: int
+@pytest.mark.parametrize(("damaged_packet", "stored_number"), [(1, 30), (14, 29), (15, 33)])
+def test_scan_numbers_the_frames_after_damage_as_stored_clips_expect_if_timestamps_are_in_decoding_order(
+    with_decoding_times: video.Video, damaged_packet: int, stored_number: int
 ) -> None:
+    """`stored_number` is the number that the release 0.2.2611 gave to frame 30."""
     scanned = video.scan(destroy_packet(with_decoding_times, damaged_packet), lambda thumbnail: None)
 
-    identified = {number: identify_frame(rgb) for number, rgb in video.frames(scanned)}
-    assert list(identified) == list(identified.values())
-    assert scanned.lost[-1] == 23
-    assert identify_frame(video.read(scanned, np.array([30]))[0]) == 30
+    assert identify_frame(video.read(scanned, np.array([stored_number]))[0]) == 30
 
 
 def test_frames_before_the_first_keyframe_are_counted_if_timestamps_are_in_decoding_order(
