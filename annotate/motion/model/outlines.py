@@ -29,8 +29,11 @@ MAX_GAP = 0.1
 
 On a large object, this is a small part of their error: noise of 40% gives at most 0.06.
 """
-MAX_ERROR = 0.6
-"""A small object is missed by nearly the whole error, so its vectors may end this far from its center."""
+MAX_ERROR = 0.4
+"""A small object is missed by nearly the whole error, so its vectors may end this far from its center.
+
+Doubled vectors miss by half of their own length, so it must be less than that.
+"""
 ROUNDING_PX = 1.0
 """It is added to each length, because even exact vectors of a slow object can end one pixel beside it."""
 

@@ -21,7 +21,7 @@ def find_correction(clip, vectors, stride=4):
     return outlines.find_correction(clip, stride, vectors, clip.motion.dynamic[:-stride:stride])
 
 
-@pytest.mark.parametrize("factor", [0.25, 0.5, 2, 4, -1, 10, 100])
+@pytest.mark.parametrize("factor", [0.25, 0.5, 2, 4, -1, 10, 100, 1000])
 def test_outlines_reveal_the_factor_of_noisy_vectors(factor):
     truth = render()
     vectors = model_vectors.predict(truth, Errors(factor=factor, noise=0.1))
@@ -35,8 +35,8 @@ def test_vectors_that_end_in_empty_space_are_useless():
     assert find_correction(truth, truth.motion.key_scene_flow[..., [1, 0, 2]]) == 0
 
 
-@pytest.mark.parametrize(("error", "correction"), [(0.35, None), (1.0, 0)])
-def test_vectors_may_miss_a_small_fast_ball_by_a_good_models_error(error, correction):
+@pytest.mark.parametrize(("vector", "correction"), [((1, 0.35, 0), None), ((1, 1, 0), 0), ((2, 0.4, 0), 0)])
+def test_vectors_may_miss_a_small_fast_ball_only_by_a_good_models_error(vector, correction):
     room = render(camera="fixed")
     rows, columns = np.indices(room.shape[1:])
     step_px = 6
@@ -44,7 +44,7 @@ def test_vectors_may_miss_a_small_fast_ball_by_a_good_models_error(error, correc
     z = np.where(is_ball, np.float32(4), np.float32(8))
     clip = room.with_(depth=replace(room.depth, z=z), motion=replace(room.motion, dynamic=is_ball))
     length_m = 4 * step_px * 4 / room.cameras.intrinsics[0, 0]
-    vectors = np.full((2, *room.shape[1:], 3), (length_m, error * length_m, 0), np.float32)
+    vectors = np.full((2, *room.shape[1:], 3), length_m * np.array(vector), np.float32)
 
     assert find_correction(clip, vectors) == correction
 
