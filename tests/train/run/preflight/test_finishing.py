@@ -18,6 +18,7 @@ from worldreel.shared.errors import InputError
 from worldreel.train.config import TrainRecipe
 from worldreel.train.run.monitoring.log import Log
 from worldreel.train.run.preflight import checks
+from worldreel.train.step.costs import memory
 
 pytestmark = [pytest.mark.gpu, pytest.mark.skipif(not card.IS_SIMULATED, reason="needs the simulated GPU")]
 
@@ -27,11 +28,6 @@ LEAST_USED = 0.65
 """It must use this share, because a forecast that is too high refuses runs that fit.
 
 The disk's forecast has room for the model and for a new checkpoint, although a run writes one after the other.
-"""
-LEAST_USED_OF_GPU = 0.5
-"""The GPU's forecast counts all of FSDP's buffers for a block at once, as on overlapping streams, and even with LoRA.
-
-These bases have only six blocks, so with offloading or LoRA those buffers are up to half of the forecast.
 """
 SCARCE_SHARE = 0.8
 """A machine that is too small has this share of what the run is forecast to need."""
@@ -114,8 +110,17 @@ def inputs(once, tmp_path_factory):
     return inputs
 
 
-def assert_is_as_forecast(used: Usage, forecast: Usage) -> None:
-    assert LEAST_USED_OF_GPU <= used.gpu / forecast.gpu <= MOST_USED
+def forecast_without_fsdp_buffers(inputs, recipe, run) -> Usage:
+    """The forecast counts FSDP's buffers for several blocks at once, because a real GPU overlaps their streams.
+
+    The simulated GPU does not, and these bases have only six blocks, so the buffers can be over half of the forecast.
+    """
+    with patch.object(memory, "_gathered_bytes", return_value=0.0):
+        return inputs.forecast(recipe, run)
+
+
+def assert_is_as_forecast(used: Usage, forecast: Usage, without_fsdp_buffers: Usage) -> None:
+    assert LEAST_USED * without_fsdp_buffers.gpu <= used.gpu <= MOST_USED * forecast.gpu
     assert LEAST_USED <= used.host / forecast.host <= MOST_USED
     assert LEAST_USED <= used.disk / forecast.disk <= MOST_USED
 
@@ -148,10 +153,11 @@ def test_a_run_that_passes_its_checks_finishes_within_its_forecasts(seed, inputs
             recipe = config.load(TrainRecipe, recipe, random.Random(seed).choice(remedies))
             forecast = inputs.forecast(recipe, run)
             machine = small_machine
+    without_fsdp_buffers = forecast_without_fsdp_buffers(inputs, recipe, run)
 
     used = inputs.train(recipe, run, machine)
 
-    assert_is_as_forecast(used, forecast)
+    assert_is_as_forecast(used, forecast, without_fsdp_buffers)
     assert not runs.events(run, "no_sample")
 
 
