@@ -77,7 +77,7 @@ class _Network(torch.nn.Module):
             assert torch.backends.cuda.flash_sdp_enabled(), "the other CPU kernel stores the whole attention matrix"
             assert os.environ["CUDA_VISIBLE_DEVICES"] == "", "no GPU was reserved"
         red, green, blue = images.unbind(1)
-        return 255 * red * (1 + 1e-3 * torch.rand_like(red)), torch.where(green > 0.5, -20.0, 1.0), blue > 0.5
+        return 255 * red, torch.where(green > 0.5, -20.0, 1.0), blue > 0.5
 
 
 class _Model(torch.nn.Module):
@@ -104,6 +104,7 @@ class DepthAnything3(_HubModel):
         size = [round(36 * side / max(frames[0].size)) * 14 for side in frames[0].size]
         with torch.no_grad(), torch.autocast("cpu", torch.float16):
             z, logits, sky = self.model(torch.stack([_to_tensor(frame.resize(size)) for frame in frames]))
+        z = z * (1 + 1e-3 * torch.rand_like(z))  # the package fits its scale to random samples
 
         result = SimpleNamespace(depth=z.numpy(), conf=None, sky=None, extrinsics=None, intrinsics=None, is_metric={})
         if "MONO" in self.name:
