@@ -23,7 +23,7 @@ def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
     """Yields (frame number, RGB image) for every undamaged frame of a video. The size may change mid-stream."""
     from . import colors
 
-    numbered_frames = zip(_undamaged_numbers(video), _decode_all(video)) if video.lost else number_frames(video)
+    numbered_frames = count_frames(video) if video.lost else number_frames(video)
     for number, frame in numbered_frames:
         yield number, colors.to_upright_rgb(frame, video.rotation, video.is_mirrored)
 
