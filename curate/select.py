@@ -255,6 +255,7 @@ def _build_preliminary_rows(
         **_map_distinct_rows(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
         **_map_distinct_rows(encode_untested, [CURATED.field("untested")], *untested.values()),
         usable=judged.is_chosen,
+        allowed=judged.is_allowed,
         lacks_object_motion=judged.regions[Exclusion(ACROSS)],
         scale_source=_scale_sources(judged.table),
         source_hash=source_hashes,
@@ -357,6 +358,7 @@ def _finalize_verdicts(
     """
     level = table["level"].to_numpy().copy()
     reasons = table["reasons"]
+    allowed = table["allowed"].to_numpy().copy()
     usable = table["usable"].to_numpy() & (recipe.best == Best())
 
     if rejections := list(corpus.rejections(clip_hashes)):
@@ -364,7 +366,7 @@ def _finalize_verdicts(
         for row, reason in rejections:
             texts[row].insert(len(texts[row]) if level[row] == FAIL else 0, reason)  # the main reason is the first
             level[row] = FAIL
-            usable[row] = False
+            usable[row] = allowed[row] = False
         reasons = pa.array(texts, pa.list_(pa.string()))
 
     keep = level <= OUTCOMES.index(recipe.keep)
@@ -375,6 +377,7 @@ def _finalize_verdicts(
     return _with_columns(
         table,
         keep=keep,
+        allowed=allowed,
         weight=weight * factors,
         partial_weight=partial_weight,
         kept_frames=_filter_frame_ranges(

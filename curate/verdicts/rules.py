@@ -81,6 +81,8 @@ class JudgedTable:
         self.findings: list[Finding] = []
         self.is_chosen = np.ones(len(table), bool)
         """False for the clips that are dropped entirely, and not just in some labels."""
+        self.is_allowed = np.ones(len(table), bool)
+        """False for the clips that a filter or a person drops. A clip that merely fails a check stays allowed."""
         self.marks = np.full(len(table), "")
         """Each clip's manual review, such as `keep` or `drop`, or an empty string."""
         self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
@@ -94,6 +96,7 @@ class JudgedTable:
         if len(finding.rows):
             self.findings.append(finding)
             self._fail(finding.rows, finding.labels, frame_ranges.ALL)
+            self.is_allowed[finding.rows] &= bool(finding.labels) and "video" not in finding.labels
 
     def apply_checks(self, checks: Config, rows: Rows) -> None:
         for name, check in checks:

@@ -81,6 +81,7 @@ SELECTION = pa.schema(
 
 USABILITY = pa.schema(
     [
+        ("allowed", pa.bool_()),  # false if a person, a filter, a split or another clip drops it, and not just a check
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for unreliable labels; otherwise 0
         ("kept_frames", exclusion_columns.FRAMES),  # where it fails no check; none if a filter drops it
         ("quality", pa.float32()),  # from 0 to 1, higher is better
