@@ -71,6 +71,7 @@ INDEX = pa.schema(
         ("source_sha256", pa.string()),  # of a video or capture; null for datasets, and in indexes of earlier releases
         ("unused", pa.string()),  # how much of the source is unreadable, and why; empty if all could be read
         ("dataset", pa.string()),  # "video", the name that a list gives, or the dataset's kind
+        ("recording", pa.string()),  # equal for a dataset's scenes of one recording; see `shared.shards.recordings`
         ("first_frame", pa.int64()),  # in the source
         ("last_frame", pa.int64()),
         ("num_frames", pa.int32()),
