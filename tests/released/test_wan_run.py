@@ -1,0 +1,45 @@
+"""An unfinished Wan run of an earlier release opens, resumes and generates. `add_wan.py` stores such runs."""
+
+import tarfile
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.released.add import HERE
+from tests.released.add_wan import COMMAND, FOLDER
+from tests.support.command import worldreel
+from tests.support.training import runs
+from worldreel.shared import shards
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=sorted(path.name.partition(".")[0] for path in FOLDER.glob("*.tar.xz")))
+def run_folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Unpacks a stored run with its dataset and its base, and enters the folder in which its command was typed."""
+    with tarfile.open(FOLDER / f"{request.param}.tar.xz") as tar:
+        tar.extractall(tmp_path, filter="data")
+    monkeypatch.chdir(tmp_path / request.param)
+    return Path("run")
+
+
+def assert_generates(run_folder: Path, *options: object) -> None:
+    worldreel("generate", run_folder, "new", "--image", HERE / "first.png", "--prompt", "a red ball", *options)
+    (clip,) = shards.read_clips("new")
+    assert clip.depth is not None
+    assert clip.depth.z.shape == (9, 32, 64)
+    assert np.isfinite(clip.depth.z).all()
+
+
+def test_checkpoint_of_an_earlier_wan_run_generates(run_folder: Path) -> None:
+    assert_generates(run_folder, "--step", 1)
+
+
+@pytest.mark.usefixtures("without_plots")
+def test_earlier_wan_run_resumes_by_repeating_its_command_and_then_generates(run_folder: Path) -> None:
+    assert "Resuming at step 1" in worldreel(*COMMAND)
+
+    assert [step for step, _ in runs.losses(run_folder)] == [1, 2, 3, 4]
+    assert not runs.events(run_folder, "options_changed")
+    assert_generates(run_folder)
