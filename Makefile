@@ -49,9 +49,7 @@ test-external: .venv-vipe/vipe.stamp  ## before a release: ViPE's own code on a 
 lint: $(VENV)/dev.stamp
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	rm -rf build/imports && mkdir -p build/imports/worldreel
-	cd build/imports/worldreel && touch __init__.py && ln -s $(addprefix ../../../,annotate curate pipelines shared train) .
-	cd build/imports && $(abspath $(BIN))/lint-imports --no-cache --no-logo ../../pyproject.toml
+	$(BIN)/lint-imports --no-cache --no-logo
 
 types: $(VENV)/dev.stamp
 	NODE_OPTIONS=--max-semi-space-size=128 $(BIN)/pyright  # a larger young heap saves a tenth of the time

@@ -2,8 +2,3 @@
 
 Only this package imports all others.
 """
-
-if __name__ == "pipelines":  # imported by its old name, from the root of a checkout
-    import worldreel_old_imports
-
-    worldreel_old_imports.redirect(__name__)

@@ -20,8 +20,3 @@ These conventions hold everywhere:
   last and nothing is batched outside networks.
 * Arrays that are stored or sent between processes are numpy; arithmetic on them is torch.
 """
-
-if __name__ == "shared":  # imported by its old name, from the root of a checkout
-    import worldreel_old_imports
-
-    worldreel_old_imports.redirect(__name__)

@@ -6,14 +6,16 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tarfile
 import venv
 import zipfile
 from pathlib import Path
 
 import pytest
+from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
-from worldreel_old_imports import PACKAGES
+from tests.support.commits import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 THEIRS = """
@@ -27,13 +29,9 @@ import worldreel.pipelines.cli, worldreel.train.extensions
 from worldreel.shared.errors import InputError
 assert sys.path == before
 """
-OLD_NAMES = """
-from shared.errors import InputError
-import train.extensions
-import worldreel.shared.errors, worldreel.train.extensions
-assert InputError is worldreel.shared.errors.InputError
-assert train.extensions is worldreel.train.extensions
-assert train.extensions.__spec__.name == "worldreel.train.extensions"
+LIST_MODULES = """
+import pkgutil
+print(*(module.name for module in pkgutil.iter_modules()))
 """
 WHOLE_API = """
 if __name__ == "__main__":
@@ -61,11 +59,11 @@ wrong: str = clip.fps
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not (ROOT / "worldreel.py").exists(), reason="building a wheel needs the checkout"),
+    pytest.mark.skipif(not (ROOT / "src").exists(), reason="building a wheel needs the checkout"),
 ]
 
 
-@pytest.fixture(scope="module", params=["standard", "editable", "git"])
+@pytest.fixture(scope="module", params=["standard", "editable", "git", "sdist"])
 def python(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Installs worldreel in a new virtual environment that borrows our dependencies, and returns its interpreter."""
     folder = tmp_path_factory.mktemp(request.param)
@@ -73,13 +71,27 @@ def python(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     (site,) = folder.glob("lib/*/site-packages")
     if request.param == "git":
         install_from_git(site, tmp_path_factory.mktemp("repository"))
+    elif request.param == "sdist":
+        install_wheel(site, unpack_sdist(folder), "standard")
     else:
-        (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=[request.param])
-        with zipfile.ZipFile(wheel) as archive:
-            archive.extractall(site)
+        install_wheel(site, ROOT, request.param)
     (site / "zz_dependencies.pth").write_text(sysconfig.get_path("purelib"))
     shutil.copy(ROOT / "tests/support/processes/startup/sitecustomize.py", site)  # for faster starts without PYTHONPATH
     return folder / "bin" / "python"
+
+
+def install_wheel(site: Path, source: Path, kind: str) -> None:
+    (wheel,) = WheelBuilder(str(source)).build(directory=str(site.parent), versions=[kind])
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(site)
+
+
+def unpack_sdist(folder: Path) -> Path:
+    (sdist,) = SdistBuilder(str(ROOT)).build(directory=str(folder))
+    with tarfile.open(sdist) as tar:
+        tar.extractall(folder / "sdist", filter="data")
+    (source,) = (folder / "sdist").iterdir()
+    return source
 
 
 def install_from_git(site: Path, repository: Path) -> None:
@@ -95,7 +107,7 @@ def install_from_git(site: Path, repository: Path) -> None:
         "-c",
         "user.email=test@example.com",
     )
-    run(ROOT, *git, "add", *PACKAGES, ":(glob)*.py", "pyproject.toml", "README.md", "LICENSE")
+    run(ROOT, *git, "add", *PACKAGES, "src", "hatch_build.py", "pyproject.toml", "README.md", "LICENSE")
     run(ROOT, *git, "commit", "--no-gpg-sign", "--message=Source")
     offline = ("--no-index", "--no-deps", "--no-build-isolation", "--no-compile")
     run(site, sys.executable, "-m", "pip", "install", *offline, f"--target={site}", f"git+{repository.as_uri()}")
@@ -122,9 +134,19 @@ def test_worldreel_does_not_shadow_a_users_modules_of_the_same_name(python: Path
     run(project, python, "-c", code)
 
 
-@pytest.mark.parametrize("name", ["shared.shards", "pipelines.cli"])
-def test_a_users_package_gets_none_of_our_modules(python: Path, project: Path, name: str) -> None:
-    run(project, python, "-c", f"import importlib.util, worldreel; assert importlib.util.find_spec('{name}') is None")
+def test_an_installation_adds_only_the_name_worldreel(python: Path, tmp_path: Path) -> None:
+    without_it = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r}){LIST_MODULES}"
+
+    before = set(run(tmp_path, python, "-S", "-c", without_it).stdout.split())
+    after = set(run(tmp_path, python, "-c", LIST_MODULES).stdout.split())
+
+    assert after - before - {"sitecustomize"} == {"worldreel"}
+
+
+def test_an_installation_has_every_file_of_the_packages(python: Path, tmp_path: Path) -> None:
+    package = Path(run(tmp_path, python, "-c", "import worldreel; print(*worldreel.__path__)").stdout.strip())
+    paths = run(ROOT, "git", "ls-files", *PACKAGES).stdout.splitlines()
+    assert [path for path in (*paths, "py.typed") if not (package / path).exists()] == []
 
 
 def test_no_code_of_ours_runs_when_python_starts(python: Path, tmp_path: Path) -> None:
@@ -138,34 +160,6 @@ def test_a_users_folder_without_init_runs_as_a_module(python: Path, project: Pat
 
 def test_a_users_package_wins_from_the_end_of_the_path(python: Path, project: Path) -> None:
     run(python.parent, python, "-c", f"import sys; sys.path.append({str(project)!r}){THEIRS}")
-
-
-def test_python_m_train_runs_the_users_module_even_if_it_is_last_on_sys_path(python: Path, project: Path) -> None:
-    (project / "train.py").write_text("import sys; print(__name__, *sys.argv[1:])")
-    (site,) = python.parents[1].glob("lib/*/site-packages")
-    (site / "zoo.pth").write_text(str(project))
-    try:
-        assert run(python.parent, python, "-m", "train", "--fast").stdout == "__main__ --fast\n"
-    finally:
-        (site / "zoo.pth").unlink()
-
-
-def test_old_names_work_without_importing_worldreel_first(python: Path, tmp_path: Path) -> None:
-    run(tmp_path, python, "-c", OLD_NAMES)
-
-
-def test_old_names_work_beside_a_folder_of_data(python: Path, tmp_path: Path) -> None:
-    (tmp_path / "train").mkdir()
-    (tmp_path / "train" / "video.mp4").touch()
-    run(tmp_path, python, "-c", OLD_NAMES)
-
-
-def test_old_names_work_in_a_checkout_that_is_not_installed() -> None:
-    run(ROOT, sys.executable, "-S", "-c", OLD_NAMES)
-
-
-def test_the_old_module_of_the_command_line_runs(python: Path, tmp_path: Path) -> None:
-    assert run(tmp_path, python, "-m", "pipelines.cli", "--version").stdout.startswith("worldreel 0.")
 
 
 @pytest.mark.parametrize("python", ["editable"], indirect=True)

@@ -15,9 +15,9 @@ import typer
 from docs import generator
 from tests.support import manual, scene
 from tests.support.command import worldreel
+from tests.support.commits import PACKAGES
 from worldreel.pipelines import cli, recipes
 from worldreel.shared import shards
-from worldreel_old_imports import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [*manual.USER_PAGES, ROOT / "CONTRIBUTING.md", ROOT / "ARCHITECTURE.md", ROOT / "examples" / "README.md"]

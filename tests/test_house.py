@@ -1,4 +1,4 @@
-"""The five package names are common words: another installed package must not answer for ours."""
+"""The project's set-up: where its code is imported from, its lowest versions, and how fast its command starts."""
 
 import importlib
 import re
@@ -9,14 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.commits import PACKAGES
+
 ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = ("annotate", "curate", "pipelines", "shared", "train")
 HEAVY = ("torch", "ray", "cv2", "numpy", "diffusers", "pydantic", "pyarrow")
 
 
 @pytest.mark.parametrize("name", PACKAGES)
 def test_packages_resolve_to_this_checkout(name):
-    assert Path(importlib.import_module(name).__file__).resolve().parent == (ROOT / name).resolve()
+    assert Path(importlib.import_module(f"worldreel.{name}").__file__).resolve().parent == (ROOT / name).resolve()
 
 
 def test_lowest_constraints_match_the_minimum_versions_in_pyproject():

@@ -11,11 +11,6 @@ Start with `loop`. The other entries are listed here in the order in which a run
     beyond the paper      experiments, which plug into extensions
 """
 
-if __name__ == "train":  # imported by its old name, from the root of a checkout
-    import worldreel_old_imports
-
-    worldreel_old_imports.redirect(__name__)
-
 OLD_MODEL_OPTIONS = {
     "learned_positions": "",  # 0.1.0
     "painter": "renderer",  # 0.2.730

@@ -1,6 +1,6 @@
 """The registry through which `train/experiments` extends the paper's model, which never imports it.
 
-A module that can be extended declares a `Slot` with the type of what it needs. The entry point `worldreel.py` adds the
+A module that can be extended declares a `Slot` with the type of what it needs. The package `worldreel` adds the
 provider that fills the slots. Training and sampling with the paper's options read no slot, so they load no experiment.
 """
 

@@ -6,5 +6,5 @@ hide the package `vipe`.
 
 from pathlib import Path
 
-SCRIPTS = {path.name.removeprefix("run_"): str(path) for path in Path(__file__).parent.glob("run_*.py")}
+SCRIPTS = {path.name.removeprefix("run_"): str(path) for path in Path(__file__).resolve().parent.glob("run_*.py")}
 """The scripts that come with worldreel, by the names that a command may use for them."""

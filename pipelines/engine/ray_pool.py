@@ -20,8 +20,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import worldreel_old_imports
-
 from ...shared import version
 from ...shared.errors import InputError
 from .tasks import Done, Failure, Outcome, Task, Worker
@@ -38,7 +36,7 @@ _HEAD_FAILED = "Initialization failure from server"
 _PATIENCE_S = 600.0
 """How long the scheduler waits for a lost head, in seconds. A machine takes minutes to start."""
 _POLL_S = 5.0
-_ROOT = Path(__file__).resolve().parents[2]
+_ROOT = Path(__file__).parents[2]
 """The folder of worldreel's packages.
 
 A local Ray starts there, because its processes import from their working directory, where a user's file such as
@@ -340,7 +338,8 @@ def check_code() -> None:
 
 @functools.cache
 def _hash_code(root: Path) -> str:
-    paths = sorted(path for name in worldreel_old_imports.PACKAGES for path in (root / name).rglob("*.py"))
+    subpackages = (marker.parent for marker in root.glob("*/__init__.py"))  # `rglob` would not follow their links
+    paths = sorted(path for folder in subpackages for path in folder.rglob("*.py"))
     return hashlib.sha256(b"".join(path.read_bytes() for path in paths)).hexdigest()
 
 
@@ -351,7 +350,7 @@ def runtime_env() -> dict[str, Any]:
     """
     variables = {name: os.environ[name] for name in _SENT_VARIABLES if os.environ.get(name)}
     return {
-        "py_modules": [_package_folder(), worldreel_old_imports.__file__],
+        "py_modules": [_package_folder()],
         "env_vars": variables | {_CODE_HASH: _hash_code(Path(_package_folder()))},
     }
 
@@ -360,15 +359,13 @@ def runtime_env() -> dict[str, Any]:
 def _package_folder() -> str:
     """Returns a folder that contains only the worldreel package, for Ray to upload to the cluster.
 
-    For a git checkout, it is a temporary copy with the layout of a wheel.
+    In a checkout, the subpackages are links, so they are copied into a temporary folder.
     """
-    if not (_ROOT / "worldreel.py").exists():
+    if not (_ROOT / "shared").is_symlink():
         return str(_ROOT)
     copy = Path(tempfile.mkdtemp(), "worldreel")
     atexit.register(shutil.rmtree, copy.parent, ignore_errors=True)
-    for name in worldreel_old_imports.PACKAGES:
-        shutil.copytree(_ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(_ROOT / "worldreel.py", copy / "__init__.py")
+    shutil.copytree(_ROOT, copy, ignore=shutil.ignore_patterns("__pycache__"))
     (copy / version.COMMIT_FILE).write_text(version.describe_commit())
     return str(copy)
 

@@ -39,6 +39,7 @@ from tests.benchmarks.stability.changes import measure_changes, measure_static_s
 from tests.benchmarks.stability.edits import Excerpt
 from tests.benchmarks.stability.report import Comparison
 from tests.benchmarks.stability.versions import Version
+from tests.support import commits
 from worldreel.annotate.ingest.cut import Span, find_clips, load_clip
 from worldreel.annotate.networks import cache
 from worldreel.pipelines.evaluate.ground_truth import layouts
@@ -92,8 +93,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     settings = [*SHORT_CLIPS, *bench_filmed.split_options(asked.set)]
     recipe = annotate_recipe(asked.recipe, settings)
     options = ["--recipe", asked.recipe, *(f"--set={setting}" for setting in settings), *["--inline"] * asked.inline]
-    checkout = Version(versions.read_source(None), options, asked.cache)
-    other = Version(versions.read_source(asked.commit), options, asked.cache)
+    checkout = Version(commits.read_source(None), options, asked.cache)
+    other = Version(commits.read_source(asked.commit), options, asked.cache)
 
     sequences = find_videos(asked.data, asked.only.split())
     out = asked.out or bench_filmed.BUILD / "stability" / asked.data.resolve().name

@@ -18,8 +18,8 @@ PLUGINS = PAGE.parents[1] / "examples" / "plugins"
 FLAT = """
 from typing import ClassVar, Literal
 import numpy as np
-from annotate.annotator import Annotator
-from shared.clip import RawDepth
+from worldreel.annotate.annotator import Annotator
+from worldreel.shared.clip import RawDepth
 
 class Flat(Annotator):
     provides: ClassVar = ("raw_depth",)

@@ -21,6 +21,7 @@ import yaml
 import worldreel
 from tests.released import command_inputs
 from tests.support import scene
+from tests.support.commits import extract, has_commit
 from tests.support.curation import row
 from tests.support.training import reimported
 from worldreel.shared.shards import codecs
@@ -31,7 +32,6 @@ LAST_RELEASE = "a1270cda"
 OLD, _, NEW = os.environ.get("WORLDREEL_COMPARE", LAST_RELEASE).partition("..")
 ABSENT = "absent"
 HERE = Path(__file__).parent
-GIT = ("git", "-C", HERE.parents[1])
 DRIVER = """
 import pathlib, cv2, numpy as np
 from protocol import serve
@@ -43,19 +43,6 @@ def annotate(model, request):
 
 serve(cv2.FarnebackOpticalFlow_create, annotate)
 """
-
-
-def has_commit(commit: str) -> bool:
-    command = [*GIT, "cat-file", "-e", f"{commit}^{{commit}}"]
-    return bool(shutil.which("git")) and subprocess.run(command, capture_output=True, check=False).returncode == 0
-
-
-def extract(commit: str, to: Path) -> Path:
-    archive = to.with_suffix(".tar")
-    subprocess.run([*GIT, "archive", f"--output={archive}", commit, ":!tests", ":!docs"], check=True)
-    with tarfile.open(archive) as tar:
-        tar.extractall(to, filter="data")
-    return to
 
 
 def write_inputs(work: Path, release: Path) -> None:

@@ -19,8 +19,8 @@ from worldreel.shared import version
 
 ROOT = Path(__file__).resolve().parents[2]
 BUILD_FILES = (
-    *(".gitattributes", "LICENSE", "README.md", "hatch_build.py", "pyproject.toml", "worldreel.py"),
-    *("pipelines/py.typed", "shared/commit.txt", "shared/version.py"),
+    *(".gitattributes", "LICENSE", "README.md", "hatch_build.py", "pyproject.toml"),
+    *("src/worldreel/__init__.py", "shared/commit.txt", "shared/version.py"),
 )
 
 pytestmark = pytest.mark.skipif(
@@ -104,7 +104,7 @@ def test_a_plain_copy_of_the_files_has_the_number_of_the_release(checkout: Path)
 
 
 def test_the_workers_of_a_cluster_have_the_version_of_the_command() -> None:
-    package, _ = ray_pool.runtime_env()["py_modules"]
+    (package,) = ray_pool.runtime_env()["py_modules"]
     assert version_of(Path(package)) == version.version() != version.RELEASE
 
 

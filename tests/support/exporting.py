@@ -9,7 +9,7 @@ from worldreel.pipelines import cli
 
 def main(code: str, exports: dict[str, list[str]]) -> None:
     """Runs `worldreel export` with the arguments for each target folder, after checking that `code` is imported."""
-    assert Path(worldreel.__file__).parent == Path(code)
+    assert Path(worldreel.__file__).is_relative_to(code)
     for folder, arguments in exports.items():
         sys.argv = ["worldreel", "export", *arguments, "--to", folder]
         cli.run()  # a format that this version does not know leaves its folder empty

@@ -17,7 +17,7 @@ Share = Annotated[float, Field(ge=0, le=1)]
 
 NEW_BASES = ("tiny", "small", "medium", "rooms", "rooms2")
 """The values of `model.base` that stand for random weights."""
-SHIPPED = Path(__file__).parents[1] / "weights" / "rooms"
+SHIPPED = Path(__file__).resolve().parents[1] / "weights" / "rooms"
 """The small model that ships with worldreel. It was trained on synthetic clips only: see its README.md."""
 
 

@@ -24,8 +24,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from multiprocessing import connection
 from typing import Any
 
-import worldreel_old_imports
-
 from ....shared import files
 from ....shared.files import url_secrets
 from ....shared.process import heartbeat, system
@@ -220,9 +218,7 @@ class Guard:
         """Starts the worker subprocess with a pipe for messages, a shared heartbeat, and a log file for its output."""
         self._pipe, worker_end = connection.Pipe()
         threads = str(self._worker.threads)
-        # A checkout may be in `sys.path` only as the working directory.
-        package_root = os.path.dirname(worldreel_old_imports.__file__)
-        path = dict.fromkeys(folder for folder in (*self._worker.path, *sys.path, package_root) if folder)
+        path = dict.fromkeys(folder for folder in (*self._worker.path, *sys.path) if folder)
         environment = {
             "PYTHONPATH": os.pathsep.join(path),
             "PYTHONFAULTHANDLER": "1",

@@ -20,6 +20,7 @@ from tests.benchmarks.comparison.exit_codes import DIFFERENT, EQUAL, FAILED
 from tests.benchmarks.comparison.record import Record
 from tests.benchmarks.comparison.runner import Runner, ScriptError
 from tests.benchmarks.stability import versions
+from tests.support import commits
 from worldreel.pipelines.demo.run import CUT as DEMO_CUT
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared import files
@@ -76,8 +77,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     asked = parse(arguments)
     asked.cache.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as work:
-        other = Runner(asked.commit, versions.read_source(asked.commit), Path(work, "other"), asked.cache)
-        checkout = Runner("the checkout", versions.read_source(None), Path(work, "checkout"), asked.cache)
+        other = Runner(asked.commit, commits.read_source(asked.commit), Path(work, "other"), asked.cache)
+        checkout = Runner("the checkout", commits.read_source(None), Path(work, "checkout"), asked.cache)
         observations = {part: plan(part, asked, other) for part in asked.parts}  # bad input is refused before any work
 
         results = {}

@@ -125,7 +125,7 @@ def format_value(value: Any) -> str:
 
 def remove_locations(text: str) -> str:
     """Removes memory addresses and the folder of the source, which differ between any two runs."""
-    return re.sub(r" at 0x[0-9a-f]+", "", text).replace(str(Path(worldreel.__file__).parent), "")
+    return re.sub(r" at 0x[0-9a-f]+", "", text).replace(str(Path(cli.__file__).resolve().parents[2]), "")
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.benchmarks.comparison import record
 from tests.benchmarks.stability import versions
+from tests.support import commits
 from worldreel.annotate.networks import cache as network_cache
 from worldreel.shared import files
 from worldreel.shared.errors import InputError
@@ -28,8 +29,8 @@ class Runner:
     """One version of the source. Its scripts run from a copy in `work`, so the checkout may be edited meanwhile."""
 
     def __init__(self, name: str, source: Mapping[str, bytes], work: Path, cache: Path) -> None:
-        if "worldreel.py" not in source:
-            raise InputError(f"{name}: has no worldreel.py, so it is too old to be compared. Name a later commit.")
+        if source.keys().isdisjoint(commits.ENTRY_FILES):
+            raise InputError(f"{name}: has no package worldreel, so it is too old to be compared. Name a later commit.")
         self.name = name
         self._source = source
         self._work = work

@@ -13,6 +13,7 @@ import pytest
 from tests.benchmarks.comparison import command, record
 from tests.benchmarks.comparison.runner import Runner, ScriptError
 from tests.benchmarks.stability import versions
+from tests.support import commits
 from worldreel.shared.errors import InputError
 
 FAULTS = {
@@ -73,11 +74,11 @@ def plant(fault, source):
 
 def run_compare(folder, faults, *options):
     """Compares the present source, as the commit, with a checkout that has `faults` in its files."""
-    source = versions.read_source(None)
+    source = commits.read_source(None)
     faulty = source | {path: plant(fault, source[path]) for path, fault in faults.items()}
     places = "--out", str(folder / "compare.txt"), "--cache", str(folder / "cache")
     with pytest.MonkeyPatch.context() as patch, redirect_stdout(io.StringIO()) as out, redirect_stderr(out):
-        patch.setattr(versions, "read_source", lambda commit: source if commit else faulty)
+        patch.setattr(commits, "read_source", lambda commit: source if commit else faulty)
         status = command.main(["HEAD", *places, "--set", SMALL, *options])
 
     sections = re.findall(r"^(\[.*)\n((?: .*\n)*)", (folder / "compare.txt").read_text(), re.MULTILINE)
@@ -197,7 +198,7 @@ def test_the_same_source_is_equal_and_comes_from_the_cache(faulty, folder):
 
 @pytest.mark.slow
 def test_a_version_that_fails_is_never_equal(faulty, folder):
-    result = run_compare(folder, {"worldreel.py": "raise RuntimeError('planted')"}, "--parts", "signatures")
+    result = run_compare(folder, {commits.INIT: "raise RuntimeError('planted')"}, "--parts", "signatures")
     assert result.status == 2
     assert re.search(r"failed with the checkout.*RuntimeError: planted.*NOT COMPARED", result.printed, re.DOTALL)
 
@@ -237,7 +238,7 @@ def test_a_checkout_that_cannot_be_imported_is_no_difference(tmp_path):
 def test_no_version_uses_the_cache_of_network_outputs(tmp_path, monkeypatch):
     monkeypatch.setenv("WORLDREEL_NETWORK_CACHE", str(tmp_path / "networks"))
     report = b"import os, sys; sys.exit(f'the cache is {os.environ.get(\"WORLDREEL_NETWORK_CACHE\")}')"
-    runner = Runner("a version", {"worldreel.py": report}, tmp_path / "work", tmp_path)
+    runner = Runner("a version", {commits.INIT: report}, tmp_path / "work", tmp_path)
 
     with pytest.raises(ScriptError, match="the cache is None"):
         runner.run("write_datasets")

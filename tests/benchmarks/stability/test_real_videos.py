@@ -6,6 +6,7 @@ import pytest
 
 from tests.benchmarks import bench_stability
 from tests.benchmarks.stability import versions
+from tests.support import commits
 from worldreel.pipelines.demo import footage
 
 pytestmark = pytest.mark.slow
@@ -52,10 +53,10 @@ def test_harmless_edits_change_no_label_that_curate_trusts(folder, capsys):
 
 def test_commit_with_a_fault_is_listed_and_drawn_and_its_failures_are_not_cached(folder, monkeypatch):
     """It takes a moving camera for static, and fails on a static one."""
-    source = versions.read_source(None)
+    source = commits.read_source(None)
     path = "annotate/cameras/geometry/residuals.py"
     fault = b"\nis_static = lambda problem: median_flow(problem) > STILL_PX or 1 / 0\n"
-    monkeypatch.setattr(versions, "read_source", lambda commit: source | {path: source[path] + fault * bool(commit)})
+    monkeypatch.setattr(commits, "read_source", lambda commit: source | {path: source[path] + fault * bool(commit)})
 
     failed, changed = run_benchmark(folder, "--tables", "commit", "--edits", "0")["commit"]
 

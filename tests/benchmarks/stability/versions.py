@@ -1,11 +1,9 @@
 """Runs `annotate` and `curate` of any commit on the excerpts, and caches the outcomes by content."""
 
 import hashlib
-import io
 import os
 import subprocess
 import sys
-import tarfile
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
@@ -14,24 +12,14 @@ from pathlib import Path
 from tests.benchmarks import filmed_sheet
 from tests.benchmarks.stability.edits import Excerpt
 from tests.benchmarks.stability.outcome import FAILED, Outcome
+from tests.support import commits
+from tests.support.commits import ROOT
 from worldreel.shared import files, shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards.selection import has_selection, read_selection
 
-ROOT = Path(__file__).resolve().parents[3]
-SOURCE = ("annotate", "curate", "pipelines", "shared", "train", "worldreel.py", "worldreel_old_imports.py")
 CURATE_OPTIONS = ("--set=duplicates=null", "--set=report.previews=0")
 """An edited video would otherwise be dropped as a duplicate of the unedited one."""
-
-
-def read_source(commit: str | None) -> dict[str, bytes]:
-    """Returns the product's files by their paths, as a commit has them, or as the checkout does if it is None."""
-    if commit is None:
-        paths = _git("ls-files", "-z", "--cached", "--others", "--exclude-standard", *SOURCE).decode().split("\0")
-        return {path: (ROOT / path).read_bytes() for path in paths if (ROOT / path).is_file()}
-    present = _git("ls-tree", "--name-only", commit, *SOURCE).decode().split()
-    with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, *present))) as tar:
-        return {member.name: tar.extractfile(member).read() for member in tar if member.isfile()}
 
 
 def write_source(source: Mapping[str, bytes], folder: Path) -> dict[str, str]:
@@ -39,9 +27,7 @@ def write_source(source: Mapping[str, bytes], folder: Path) -> dict[str, str]:
 
     Without -P, the working directory would come first, and with it perhaps the checkout's source.
     """
-    for path, content in source.items():
-        (folder / path).parent.mkdir(parents=True, exist_ok=True)
-        (folder / path).write_bytes(content)
+    commits.install(source, folder)
     search_path = filter(None, (str(folder), str(ROOT), os.environ.get("PYTHONPATH")))  # ROOT has the package `tests`
     return os.environ | {"PYTHONPATH": os.pathsep.join(search_path)}
 
@@ -125,14 +111,6 @@ def _read_index(dataset: Path) -> list[dict]:
     if not any(dataset.glob("shards/*.parquet")):
         return []
     return [row for table in shards.iter_index(dataset) for row in table.to_pylist()]
-
-
-def _git(*arguments: str) -> bytes:
-    done = subprocess.run(["git", "-C", ROOT, *arguments], capture_output=True)
-    if done.returncode:
-        reason = done.stderr.decode().strip()
-        raise InputError(f"git {' '.join(arguments[:2])}: {reason}. Name a commit of this checkout, such as HEAD.")
-    return done.stdout
 
 
 def _digest(content: bytes) -> str:

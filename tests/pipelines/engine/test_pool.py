@@ -192,9 +192,7 @@ with closing(LocalPool([Worker(factory="builtins:dict")] * 3)) as pool:
     print(*(type(start.result()).__name__ for start in [pool.start(number) for number in range(3)]))
 LocalPool([Worker(factory="builtins:dict")] * 5)
 """
-    process = subprocess.run(
-        [sys.executable, "-c", code], cwd=Path(pipelines.__file__).parents[1], capture_output=True, text=True
-    )
+    process = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
 
     assert process.stdout == "Done Done Done\n", process.stderr
     assert "only 60 files may be open at once (`ulimit -Hn`), which is enough for 4 of 5" in process.stderr
@@ -206,13 +204,12 @@ def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.Mo
 
 
 def test_code_uploaded_to_ray_holds_only_the_package_and_imports_without_installation(tmp_path: Path) -> None:
-    package, old_imports = ray_pool.runtime_env()["py_modules"]
+    (package,) = ray_pool.runtime_env()["py_modules"]
     folders = {path.name for path in Path(package).iterdir() if path.is_dir()} - {"__pycache__"}
     assert folders == {"annotate", "curate", "pipelines", "shared", "train"}
 
     (tmp_path / "worldreel").symlink_to(package)
-    shutil.copy(old_imports, tmp_path)
-    code = "import worldreel.shared.errors as new, shared.errors as old; assert new is old"
+    code = "import worldreel.shared.errors"
     subprocess.run([sys.executable, "-S", "-E", "-c", code], cwd=tmp_path, check=True)  # without any installation
 
 

@@ -82,7 +82,6 @@ def start_afresh(folder: Path, path: Sequence[Path]) -> None:
 
     for name in [name for name in sys.modules if name.startswith("worldreel")]:
         del sys.modules[name]
-    sys.meta_path[:] = [finder for finder in sys.meta_path if not finder.__module__.startswith("worldreel")]
 
 
 def schedule_as_batch_job() -> None:

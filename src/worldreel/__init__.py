@@ -1,19 +1,12 @@
 """The Python API of worldreel, whose names are listed in `__all__`.
 
-Each is imported at first use. This file is the package `worldreel`, and the folders beside it are its subpackages.
-A wheel holds it as `worldreel/__init__.py`.
+Each is imported at first use. In a checkout, the subpackages are links to the five folders at its root.
 """
 
 from importlib import import_module
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import worldreel_old_imports
-
-__package__ = __name__
-__path__ = __spec__.submodule_search_locations = [str(Path(__file__).resolve().parent)]
-
-from .train import extensions  # noqa: E402 (it needs `__path__`)
+from .train import extensions
 
 if TYPE_CHECKING:
     from .pipelines.api.clip_dataset import ClipDataset
@@ -79,4 +72,3 @@ def _register_experiments() -> None:
 
 
 extensions.providers.append(_register_experiments)
-worldreel_old_imports.install()
