@@ -38,8 +38,9 @@ def test_checkpoint_of_an_earlier_wan_run_generates(run_folder: Path) -> None:
 
 @pytest.mark.usefixtures("without_plots")
 def test_earlier_wan_run_resumes_by_repeating_its_command_and_then_generates(run_folder: Path) -> None:
-    assert "Resuming at step 1" in worldreel(*COMMAND)
+    worldreel(*COMMAND)
 
+    assert [start["step"] for start in runs.events(run_folder, "start")] == [0, 1]
     assert [step for step, _ in runs.losses(run_folder)] == [1, 2, 3, 4]
     assert not runs.events(run_folder, "options_changed")
     assert_generates(run_folder)
