@@ -159,7 +159,8 @@ def _select(
             # Reviews and options are written first: if the command is killed in between, the next one applies them.
             reviews.store(target, marks)
             files.write_whole(files.join(target, OPTIONS), save(recipe))
-            write_selection(target, decided, CURATED.with_metadata(recipe.pixels.metadata()), row_group=ROW_GROUP)
+            schema = CURATED.with_metadata(recipe.pixels.metadata() | selection.mixture_metadata(recipe.mixture))
+            write_selection(target, decided, schema, row_group=ROW_GROUP)
     summary.sample = sample.rows
     return summary
 
@@ -412,8 +413,7 @@ def _read_previous_selection(dataset_folder: str) -> _PreviousSelection | None:
     partial = [np.zeros(0, np.uint64)]
     for rows in selection.iter_row_groups(dataset_folder, ["clip_id", "keep", "partial_weight"]):
         kept.append(hash_texts(rows["clip_id"].filter(rows["keep"])))
-        if "partial_weight" in rows.schema.names:
-            partial.append(hash_texts(rows.filter(pc.field("partial_weight") > 0)["clip_id"]))
+        partial.append(hash_texts(rows.filter(pc.field("partial_weight") > 0)["clip_id"]))
     return _PreviousSelection(np.sort(np.concatenate(kept)), np.sort(np.concatenate(partial)))
 
 

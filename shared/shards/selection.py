@@ -8,11 +8,12 @@ The readers leave out the clips that `worldreel remove` has logged, even if it d
 
 import functools
 import io
+import json
 import logging
 import posixpath
 import zlib
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal
@@ -49,6 +50,8 @@ Its value is `worldreel` in the file's footer, but `other` in the Arrow schema, 
 """
 _CHECKSUM = b"worldreel.crc32"
 """The footer key with the length and CRC-32 of the data before the footer. It reveals edits that keep the metadata."""
+_MIXTURE = b"worldreel.mixture"
+"""The metadata key with the share of the training samples that each dataset is meant to get."""
 _OPTION_OF_MARKED = "keep_list"
 """An option that was released together with `_WRITER`. If selection.yaml has it, `curate` has written that key."""
 DUPLICATE_OF = "duplicates: looks like "
@@ -97,6 +100,18 @@ CURATED = pa.schema([*SELECTION, *WORDS, *TIMES, *USABILITY, ("split_key", pa.ui
 
 Selections of audits, of synthetic rooms and of earlier releases have only the columns of `SELECTION`.
 """
+
+
+def mixture_metadata(mixture: Mapping[str, float]) -> dict[bytes, bytes]:
+    return {_MIXTURE: json.dumps(dict(mixture)).encode()} if mixture else {}
+
+
+def mixture_of(schema: pa.Schema) -> dict[str, float]:
+    """Returns the option `mixture` that a selection was curated with, given its schema.
+
+    The weights give these shares if all training clips are sampled. A reader that skips some must scale them again.
+    """
+    return json.loads((schema.metadata or {}).get(_MIXTURE, b"{}"))
 
 
 def selection_uri(dataset_folder: str | Path) -> str:
@@ -283,7 +298,7 @@ def read_selection(dataset_folder: str | Path, columns: list[str] | None = None)
     if not has_selection(dataset_folder):
         return None
     with _open_selection(dataset_folder) as selection:
-        table = selection.read(columns or SELECTION.names)
+        table = _read_columns(selection.read, selection.schema_arrow, columns or SELECTION.names)
         if removed_ids := removals.clip_ids(str(dataset_folder)):
             table = table.filter(~removals.mark_rows(selection.read(removals.COLUMNS), removed_ids))
     return without_secrets(table)
@@ -313,8 +328,9 @@ def iter_row_groups(
 ) -> Iterator[pa.RecordBatch]:
     """Yields the row groups of a dataset's selection.parquet one at a time.
 
-    `groups` and `columns` limit what is read (None: all). Columns that the file lacks are ignored. `with_removed`
-    includes the rows that `worldreel remove` has yet to delete.
+    `groups` and `columns` limit what is read (None: all that are stored). `allowed` and `partial_weight` can always be
+    asked for, and other columns that the file lacks are ignored. `with_removed` includes the rows that `worldreel
+    remove` has yet to delete.
     """
     removed_ids = set() if with_removed else removals.clip_ids(dataset_folder)
     with _open_selection(dataset_folder) as selection:
@@ -322,11 +338,27 @@ def iter_row_groups(
             groups = range(selection.num_row_groups)
         for group in groups:
             # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
-            table = selection.read_row_group(group, columns, use_threads=False)
+            read = functools.partial(selection.read_row_group, group, use_threads=False)
+            table = read() if columns is None else _read_columns(read, selection.schema_arrow, columns)
             if removed_ids:
-                clips = selection.read_row_group(group, removals.COLUMNS, use_threads=False)
-                table = table.filter(~removals.mark_rows(clips, removed_ids))
+                table = table.filter(~removals.mark_rows(read(removals.COLUMNS), removed_ids))
             yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
+
+
+def _read_columns(read: Callable[[Sequence[str]], pa.Table], stored: pa.Schema, columns: Sequence[str]) -> pa.Table:
+    """Reads columns of a selection with `read`, and fills in those that earlier releases did not store.
+
+    Such a selection does not say whether a check or a person dropped a clip, so only the clips in use are `allowed`.
+    """
+    table = read(columns)
+    lacking = set(columns).difference(stored.names)
+    if "partial_weight" in lacking:
+        table = table.append_column("partial_weight", pa.array(np.zeros(table.num_rows, np.float32)))
+    if "allowed" in lacking:
+        usage = _read_columns(read, stored, ["keep", "partial_weight"])
+        is_used = usage["keep"].to_numpy() | (usage["partial_weight"].to_numpy() > 0)
+        table = table.append_column("allowed", pa.array(is_used, pa.bool_()))
+    return table
 
 
 def read_schema(dataset_folder: str) -> pa.Schema:
