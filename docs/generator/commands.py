@@ -34,10 +34,8 @@ def blocks() -> Iterator[str]:
 
 
 def list_commands(group: Any, prefix: str) -> Iterator[tuple[str, Any]]:
-    """Yields the full name and the Click object of every command in a group, recursively, except hidden ones."""
+    """Yields the full name and the Click object of every command in a group, recursively."""
     for name, command in group.commands.items():
-        if command.hidden:
-            continue
         if hasattr(command, "commands"):
             yield from list_commands(command, f"{prefix} {name}")
         else:

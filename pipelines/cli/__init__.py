@@ -23,5 +23,5 @@ _FILES = (
     "experiments",
     "tools",
 )
-for _name in (*_FILES, "old_commands"):
+for _name in _FILES:
     import_module(f"{__name__}.{_name}")  # registers its commands, in the order of `--help`

@@ -36,11 +36,11 @@ def run(store: BucketServer) -> None:
         return output
 
     elsewhere = Host("elsewhere", 21)
-    check = ("check-cluster", "--address", f"ray://{head.address}:10001", "--out", "s3://store/out")
+    check = ("tools", "check-cluster", "--address", f"ray://{head.address}:10001", "--out", "s3://store/out")
     wait_until(lambda: worldreel(elsewhere, *check, may_fail=True).count(": ready") == 2)
-    worldreel(elsewhere, "annotate", "s3://store/in", "s3://store/out", "--recipe", "embedded", *SMALL, *check[1:3])
+    worldreel(elsewhere, "annotate", "s3://store/in", "s3://store/out", "--recipe", "embedded", *SMALL, *check[2:4])
     assert len(shards.read_index("s3://store/out")) == 4
-    worldreel(first, "audit", "s3://store/out", "s3://store/report", "--address", address)
+    worldreel(first, "evaluate", "audit", "s3://store/out", "s3://store/report", "--address", address)
     worldreel(first, "curate", "s3://store/out", "--set=keep=flag")
 
     options = ("--recipe", "rooms", *ONE_STEP_EACH, "--set=batch=2", "--set=parallel.micro_batch=1")

@@ -71,7 +71,7 @@ def test_built_in_recipe_records_the_expected_models_and_licences_for_its_labels
     tiny_networks.install(recipes.annotate_recipe(name, options), paths["folder"], monkeypatch)
     arguments = (f"--recipe={name}", *(f"--set={option}" for option in options))
 
-    worldreel("weights", "check", *arguments)
+    worldreel("tools", "weights", "check", *arguments)
     worldreel("annotate", video, tmp_path / "out", "--inline", *arguments)
 
     (row,) = shards.read_index(tmp_path / "out" / "shards").to_pylist()

@@ -256,14 +256,14 @@ def test_vipe_weight_list_depends_on_the_preset_and_overrides():
 def test_cli_reports_present_damaged_and_missing_vipe_weights(options):
     recipe = ("--recipe=embedded", f"--set=cameras={options.model_dump_json()}")
     droid = options.networks()[0].place
-    assert f"Path      {droid}" in worldreel("weights", "check", *recipe)
+    assert f"Path      {droid}" in worldreel("tools", "weights", "check", *recipe)
 
     droid.write_text("<html>")
-    assert f"{droid}: is damaged" in refusal("weights", "check", *recipe)
+    assert f"{droid}: is damaged" in refusal("tools", "weights", "check", *recipe)
 
     droid.unlink()
-    assert "lacks the weights of ViPE's DROID-SLAM:" in refusal("weights", "check", *recipe)
-    assert f"it belongs at {droid}" in worldreel("weights", "list", *recipe)
+    assert "lacks the weights of ViPE's DROID-SLAM:" in refusal("tools", "weights", "check", *recipe)
+    assert f"it belongs at {droid}" in worldreel("tools", "weights", "list", *recipe)
     assert "ViPE's DROID-SLAM (16 MB)" in worldreel("annotate", "videos", "out", "--dry-run", *recipe)
 
 

@@ -81,15 +81,15 @@ def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
 
 
 def test_user_caption_replaces_a_generated_one_unless_it_is_empty(out: Path, server: ChatServer) -> None:
-    worldreel("caption", out, "--inline", *as_set_flags(*server.options))
+    worldreel("tools", "caption", out, "--inline", *as_set_flags(*server.options))
     living.correct_index(out, "b", {"green": {"caption": "grass"}, "blue": {"caption": "", "licence": "MIT"}})
     assert [read_column(out, name)["green"] for name in ("caption", "caption_source")] == ["grass", ""]
     assert [read_column(out, name)["blue"] for name in ("caption", "licence")] == ["3 images of brightness 40.", "MIT"]
 
 
 def test_caption_command_rejects_an_unloadable_or_disabled_model(out: Path, tmp_path: Path) -> None:
-    assert "cannot load it" in refusal("caption", out, "--inline", f"--set=caption.model={tmp_path}")
-    assert "expected a model" in refusal("caption", out, "--set=caption.kind=none")
+    assert "cannot load it" in refusal("tools", "caption", out, "--inline", f"--set=caption.model={tmp_path}")
+    assert "expected a model" in refusal("tools", "caption", out, "--set=caption.kind=none")
 
 
 @pytest.mark.parametrize(
@@ -115,8 +115,10 @@ def test_embeddings_are_identical_whether_or_not_workers_share_the_model(out: Pa
     save_embedder(model := tmp_path / "siglip")
     other = shutil.copytree(out, tmp_path / "other")
 
-    worldreel("embed", out, *as_set_flags(f"embedding.model={model}", "fleet.share_networks=true", "fleet.workers=2"))
-    worldreel("embed", other, "--inline", f"--set=embedding.model={model}")
+    worldreel(
+        "tools", "embed", out, *as_set_flags(f"embedding.model={model}", "fleet.share_networks=true", "fleet.workers=2")
+    )
+    worldreel("tools", "embed", other, "--inline", f"--set=embedding.model={model}")
 
     assert read_column(out, "embedding") == read_column(other, "embedding")
 
@@ -160,8 +162,8 @@ def test_embed_command_enables_searching_clips_by_text_and_by_similarity(out: Pa
     assert "worldreel tools embed" in refusal("clips", out, "--like", "red")
 
     save_embedder(model := tmp_path / "siglip")
-    assert "Added 4 embeddings" in worldreel("embed", out, "--inline", f"--set=embedding.model={model}")
-    assert "cannot be mixed" in refusal("embed", out, "--set=embedding.model=other")
+    assert "Added 4 embeddings" in worldreel("tools", "embed", out, "--inline", f"--set=embedding.model={model}")
+    assert "cannot be mixed" in refusal("tools", "embed", out, "--set=embedding.model=other")
 
     similar_ids = [line.split()[0] for line in worldreel("clips", out, "--like", "red").splitlines()]
     assert (similar_ids[0], len(similar_ids)) == ("pink", 3)
@@ -202,7 +204,7 @@ def test_relabeling_keeps_captions_that_the_caption_command_added(
     annotated: Path, tmp_path: Path, server: ChatServer
 ) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
-    worldreel("caption", out, "--inline", *as_set_flags(*server.options))
+    worldreel("tools", "caption", out, "--inline", *as_set_flags(*server.options))
     before = read_column(out, "caption")
 
     worldreel("annotate", annotated / "videos", out, "--inline", "--redo", "--set=store.codec=plain", KNOWN_FOCAL)

@@ -81,8 +81,6 @@ def command_lines(group: Any, parent_name: str = "") -> Iterator[str]:
     """Yields a command line for each path argument of each command, with an S3 URL as that argument."""
     for word, command in group.commands.items():
         name = f"{parent_name} {word}".strip()
-        if command.hidden:  # the old name of another
-            continue
         if hasattr(command, "commands"):
             yield from command_lines(command, name)
             continue

@@ -1,5 +1,6 @@
 """The command line as a person meets it: the whole pipeline at a small size, and every refusal one sentence."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -148,6 +149,13 @@ def test_bad_input_gives_a_short_error_that_names_the_problem(arguments, words, 
     assert words in refusal(*(argument.format(tmp=tmp_path) for argument in arguments))
 
 
+def test_help_lists_annotate_curate_and_train_in_its_first_panel():
+    panels = re.sub(r"\x1b\[[\d;]*m", "", worldreel("--help")).split("╭")[2:]  # after the usage and the options
+    names = [re.findall(r"^│ (\w\S*)", panel, re.MULTILINE) for panel in panels]
+    assert names[0] == ["annotate", "curate", "train"]
+    assert sum(map(len, names)) <= 14
+
+
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -159,7 +167,7 @@ def test_bad_input_gives_a_short_error_that_names_the_problem(arguments, words, 
         ("generate run out", "generate: invalid value: expected either --image with its --prompt, or --list; see"),
         ("evaluate labels pred", "evaluate: labels: missing argument 'TRUTH'; see `worldreel evaluate labels --help`"),
         ("status", "status: missing argument 'OUT'; see"),
-        ("weights fetch --recipe", "option '--recipe' requires an argument; see `worldreel --help`"),
+        ("tools weights fetch --recipe", "option '--recipe' requires an argument; see `worldreel --help`"),
         ("anotate in out", "no such command 'anotate'"),
     ],
 )

@@ -15,7 +15,7 @@ from worldreel.pipelines import cli
 COMMANDS = {
     name: command
     for name, command in typer.main.get_command(cli.app).commands.items()  # pyright: ignore[reportAttributeAccessIssue]
-    if not command.hidden and not hasattr(command, "commands")
+    if not hasattr(command, "commands")
 }
 PROGRAM = """
 import os, sys

@@ -182,7 +182,7 @@ def test_every_cli_command_is_covered_by_the_overwrite_tests() -> None:
         if not hasattr(command, "commands"):
             yield " ".join(path)
         for name, subcommand in getattr(command, "commands", {}).items():
-            yield from () if subcommand.hidden else walk(subcommand, (*path, name))  # a hidden one is a former name
+            yield from walk(subcommand, (*path, name))
 
     lines = [*(writer.command for writer in WRITERS.values()), *EDITORS, *FILE_WRITERS, *READERS, *WITHOUT_FOLDER]
     commands = set(walk(typer.main.get_command(cli.app), ()))

@@ -211,9 +211,9 @@ BOOKKEEPING = "*/.worldreel/* */journal* */progress.json */metrics.prom */manife
 
 def find_commands(group: Any, path: str = "") -> Iterator[tuple[str, Any]]:
     for name, command in group.commands.items():
-        if hasattr(command, "commands") and not command.hidden:
+        if hasattr(command, "commands"):
             yield from find_commands(command, f"{path}{name} ")
-        elif not command.hidden:  # a hidden command is a former name
+        else:
             yield path + name, command
 
 

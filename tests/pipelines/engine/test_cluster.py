@@ -83,7 +83,7 @@ def test_ray_workers_receive_the_drivers_code_and_only_allowed_environment_varia
 def test_check_cluster_passes_a_ready_machine_and_reports_missing_videos_and_weights(
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    check = ("check-cluster", "--address", cluster[0], "--out", str(tmp_path))
+    check = ("tools", "check-cluster", "--address", cluster[0], "--out", str(tmp_path))
     monkeypatch.setattr(sys, "argv", ["worldreel", *check])
     assert cli.run() == 0, capsys.readouterr()
     assert re.search(r"\(127\.0\.0\.1\): ready$", capsys.readouterr().out, re.M)

@@ -1,4 +1,4 @@
-"""`worldreel calibrate` as a command: verdicts on errors that labels have, against the truth in another run."""
+"""`worldreel evaluate calibrate`: verdicts on errors that labels have, against the truth in another run."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -67,19 +67,19 @@ def test_calibrate_compares_curation_with_ground_truth_files_and_counts_held_out
         clips.append(replace(true, depth=depth, source=str(folder / "video.mp4")))
     run = write_scored_clips(tmp_path / "run", clips, 2)
 
-    page = worldreel("calibrate", run, "--filmed", tmp_path / "data", "--held-out", "sta*")
+    page = worldreel("evaluate", "calibrate", run, "--filmed", tmp_path / "data", "--held-out", "sta*")
 
     assert "| held out | 1 | 0 | 1 | 0 of 1 | 0 of 0 | 0 of 0 | – |" in page
     assert "| others | 2 | 1 | 1 | 1 of 1 | 1 of 1 | 0 of 1 | 1 |" in page
     assert "| depth | 1 of 2 | 1 of 1 |" in page
     assert "| dynamic | 3 of 3 | 3 of 3 |" in page
-    assert "need --filmed" in refusal("calibrate", run, "--held-out", "sta*")
+    assert "need --filmed" in refusal("evaluate", "calibrate", run, "--held-out", "sta*")
 
 
 @pytest.mark.parametrize("option", ["--recipe=default", "--truth=x", "--filmed=x", "--reviews=x"])
 def test_calibrate_does_not_overwrite_a_users_file(tmp_path: Path, option: str) -> None:
     (to := tmp_path / "README.md").write_text("# Mine")
-    assert "was not written by this command" in refusal("calibrate", tmp_path, option, "--to", to)
+    assert "was not written by this command" in refusal("evaluate", "calibrate", tmp_path, option, "--to", to)
     assert to.read_text() == "# Mine"
 
 
