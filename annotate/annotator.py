@@ -12,17 +12,18 @@ from typing import Annotated, Any, ClassVar, Protocol, runtime_checkable
 import numpy as np
 from jaxtyping import Float32, Int64, UInt8
 
-from ..shared.clip import RawDepth as RawDepth  # plug-ins import it from here
 from ..shared.config import FREE, RECORDED, Config, without_secrets
 from ..shared.errors import InputError
 from ..shared.plugins import is_built_in
-from . import upgrade
 from .labels import Inputs, Labels
 from .networks.weights import HasNetworks
 from .stage import Stage
 
 CHAINING_VERSION = 2
 """The version of the code that turns any model's flow into labels. It is added to the version of every flow stage."""
+
+_USUAL_LABELS = {"depth": "raw_depth", "cameras": "cameras"}
+"""What a method in each of these sections of a recipe usually provides."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -69,7 +70,8 @@ class Annotator(Config):
     provides: ClassVar[tuple[str, ...]] = ()
     """The labels that the annotator gives.
 
-    Empty: the defaults of its recipe key. `Stage` explains the fields up to `version`.
+    If it is empty, the label has the name of the annotator's section in the recipe, such as `flow`. A method for depth
+    or cameras must state it. `Stage` explains the fields up to `version`.
     """
     offers: ClassVar[tuple[str, ...]] = ()
     requires: ClassVar[tuple[str, ...]] = ()
@@ -79,18 +81,11 @@ class Annotator(Config):
     measures_scale: ClassVar[bool] = False
     version: ClassVar[int] = 1
 
-    needs_cameras: ClassVar[bool] = True
-    """Whether a depth annotator that declares no labels runs after the cameras. False: they start from its depth."""
-
     supports_smoke_test: ClassVar[bool] = True
     """Whether a smoke test on a few small frames shows that it works. False: only its `load()` is tried."""
 
     skip_smoke_test: ClassVar[bool] = False
     """Whether the annotator needs no smoke test as long as it runs on the CPU and loads no checkpoint file."""
-
-    tries_small: ClassVar[bool]
-    sure: ClassVar[bool]
-    """Plug-ins may still set `tries_small` and `sure`, the earlier names of the two fields of the smoke test."""
 
     is_shareable: ClassVar[bool] = False
     """Whether workers can share its networks (see `Stage`). It need not be set if `load` itself is marked."""
@@ -108,9 +103,6 @@ class Annotator(Config):
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        for old, new in ("tries_small", "supports_smoke_test"), ("sure", "skip_smoke_test"):
-            if old in vars(cls):
-                setattr(cls, new, vars(cls)[old])
 
         # Our licences say nothing about the network that a plug-in loads.
         if not is_built_in(cls):
@@ -136,8 +128,7 @@ class Annotator(Config):
     def label_options(self) -> dict[str, Any]:
         """Returns the options that the annotator's labels depend on, for its cache key.
 
-        Options marked FREE are included with their default values, as in the keys of earlier releases. `trust_poses`
-        changes no label.
+        Options marked FREE change no label, so they always count with their default values. Nor does `trust_poses`.
         """
         return without_secrets(self.model_dump(mode="json", exclude={"trust_poses"})) | self.defaults_of(FREE)
 
@@ -152,7 +143,15 @@ class Annotator(Config):
         """Describes this annotator as steps of the labeling pipeline, with their inputs, outputs and loaders.
 
         `key` is the annotator's section in the recipe, such as "depth". Most annotators are a single stage.
+        Raises InputError if a method for depth or cameras does not say which labels it provides.
         """
+        if not self.provides and key in _USUAL_LABELS:
+            raise InputError(
+                f"{key}: the annotator class {type(self).__name__} does not say which labels it returns. Add "
+                f'`provides: ClassVar = ("{_USUAL_LABELS[key]}",)` to the class, and list the labels that it reads in '
+                "`requires`. See docs/extend.md."
+            )
+
         provides = self.provides or (key,)
         stage = Stage(
             name=key,
@@ -174,8 +173,4 @@ class Annotator(Config):
             is_shareable=self.is_shareable or hasattr(self.load, "is_shareable"),
             networks=self.networks() if isinstance(self, HasNetworks) else (),
         )
-        if self.provides or key not in ("cameras", "depth"):
-            return (stage,)
-
-        # Older camera and depth plug-ins do not declare their labels.
-        return (upgrade.with_default_labels(stage, self.needs_cameras),)
+        return (stage,)

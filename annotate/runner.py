@@ -4,9 +4,10 @@ A stage gets the labels that it declares, read-only, and only what it declares i
 """
 
 import copy
+import logging
 import warnings
 from collections.abc import Callable, Collection
-from dataclasses import is_dataclass, replace
+from dataclasses import fields, is_dataclass, replace
 from functools import partial
 from typing import Any, TypeVar, cast
 
@@ -18,16 +19,18 @@ from ..shared.errors import InputError
 from ..shared.origin import Origin
 from ..shared.process import heartbeat
 from ..shared.process.clock import Clock
-from . import labels, provenance, upgrade
+from . import labels, provenance
 from .annotator import Annotate, FlowModel
 from .depth import scale_origin
 from .flow import stage as flow_stage
 from .flow.pairs import PairFlows
 from .flow.retrying import RetryingFlow
-from .labels import LABELS, Inputs, Labels, fields_of
+from .labels import LABELS, Inputs, Labels, RawSceneFlow, fields_of
 from .plan import Plan
 from .provenance import ReadEarlier, StageOutput
 from .stage import Stage
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -128,9 +131,8 @@ class Runner:
                 raise torch.OutOfMemoryError(f"{stage} does not fit into the GPU's free memory; {advice}") from error
         self.running = None
 
-        # Annotators of earlier releases return the whole clip.
         if isinstance(outputs, AnnotatedClip):
-            return upgrade.extract_declared_labels(stage, inputs, outputs)
+            return _extract_declared_labels(stage, inputs, outputs)
 
         undeclared = outputs.by_name().keys() - fields_of((*stage.provides, *stage.offers))
         undeclared |= {f"the score {name}" for name in outputs.scores if name not in (stage.scores or ())}
@@ -210,6 +212,31 @@ class _ClipLabeling:
         """Returns the provenance of a stage's inputs, without which their origins could only be guessed."""
         producers = [producer for producer in self._plan.sources(stage) if producer in self.results]
         return {producer.name: {"labels": sorted(self.results[producer].names)} for producer in producers}
+
+
+def _extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:
+    """Converts the output of an annotator that returns a changed copy of `clip` to `Labels`.
+
+    It keeps new scores, and the labels that the annotator declares. Other changes are dropped with a warning.
+    """
+    names = [name for name in (*stage.provides, *stage.offers) if name in LABELS]
+    declared_fields = {"scores", *(field_name for name in names for field_name in LABELS[name].slots)}
+    changed_fields = {f.name for f in fields(AnnotatedClip) if getattr(output, f.name) is not getattr(clip, f.name)}
+    changed_scores = {name for name, score in clip.scores.items() if output.scores.get(name, score) != score}
+    ignored = sorted(changed_fields - declared_fields | changed_scores)
+    if ignored:
+        log.warning(
+            "The annotator %s does not provide %s according to its class, "
+            "so its changes to that label are not stored. To store a label, add it to the class attribute `provides`.",
+            stage,
+            ", ".join(ignored),
+        )
+
+    scores = {name: score for name, score in output.scores.items() if name not in clip.scores}
+    labels = replace(Labels.from_clip(output), caption=output.caption, scores=scores)
+    if labels.scene_flow is not None and labels.scene_flow.valid.any():
+        labels = replace(labels, raw_scene_flow=RawSceneFlow(**vars(labels.scene_flow)))
+    return labels.only(fields_of(names))
 
 
 def _read_only(array: np.ndarray) -> np.ndarray:

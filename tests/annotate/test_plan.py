@@ -132,13 +132,18 @@ def test_annotate_runs_installed_plugin_stages_in_dependency_order(folder: Path)
     assert clip.depth.valid.any()
 
 
-def test_annotator_subclass_may_use_the_deprecated_smoke_test_attributes() -> None:
-    class Earlier(Annotator):
-        tries_small = False
-        sure: ClassVar[bool] = True
+@pytest.mark.parametrize(("key", "label"), [("depth", "raw_depth"), ("cameras", "cameras")])
+def test_a_method_for_depth_or_cameras_must_declare_its_labels(key: str, label: str) -> None:
+    class Silent(Annotator):
+        pass
 
-    assert (Earlier().supports_smoke_test, Earlier().skip_smoke_test) == (False, True)
-    assert (Annotator.supports_smoke_test, Annotator.skip_smoke_test) == (True, False)
+    class Declared(Annotator):
+        provides: ClassVar = (label,)
+
+    with pytest.raises(InputError, match=rf'class Silent does not say .* `provides: ClassVar = \("{label}",\)`'):
+        Silent().stages(key)
+    assert [stage.provides for stage in Declared().stages(key)] == [(label,)]
+    assert [stage.provides for stage in Silent().stages("flow")] == [("flow",)]
 
 
 def test_a_stage_receives_its_required_labels_and_the_optional_ones_that_exist() -> None:

@@ -10,13 +10,13 @@ from worldreel.annotate.depth.moge2 import MoGe2
 from worldreel.annotate.flow.dis import Dis
 
 
-def licences(annotator: Annotator, key: str = "depth") -> set[str]:
+def licences(annotator: Annotator, key: str = "flow") -> set[str]:
     return {stage.licence for stage in annotator.stages(key)}
 
 
 @pytest.mark.parametrize(
     ("base", "key"),
-    [*((Annotator, key) for key in ("depth", "flow", "cameras", "boxes")), (MoGe2, "depth"), (Dis, "flow")],
+    [*((Annotator, key) for key in ("flow", "boxes")), (MoGe2, "depth"), (Dis, "flow")],
 )
 def test_annotator_that_states_no_licence_has_an_unknown_one(base, key):
     class Silent(base):

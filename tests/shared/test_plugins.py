@@ -21,7 +21,7 @@ ENTRY_POINTS = {
     "datasets": "kubric = mine:Scenes",
 }
 PLUGINS = """
-from typing import Literal
+from typing import ClassVar, Literal
 from activity_condition import Activity as Steering
 from exposure_check import Exposure as Bodies
 from far_depth_loss import FarDepth as Loss
@@ -30,10 +30,12 @@ from scans_dataset import MyScans
 from worldreel.annotate.annotator import Annotator
 
 class Depth(Annotator):
+    provides: ClassVar = ("raw_depth",)
     kind: Literal["moge2"] = "moge2"
 class Flow(Annotator):
     kind: Literal["sea_raft"] = "sea_raft"
 class Cameras(Annotator):
+    provides: ClassVar = ("cameras",)
     kind: Literal["vipe"] = "vipe"
 class Caption(Annotator):
     pass
