@@ -5,7 +5,7 @@ import os
 import sys
 from contextlib import suppress
 
-from ...shared.errors import StorageError, is_refusal
+from ...shared.errors import InputError, StorageError
 from ...shared.process import messages, signals, terminal
 from .common import UsageError, app
 
@@ -58,9 +58,7 @@ def run() -> int:
             sentence = f"{message[0].lower()}{message[1:]}; see `{command} --help`"
             messages.error(": ".join([*command.split()[1:], sentence]))
         return error.exit_code
-    except (ValueError, StorageError) as error:
-        if isinstance(error, ValueError) and not is_refusal(error):
-            raise
+    except (InputError, StorageError) as error:
         messages.error(str(error))
         return 1
     except OSError as error:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from ....shared.errors import InputError, StorageError, is_refusal
+from ....shared.errors import InputError, StorageError
 from ....shared.process import messages, signals, spawning, system
 from ....shared.process.terminal import number
 from .. import ray_pool
@@ -83,9 +83,7 @@ def _train_rank(
         return train()
     except StorageError as error:
         return error
-    except ValueError as error:
-        if not is_refusal(error):
-            raise
+    except InputError as error:
         return InputError(str(error))
 
 

@@ -7,7 +7,7 @@ import errno
 import traceback
 
 from ....annotate.drivers import protocol
-from ....shared.errors import InputError, StorageError, is_refusal
+from ....shared.errors import InputError, StorageError
 from ....shared.files import url_secrets
 from ..tasks import LOG_BYTES, Failure, FailureKind
 
@@ -34,12 +34,9 @@ def _classify(error: Exception, is_fatal: bool) -> FailureKind:
         return "storage"
     if isinstance(error, InputError) and not is_fatal:  # whoever raised it has already judged its cause
         return "refused"
-    gpu_failure = protocol.failure_kind(error)
-    if gpu_failure == "oom":
+    if protocol.failure_kind(error) == "oom":
         return "out of memory"
-    if is_fatal:
-        return "crash"
-    return "refused" if is_refusal(error) and gpu_failure != "cuda" else "exception"
+    return "crash" if is_fatal else "exception"
 
 
 def _with_root_cause(error: Exception) -> str:
