@@ -5,9 +5,6 @@ from pathlib import Path
 
 from ..drivers import SCRIPTS
 
-_NEWER_NAMES = ("4rc.py", "arrow.py", "pi3x.py", "vggt_omega.py")
-"""Earlier releases left these names to users, so a user's file of that name takes precedence."""
-
 _DEFAULT_LICENCES = {"run_depth_anything_3": "Apache-2.0", "run_map_anything": "Apache-2.0"}
 """The licence of a script's default weights, for the models whose weights have several licences."""
 _ONLY_LICENCES = {
@@ -34,7 +31,7 @@ _REVISIONS = {"run_arrow": 1}
 
 def resolve(command: Sequence[str]) -> list[str]:
     """Returns the command with the name of an included script replaced by its path."""
-    return [part if part in _NEWER_NAMES and Path(part).exists() else SCRIPTS.get(part, part) for part in command]
+    return [SCRIPTS.get(part, part) for part in command]
 
 
 def find_included(command: Sequence[str]) -> list[str]:
