@@ -2,13 +2,11 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
-from pydantic import AliasChoices, Field
 
 from ....curate.check import Side
-from ....shared.config import Config
 
 
 class Criterion(NamedTuple):
@@ -62,35 +60,16 @@ class Rule:
         return bool(self.labels(errors).keys() - {"coverage"})
 
 
-class Usable(Config):
-    """The accuracy thresholds that estimated labels must meet against exact ground truth to count as usable.
-
-    For example, `depth` is the largest accepted AbsRel, and `masks` the smallest IoU. The aliases are the names that
-    earlier releases used.
-    """
-
-    depth: Annotated[float, Field(gt=0)] = 0.1
-    cover: Annotated[float, Field(ge=0, le=1)] = 0.2
-    position: Annotated[float, Field(gt=0)] = 2.0
-    rotation: Annotated[float, Field(gt=0, validation_alias=AliasChoices("rotation", "turn"))] = 0.25
-    masks: Annotated[float, Field(ge=0, le=1, validation_alias=AliasChoices("masks", "movers"))] = 0.5
-    flow: Annotated[float, Field(ge=0, le=1)] = 0.25
-
-    @property
-    def rule(self) -> Rule:
-        """The pass/fail criteria that these thresholds define, such as "depth is wrong if AbsRel is above 0.1"."""
-        criteria = (
-            Criterion("depth", "depth", "static_depth.abs_rel", "above", self.depth),
-            Criterion("cover", "coverage", "static_depth.coverage", "below", self.cover),
-            Criterion("position", "cameras", "cameras.ate_percent", "above", self.position),
-            Criterion("rotation", "cameras", "cameras.rpe_rotation_deg", "above", self.rotation),
-            Criterion("masks", "dynamic", "dynamic.iou", "below", self.masks),
-            Criterion("flow", "flow", "flow.fl", "above", self.flow),
-        )
-        return Rule(criteria)
-
-
-EXACT = Usable().rule
+EXACT = Rule(
+    (
+        Criterion("depth", "depth", "static_depth.abs_rel", "above", 0.1),
+        Criterion("cover", "coverage", "static_depth.coverage", "below", 0.2),
+        Criterion("position", "cameras", "cameras.ate_percent", "above", 2.0),
+        Criterion("rotation", "cameras", "cameras.rpe_rotation_deg", "above", 0.25),
+        Criterion("masks", "dynamic", "dynamic.iou", "below", 0.5),
+        Criterion("flow", "flow", "flow.fl", "above", 0.25),
+    )
+)
 """The rule for exact ground truth, such as that of synthetic datasets."""
 
 REAL = Rule(

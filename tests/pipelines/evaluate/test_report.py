@@ -8,7 +8,7 @@ from worldreel.curate.checks import Checks
 from worldreel.curate.checks.rigid_flow import RigidFlow
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.verdicts import rules
-from worldreel.pipelines.evaluate.labels.criteria import EXACT, Usable
+from worldreel.pipelines.evaluate.labels.criteria import EXACT
 from worldreel.pipelines.evaluate.thresholds import report
 from worldreel.pipelines.evaluate.thresholds.report import ReferenceVerdicts
 from worldreel.shared.shards.index import INDEX
@@ -76,10 +76,9 @@ def test_wrong_clips_are_counted_by_their_error() -> None:
 
 def test_a_missing_metric_does_not_fail_its_criterion() -> None:
     """A still camera has no error of its path."""
-    rule = Usable().rule
-    assert rule.failures({}) == []
-    assert rule.failures({"cameras.ate_percent": 3.0}) == ["position"]
-    assert rule.failures({"static_depth.coverage": 0.1}) == ["cover"]
+    assert EXACT.failures({}) == []
+    assert EXACT.failures({"cameras.ate_percent": 3.0}) == ["position"]
+    assert EXACT.failures({"static_depth.coverage": 0.1}) == ["cover"]
 
 
 def test_the_scores_of_right_clips_are_summarized_by_a_quantile() -> None:
