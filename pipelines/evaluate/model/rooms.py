@@ -181,8 +181,7 @@ def evaluate(
         if "camera" in generate.conditions:
             means |= camera_control.evaluate(generate, size_of(run), count)
 
-        released = {"thing_obeys": means["object_obeys"]}  # the key's name in the releases up to 0.2.730
-        scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
+        scores = json.dumps({"rooms": count} | means, indent=1).encode()
         rows = [_draw_row(*pair) for pair in shown]
         sheet = codecs.encode_image(np.concatenate([_draw_titles(rows[0].shape[1]), *rows]))
         contents: dict[str, bytes] = dict(zip(_FILES, (scores, sheet, _animate(shown))))
