@@ -102,10 +102,6 @@ class GeometryCrafter(Annotator):
             )
         return self
 
-    def label_options(self) -> dict[str, Any]:
-        """Returns the options for the cache key. `refine=true` is left out, so that older releases' keys stay valid."""
-        return {name: value for name, value in super().label_options().items() if (name, value) != ("refine", True)}
-
     def networks(self) -> tuple[Network, ...]:
         """Lists the five checkpoints that GeometryCrafter needs: its UNet and VAE, SVD's VAE and CLIP, and MoGe."""
         return (

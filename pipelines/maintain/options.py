@@ -3,10 +3,9 @@
 from typing import TYPE_CHECKING, Any
 
 from ...annotate.annotator import Annotator
-from ...annotate.datasets.readers.spatialvid import SpatialVID
 from ...shared.config import load, without_secrets
 from .. import upgrade
-from ..sources.imports.options import ImportOptions, VideosWithPoses, VipeFolder
+from ..sources.imports.options import VideosWithPoses, VipeFolder
 
 if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
@@ -16,10 +15,6 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """Returns those options of an annotation recipe that affect the labels, without secrets or worker settings."""
     options = without_secrets(recipe.model_dump(mode="json", exclude={"source": {"trust_poses"}}))
     options = options | {name: section.label_options() for name, section in recipe if isinstance(section, Annotator)}
-    if isinstance(recipe.source, ImportOptions | SpatialVID) and not recipe.source.refine_cameras:
-        del options["source"]["refine_cameras"]  # the cache keys of earlier releases lack it
-    if isinstance(recipe.source, ImportOptions) and not recipe.source.metric:
-        del options["source"]["metric"]  # likewise
     if isinstance(recipe.source, VipeFolder):
         del options["source"]["videos"]  # videos may be moved
     elif recipe.source in (VideosWithPoses(), VideosWithPoses(trust_poses=True)):

@@ -12,7 +12,7 @@ from tests.support.labeled_videos import FPS, annotate, ground_truth, only_clip
 from worldreel.curate.checks.coverage import Coverage
 from worldreel.curate.label_grid import View
 from worldreel.pipelines import recipes
-from worldreel.pipelines.maintain.options import label_options
+from worldreel.pipelines.maintain.options import label_options, stored_options
 from worldreel.pipelines.sources.imports.options import NpzFolder
 from worldreel.shared import scale
 from worldreel.shared.origin import IMPORTED
@@ -92,6 +92,10 @@ def test_tum_trajectory_can_be_declared_metric_after_labeling(tmp_path):
     np.testing.assert_allclose(cameras.world_from_cam, poses, atol=1e-5)
 
 
-def test_default_of_source_metric_is_in_no_cache_key():
+def test_dataset_that_stored_no_value_for_source_metric_resumes_only_with_the_default():
     recipe = recipes.annotate_recipe("embedded", []).changed(source=NpzFolder())
-    assert label_options(recipe)["source"].keys() == {"kind", "depth", "refine", "licence", "fps"}
+    stored = label_options(recipe)
+    del stored["source"]["metric"], stored["source"]["refine_cameras"]
+
+    assert stored_options(stored) == label_options(recipe)
+    assert stored_options(stored) != label_options(recipe.changed(source=NpzFolder(metric=True)))
