@@ -3,7 +3,7 @@
 import functools
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
@@ -95,11 +95,6 @@ class SourceMap:
         if fields.get("stated_focal"):
             fields["stated_focal"] = StatedFocal(**fields["stated_focal"])
         return cls(**fields)
-
-    def to_json(self) -> dict[str, Any]:
-        """Returns the fields for JSON. Unset newer fields are omitted, to keep the bytes of earlier releases."""
-        newer = "first_frame", "stated_focal", "recorded_frames"
-        return {name: value for name, value in asdict(self).items() if value is not None or name not in newer}
 
     def cut(self, frames: slice, first_frame: int) -> "SourceMap":
         """Returns the mapping for a frame range of the clip. The uncut clip starts at the source's `first_frame`."""

@@ -8,7 +8,7 @@ together with `json`.
 import json
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import MISSING, fields
+from dataclasses import MISSING, asdict, fields
 from types import MappingProxyType
 from typing import Any
 
@@ -157,7 +157,7 @@ def encode(
     if added := {suffix: data for suffix, data in members.items() if _stem(suffix) in _ADDED}:
         metadata["crc32_added"] = checksums(added)
     if clip.source_map is not None:
-        metadata["source_map"] = clip.source_map.to_json()
+        metadata["source_map"] = asdict(clip.source_map)
     if clip.known_intrinsics is not None:
         metadata["known_intrinsics"] = clip.known_intrinsics.tolist()
     if clip.provenance:

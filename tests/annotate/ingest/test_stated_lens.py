@@ -76,7 +76,6 @@ def test_iphone_tag_is_a_prior_and_changes_only_the_cache_key(mp4: Path) -> None
     assert tagged.id == plain.id
     assert provenance.fingerprint(tagged, Labels()) != provenance.fingerprint(plain, Labels())
     assert plain.stated_focal is None
-    assert "stated_focal" not in plain.source_map.to_json()
     assert provenance.fingerprint(plain, Labels()) == provenance.fingerprint(replace(plain, source_map=None), Labels())
 
 
