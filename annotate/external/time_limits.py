@@ -24,8 +24,6 @@ _PATCH_PX = 14
 _LONG_SIDE_PX = 504
 _MIN_PARAMETERS = 1e9
 """The published weights of both models are larger than this. The cost of smaller ones is unknown."""
-_EARLIER_COST_FACTORS = {"run_arrow": 5}
-"""An earlier release ran these scripts without a forecast, and a clip then took at least this many times as long."""
 _RESERVE = 3
 """A suggested time limit is this multiple of the forecast, because no network reaches the peak speed."""
 
@@ -35,7 +33,6 @@ class Workload:
     """The clips that a run will label, and the time that it allows for all stages of one clip."""
 
     frames: int
-    min_frames: int
     size: tuple[int, int]
     clip_timeout_s: float
 
@@ -91,22 +88,11 @@ def check(
     if speed["num_parameters"] < _MIN_PARAMETERS:
         return
 
-    def forecast_s(frames: int) -> float:
-        return count_operations(script, frames, workload.size) / speed["peak_flop_per_s"]
-
-    def list_limits(frames: int) -> dict[str, float]:
-        own_limit_s = timeout_s or default_timeout_s(frames, has_gpu=has_gpu)
-        return {f"{key}.timeout_s": own_limit_s, "fleet.clip_timeout_s": workload.clip_timeout_s}
-
-    needed_s = forecast_s(workload.frames)
-    limits = list_limits(workload.frames)
+    needed_s = count_operations(script, workload.frames, workload.size) / speed["peak_flop_per_s"]
+    own_limit_s = timeout_s or default_timeout_s(workload.frames, has_gpu=has_gpu)
+    limits = {f"{key}.timeout_s": own_limit_s, "fleet.clip_timeout_s": workload.clip_timeout_s}
     option, limit_s = min(limits.items(), key=lambda limit: limit[1])
     if needed_s <= limit_s:
-        return
-
-    # If all videos are short, this setup may have worked in an earlier release. It must then keep working.
-    factor = _EARLIER_COST_FACTORS.get(script)
-    if factor and factor * forecast_s(workload.min_frames) <= min(list_limits(workload.min_frames).values()):
         return
 
     suggested_s = 100 * math.ceil(_RESERVE * needed_s / 100)

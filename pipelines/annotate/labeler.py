@@ -84,7 +84,6 @@ class Labeler:
         cut = self._recipe.cut
         workload = Workload(
             frames=cut.frames,
-            min_frames=min(cut.min_frames, cut.frames),
             size=(cut.width, cut.height),
             clip_timeout_s=self._recipe.fleet.clip_timeout_s if heartbeat.has_watchdog() else math.inf,
         )

@@ -15,7 +15,7 @@ from worldreel.shared.shards import codecs
 
 
 def check(script, tflop_per_s, *, has_gpu, timeout_s=None, num_parameters=1.5e9, **workload):
-    workload = {"frames": 49, "min_frames": 17, "size": (720, 480), "clip_timeout_s": 1800} | workload
+    workload = {"frames": 49, "size": (720, 480), "clip_timeout_s": 1800} | workload
     speed = {"peak_flop_per_s": tflop_per_s * 1e12, "num_parameters": num_parameters}
     time_limits.check(
         script, speed, time_limits.Workload(**workload), key="depth", timeout_s=timeout_s, has_gpu=has_gpu
@@ -57,17 +57,14 @@ def test_remedy_raises_each_limit_that_is_too_low_and_is_then_accepted(timeout_s
     check("run_4rc", 0.1, has_gpu=False, timeout_s=timeout_s, clip_timeout_s=clip_timeout_s)
 
 
-@pytest.mark.parametrize("has_gpu", [False, True])
-@pytest.mark.parametrize("frames", [5, 17, 49, 121, 241])
-@pytest.mark.parametrize("min_frames", [5, 17, 49])
-def test_arrow_is_accepted_wherever_a_query_for_each_block_could_label_the_shortest_clips(min_frames, frames, has_gpu):
-    """That is what the script of an earlier release asked. The speed is just enough for its decoder alone."""
-    min_frames = min(min_frames, frames)
-    num_maps = 2 * min_frames - 1 + (min_frames - 1) // 4
-    queries = num_maps * 168 * 252 + 2 * min_frames * 64**2
-    tflop = queries * 8 * (4 * 1280 * min_frames * 24 * 36 + 20 * 1280**2) / 1e12
-    limit_s = 120 + min_frames * (2 if has_gpu else 30)
-    check("run_arrow", tflop / limit_s, has_gpu=has_gpu, frames=frames, min_frames=min_frames)
+@pytest.mark.parametrize("script", time_limits.COSTS)
+def test_a_device_is_accepted_exactly_if_the_forecast_meets_the_limit(script):
+    limit_s = time_limits.default_timeout_s(241, has_gpu=True)
+    needed_tflop_per_s = time_limits.count_operations(script, 241, (720, 480)) / limit_s / 1e12
+
+    check(script, 1.01 * needed_tflop_per_s, has_gpu=True, frames=241)
+    with pytest.raises(InputError, match="Use a faster GPU"):
+        check(script, 0.99 * needed_tflop_per_s, has_gpu=True, frames=241)
 
 
 @pytest.fixture
