@@ -22,7 +22,7 @@ from ...shared.process.terminal import number
 from ...shared.shards.selection import has_selection
 from .. import upgrade
 from ..dataset.batch import video_key
-from ..sources import Entry, Listing, captures, origins
+from ..sources import Entry, Listing, captures, origins, splits
 from ..sources.lists import with_stamps
 from . import incomplete, label_changes, moves
 from .edit import DatasetEdit
@@ -497,7 +497,7 @@ class _SourceComparison:
         New intrinsics or a new frame rate are only reported, because the clips were labeled with the old values.
         """
         old_entry = video.entry
-        new_entry = self._restore_unread_values(old_entry, new_entry)
+        new_entry = _keep_split_of_folder(old_entry, self._restore_unread_values(old_entry, new_entry))
         if new_entry.uri != old_entry.uri:
             self._changes.moved[moves.strip_common_suffix(old_entry.uri, new_entry.uri)] += 1
         if new_entry.user_metadata != old_entry.user_metadata:
@@ -534,7 +534,8 @@ class _SourceComparison:
             self._edit.drop_video(video)
             return
 
-        self._changes.replacing[new_entry.key] = self._restore_unread_values(video.entry, new_entry)
+        restored = self._restore_unread_values(video.entry, new_entry)
+        self._changes.replacing[new_entry.key] = _keep_split_of_folder(video.entry, restored)
         if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != _version(new_entry):
             self._edit.begin_change(video, _version(new_entry))
 
@@ -581,6 +582,14 @@ class _SourceComparison:
             self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)]
         else:
             self._changes.to_remove.append(old_entry.uri)
+
+
+def _keep_split_of_folder(old_entry: Entry, new_entry: Entry) -> Entry:
+    """Keeps the split that a video got from one of its folders, if the source is now a folder further down."""
+    is_same_path = new_entry.uri == old_entry.uri
+    if is_same_path and not new_entry.split and splits.is_named_in_path(old_entry.split, old_entry.uri):
+        return replace(new_entry, split=old_entry.split)
+    return new_entry
 
 
 def _describe_unread_metadata(file_by_video: dict[str, str]) -> str:

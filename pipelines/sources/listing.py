@@ -123,10 +123,10 @@ def entries(
 def _assign_folder_splits(listing: Iterator[Entry], source: str) -> Iterator[Entry]:
     """Assigns a split to each video that has none but lies in a folder such as `train/` or `test/`.
 
-    Only folders below the source count or, if the source is a list of videos, below that list's folder.
+    If the source is a list of videos or a tar, its folder stands for it.
     """
     root = place(source)
-    if root.lower().endswith(lists.SUFFIXES):
+    if root.lower().endswith((*lists.SUFFIXES, ".tar")):
         root = root.rpartition("/")[0]
     for entry in listing:
         split = "" if entry.split else splits.infer_from_path(root, entry.uri)

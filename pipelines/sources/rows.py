@@ -4,7 +4,6 @@ import ast
 import contextlib
 import logging
 import re
-import unicodedata
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,9 +11,8 @@ from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.process import terminal
-from ...shared.shards.index import SPLIT_FOLDERS
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
-from . import columns, ranges
+from . import columns, ranges, splits
 from .entry import Entry
 
 log = logging.getLogger(__name__)
@@ -23,7 +21,6 @@ _TEXT_FIELDS = {"uri": ("path",), "caption": (*tables.CAPTIONS, "en"), "licence"
 """The fields that hold the text if a cell is an object, such as `{"text": "A door."}`."""
 _PLACEHOLDER = re.compile(r"True|False|TRUE|FALSE|true|false|\{\}|\[object Object\]|#(REF!|VALUE!|NAME\?|DIV/0!)")
 """Matches what programs write into a CSV file for a value that is no text."""
-_SPLITS = SPLIT_FOLDERS | {"dev": "validation", "eval": "validation", "": ""}
 _reported: set[str] = set()
 """The lists, columns and folders that a warning has been printed for."""
 
@@ -45,7 +42,7 @@ def read_entry(origin: str, row: tables.Row, video: str) -> Entry:
         caption=check_caption(row.where, read_text(origin, row, "caption")),
         licence=read_text(origin, row, "licence"),
         dataset_name=read_text(origin, row, "dataset").strip(),
-        split=_parse_split(origin, read_text(origin, row, "split")),
+        split=_read_split(row),
         scores=columns.read_scores(row, names),
     )
 
@@ -136,17 +133,14 @@ def _parse_literal(text: str) -> Any:
     return text
 
 
-def _parse_split(origin: str, cell: str) -> str:
-    """Parses a table's `split` cell to `train`, `validation` or `test`.
-
-    An unknown value gives "" and a warning instead of an error, because the column may mean something else.
-    """
-    name = unicodedata.normalize("NFKC", cell).strip().rstrip(".").lower()
-    if name not in _SPLITS:
-        problem = f"{origin}: the column split holds {cell[:40] if name.isalpha() else 'other values'}"
-        expected = "expected train, validation or test; correct it, or those videos may be trained on"
-        warn_once(problem, f"{problem}, {expected}")
-    return _SPLITS.get(name, "")
+def _read_split(row: tables.Row) -> str:
+    """Reads the split of a table row, or "" if it has none. Raises UnknownSplitError if it has any other value."""
+    column = columns.columns_of(row).get("split")
+    if column is None:
+        return ""
+    cell = row.cells[column]
+    texts = _find_texts(cell, "split", row.where)
+    return splits.parse(row.where, str(cell) if None in texts else " ".join(filter(None, texts)))
 
 
 def check_caption(where: str, caption: str) -> str:

@@ -9,13 +9,13 @@ import itertools
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 
 from ...shared import files, label_files, tables
 from ...shared.errors import InputError
 from ...shared.video import frame_folder
-from . import origins, rows
+from . import origins, rows, splits
 from .columns import meaning_of
 from .entry import Entry
 from .left_out import LeftOut
@@ -94,6 +94,8 @@ def apply(
                 pending.append((entry, origin_by_uri, futures))
 
             for entry, origin_by_uri, futures in pending:
+                if _has_unknown_split(entry, dict(zip(origin_by_uri, futures)), left_out):
+                    continue
                 for (uri, origin), future in zip(origin_by_uri.items(), futures):
                     sidecar = future.result()
                     if sidecar is None:
@@ -102,6 +104,15 @@ def apply(
                         replaces_caption = prefers_text_files and not entry.tag and origin == "*.txt"
                         entry = _fill_in(entry, sidecar, origin, replaces_caption=replaces_caption)
                 yield entry
+
+
+def _has_unknown_split(entry: Entry, sidecars: Mapping[str, Future[Entry | None]], left_out: LeftOut) -> bool:
+    """Tells whether one of a video's sidecar files has a split of an unknown name, and reports it as a bad row."""
+    for uri, sidecar in sidecars.items():
+        if isinstance(error := sidecar.exception(), splits.UnknownSplitError):
+            left_out.add_bad_row(uri, str(error), [entry.uri])
+            return True
+    return False
 
 
 def _fill_in(entry: Entry, sidecar: Entry, origin: str, *, replaces_caption: bool) -> Entry:
@@ -127,12 +138,14 @@ def _read_sidecar(uri: str, video: str) -> Entry | None:
     """Reads a caption, camera pose or JSON metadata file that accompanies a video, such as `walk.txt` for `walk.mp4`.
 
     If the file is invalid, it warns and returns None. If the file holds unrelated data, it warns and returns an entry
-    with only the video's URI.
+    with only the video's URI. Only an UnknownSplitError is passed on.
     """
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")
     try:
         return _read_metadata(uri, video) if is_json else _read_text_file(uri, video)
+    except splits.UnknownSplitError:
+        raise
     except InputError as error:
         purpose = "metadata" if is_json else "captions"
         rows.warn_once(f"{folder} {purpose}", f"{error}; such files are not used as {purpose}")

@@ -102,12 +102,13 @@ INDEX = pa.schema(
 )
 """Every index has these columns, then its `score.*` columns."""
 
-SPLIT_FOLDERS = {
+SPLIT_NAMES = {
     **dict.fromkeys(("train", "training"), "train"),
-    **dict.fromkeys(("val", "valid", "validation"), "validation"),
+    **dict.fromkeys(("val", "valid", "validation", "dev", "eval"), "validation"),
     **dict.fromkeys(("test", "testing"), "test"),
 }
-"""The names of folders that give their videos a `split`."""
+"""The `split` that a video gets from each of these names, in a folder's name or in its metadata."""
+SPLIT_FOLDERS = SPLIT_NAMES
 
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""

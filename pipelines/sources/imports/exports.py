@@ -49,7 +49,10 @@ class ExportRecords:
         return sequences.get(name)
 
     def describe(self, entry: Entry) -> Entry:
-        """Fills in a video's missing caption, licence and split from the metadata that `worldreel export` saved."""
+        """Fills in a video's missing caption, licence and split from the metadata that `worldreel export` saved.
+
+        A video that was held out stays so, even if the export's folder happens to be named `train`.
+        """
         sequence = None
         with left_to_worker():
             sequence = self.find(entry.label_file) if entry.label_file else None
@@ -59,7 +62,7 @@ class ExportRecords:
             entry,
             caption=entry.caption or sequence.caption,
             licence=entry.licence or sequence.footage_licence,
-            split=entry.split or sequence.split,
+            split=(sequence.split or entry.split) if entry.split in ("", "train") else entry.split,
         )
 
 

@@ -1,17 +1,21 @@
 """A column or a folder gives a video its split."""
 
+import json
 import shutil
+import tarfile
 from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from tests.support.command import KNOWN_FOCAL, worldreel
+from tests.support import scene
+from tests.support.command import KNOWN_FOCAL, TINY, worldreel
 from tests.support.curation import ALL, curate_recipe, selected
 from tests.support.miniatures import point_odyssey
 from worldreel.curate import select
 from worldreel.pipelines.sources import listing
+from worldreel.pipelines.sources.splits import infer_from_path
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 
@@ -20,18 +24,80 @@ def splits(source: Path | str) -> dict[str, str]:
     return {Path(entry.uri).stem: entry.split for entry in listing.entries(str(source))}
 
 
-def test_split_comes_from_the_subfolder_name_unless_a_split_column_overrides_it(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    root = tmp_path / "test"
+def test_split_comes_from_the_subfolder_name_unless_a_split_column_overrides_it(tmp_path: Path) -> None:
+    root = tmp_path / "test" / "videos"
     for name in ("Val/train/a", "train/b", "valley/c"):
         (root / name).parent.mkdir(parents=True)
         (root / f"{name}.mp4").touch()
     assert splits(root) == {"a": "validation", "b": "train", "c": ""}
 
-    (root / "list.csv").write_text("video,Split\nVal/train/a.mp4,\ntrain/b.mp4,TEST\nvalley/c.mp4,spare\n")
+    (root / "list.csv").write_text("video,Split\nVal/train/a.mp4,\ntrain/b.mp4,TEST\nvalley/c.mp4,\n")
     assert splits(root / "list.csv") == {"a": "validation", "b": "test", "c": ""}
-    assert "the column split holds spare" in caplog.text
+
+
+def touch(root: Path, *names: str) -> None:
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).touch()
+
+
+@pytest.mark.parametrize("source", ["test", "test/", "test/*.mp4", "test/a.mp4", "test/list.txt", "test/0.tar"])
+def test_name_of_the_source_folder_is_a_split(source: str, tmp_path: Path) -> None:
+    touch(tmp_path, "test/a.mp4")
+    (tmp_path / "test/list.txt").write_text("a.mp4\n")
+    with tarfile.open(tmp_path / "test/0.tar", "w") as tar:
+        tar.add(tmp_path / "test/a.mp4", "a.mp4")
+    assert splits(f"{tmp_path}/{source}") == {"a": "test"}
+
+
+@pytest.mark.parametrize(
+    ("root", "path", "split"),
+    [
+        ("/data/training", "test/a.mp4", "test"),
+        ("/data/test", "train/a.mp4", "train"),
+        ("/data/test", "walks/a.mp4", "test"),
+        ("/data/test/walks", "a.mp4", ""),
+        ("/home/me/dev/videos", "a.mp4", ""),
+        ("s3://test", "a.mp4", ""),
+        ("s3://videos/test", "a.mp4", "test"),
+    ],
+)
+def test_subfolders_outrank_the_source_folder_and_names_above_it_do_not_count(root: str, path: str, split: str) -> None:
+    assert infer_from_path(root, f"{root}/{path}") == split
+
+
+@pytest.mark.parametrize("name", ["eval", "dev", "valid"])
+def test_folders_and_columns_accept_the_same_names(name: str, tmp_path: Path) -> None:
+    touch(tmp_path, f"{name}/a.mp4", "b.mp4")
+    (tmp_path / "metadata.csv").write_text(f"video,split\nb.mp4,{name}\n")
+    assert splits(tmp_path) == {"a": "validation", "b": "validation"}
+
+
+@pytest.mark.parametrize("value", ["holdout", 2, True, ["train", "test"]])
+@pytest.mark.parametrize("file", ["metadata.jsonl", "b.json"])
+def test_video_with_an_unknown_split_is_left_out_and_reported(
+    file: str, value: object, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    touch(tmp_path, "a.mp4", "b.mp4")
+    (tmp_path / file).write_text(json.dumps({"video": "b.mp4", "split": value}))
+    assert splits(tmp_path) == {"a": ""}
+    assert "expected train, validation or test" in caplog.text
+
+
+@pytest.mark.slow
+def test_video_stays_held_out_if_the_source_becomes_a_subfolder_or_an_export_is_named_train(tmp_path: Path) -> None:
+    clip = scene.clip("lateral", frames=9, height=48, width=64, focal=60)
+    (tmp_path / "test/walks").mkdir(parents=True)
+    cameras = {"poses": clip.cameras.world_from_cam, "intrinsics": clip.cameras.intrinsics}
+    np.savez(tmp_path / "test/walks/a.npz", video=clip.rgb, fps=24.0, depth=clip.depth.z, **cameras)
+    out = tmp_path / "out"
+
+    for source in ("test", "test/walks"):
+        worldreel("annotate", f"npz:{tmp_path / source}", out, "--recipe=embedded", "--inline", *TINY)
+        assert shards.read_index(out)["split"].to_pylist() == ["test"]
+
+    worldreel("export", out, "--format=npz", "--to", tmp_path / "train", "--workers=1")
+    assert list(splits(f"npz:{tmp_path / 'train'}").values()) == ["test"]
 
 
 def test_the_scenes_of_a_dataset_have_the_split_of_their_folder(tmp_path: Path) -> None:
