@@ -76,6 +76,8 @@ class Facts:
     """Maximum number of tracks kept per clip."""
     unused: str = ""
     """A warning about the frames that are left out because they lack an image or a label; empty if there are none."""
+    recording: str = ""
+    """A name that all scenes of one recording share, such as both cameras of a stereo pair. They get the same split."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -204,6 +206,8 @@ class Note:
 
     caption: str = ""
     scores: Mapping[str, float] = field(default_factory=dict)
+    recording: str = ""
+    """A name that all excerpts of one recording share, such as the ID of a YouTube video. They get the same split."""
 
     def __post_init__(self) -> None:
         # A plug-in may not have checked its caption.

@@ -112,6 +112,7 @@ class _DynamicReplicaScene(Scene):
             width=width,
             shots=(numbers,),
             max_tracks=config.max_tracks,
+            recording=name.rpartition("_")[0],
         )
 
     def frame(self, number: int) -> Frame:

@@ -16,6 +16,7 @@ from .. import reading
 from ..dataset import About, Choice, Note
 
 _KEY = re.compile(r"^\d+(_\d+)?\.json$")
+_CLIP_NUMBER = re.compile(r"_\d+\.mp4$")
 
 
 class Panda70M(Choice):
@@ -44,7 +45,7 @@ class Panda70M(Choice):
                 yield uri[: -len(".json")] + ".mp4"
 
     def describe(self, uri: str) -> Note:
-        """Reads a Panda-70M video's caption and caption-matching score from the JSON file beside it.
+        """Reads a Panda-70M video's caption, caption-matching score and YouTube video from the JSON file beside it.
 
         Raises InputError if the download failed, or if the video's category, score or number of shots is filtered out.
         """
@@ -73,7 +74,9 @@ class Panda70M(Choice):
         if num_shots > self.max_shots:
             raise InputError(f"{uri}: holds {num_shots} shots, expected {self.max_shots} at most (source.max_shots)")
         caption = clean_caption(metadata_uri, str(_first(fields.get("caption")) or ""))
-        return Note(caption=caption, scores={"panda_matching": score})
+        # The downloader numbers the YouTube videos, and then the clips of each.
+        youtube_video = _first(fields.get("videoID")) or _first(fields.get("url")) or _CLIP_NUMBER.sub("", uri)
+        return Note(caption=caption, scores={"panda_matching": score}, recording=str(youtube_video))
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
         return clip

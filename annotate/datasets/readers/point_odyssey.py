@@ -5,6 +5,7 @@ nothing. `extrinsics` are cam_from_world. 2-D tracks are half floats that were s
 projected instead.
 """
 
+import re
 from collections.abc import Iterator
 from typing import Annotated, ClassVar, Literal
 
@@ -22,6 +23,8 @@ from ..dataset import About, Choice, Exclusion, Frame, Scene, Tracks
 STEP_M = 1000 / 65535
 MAX_TRAVEL_M = 100.0
 """Tracks that move farther than this from their first position are treated as corrupt."""
+_CAMERA = re.compile(r"_(3rd|ego\d*)$")
+"""The end of a scene's name if its animation is rendered from several cameras, as in `cab_e_3rd` and `cab_e_ego2`."""
 
 EXCLUDED = (
     Exclusion(scenes=("ani_new_2",), why="files are missing"),
@@ -91,8 +94,9 @@ class _PointOdysseyScene(Scene):
         )
         masks = [self._masks] if self._masks else []
         numbers = reading.common_frames(uri, "an image, depth and a mask", self._images, self._depths, *masks)
+        animation = _CAMERA.sub("", uri.rpartition("/")[2])
         self.facts = reading.build_facts(
-            uri, config, self._images, numbers, labeled=self._depths, max_tracks=config.max_tracks
+            uri, config, self._images, numbers, labeled=self._depths, max_tracks=config.max_tracks, recording=animation
         )
 
         rows = np.arange(numbers[-1] + 1)

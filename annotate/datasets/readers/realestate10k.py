@@ -9,7 +9,7 @@ from typing import ClassVar, Literal
 
 import numpy as np
 
-from ....shared import files
+from ....shared import files, tables
 from ....shared.errors import InputError
 from ....shared.label_files import text_formats
 from .. import reading
@@ -69,6 +69,7 @@ class _RealEstateScene(Scene):
             step=step,
             metric=False,
             static=True,
+            recording=_read_address(table),
         )
         self._intrinsics = cameras.intrinsics * np.tile((self.facts.width, self.facts.height), 2)
 
@@ -79,6 +80,12 @@ class _RealEstateScene(Scene):
             world_from_cam=self._world_from_cam[row],
             intrinsics=self._intrinsics[row],
         )
+
+
+def _read_address(table: str) -> str:
+    """Returns the address of the YouTube video that a pose file begins with, or "" if it has none."""
+    first_line = next(iter(tables.lines(table))).strip()
+    return first_line if files.is_web(first_line) else ""
 
 
 def _find_images(uri: str) -> dict[int, str]:
