@@ -192,7 +192,7 @@ def read_number(row: tables.Row, column: str, units: str) -> float | None:
 
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value
     without_unit = tables.Row(where=row.where, cells={column: cell}, decimal_comma=row.decimal_comma)
-    number = without_unit.number(column, may_be_millions=units.startswith(("ms", "frames")))
+    number = without_unit.number(column)
     if math.isinf(number):
         raise InputError(f"{row.where}: column {column} holds {value!r}, expected a number")
     return None if math.isnan(number) else number

@@ -154,11 +154,6 @@ def _parse_range(row: tables.Row, columns: dict[str, str]) -> Range:
         names = " and ".join(columns.values())
         raise InputError(f"{row.where}: the columns {names} mix seconds and frames, expected one unit for both")
 
-    cells = [str(row.cells[name]) for name in columns.values()]
-    may_have_thousands = any(re.match(r"[1-9]\d{0,2}[.,]\d{3}(?![\d.,])", cell) for cell in cells)
-    if may_have_thousands and any(map(tables.GROUPED_MILLIONS.search, cells)):  # beside 1.300.000, 5.000 is hardly five
-        raise InputError(f"{row.where}: the range {' to '.join(cells)} is ambiguous; write it without separators")
-
     start = 0.0
     end = None
     for meaning, column in columns.items():

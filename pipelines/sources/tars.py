@@ -79,7 +79,7 @@ def _read_entry(uri: str, key: str, video_uri: str, video_name: str, members: li
 
     def read_text(suffix: str) -> str:
         member = by_suffix.get(suffix) or by_suffix.get(stem + suffix)
-        return tables.decode_file(files.read_range(uri, member["offset"], member["size"]), video_uri) if member else ""
+        return tables.decode(files.read_range(uri, member["offset"], member["size"]), video_uri) if member else ""
 
     metadata = tables.parse_json(read_text(".json") or "{}", video_uri)
     metadata = metadata if isinstance(metadata, dict) else {}
