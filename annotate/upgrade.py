@@ -9,6 +9,7 @@ def upgrade_cut_list(content: dict[str, Any]) -> dict[str, Any]:
     Earlier releases wrote one file for each video, with one frame size for all its clips.
     """
     content.setdefault("first_clip", 0)
+    content.setdefault("recording", None)
     content["video"].pop("note", None)
     for span in content["spans"]:
         span.setdefault("size", (content["video"]["height"], content["video"]["width"]))

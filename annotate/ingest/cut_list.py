@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from ...shared import files
+from ...shared.shards import recordings
 from ...shared.shards.index import SCORE
 from ...shared.source_map import SourceMap
 from ...shared.video import Video
@@ -48,11 +49,15 @@ class ClipListWriter:
     The first clips of a long video can thus be labeled while the rest is still being split.
     """
 
-    def __init__(self, uri: str, dataset: str, margin_frames: int = 0) -> None:
-        """`margin_frames` is how far beyond its ends the worker that labels a clip may have to decode."""
+    def __init__(self, uri: str, dataset: str, margin_frames: int = 0, *, recording: str = "") -> None:
+        """`margin_frames` is how far beyond its ends the worker that labels a clip may have to decode.
+
+        `recording` is the name that a dataset reader gave to the recording which the video belongs to.
+        """
         self._margin_frames = margin_frames
         self._uri = uri
         self._dataset = dataset
+        self._recording = recordings.identify(dataset, recording)
         self._spans: list[Span] = []
         """The clips that are not written yet."""
         self._written = 0
@@ -80,6 +85,7 @@ class ClipListWriter:
 
         content = {
             "dataset": self._dataset,
+            "recording": self._recording,
             "video": video_fields,
             "first_pts": video.pts[:1].tolist(),
             "first_frame": first,  # the frame at which the stored timestamps begin
@@ -89,9 +95,9 @@ class ClipListWriter:
         files.write_whole(uri, json.dumps(content).encode())
 
 
-def write(uri: str, dataset: str, video: Video, spans: list[Span]) -> None:
+def write(uri: str, dataset: str, video: Video, spans: list[Span], *, recording: str = "") -> None:
     """Writes the complete list of a video's clips at once."""
-    writer = ClipListWriter(uri, dataset)
+    writer = ClipListWriter(uri, dataset, recording=recording)
     writer.add(spans)
     writer.close(video)
 
@@ -225,6 +231,7 @@ def _build_index_row(content: dict[str, Any], span: dict[str, Any]) -> dict[str,
         "clip_id": span["id"],
         "source": video["uri"],
         "dataset": content["dataset"],
+        "recording": content["recording"],
         "caption": video["caption"],
         "licence": video["licence"],
         "first_frame": span["frames"][0],

@@ -13,7 +13,7 @@ import pyarrow as pa
 from .. import files
 from ..errors import InputError
 from ..files import stamps
-from .index import FORMAT, SCORE, SPLIT_FOLDERS, check_paths
+from .index import FORMAT, SCORE, SPLIT_NAMES, check_paths
 from .index_file import make_table
 from .members import PUBLISHED_FACTS, PUBLISHED_NAMES, unseal
 from .row_types import MemberLocation
@@ -100,4 +100,4 @@ def _columns_from_metadata(metadata: Mapping[str, Any]) -> dict[str, Any]:
 def _guess_split(source: str) -> str | None:
     """Guesses a video's split from the names of its two nearest folders, because older tars do not store it."""
     folders = source.lower().split("/")[-3:-1]
-    return next((SPLIT_FOLDERS[name] for name in reversed(folders) if name in SPLIT_FOLDERS), None)
+    return next((SPLIT_NAMES[name] for name in reversed(folders) if name in SPLIT_NAMES), None)

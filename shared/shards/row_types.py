@@ -49,6 +49,7 @@ class IndexRow(_CommonColumns):
     reason: str
     source_sha256: str | None
     unused: str | None
+    recording: str | None
     first_frame: int
     last_frame: int
     caption_source: str | None

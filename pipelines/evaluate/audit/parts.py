@@ -36,6 +36,7 @@ _INDEX_ONLY = (
     "dataset",
     "annotator_licences",
     "source_sha256",
+    "recording",
     "unused",
     "phash",
     "sketch",
