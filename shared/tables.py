@@ -1,8 +1,10 @@
 """Reads the tables that users provide: CSV, TSV, JSON Lines, JSON, Parquet, lists of names and lines of numbers.
 
-A table gives the same rows in UTF-8, UTF-16 and Windows-1252, with commas, semicolons or tabs between its cells, and
+A table's suffix tells its format. A CSV file gives the same rows with commas, semicolons or tabs between its cells, and
 with titles, empty rows and empty columns around them. Ambiguous input raises an error that names the file, the line and
 what to do.
+
+All text that users provide is decoded here. It must be Unicode: UTF-8, or the UTF-16 that Excel and PowerShell write.
 """
 
 import ast
@@ -13,7 +15,6 @@ import itertools
 import json
 import math
 import re
-import unicodedata
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -37,21 +38,12 @@ MAX_DOCUMENT = 100 << 20
 CAPTIONS = ("caption", "text", "prompt")
 """Names of columns with captions of videos. If several hold a value, the first counts."""
 
-_UNICODE_MARKS = {b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16", b"\xef\xbb\xbf": "utf-8-sig"}
 _SPREADSHEETS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 """First bytes of .xlsx, .ods and .numbers, and of .xls."""
-_NOT_WESTERN = re.compile(
-    r"\ufffd|[À-ÿ]{4}|[ÐÝÞðýþ]"  # Cyrillic, Greek, Hebrew, Arabic, Turkish
-    # Polish, Chinese, Korean, Japanese
-    r"|[A-Za-zÀ-ÿ][‚ƒ„†‡ˆ‰˜¡-©¬®-³µ¶¸-º¼-¿]+[A-Za-zÀ-ÿ]|[¢-¾]{2}|[‚ƒ][^A-Za-zÀ-ÿ0-9\s/]"
-    r"|[ÂÃ][^\0-\x9fÀ-ÿ]|â€"  # UTF-8 that was cut or damaged
-)
-"""Matches the garbled text that results from decoding another encoding as Windows-1252."""
+_JSON_LINES_SUFFIXES = (".jsonl", ".ndjson")
+_UNDECODED_BYTE = re.compile("[\udc80-\udcff]")
+"""Matches what the error handler `surrogateescape` leaves of a byte that is not UTF-8."""
 _ZERO_BYTE = "holds a zero byte, expected a text file without binary data"
-_GROUPED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}(?P<separator>[., '])\d{3}((?P=separator)\d{3})*(?P<decimals>[.,]\d+)?")
-"""Matches a number that may have separators between its thousands."""
-GROUPED_MILLIONS = re.compile(r"([.,])\d{3}\1\d{3}(?![\d.,])")
-"""Finds a number such as `1.012.345`. A spreadsheet that expects the other decimal mark makes it out of 1.012345."""
 _SPREADSHEET_ERROR = re.compile(r"[^#]*(#(?:N/A|REF!|VALUE!|NAME\?|DIV/0!|NUM!|NULL!))[\s,;\"]+-?\d")
 """Matches a line of numbers with a cell such as `#N/A`. As a comment, it would hide its row and shift later ones."""
 _QUOTED_CELL = re.compile(r'"([-+.\w]+)"')
@@ -68,6 +60,10 @@ _LIST_TOKEN = re.compile(r"""'(?:[^'\\]|\\[\\'"nrtxuU])*'|"(?:[^"\\]|\\[\\'"nrtx
 """Matches a quoted text, a bracket or a bare word of a list that was written into a cell."""
 
 
+class EncodingError(InputError):
+    """A text is in a legacy encoding, such as Windows-1252, which cannot be told from the others."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Row:
     """One row of a table. `cells` maps column names, as the file spells them, to values, and omits empty cells."""
@@ -78,12 +74,12 @@ class Row:
     decimal_comma: bool = False
     """Whether a comma separates decimals. Spreadsheets then write semicolons between the cells."""
 
-    def number(self, column: str, *, may_be_millions: bool = False) -> float:
+    def number(self, column: str) -> float:
         """Returns a cell as a number. Raises InputError if it is not a number, or is ambiguous (`parse_number`)."""
         value = self.cells[column]
         try:
             if isinstance(value, str):
-                return parse_number(value, self.decimal_comma, may_be_millions=may_be_millions)
+                return parse_number(value, self.decimal_comma)
             return float(value)
         except (TypeError, ValueError, OverflowError) as error:
             raise InputError(
@@ -119,6 +115,7 @@ class Table:
         self._is_known = is_known
         self._expected = expected
         self._holding = holding
+        self._name = (uri.partition("?")[0] if files.is_web(uri) else uri).lower()
         self.columns: dict[str, bool] = {}
         """All columns found so far, and whether they are known."""
 
@@ -129,30 +126,23 @@ class Table:
             yield row
 
     def with_bad_rows(self) -> Iterator[Row | BadRow]:
-        """Detects the table's file format and iterates over its rows, giving a `BadRow` for each malformed one.
+        """Iterates over the table's rows, giving a `BadRow` for each malformed one.
 
         Raises InputError if the file as a whole cannot be read, for example a CSV file without any expected column.
         """
         if files.is_folder(self.uri):
             return self._read_parquet_folder()
-        if self.uri.lower().endswith(".parquet"):
+        if self._name.endswith(".parquet"):
             return self._read_parquet_file(self.uri, {})
-        if self.uri.lower().endswith(".json") and _begins_with_bracket(self.uri):  # its only line may be very long
-            return self._json_list_rows()
-
-        # The first line tells a JSON list, JSON Lines and CSV apart.
-        rest = lines(self.uri, keeps_zero_bytes=True)
-        head = list(itertools.islice(rest, _TITLE_LINES))
-        first_line = next((line.strip() for line in head if line.strip()), "")
-        if first_line.startswith("[") or (self.uri.lower().endswith(".json") and not self._is_json_row(first_line)):
-            return self._json_list_rows()
-        if first_line.startswith("{") or self.uri.lower().endswith((".jsonl", ".ndjson")):
-            return self._read_json_lines(itertools.chain(head, rest))
-        return self._read_csv_rows(head, rest)
+        if self._name.endswith(_JSON_LINES_SUFFIXES):
+            return self._read_json_lines()
+        if self._name.endswith(".json"):  # Hugging Face's `to_json` writes JSON Lines under any name
+            return self._read_json_lines() if self._begins_with_json_row() else self._json_list_rows()
+        return self._read_csv_rows()
 
     def is_plain_text(self) -> bool:
         """Tells whether the table is a file whose suffix is neither that of Parquet nor that of JSON."""
-        is_structured = self.uri.lower().endswith((".parquet", ".json", ".jsonl", ".ndjson"))
+        is_structured = self._name.endswith((".parquet", ".json", *_JSON_LINES_SUFFIXES))
         return not is_structured and not files.is_folder(self.uri)
 
     def has_header(self) -> bool:
@@ -161,19 +151,19 @@ class Table:
         num_known, _, header_index = self._find_header(head)
         return num_known > 0 and "/" not in head[header_index]
 
-    def _is_json_row(self, line: str) -> bool:
-        """Tells whether a line is a JSON object for one row, rather than for whole columns as pandas writes them."""
+    def _begins_with_json_row(self) -> bool:
+        """Tells whether the first line is a JSON object for one row, rather than a list or pandas' whole columns."""
+        line = next(filter(str.strip, _decode_lines(self.uri)), "")
         try:
             item = parse_json(line, self.uri)
         except InputError:
             return False
         return isinstance(item, dict) and not all(isinstance(value, dict | list) for value in item.values())
 
-    def _read_csv_rows(self, head: list[str], rest: Iterator[str]) -> Iterator[Row | BadRow]:
-        """Yields the rows below the header of a CSV or TSV file, with a `BadRow` for each malformed one.
-
-        `head` holds the first lines, which are searched for the header, and `rest` yields the remaining lines.
-        """
+    def _read_csv_rows(self) -> Iterator[Row | BadRow]:
+        """Yields the rows below the header of a CSV or TSV file, with a `BadRow` for each malformed one."""
+        rest = lines(self.uri, keeps_zero_bytes=True)
+        head = list(itertools.islice(rest, _TITLE_LINES))
         num_known, separator, header_index = self._find_header(head)
         if not num_known:
             first = next((f"its first line is {_shorten(line)}" for line in head if line.strip()), "is empty")
@@ -256,9 +246,9 @@ class Table:
     def _json_list_rows(self) -> Iterator[Row | BadRow]:
         return filter(None, itertools.starmap(self._convert_json_row, _json_list(self.uri)))
 
-    def _read_json_lines(self, text: Iterator[str]) -> Iterator[Row | BadRow]:
+    def _read_json_lines(self) -> Iterator[Row | BadRow]:
         """Yields the non-empty rows of a JSON Lines file, with a `BadRow` for each malformed line."""
-        for number, line in enumerate(text, 1):
+        for number, line in enumerate(lines(self.uri, keeps_zero_bytes=True), 1):
             where = f"{self.uri}, line {number}"
             try:
                 item = parse_json(line, where) if line.strip() else {}
@@ -331,12 +321,28 @@ def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
         yield replace(row, cells={names.get(column_name(name), name): value for name, value in row.cells.items()})
 
 
-def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
-    """Yields the lines of a text file with their line endings, and detects the file's encoding.
+def lines(uri: str, *, keeps_zero_bytes: bool = False, keeps_raw_bytes: bool = False) -> Iterator[str]:
+    """Yields the lines of a text file with their line endings.
 
-    Raises InputError if the file is not text, or if a line exceeds `MAX_LINE`. Zero bytes count as a sign of binary
-    data. With `keeps_zero_bytes`, those after the first line are passed on to the caller instead.
+    Raises InputError if the file is not Unicode text, or if a line exceeds `MAX_LINE`.
+
+    Args:
+        keeps_zero_bytes: Passes zero bytes after the first line on to the caller. Otherwise they mean binary data.
+        keeps_raw_bytes: Passes bytes that are not UTF-8 on to the caller, as Python does in the names of files.
     """
+    for number, line in enumerate(_decode_lines(uri), 1):
+        where = f"{uri}, line {number}"
+        if len(line) > MAX_LINE:
+            raise InputError(f"{where}: is longer than {MAX_LINE:,} characters, which is the limit for one line")
+        if "\0" in line and (number == 1 or not keeps_zero_bytes):
+            raise InputError(f"{where}: {_ZERO_BYTE}")
+        if not keeps_raw_bytes and _UNDECODED_BYTE.search(line):
+            raise _make_encoding_error(where)
+        yield line
+
+
+def _decode_lines(uri: str) -> Iterator[str]:
+    """Yields the lines of a file without checking them. One that is too long ends after `MAX_LINE` + 1 characters."""
     with files.open_input(uri) as stream:
         start = stream.peek(4)[:4]
         if start in _SPREADSHEETS:
@@ -345,28 +351,22 @@ def lines(uri: str, *, keeps_zero_bytes: bool = False) -> Iterator[str]:
                 "that file instead"
             )
 
-        encoding = _detect_encoding(start)
-        # Latin-1 keeps every byte as it is, so that line ends are found before the encoding of a line is known
-        text = io.TextIOWrapper(stream, encoding or "latin-1", newline="")
-        for number in itertools.count(1):
-            where = f"{uri}, line {number}"
-            try:
-                line = text.readline(MAX_LINE + 1)
-            except UnicodeError as error:
-                raise InputError(f"{where}: not valid {encoding} ({error}); save the file as UTF-8") from None
-            if len(line) > MAX_LINE:
-                raise InputError(f"{where}: is longer than {MAX_LINE:,} characters, which is the limit for one line")
-            if not line:
-                return
-            if encoding or (keeps_zero_bytes and number > 1 and "\0" in line):
+        # A strict decoder fails for a whole block, and could not name the line.
+        text = io.TextIOWrapper(stream, json.detect_encoding(start), errors="surrogateescape", newline="")
+        try:
+            while line := text.readline(MAX_LINE + 1):
                 yield line
-            else:
-                yield decode(line.encode("latin-1"), where)
+        except UnicodeError:
+            raise _make_encoding_error(uri) from None
 
 
-def names(uri: str) -> Iterator[tuple[str, str]]:
-    """Yields (location, name) for each line of a list of names. Empty lines, # comments and quotes are dropped."""
-    for number, line in enumerate(lines(uri), 1):
+def names(uri: str, *, keeps_raw_bytes: bool = False) -> Iterator[tuple[str, str]]:
+    """Yields (location, name) for each line of a list of names. Empty lines, # comments and quotes are dropped.
+
+    `keeps_raw_bytes` admits the names of files that are not UTF-8. A list in another encoding then gives wrong names,
+    so the caller must refuse every name that it does not know.
+    """
+    for number, line in enumerate(lines(uri, keeps_raw_bytes=keeps_raw_bytes), 1):
         text = line.strip()
         if text and not text.startswith("#"):
             yield f"{uri}, line {number}", text[1:-1] if re.fullmatch(r'"[^"]*"', text) else text
@@ -418,16 +418,23 @@ def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:
     """Reads a whole text file. Raises InputError if it is not text, or is larger than `max_bytes`."""
     if (size := files.size(uri)) > max_bytes:
         raise InputError(f"{uri}: has {size >> 10:,} kB, expected {max_bytes >> 10:,} kB at most")
-    return decode_file(files.read_bytes(uri), uri)
+    return decode(files.read_bytes(uri), uri)
 
 
-def decode_file(data: bytes, uri: str) -> str:
-    """Decodes the content of a text file, which may begin with a byte order mark."""
-    encoding = _detect_encoding(data[:4])
+def decode(data: bytes, where: str) -> str:
+    """Decodes a whole text. Raises InputError, which begins with `where`, for binary data and legacy encodings."""
     try:
-        return data.decode(encoding) if encoding else decode(data, uri)
-    except UnicodeError as error:
-        raise InputError(f"{uri}: not valid {encoding} ({error}); save the file as UTF-8") from None
+        text = data.decode(json.detect_encoding(data))
+    except UnicodeError:
+        raise _make_encoding_error(where) from None
+    if "\0" in text:
+        raise InputError(f"{where}: {_ZERO_BYTE}")
+    return text
+
+
+def decode_leniently(data: bytes) -> str:
+    """Decodes what is readable in a part of a file, or in a damaged one, so that the caller can recognize its kind."""
+    return data.decode(json.detect_encoding(data), errors="ignore").replace("\0", "")
 
 
 def read_json(uri: str) -> Any:
@@ -461,6 +468,7 @@ def parse_list(cell: Any) -> list[Any] | None:
     """Parses a table cell as a list, and returns None if it holds something else.
 
     The list may be text as JSON, Python or NumPy print it, such as `[1, 2]`, `('a', 'b')` or `[1. 2.]`.
+    `ast.literal_eval` alone would join the texts of NumPy's `['a' 'b']`, which pandas writes into CSV files.
     """
     if not isinstance(cell, str):
         return cell if isinstance(cell, list) else None
@@ -482,36 +490,21 @@ def column_name(name: str) -> str:
     return "".join(letter for letter in name.lower() if letter.isalnum())
 
 
-def parse_number(text: str, decimal_comma: bool = False, *, may_be_millions: bool = False) -> float:
-    """Parses a number that has a decimal point or a decimal comma.
+def parse_number(text: str, decimal_comma: bool = False) -> float:
+    """Parses a number that has a decimal point or a decimal comma, and no separators between its thousands.
 
-    `1,234` is ambiguous and raises InputError, unless `decimal_comma` says that commas mark decimals. So does
-    `5.123.456`, unless `may_be_millions` is set, because a spreadsheet may have made it out of 5.123456.
+    `1,234` is ambiguous and raises InputError, unless `decimal_comma` says that commas mark decimals.
     """
-    if GROUPED_MILLIONS.search(text) and not may_be_millions:
-        raise InputError("expected a number with at most one point or comma")
-
-    text = _without_thousands_separators(unicodedata.normalize("NFKC", text).replace("−", "-"))
-    if "," not in text:
-        return float(text)
-    if not re.fullmatch(r"[-+]?\d+,\d+([eE][-+]?\d+)?", text):
-        raise InputError("expected a number")
-    if not decimal_comma and re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}", text):
+    text = text.replace("−", "-")
+    if not decimal_comma and re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}", text.strip()):
         raise InputError(
             "which is ambiguous, because the comma could separate thousands or decimals; write it with a decimal point"
         )
-    return float(text.replace(",", "."))
-
-
-def _without_thousands_separators(text: str) -> str:
-    """Removes clear thousands separators, as in `1 300`, `1'300`, `1,300.5` or `1,300,000`, but not `1,300`."""
-    grouped = _GROUPED_NUMBER.fullmatch(text)
-    if grouped is None:
-        return text
-    separator = grouped["separator"]
-    decimals = grouped["decimals"]
-    cannot_mark_decimals = decimals[0] != separator if decimals else text.count(separator) > 1
-    return text.replace(separator, "") if cannot_mark_decimals or separator in " '" else text
+    try:
+        return float(re.sub(r"(?<=\d),(?=\d)", ".", text))
+    except ValueError:
+        has_groups = re.search(r"\d[.,'’\s]\d{3}", text)
+        raise InputError(f"expected a number{' without thousands separators' if has_groups else ''}") from None
 
 
 def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:
@@ -527,12 +520,6 @@ def _split_numbers(line: str) -> list[str]:
     """Splits a line at spaces and semicolons, or at commas if it has neither. This preserves decimal commas."""
     words = re.split(r"\s*;\s*|,?\s+", line.rstrip(",; \t"))
     return words if len(words) > 1 else words[0].split(",")
-
-
-def _begins_with_bracket(uri: str) -> bool:
-    with files.open_input(uri) as stream:
-        start = stream.read(64)
-    return start.decode(_detect_encoding(start) or "utf-8", errors="replace").lstrip().startswith("[")
 
 
 def _json_list(uri: str) -> Iterator[tuple[str, Any]]:
@@ -557,31 +544,8 @@ def _describe_csv_error(error: csv.Error, num_lines: int) -> str:
     return f"{error}; close every quote, and write a quote within a text twice"
 
 
-def _detect_encoding(start: bytes) -> str | None:
-    """Detects UTF-16 or a UTF-8 byte order mark in the first bytes of a file. Returns None for other files."""
-    for mark, encoding in _UNICODE_MARKS.items():
-        if start.startswith(mark):
-            return encoding
-    without_mark = {(False, True): "utf-16-le", (True, False): "utf-16-be"}
-    return without_mark.get((start[:1] == b"\0", start[1:2] == b"\0"))
-
-
-def decode(data: bytes, where: str) -> str:
-    """Decodes text as UTF-8, or else as Windows-1252, which older spreadsheet programs write.
-
-    Raises InputError for binary data, and for text that seems to have another encoding.
-    """
-    if b"\0" in data:
-        raise InputError(f"{where}: {_ZERO_BYTE}")
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        decoded = data.decode("cp1252", errors="replace")
-    if _NOT_WESTERN.search(decoded):
-        raise InputError(
-            f"{where}: the text is not UTF-8, and does not look like Windows-1252 either; save the file as UTF-8"
-        )
-    return decoded
+def _make_encoding_error(where: str) -> EncodingError:
+    return EncodingError(f'{where}: the text is not UTF-8; save the file as UTF-8 (in Excel, as "CSV UTF-8")')
 
 
 def _make_row(where: str, cells: dict[str, Any], decimal_comma: bool = False) -> Row | BadRow:

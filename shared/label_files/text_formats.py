@@ -194,7 +194,7 @@ def _is_title(line: str) -> bool:
 
 def _count_numbers_by_line(text: str) -> list[int]:
     """Counts the numbers in each of the first lines that are neither empty nor comments."""
-    lines = (tables.strip_number_line(line) for line in text.removeprefix("\ufeff").splitlines())
+    lines = (tables.strip_number_line(line) for line in text.splitlines())
     return [_count_numbers(line) for line in itertools.islice(filter(None, lines), _SAMPLED_LINES)]
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import chain, pairwise
 from typing import Any, Literal
 
-from .. import files
+from .. import files, tables
 from ..errors import NotFound, StorageError, report_unread
 from .metadata import Video
 from .mp4_boxes import Box
@@ -38,9 +38,9 @@ _HEADER_BYTES = 1 << 14
 _MAX_SUBTITLE_BYTES = 64_000_000
 _APPLE_KEY = b"com.apple.quicktime.camera.focal_length.35mm_equivalent"
 _EXIF_UNITS_PER_MM = {2: 1 / 25.4, 3: 0.1, 4: 1.0}
-_CUE_START = re.compile(rb"(\d{1,3}):(\d\d?):(\d\d?[,.]\d{1,9}) *-->")
-_DJI_FOCAL = re.compile(rb"\[focal_len *:([^\]\n]{0,99})\]")
-_DJI_DIGITAL_ZOOM = re.compile(rb"dzoom_ratio *: *(?![ 0]|1(0000|\.0+)?[,\] ])")
+_CUE_START = re.compile(r"(\d{1,3}):(\d\d?):(\d\d?[,.]\d{1,9}) *-->")
+_DJI_FOCAL = re.compile(r"\[focal_len *:([^\]\n]{0,99})\]")
+_DJI_DIGITAL_ZOOM = re.compile(r"dzoom_ratio *: *(?![ 0]|1(0000|\.0+)?[,\] ])")
 """Matches any ratio but 1, which some drones write as 10000. The focal length may or may not include that zoom."""
 
 
@@ -76,12 +76,11 @@ def read_subtitles(uri: str) -> list[tuple[float, StatedLens | None]]:
     for subtitles in filter(_is_readable, candidates):
         is_optional = not files.is_remote(uri)  # a bucket may answer again later
         with _ignoring_damage(subtitles, is_optional=is_optional), files.open_input(subtitles, _HEADER_BYTES) as file:
-            start = file.read(_HEADER_BYTES).replace(b"\0", b"")  # without zeros, UTF-16 reads like ASCII
-            if _DJI_FOCAL.search(start):
+            if _DJI_FOCAL.search(tables.decode_leniently(file.read(_HEADER_BYTES))):
                 if (size := file.seek(0, os.SEEK_END)) > _MAX_SUBTITLE_BYTES:
                     raise ValueError(f"the file has {size:,} bytes, expected at most {_MAX_SUBTITLE_BYTES:,}")
                 file.seek(0)
-                return list(_parse_cues(file.read().replace(b"\0", b"")))
+                return list(_parse_cues(tables.decode_leniently(file.read())))
     return []
 
 
@@ -191,14 +190,14 @@ def _parse_gpmf(data: bytes) -> dict[bytes, bytes]:
     return tags
 
 
-def _parse_cues(text: bytes) -> Iterator[tuple[float, StatedLens | None]]:
+def _parse_cues(text: str) -> Iterator[tuple[float, StatedLens | None]]:
     """Parses DJI's subtitles. A focal length without a decimal point is in tenths of a millimeter."""
     for times, following in pairwise(chain(_CUE_START.finditer(text), [None])):
         assert times is not None
         cue = text[times.end() : following.start() if following else None]
         if focal := _DJI_FOCAL.search(cue):
-            lens = _from_35mm(focal[1], _DRONE_CROP, steps_per_mm=1 if b"." in focal[1] else 10)
-            start = 3600 * int(times[1]) + 60 * int(times[2]) + float(times[3].replace(b",", b"."))
+            lens = _from_35mm(focal[1], _DRONE_CROP, steps_per_mm=1 if "." in focal[1] else 10)
+            start = 3600 * int(times[1]) + 60 * int(times[2]) + float(times[3].replace(",", "."))
             yield start, None if _DJI_DIGITAL_ZOOM.search(cue) else lens
 
 

@@ -34,7 +34,7 @@ def save_in_random_dialect(rows: list[list[str]], rng: random.Random) -> tuple[s
     """Writes rows as CSV with a random separator, encoding and layout. Returns (description, bytes)."""
     separator = rng.choice(",;\t")
     line_end = rng.choice(("\n", "\r\n", "\r"))
-    encoding = rng.choice(("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"))
+    encoding = rng.choice(("utf-8", "utf-8-sig", "utf-16", "utf-16-le"))
     restyle = rng.choice((str, str.upper, str.title, " {} ".format))
     quirks = {
         name: rng.random() < 0.3
@@ -94,14 +94,9 @@ def test_csv_gives_the_same_rows_in_any_encoding_separator_and_layout(table: str
         (b"name,name\na.mp4,b.mp4\n", "line 1: names the column name twice"),
         (b"a.mp4,A man walks\n", "its first line is a.mp4,A man walks, expected the columns name, caption"),
         (b"", "is empty, expected the columns"),
-        (
-            "name,caption\na.mp4,Человек идёт\n".encode("cp1251"),
-            "line 2: the text is not UTF-8, and does not look like Windows-1252 either; save the file as",
-        ),
-        ("name,caption\na.mp4,Ksi\xb9\xbfka\n".encode("latin-1"), "line 2: the text is not UTF-8"),
+        ("name,caption\na.mp4,café\n".encode("cp1252"), "line 2: the text is not UTF-8; save the file as UTF-8"),
         ("name,caption\na.mp4,人走路\n".encode("gbk"), "line 2: the text is not UTF-8"),
-        ("name,caption\na.mp4,男が歩く\n".encode("shift-jis"), "line 2: the text is not UTF-8"),
-        ("name,caption\na.mp4,Bir adam ışık\n".encode("cp1254"), "line 2: the text is not UTF-8"),
+        ("name,caption\na.mp4,A man\n".encode("utf-16")[:-1], "the text is not UTF-8"),
         ("name,caption\na.mp4,Der Bär läuft \xc3".encode()[:-1], "line 2: the text is not UTF-8"),
         (b"name,caption\na.mp4,\0\0\0\n", "line 2: holds a zero byte"),
         (b"PK\x03\x04rest of a workbook", "save the sheet as CSV"),
@@ -111,9 +106,7 @@ def test_csv_gives_the_same_rows_in_any_encoding_separator_and_layout(table: str
         ),
         (b"name,caption\na.mp4," + b"word " * 24_000 + b"\n", "caption holds a text of 119,999 characters"),
         (b"name,caption\na.mp4," + b"word " * 280_000 + b"\n", "line 2: is longer than 1,000,000 characters"),
-        (b'{"name": "a.mp4"}\n{"name": \n', "line 2: not JSON"),
-        (b'{"name": "a.mp4"}\n' + b"[" * 100_000 + b"\n", "line 2: the JSON is nested too deeply"),
-        (b'{"name": "a.mp4"}\n7\n', "line 2: holds 7, expected a JSON object"),
+        (b'{"name": "a.mp4"}\n', 'its first line is {"name": "a.mp4"}, expected the columns'),
     ],
 )
 def test_malformed_table_is_rejected_with_its_file_and_line(tmp_path: Path, content: bytes, message: str) -> None:
@@ -124,6 +117,47 @@ def test_malformed_table_is_rejected_with_its_file_and_line(tmp_path: Path, cont
     assert message in str(refusal.value)
     assert "\n" not in str(refusal.value)
     assert len(str(refusal.value)) < 400
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [('{"name": ', "not JSON"), ("[" * 100_000, "the JSON is nested too deeply"), ("7", "holds 7, expected a JSON")],
+    ids=["cut", "nested", "number"],
+)
+def test_malformed_json_line_is_rejected_with_its_number(tmp_path: Path, line: str, message: str) -> None:
+    path = tmp_path / "list.jsonl"
+    path.write_text(f'{{"name": "a.mp4"}}\n{line}\n')
+    with pytest.raises(InputError, match=f"line 2: {message}"):
+        list(tables.rows(str(path), ("name",)))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("text", ['[{"name": "é"},\n{"name": "b"}]', '\n{"name": "é"}\n{"name": "b"}'])
+def test_json_file_holds_a_list_or_one_row_on_each_line(tmp_path: Path, text: str, encoding: str) -> None:
+    path = tmp_path / "list.json"
+    path.write_text(text, encoding)
+    assert [row.cells["name"] for row in tables.rows(str(path), ("name",))] == ["é", "b"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_list_of_names_drops_comments_quotes_and_empty_lines(tmp_path: Path, encoding: str) -> None:
+    path = tmp_path / "names.txt"
+    path.write_text('# mine\n café.mp4 \n\n"a, b.mp4"\n', encoding, newline="\r\n")
+    assert [name for _, name in tables.names(str(path))] == ["café.mp4", "a, b.mp4"]
+
+
+def test_name_that_is_not_utf8_is_refused_unless_the_caller_takes_raw_bytes(tmp_path: Path) -> None:
+    path = tmp_path / "names.txt"
+    path.write_bytes(b"a.mp4\ncaf\xe9.mp4\n")
+
+    assert [name for _, name in tables.names(str(path), keeps_raw_bytes=True)] == ["a.mp4", "caf\udce9.mp4"]
+    with pytest.raises(InputError, match="line 2: the text is not UTF-8"):
+        list(tables.names(str(path)))
+
+
+@pytest.mark.parametrize("cell", ["['a', 'b']", '["a", "b"]', "['a' 'b']", "['a'\n 'b']"])
+def test_texts_of_a_list_in_a_cell_stay_apart(cell: str) -> None:
+    assert tables.parse_list(cell) == ["a", "b"]
 
 
 def test_repeated_header_of_concatenated_csv_files_is_skipped(tmp_path: Path) -> None:
@@ -141,7 +175,7 @@ def test_decimal_comma_is_rejected_if_it_could_separate_thousands(tmp_path: Path
         second.number("aesthetic")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("separator", [" ", "   ", "\t", ",", ", ", ";", " ; "])
 @pytest.mark.parametrize("head", ["", "# größer\n# time x y\n\n", "time x y\n", "time,x,y\r\n"])
 def test_number_file_is_parsed_despite_comments_headers_and_blank_lines(
@@ -171,34 +205,21 @@ def test_a_single_comma_separates_numbers_unless_the_table_has_decimal_commas(de
 
 
 @pytest.mark.parametrize("decimal_comma", [False, True])
-@pytest.mark.parametrize("text", ["1,300,000", "1.300.000", "+1,300,000"])
-def test_two_equal_separators_in_a_number_separate_thousands(text: str, decimal_comma: bool) -> None:
-    assert tables.parse_number(text, decimal_comma, may_be_millions=True) == 1_300_000
-
-
-@pytest.mark.parametrize("text", ["1,300,00", "1,300,000,5", "0,300,000"])
-def test_number_with_irregular_groups_of_digits_is_refused(text: str) -> None:
-    with pytest.raises(InputError, match="expected a number"):
-        tables.parse_number(text, may_be_millions=True)
+@pytest.mark.parametrize("text", ["1,300,000", "1.300.000", "1,300.5", "1.300,5", "1 300", "1\xa0300,5", "1'300"])
+def test_number_with_thousands_separators_is_refused(text: str, decimal_comma: bool) -> None:
+    with pytest.raises(InputError, match="expected a number without thousands separators"):
+        tables.parse_number(text, decimal_comma)
 
 
 @pytest.mark.parametrize("line", ["1;1.012.345", "1;-1,012,345", "#N/A;1"])
 def test_number_file_rejects_a_cell_that_a_spreadsheet_has_damaged(tmp_path: Path, line: str) -> None:
     path = tmp_path / "poses.txt"
-    path.write_text(f"1,300,000.5;0.9\n100,200\n{line}\n")
+    path.write_text(f"1300000.5;0.9\n100,200\n{line}\n")
 
     with pytest.raises(InputError, match=r"line 3: .*expected a number"):
         tables.numbers(str(path))
 
 
-def test_cell_with_two_points_is_read_only_where_millions_are_plausible() -> None:
-    row = tables.Row(where="list.csv", cells={"value": "5.123.456"})
-
-    assert row.number("value", may_be_millions=True) == 5_123_456
-    with pytest.raises(ValueError, match="at most one point"):
-        row.number("value")
-
-
 def test_list_of_numbers_refuses_decimals_that_a_spreadsheet_has_turned_into_millions() -> None:
-    with pytest.raises(InputError, match="at most one point"):
+    with pytest.raises(InputError, match="without thousands separators"):
         tables.parse_numbers("0.1 1.012.345")

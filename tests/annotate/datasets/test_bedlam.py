@@ -121,7 +121,7 @@ def test_sequences_in_an_exclusion_file_are_rejected(tmp_path: Path) -> None:
         imported.only_scene(Bedlam(exclude_list=str(tmp_path / "bad.txt")), tmp_path / "data")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("line", ["a/seq_000001", "a\\seq_000001", " a/seq_000001  # Müll", '"a/seq_000001"'])
 def test_exclusion_file_accepts_common_encodings_backslashes_quotes_and_comments(
     tmp_path: Path, encoding: str, line: str

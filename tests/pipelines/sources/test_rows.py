@@ -172,10 +172,7 @@ def test_metadata_that_names_no_video_of_its_folder_is_reported_with_that_cause(
     assert "none of its rows names a file that is here" in read_source(folder)[1]
 
 
-@pytest.mark.parametrize(
-    ("cell", "seconds"),
-    [("1,300.5", 1300.5), ("1.300,5", 1300.5), ("1\xa0300,5", 1300.5), ("\uff11\uff0e\uff15", 1.5), ("n/a", None)],
-)
+@pytest.mark.parametrize(("cell", "seconds"), [("1300.5", 1300.5), ("1300,5", 1300.5), ("n/a", None)])
 def test_numbers_in_a_video_list_are_parsed_in_locale_specific_formats(
     folder: Path, cell: str, seconds: float | None
 ) -> None:
@@ -211,14 +208,14 @@ def test_repeated_annotate_labels_listed_videos_as_they_are_downloaded(tmp_path:
         assert (summary.videos, summary.failed) == (number + 1, 0)
 
 
-def test_range_in_milliseconds_is_refused_only_if_its_separators_disagree(folder: Path) -> None:
+def test_range_in_milliseconds_is_refused_if_it_has_thousands_separators(folder: Path) -> None:
     rows = ["video;start_ms;end_ms", "a.mp4;0.000;833.333", "b.mp4;900,000;1,300,000", "c.mp4;1,200,000;1,300,000"]
     (folder / "list.csv").write_text("\n".join(rows))
 
     listing = sources.Listing(str(folder / "list.csv"))
 
-    assert [(entry.start, entry.end) for entry in listing] == [(0, 0.833333), (1200, 1300)]
-    assert "900,000 to 1,300,000 is ambiguous" in listing.left_out.main_problem
+    assert [(entry.start, entry.end) for entry in listing] == [(0, 0.833333)]
+    assert "'1,300,000', expected a number without thousands separators" in listing.left_out.main_problem
 
 
 def test_focal_length_whose_decimals_a_spreadsheet_has_mangled_is_refused(folder: Path) -> None:

@@ -1,0 +1,26 @@
+"""Metadata in a legacy encoding is refused, because its videos would otherwise be labeled without their splits."""
+
+from pathlib import Path
+
+import pytest
+
+from worldreel.pipelines import sources
+from worldreel.shared.errors import InputError
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("metadata.csv", "video,caption,split\na.mp4,A café,test\n"),
+        ("metadata.jsonl", '{"video": "a.mp4", "caption": "A café", "split": "test"}'),
+        ("metadata.json", '[{"video": "a.mp4", "caption": "A café", "split": "test"}]'),
+    ],
+)
+def test_metadata_of_a_folder_must_be_saved_as_utf8(tmp_path: Path, name: str, text: str) -> None:
+    (tmp_path / "a.mp4").write_bytes(b"a video")
+    (tmp_path / name).write_text(text, "cp1252")
+    with pytest.raises(InputError, match=f"{name}.*save the file as UTF-8"):
+        sources.entries(str(tmp_path))
+
+    (tmp_path / name).write_text(text, "utf-8")
+    assert [(entry.caption, entry.split) for entry in sources.entries(str(tmp_path))] == [("A café", "test")]
