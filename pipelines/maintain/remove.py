@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from ...curate.find import expand_prefix
 from ...curate.report import gallery
-from ...shared import files, output
+from ...shared import files, output, tables
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.output import kinds
@@ -108,8 +108,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
 
 
 def _read_names(uri: str) -> list[str]:
-    lines = (line.strip() for line in files.read_bytes(uri).removeprefix(b"\xef\xbb\xbf").splitlines())
-    return [os.fsdecode(line) for line in lines if line]
+    return [name for _, name in tables.names(uri, keeps_raw_bytes=True)]  # missing.txt may name any file
 
 
 def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:

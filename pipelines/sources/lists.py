@@ -154,7 +154,7 @@ class VideoList:
                 if not example and isinstance(row, tables.Row):
                     example = files.printable(videos[0])
         except InputError as error:
-            if self._has_video_column():
+            if self._has_video_column() or isinstance(error, tables.EncodingError):  # it may hold splits and licences
                 raise
             return str(error).removeprefix(self.uri).lstrip(":, ")
 

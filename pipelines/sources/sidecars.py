@@ -189,7 +189,7 @@ def _begins_like_pose_file(uri: str) -> bool:
     """Tells whether a file that is not valid text is a damaged RealEstate10K file."""
     with files.open_input(uri) as file:
         start = file.read(_START_BYTES)
-    return label_files.is_realestate10k_text(start.decode(errors="ignore").replace("\0", ""))
+    return label_files.is_realestate10k_text(tables.decode_leniently(start))
 
 
 def _read_metadata(uri: str, video: str) -> Entry:

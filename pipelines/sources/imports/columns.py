@@ -120,7 +120,7 @@ class PoseColumns:
                 start = file.read(_START_BYTES)
             if start.startswith(b"PK") or name.endswith(".npz"):
                 return label_files.npz_format(uri) is not None
-            return label_files.is_pose_text(start.decode(errors="ignore").replace("\0", ""))
+            return label_files.is_pose_text(tables.decode_leniently(start))
         return name.endswith(".npz")
 
 
