@@ -31,7 +31,7 @@ StaticSequences = Annotated[
 ]
 HeldOutSequences = Annotated[
     list[str],
-    typer.Option(metavar="PATTERN", help="With --filmed: the names of sequences to report in a separate row."),
+    typer.Option(metavar="PATTERN", help="With --filmed: sequences to report in a separate row, and not to fit on."),
 ]
 
 

@@ -76,9 +76,10 @@ def format_report(
 ) -> str:
     """Formats a Markdown report of how well the verdicts of `curate` agree with ground truth or a human reviewer.
 
-    The clips that the mask `held_out` marks are also counted separately.
+    The clips that the mask `held_out` marks are also counted separately, and no proposal depends on them.
     """
     right = reference.right
+    held_out = np.zeros_like(right) if held_out is None else held_out
     kept = judged.levels() <= OUTCOMES.index(recipe.keep)
     marks = list(dict.fromkeys((*MARKS, *reference.marks.tolist())))
     sections = [
@@ -101,7 +102,7 @@ def format_report(
             tables.markdown(("error", "wrong if", "clips", "rejected"), _count_failures(criteria, reference, kept)),
         ]
 
-    thresholds = _rate_thresholds(judged, reference, recipe, criteria)
+    thresholds = _rate_thresholds(judged, reference, recipe, criteria, held_out)
     sections += [
         "## Each check",
         "Each cell counts the clips that a check rejects, "
@@ -113,13 +114,13 @@ def format_report(
         "goes with a larger error.",
         tables.markdown((*_THRESHOLDS, *(criterion.metric for criterion in criteria)), thresholds),
         "## The thresholds that would agree best",
-        _propose_thresholds(judged, ~right, kept == right, recipe, reference.name),
+        _propose_thresholds(judged, reference, kept, recipe, held_out),
     ]
     return "\n\n".join(sections) + "\n"
 
 
 def _count_clips(
-    judged: JudgedTable, right: Clips, kept: Clips, recipe: CurateRecipe, held_out: Clips | None
+    judged: JudgedTable, right: Clips, kept: Clips, recipe: CurateRecipe, held_out: Clips
 ) -> Iterator[Sequence[object]]:
     """Yields table rows that compare the clips that curation keeps with the clips whose labels are really right.
 
@@ -128,7 +129,7 @@ def _count_clips(
     """
     qualities = quality(judged, recipe)
     flagged = judged.levels() == OUTCOMES.index("flag")
-    splits = {"held out": held_out, "others": ~held_out} if held_out is not None and held_out.any() else {}
+    splits = {"held out": held_out, "others": ~held_out} if held_out.any() else {}
 
     for name, rows in (splits | {"all": np.ones_like(right)}).items():
         counts = (np.count_nonzero(rows & clips) for clips in (rows, right, kept))
@@ -183,7 +184,11 @@ def _count_rejected(
 
 
 def _rate_thresholds(
-    judged: JudgedTable, reference: ReferenceVerdicts, recipe: CurateRecipe, criteria: Sequence[Criterion]
+    judged: JudgedTable,
+    reference: ReferenceVerdicts,
+    recipe: CurateRecipe,
+    criteria: Sequence[Criterion],
+    held_out: Clips,
 ) -> Iterator[Sequence[object]]:
     """Yields a report row for each rejection threshold, which shows how well it detects clips with wrong labels.
 
@@ -192,7 +197,7 @@ def _rate_thresholds(
     * the number of clips that it rejects;
     * how many of those really have wrong labels;
     * how many correct clips are lost to this threshold alone;
-    * the threshold that would keep 95 % of the correct clips;
+    * the threshold that would keep 95 % of the correct clips that are not held out;
     * the score's rank correlation with each error against ground truth.
     """
     right = reference.right
@@ -207,7 +212,7 @@ def _rate_thresholds(
             if (finding.gate, finding.outcome) == (f"{check}.{score}", "fail"):
                 rejected[finding.rows] = True
 
-        right_values = values[right & np.isfinite(values)]
+        right_values = values[right & ~held_out & np.isfinite(values)]
         within = float(np.quantile(right_values, 0.05 if side == "below" else 0.95)) if len(right_values) else None
         counts = rejected.sum(), (rejected & ~right).sum(), (rejected & right & is_only_failure).sum()
         correlations = (_correlate(values, side, reference, criterion) for criterion in criteria)
@@ -229,37 +234,39 @@ def _correlate(
     return correlation.statistic if side == error.side else -correlation.statistic
 
 
-def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: CurateRecipe, reference: str) -> str:
+def _propose_thresholds(
+    judged: JudgedTable, reference: ReferenceVerdicts, kept: Clips, recipe: CurateRecipe, held_out: Clips
+) -> str:
     """Fits new rejection thresholds, cross-validates them by video, and returns a recommendation as Markdown.
 
     Args:
-        bad: Marks the clips that should be rejected.
-        agrees: Marks the clips that the present thresholds judge correctly.
-        reference: Who decided which clips are bad, such as "the ground truth".
+        kept: Marks the clips that the present thresholds keep.
+        held_out: Marks the clips that only test the proposal. They take no part in fitting or choosing it.
     """
-    if len(bad) < MIN_CLIPS_TO_LEARN or bad.all() or not bad.any():
-        return f"Proposing thresholds needs at least {MIN_CLIPS_TO_LEARN} clips, some right and some wrong."
-    scores: dict[Threshold, np.ndarray] = {
+    all_scores: dict[Threshold, np.ndarray] = {
         (check, score, side): rules.column(judged.table, score).astype(np.float64)
         for check, score, side, _ in rejecting_thresholds(recipe.checks)
     }
-    fold = distinct_texts(judged.table["source"])[1] % MAX_FOLDS  # clips of one source are alike: never on both sides
+    scores = {threshold: values[~held_out] for threshold, values in all_scores.items()}
+    bad = ~reference.right[~held_out]
+    agrees = (kept == reference.right)[~held_out]
+    if len(bad) < MIN_CLIPS_TO_LEARN or bad.all() or not bad.any():
+        clips = "clips that are not held out" if held_out.any() else "clips"
+        return f"Proposing thresholds needs at least {MIN_CLIPS_TO_LEARN} {clips}, some right and some wrong."
+
+    # Clips of one source are alike, so they are never on both sides.
+    fold = distinct_texts(judged.table.filter(~held_out)["source"])[1] % MAX_FOLDS
     if not fold.any():
         return "Proposing thresholds needs clips of at least two sources, so that one can be held out."
 
-    kept = np.zeros(len(bad), bool)
-    for number in np.unique(fold):
-        test = fold == number
-        thresholds = fit_thresholds({threshold: values[~test] for threshold, values in scores.items()}, bad[~test])
-        kept[test] = ~is_rejected(scores, thresholds)[test]
-
-    agrees_held_out = kept != bad
-    gain = agrees_held_out.mean() - agrees.mean()
-    share_changed = (agrees_held_out != agrees).mean()
+    would_keep = _cross_validate(scores, bad, fold)
+    would_agree = would_keep != bad
+    gain = would_agree.mean() - agrees.mean()
+    share_changed = (would_agree != agrees).mean()
     text = (
-        f"In cross-validation over videos, the proposed thresholds keep {kept.sum()} clips, "
-        f"among them {(kept & ~bad).sum()} of the {(~bad).sum()} right ones. So they agree with {reference} on "
-        f"{_format_share(agrees_held_out)}; the present thresholds on {_format_share(agrees)}. "
+        f"In cross-validation over videos, the proposed thresholds keep {would_keep.sum()} clips, "
+        f"among them {(would_keep & ~bad).sum()} of the {(~bad).sum()} right ones. So they agree with {reference.name} "
+        f"on {_format_share(would_agree)}; the present thresholds on {_format_share(agrees)}. "
     )
     if gain <= 0:
         return text + "No other thresholds are better: keep the present ones."
@@ -270,8 +277,25 @@ def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: 
         f"To tell a gain of {100 * gain:.0f} points from chance takes about {clips_needed} clips; there are {len(bad)}."
     )
     best = fit_thresholds(scores, bad)
+    if held_out.any():
+        proposed = (is_rejected(all_scores, best) != reference.right)[held_out]
+        present = (kept == reference.right)[held_out]
+        text += (
+            f" Of the held-out clips, the proposed thresholds judge {_format_count(proposed)} correctly, "
+            f"and the present ones {_format_count(present)}."
+        )
     options = "\n".join(f"--set checks.{c}.{s}.fail_{side}={value:.4g}" for (c, s, side), value in best.items())
     return f"{text} These figures hold if no other threshold rejects:\n\n```\n{options or 'none'}\n```"
+
+
+def _cross_validate(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: Clips, fold: np.ndarray) -> Clips:
+    """Marks the clips that pass the thresholds which are fitted on all folds but their own."""
+    kept = np.zeros(len(bad), bool)
+    for number in np.unique(fold):
+        test = fold == number
+        thresholds = fit_thresholds({threshold: values[~test] for threshold, values in scores.items()}, bad[~test])
+        kept[test] = ~is_rejected(scores, thresholds)[test]
+    return kept
 
 
 def fit_thresholds(scores: Mapping[Threshold, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Threshold, float]:

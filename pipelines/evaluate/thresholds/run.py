@@ -77,7 +77,7 @@ def compare_with_real(
         folder: The folder of benchmark sequences, such as those of TUM RGB-D.
         to: A file for the report, which is also printed and returned.
         static: Shell patterns of the sequences in which nothing moves.
-        held_out: Shell patterns of the sequences that are also counted separately.
+        held_out: Shell patterns of the sequences that are counted separately, and that no threshold is fitted on.
 
     Raises:
         InputError: If no clip has ground truth.
