@@ -4,6 +4,7 @@ A check measures its scores when a clip is annotated, and they are stored. `cura
 with the thresholds, which users may change at any time.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple
@@ -56,6 +57,11 @@ class Threshold(NamedTuple):
     value: float
 
     @property
+    def name(self) -> str:
+        """The name of the option, such as `fail_above`."""
+        return f"{self.effect}_{self.side}"
+
+    @property
     def outcome(self) -> Outcome:
         """An exclusion flags no clip: it has removed the faulty part, so nothing is left to inspect."""
         if self.effect == "exclude":
@@ -64,7 +70,8 @@ class Threshold(NamedTuple):
 
 
 class Thresholds(Config):
-    """The thresholds of one score. Null switches a threshold off. A clip that lacks the score passes."""
+    """The thresholds of one score. Null switches a threshold off. A clip that lacks the score passes, unless your list
+    of videos should have supplied it."""
 
     fail_below: float | None = None
     """A clip fails the check if its score is below this value."""
@@ -218,14 +225,34 @@ def thresholds_of(check: Config | None) -> dict[str, Thresholds]:
     return {name: thresholds for name, thresholds in check or () if isinstance(thresholds, Thresholds)}
 
 
-def describe_failure(check: Config, score: str, side: Side) -> tuple[tuple[str, ...], str]:
+def tightening(check: Check, score: str, threshold: Threshold) -> float:
+    """Returns by how much a threshold is stricter than its default, in the unit of the score.
+
+    The result is negative for a looser threshold, and infinite for one that is switched off by default.
+    """
+    field = type(check).model_fields.get(score)
+    default = getattr(field and field.default, threshold.name, None)
+    if default is None:
+        return math.inf
+    return default - threshold.value if threshold.side == "above" else threshold.value - default
+
+
+def is_filter(check: Check, score: str, threshold: Threshold) -> bool:
+    """Returns whether a threshold that the user has set is a filter, which withholds clips from every consumer.
+
+    A threshold that judges only some labels is none: it says which labels are wrong, and not which clips are unwanted.
+    Nor is a default that the user has loosened, because it was changed to get more clips.
+    """
+    labels, _ = describe_failure(check, score, threshold.side)
+    return "video" in labels and tightening(check, score, threshold) >= 0
+
+
+def describe_failure(check: Check, score: str, side: Side) -> tuple[tuple[str, ...], str]:
     """Looks up what it means for a clip if one of its scores fails a threshold on the given side.
 
     Returns:
         The labels to exclude from training, and the explanation for the user, such as "the frames are too dark".
     """
-    if not isinstance(check, Check):  # of an older plug-in
-        return WHOLE_CLIP, getattr(check, "complaint", "")
     if score in check.content:
         return WHOLE_CLIP, check.content[score][side == "above"]
 
@@ -245,12 +272,7 @@ def describe_failure(check: Config, score: str, side: Side) -> tuple[tuple[str, 
     return labels, check.complaints_by_score.get(score) or getattr(check, "complaint", "")
 
 
-def depth_region_of(check: Config) -> Exclusion:
-    """Returns the pixels whose depth a check can exclude. The checks of older plug-ins do not declare them."""
-    return check.depth_region if isinstance(check, Check) else UNSURE_DEPTH
-
-
-def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[str]:
+def describe_thresholds(check: Check, score: str, *, all_fail: bool) -> list[str]:
     """Returns help text that says what each threshold of a score does, as in "fail_above: drops the clip."
 
     Unset thresholds are listed too. With `all_fail`, as for the option `keep=pass`, every threshold fails a clip.
@@ -271,7 +293,7 @@ def describe_thresholds(check: Config, score: str, *, all_fail: bool) -> list[st
     return lines
 
 
-def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str:
+def _describe_effect(check: Check, effect: str, labels: tuple[str, ...]) -> str:
     """Says, for the help text, what happens to a clip that crosses a `note`, `flag`, `exclude` or `fail` threshold."""
     if effect == "note":
         return "reports the clip as flagged, without changing its weight"
@@ -280,7 +302,7 @@ def _describe_effect(check: Config, effect: str, labels: tuple[str, ...]) -> str
     if "video" in labels:
         return "drops the clip"
 
-    if effect == "exclude" and depth_region_of(check) == BEHIND_SCENE:
+    if effect == "exclude" and check.depth_region == BEHIND_SCENE:
         return "keeps the clip, and excludes the depth and scene flow of the pixels behind the background"
     if effect == "exclude" and "depth" in labels:
         return "keeps the clip, and excludes its low-confidence depth"

@@ -14,7 +14,7 @@ class Image(Check):
     """Checks the quality of the frames themselves.
 
     You can add your own scores. If your list of videos has a column `score.nsfw`, filter by it with `--set
-    checks.image.nsfw.fail_above=0.5`.
+    checks.image.nsfw.fail_above=0.5`. This also drops the clips that have no value in that column.
     """
 
     model_config = ConfigDict(extra="allow")
@@ -75,3 +75,8 @@ def is_listed_score(gate: str) -> bool:
     """Returns whether a name such as `image.nsfw` is a custom score, which the user's list of videos supplies."""
     check, _, score = gate.partition(".")
     return check == "image" and score not in ("", *Image.model_fields)
+
+
+def is_supplied_score(gate: str) -> bool:
+    """Returns whether only the user can supply a score: a custom one, or one that worldreel never measures."""
+    return is_listed_score(gate) or gate in ("image.text_area", "image.aesthetic", "image.clip_score")

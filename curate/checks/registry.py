@@ -9,7 +9,8 @@ from typing import Any
 from pydantic import model_validator
 
 from ...shared.config import Config
-from ...shared.plugins import with_installed
+from ...shared.errors import InputError
+from ...shared.plugins import load_installed, with_installed
 from ..check import Check
 from ..upgrade import Sampson, rename_checks
 
@@ -40,33 +41,43 @@ _FIRST = (
 """The order of the checks in recipes and rejection reasons, with causes before their effects. Others follow."""
 
 
-def _discover_checks() -> dict[str, type[Config]]:
+def _discover_checks() -> dict[str, type[Check]]:
     """Imports this folder's modules, and returns their check classes by option name, in the order of `_FIRST`.
 
-    A check is any class with a `measure` method. For example, `FlowCycle` gets the name `flow_cycle`. The result
-    also has `Sampson` of `curate/upgrade.py`, whose options the recipes of earlier releases may set.
+    For example, `FlowCycle` gets the name `flow_cycle`. The result also has the retired check `Sampson`.
     """
-    classes: dict[str, type[Config]] = {"sampson": Sampson}
+    classes: dict[str, type[Check]] = {"sampson": Sampson}
     for file in iter_modules([str(Path(__file__).parent)], f"{__package__}."):
         for value in vars(import_module(file.name)).values():
-            if isinstance(value, type) and value.__module__ == file.name and hasattr(value, "measure"):
+            if isinstance(value, type) and issubclass(value, Check) and value.__module__ == file.name:
                 classes[re.sub(r"(?<=[a-z])(?=[A-Z])", "_", value.__name__).lower()] = value
 
     ranks = {name: rank for rank, name in enumerate(_FIRST)}
     return dict(sorted(classes.items(), key=lambda item: ranks.get(item[0], len(ranks))))
 
 
+def _refuse_other_classes() -> None:
+    """Raises InputError if an installed package registers a class as a check that is no `Check`."""
+    for name, plug_in in load_installed("checks").items():
+        if not issubclass(plug_in, Check):
+            raise InputError(
+                f"The plug-in {name} ({plug_in.__module__}.{plug_in.__name__}) is registered under worldreel.checks, "
+                "but it is not a check. Derive it from worldreel.curate.check.Check, or uninstall its package."
+            )
+
+
 _BUILT_IN = _discover_checks()
+_refuse_other_classes()
 
 
-def _disable_replaced_thresholds(checks: dict[str, type[Config]], options: dict[str, Any]) -> dict[str, Any]:
+def _disable_replaced_thresholds(checks: dict[str, type[Check]], options: dict[str, Any]) -> dict[str, Any]:
     """Switches off the default thresholds of each built-in score that a plug-in overrides.
 
     The plug-in computes the score in its own way, so the defaults do not fit it. Returns the updated `options`, in
     which thresholds that were set explicitly are kept.
     """
     plug_ins = [check for check in checks.values() if not issubclass(check, tuple(_BUILT_IN.values()))]
-    measuring = [check for check in plug_ins if getattr(check, "measure", None) is not Check.measure]
+    measuring = [check for check in plug_ins if check.measure is not Check.measure]
     plug_in_scores = {score for check in measuring for score in check.model_fields}
 
     for name, check in _BUILT_IN.items():

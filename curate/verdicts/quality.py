@@ -42,7 +42,7 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
     graded_checks = set[str]()
     for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
         for name, check in checks:
-            if isinstance(check, Check) and check.is_confidence and (ratios := _normalize_errors(judged.table, check)):
+            if check and check.is_confidence and (ratios := _normalize_errors(judged.table, check)):
                 worst = np.fmax.reduce(ratios) / (allowance if "depth" in check.doubts else 1)
                 grade[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
                 graded_checks.add(name)

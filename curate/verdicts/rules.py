@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int8, Int32, Int64
 
-from ...shared.config import Config
+from ...shared.config import Config, precedence
 from ...shared.labels.exclusions import ACROSS, LABELS, Exclusion
 from ...shared.shards.clip_formats import SAME_RATE
 from ...shared.shards.index import SCORE, WORDS, distinct_texts
@@ -25,16 +25,18 @@ from ..check import (
     INSTANCE_SEPARATOR,
     MAX_INSTANCES,
     OUTCOMES,
+    Check,
     Outcome,
     RegionThresholds,
     Threshold,
     Thresholds,
-    depth_region_of,
     describe_failure,
     is_beyond,
+    is_filter,
     thresholds_of,
 )
 from ..checks import Checks
+from ..checks.image import is_supplied_score
 from ..checks.motion import DERIVED_MASKS, MIN_DETECTED, MIN_MASK
 from ..config import CurateRecipe, checks_for
 from . import licences, motion_filters
@@ -83,6 +85,9 @@ class JudgedTable:
         """False for the clips that are dropped entirely, and not just in some labels."""
         self.is_allowed = np.ones(len(table), bool)
         """False for the clips that a filter or a person drops. A clip that merely fails a check stays allowed."""
+        self.is_unwanted = np.zeros(len(table), bool)
+        """True for the clips whose footage a person rejects, wherever it appears: by a review, in `drop_list`, or by a
+        threshold on a score that they supplied. Other filters, such as the licence, say nothing about a duplicate."""
         self.marks = np.full(len(table), "")
         """Each clip's manual review, such as `keep` or `drop`, or an empty string."""
         self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
@@ -99,11 +104,24 @@ class JudgedTable:
             self.is_allowed[finding.rows] &= bool(finding.labels) and "video" not in finding.labels
 
     def apply_checks(self, checks: Config, rows: Rows) -> None:
+        """Applies all thresholds to the clips in `rows`. Those that the user has set may act as filters."""
+        set_by_user = precedence.list_explicit_paths(checks)
         for name, check in checks:
             for score, thresholds in thresholds_of(check).items():
                 self._apply_thresholds(name, check, score, thresholds, rows)
 
-    def _apply_thresholds(self, name: str, check: Config, score: str, thresholds: Thresholds, rows: Rows) -> None:
+                gate = f"{name}.{score}"
+                for threshold in self.list_rejecting(thresholds):
+                    if f"{gate}.{threshold.name}" in set_by_user and is_filter(check, score, threshold):
+                        beyond = rows[self._is_beyond(score, threshold)[rows]]
+                        self.is_allowed[beyond] = False
+                        self.is_unwanted[beyond] |= is_supplied_score(gate)
+
+    def list_rejecting(self, thresholds: Thresholds) -> list[Threshold]:
+        """Lists the thresholds that no kept clip may cross. With `keep=pass`, these are all of them."""
+        return [threshold for threshold in thresholds.active() if threshold.effect == "fail" or self._keep == "pass"]
+
+    def _apply_thresholds(self, name: str, check: Check, score: str, thresholds: Thresholds, rows: Rows) -> None:
         """Compares one score with its thresholds for the clips in `rows`, and records the consequences.
 
         A threshold can reject a clip or some of its labels, mask out a region, or merely flag the clip. If a clip
@@ -137,7 +155,7 @@ class JudgedTable:
         self._failed[rows] |= np.outer(range_masks, np.isin(JUDGED, labels))
 
     def _list_excludable_regions(
-        self, check: Config, score: str, labels: tuple[str, ...]
+        self, check: Check, score: str, labels: tuple[str, ...]
     ) -> list[tuple[Exclusion, str]]:
         """Lists the parts of a clip's labels that are masked out in training if this score is bad.
 
@@ -145,7 +163,7 @@ class JudgedTable:
         or of single ones. Returns pairs of (part to mask, name of the score that decides it).
         """
         if "depth" in labels:
-            return [(depth_region_of(check), score)]
+            return [(check.depth_region, score)]
 
         stored = set(self.table.column_names)
         instance_exclusions = [
@@ -261,7 +279,12 @@ def judge(
     for finding in _apply_metadata_filters(judged, recipe, lists):
         judged.reject(finding)
     for checks, rows in group_rows_by_thresholds(table, recipe):
-        judged.apply_checks(checks, rows[judged.marks[rows] != "keep"])
+        unreviewed = rows[judged.marks[rows] != "keep"]
+        for finding in _find_unscored(judged, checks, unreviewed):
+            judged.reject(finding)
+        judged.apply_checks(checks, unreviewed)
+
+    judged.is_unwanted |= (judged.marks == "drop") | judged.is_rejected_by("drop_list")
     return judged
 
 
@@ -377,6 +400,15 @@ def _apply_metadata_filters(judged: JudgedTable, recipe: CurateRecipe, lists: Se
         refusals = [refusal(pixels, tuple(annotators or ())) for pixels, annotators in terms]
         refused = np.flatnonzero(annotated & np.array([text != "" for text in refusals], bool))
         yield Finding("licences", refused, [refusals[row] for row in refused])
+
+
+def _find_unscored(judged: JudgedTable, checks: Checks, rows: Rows) -> Iterator[Finding]:
+    """Yields the clips among `rows` that lack a score which the user supplies and filters by, such as `nsfw`."""
+    for name, check in checks:
+        for score, thresholds in thresholds_of(check).items():
+            if is_supplied_score(f"{name}.{score}") and judged.list_rejecting(thresholds):
+                unscored = rows[(judged.annotated() & np.isnan(column(judged.table, score)))[rows]]
+                yield Finding("unscored", unscored, [f"unscored: has no value of {score}"] * len(unscored))
 
 
 def _judges_licences(recipe: CurateRecipe) -> bool:

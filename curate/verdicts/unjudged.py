@@ -9,7 +9,7 @@ from ...shared.errors import InputError
 from ...shared.shards.index import SCORE
 from ..check import thresholds_of
 from ..checks import Checks
-from ..checks.image import is_listed_score
+from ..checks.image import is_supplied_score
 from ..config import CurateRecipe, suggest_word
 from ..upgrade import FORMER_DEFAULTS
 from . import rules
@@ -31,7 +31,7 @@ def count_outdated(judged: JudgedTable) -> int:
 
 
 def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
-    """Counts the clips that escape a user's quality threshold because they have no value for its score.
+    """Counts the clips that a user's threshold cannot judge, because they have no value for its score.
 
     Returns a count for each `check.score`. Default thresholds are ignored, because many of them are meant only for
     clips with certain labels.
@@ -50,12 +50,12 @@ def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
 
 
 def check_names(dataset_folder: str, counts: Counter[str], num_annotated: int) -> None:
-    """Raises InputError if the user set a threshold on a custom score that no clip has, which is likely a typo.
+    """Raises InputError if the user set a threshold on a score that they supply, but no clip has it.
 
     `counts` has the number of clips that lack each score.
     """
     for gate, num_missing in counts.items():
-        if num_missing == num_annotated and is_listed_score(gate):
+        if num_missing == num_annotated and is_supplied_score(gate):
             score = gate.partition(".")[2]
             columns = next(shards.iter_index(dataset_folder)).column_names
             others = {name.removeprefix(SCORE) for name in columns if name.startswith(SCORE)} - {score}

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from ....curate import measure
-from ....curate.check import Check, Side, is_beyond, rejecting_thresholds
+from ....curate.check import Side, is_beyond, rejecting_thresholds
 from ....curate.checks import Checks
 from ....curate.verdicts.rules import derive
 from ....shared.clip import AnnotatedClip
@@ -176,9 +176,7 @@ def rate_thresholds(observations: CorruptionScores, checks: Checks) -> Iterator[
     A score is rated only on the corruptions that it is meant to detect, and is skipped if there are none.
     `_THRESHOLD_HEAD` names the columns.
     """
-    targets = {
-        score: errors for _, check in checks if isinstance(check, Check) for score, errors in check.notices.items()
-    }
+    targets = {score: errors for _, check in checks if check for score, errors in check.notices.items()}
     for _, score, side, threshold in rejecting_thresholds(checks):
         if score not in targets:
             continue

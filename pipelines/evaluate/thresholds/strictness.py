@@ -2,7 +2,7 @@
 
 from typing import TypeVar
 
-from ....curate.check import Check, Thresholds, thresholds_of
+from ....curate.check import Thresholds, thresholds_of
 from ....shared.config import Config
 
 C = TypeVar("C", bound=Config)
@@ -19,7 +19,7 @@ def tighten(checks: C, times: float) -> C:
 
     changes = {}
     for name, check in checks:
-        if not (isinstance(check, Check) and check.is_confidence):
+        if check is None or not check.is_confidence:
             continue
         if times == 0:
             changes[name] = None
@@ -31,6 +31,7 @@ def tighten(checks: C, times: float) -> C:
 
 def _tighten_score(thresholds: Thresholds, times: float) -> Thresholds:
     tightened = {}
-    for effect, side, value in thresholds.active():
-        tightened[f"{effect}_{side}"] = value / times if side == "above" else 1 - (1 - value) / times
+    for threshold in thresholds.active():
+        value = threshold.value
+        tightened[threshold.name] = value / times if threshold.side == "above" else 1 - (1 - value) / times
     return thresholds.changed(**tightened)

@@ -6,7 +6,6 @@ SpatialVID's camera statistics are compared with values that are known in closed
 import re
 from collections.abc import Callable
 from dataclasses import replace
-from typing import ClassVar
 
 import numpy as np
 import pytest
@@ -19,9 +18,7 @@ from worldreel.curate import measure
 from worldreel.curate.check import Check, Thresholds, thresholds_of
 from worldreel.curate.checks import Checks, camera_path
 from worldreel.pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
-from worldreel.pipelines.evaluate.thresholds.strictness import tighten
 from worldreel.shared.clip import AnnotatedClip, Cameras
-from worldreel.shared.config import Config
 from worldreel.shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 from worldreel.shared.old_names import FORMER_SCORES
 
@@ -410,20 +407,6 @@ def test_mask_check_flags_low_stability_and_passes_a_clip_without_that_score() -
     outcomes = [judge(scores).get("mask", ("pass",))[0] for scores in cases]
 
     assert outcomes == ["flag", "pass", "pass"]
-
-
-def test_plug_in_thresholds_apply_without_subclassing_check() -> None:
-    """Plug-ins that are older than the base class `Check` derive from `Config`."""
-
-    class Redness(Config):
-        complaint: ClassVar[str] = "the frame is nearly all red"
-        redness: Thresholds | None = Thresholds(fail_above=0.9)
-
-    class Theirs(Config):
-        redness: Redness | None = Redness()
-
-    assert judge({"redness": 0.95}, Theirs()) == {"redness": ("fail", "redness: redness is 0.95, above 0.9")}
-    assert tighten(Theirs(), 2.0) == Theirs()
 
 
 # SpatialVID's statistics and the bugs of their code that ours must not have

@@ -8,6 +8,7 @@ from tests.support.curation import ALL, curate_recipe, printed, row, selected, w
 from worldreel.curate import select
 from worldreel.pipelines.curate.decisions import read_options
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import find_selected
 
 NSFW = "checks.image.nsfw.fail_above=0.5"
 
@@ -20,13 +21,14 @@ def out(tmp_path: Path) -> str:
 
 def test_threshold_on_a_custom_score_rejects_clips_and_names_the_score(out: str) -> None:
     summary = select.curate(out, curate_recipe(ALL, [NSFW]))
-    assert {name for name, clip in selected(out).items() if clip["keep"]} == {"safe", "unknown"}
+    assert {name for name, clip in selected(out).items() if clip["keep"]} == {"safe"}
+    assert "  1 dropped: It lacks a score that you filter by" in printed(summary)
     assert "  1 dropped: The score nsfw is above its threshold" in printed(summary)
 
 
 def test_threshold_on_a_custom_score_is_saved_for_the_next_run(out: str) -> None:
     select.curate(out, curate_recipe(ALL, [NSFW]))
-    assert select.curate(out, read_options(out)).failed_by == {"image.nsfw": 1}
+    assert select.curate(out, read_options(out)).failed_by == {"image.nsfw": 1, "unscored": 1}
 
 
 @pytest.mark.parametrize(
@@ -34,7 +36,6 @@ def test_threshold_on_a_custom_score_is_saved_for_the_next_run(out: str) -> None
     [
         ("keep=flag", []),
         (NSFW, ["checks.image.nsfw could not judge 1 of the 3 clips"]),
-        ("checks.image.aesthetic.fail_below=5", ["checks.image.aesthetic could not judge the 3 clips"]),
         ("checks.motion.dyn_ratio.fail_below=0.1", ["checks.motion.dyn_ratio could not judge the 3 clips"]),
         ("per_source=[{dataset: video, set: {image.nsfw.fail_above: 0.5}}]", []),
     ],
@@ -51,3 +52,26 @@ def test_curate_warns_how_many_clips_lack_the_score_for_a_user_set_threshold(
 def test_a_misspelled_score_is_refused(out: str) -> None:
     with pytest.raises(InputError, match=r"checks.image.nswf: no clip .* \(did you mean nsfw\?\)"):
         select.curate(out, curate_recipe(ALL, ["checks.image.nswf.fail_above=0.5"]))
+
+
+def test_a_filter_on_a_score_that_no_video_supplies_is_refused(out: str) -> None:
+    with pytest.raises(InputError, match=r"add the column score\.aesthetic"):
+        select.curate(out, curate_recipe(ALL, ["checks.image.aesthetic.fail_below=5"]))
+
+
+@pytest.mark.parametrize(
+    ("options", "is_kept"),
+    [
+        (["checks.image.nsfw.flag_above=0.5"], True),
+        (["checks.image.nsfw.flag_above=0.5", "keep=pass"], False),
+        (["checks.motion.dyn_ratio.fail_below=0.1"], True),
+        (["per_source=[{dataset: video, set: {image.nsfw.fail_above: 0.5}}]"], True),
+        (["per_source=[{dataset: own, set: {image.nsfw.fail_above: 0.5}}]"], False),
+    ],
+)
+def test_a_missing_score_drops_a_clip_only_if_the_user_supplies_it_and_filters_by_it(
+    options: list[str], is_kept: bool, out: str
+) -> None:
+    select.curate(out, curate_recipe(ALL, options))
+    clip = find_selected(out, "unknown")
+    assert (clip["keep"], clip["allowed"], clip["partial_weight"]) == (is_kept, is_kept, 0)
