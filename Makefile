@@ -84,8 +84,9 @@ lock: $(VENV)/pip.stamp  ## update constraints/cpu.txt, the lock for all Pythons
 		--no-emit-package cuda-toolkit --no-emit-package cuda-bindings \
 		--no-python-downloads --no-annotate --custom-compile-command "make lock" --output-file constraints/cpu.txt $(ARGS)
 
-release: $(VENV)/dev.stamp  ## store a small sample of this release's output, which all later releases must open
-	$(BIN)/python tests/released/add.py
+release: $(VENV)/dev.stamp  ## store small samples of this release's output, and the names in its manual; CHECKOUT=FOLDER: of that one
+	$(BIN)/python -m tests.released.add $(CHECKOUT)
+	$(BIN)/python -m tests.released.add_wan $(CHECKOUT)
 
 reference: $(VENV)/dev.stamp  ## write docs/reference/ from the code, and copy the examples into the pages that show them
 	$(BIN)/python -m docs.generator

@@ -34,7 +34,7 @@ import cv2
 import numpy as np
 
 from tests.benchmarks import bench_filmed
-from tests.benchmarks.stability import edits, report, rules, versions
+from tests.benchmarks.stability import edits, report, rules
 from tests.benchmarks.stability.changes import measure_changes, measure_static_share
 from tests.benchmarks.stability.edits import Excerpt
 from tests.benchmarks.stability.report import Comparison

@@ -4,7 +4,6 @@ python -m tests.released.add_wan               # of this checkout, named after i
 python -m tests.released.add_wan CHECKOUT      # of another one
 """
 
-import os
 import shutil
 import subprocess
 import sys
@@ -16,7 +15,7 @@ import diffusers
 import torch
 from safetensors.torch import load_file, save_file
 
-from tests.released.add import CHECKS, CLIP, DECODER, HERE, LEFT_OUT
+from tests.released.add import CHECKS, CLIP, DECODER, HERE, LEFT_OUT, environment_for
 from tests.support.training import tiny_bases
 
 FOLDER = HERE / "wan"
@@ -64,8 +63,7 @@ def add(checkout: Path) -> Path:
 
         def run(*arguments: str, set_: tuple[str, ...] = ()) -> None:
             options = [f"--set={option}" for option in set_]
-            search_path = os.pathsep.join(map(str, (checkout / "src", checkout)))
-            environment = os.environ | {"PYTHONPATH": search_path, "PYTHONSAFEPATH": "1"}
+            environment = environment_for(checkout)
             subprocess.check_call([sys.executable, *arguments, *options], cwd=work, env=environment)
 
         run("-m", "worldreel.pipelines.cli", "annotate", "videos", "out", "--recipe=embedded", "--inline", set_=CLIP)

@@ -8,9 +8,7 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -28,7 +26,7 @@ from worldreel.shared.shards import codecs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test does the work of all
 
-LAST_RELEASE = "a1270cda"
+LAST_RELEASE = "7c6b4e7e"
 OLD, _, NEW = os.environ.get("WORLDREEL_COMPARE", LAST_RELEASE).partition("..")
 ABSENT = "absent"
 HERE = Path(__file__).parent

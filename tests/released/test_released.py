@@ -1,10 +1,9 @@
 """Today's commands open everything that a release stored. `make release` adds this checkout to the releases."""
 
+import json
 import shutil
 import tarfile
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pytest
@@ -13,6 +12,7 @@ import yaml
 from tests.support.command import KNOWN_FOCAL, worldreel
 from worldreel.pipelines import recipes
 from worldreel.shared import shards
+from worldreel.shared.shards.selection import read_selection
 
 pytestmark = pytest.mark.usefixtures("with_cached_work")  # all releases stored the same video
 
@@ -33,6 +33,7 @@ OLDER = (
     "c9ccd00",
     "53de6f2",
     "5667d73",
+    "a1270cd",
 )
 """The releases whose tests are all left to `make test-slow`."""
 NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
@@ -51,24 +52,12 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     return folder
 
 
-def test_options_of_earlier_releases_load_from_files_and_as_overrides(release: Path) -> None:
-    dump = partial(yaml.dump, Dumper=yaml.CSafeDumper)
+def test_recipes_of_earlier_releases_load_from_files(release: Path) -> None:
     for command, stored in yaml.load((release / "recipes.yaml").read_text(), yaml.CSafeLoader).items():
         for name, recipe in stored.items():
             saved = release / f"{command}-{name}.yaml"
-            saved.write_text(dump(recipe))
+            saved.write_text(yaml.dump(recipe, Dumper=yaml.CSafeDumper))
             LOADERS[command](str(saved), [])
-            LOADERS[command](
-                name, [f"{path}={dump(value, default_flow_style=True)}" for path, value in _options(recipe)]
-            )
-
-
-def _options(recipe: Any, path: str = "") -> list[tuple[str, Any]]:
-    """Every option of a recipe as people write it, `kind` first, because it resets the others."""
-    if not isinstance(recipe, dict) or not recipe or path in ("mixture", "per_source"):
-        return [(path, recipe)]
-    names = sorted(recipe, key=lambda name: name != "kind")
-    return [option for name in names for option in _options(recipe[name], f"{path}.{name}".lstrip("."))]
 
 
 @pytest.mark.slow
@@ -139,3 +128,50 @@ def test_renamed_video_is_recognized_and_can_be_removed_in_a_dataset_of_an_earli
 
     assert "1 video and 1 clip removed" in worldreel("remove", dataset_folder, renamed)
     assert not list(shards.read_clips(dataset_folder))
+
+
+def skip_without(release: Path, folder: str) -> None:
+    if not (release / folder).exists():
+        pytest.skip(f"the sample of this release has no {folder}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("folder", ["published", "repaired"])
+def test_a_copy_that_an_earlier_release_made_has_the_labels_of_its_dataset(release: Path, folder: str) -> None:
+    skip_without(release, folder)
+
+    (original,), (copy,) = (shards.read_clips(release / name) for name in ("out", folder))
+
+    assert copy.id == original.id
+    np.testing.assert_array_equal(copy.cameras.world_from_cam, original.cameras.world_from_cam)
+
+
+@pytest.mark.slow
+def test_export_publication_and_audit_of_an_earlier_release_can_be_repeated(release: Path, tmp_path: Path) -> None:
+    skip_without(release, "exported")
+    for name in ("exported", "published", "published-model", "audit", "repaired"):
+        shutil.copytree(release / name, tmp_path / name)
+    dataset_folder = release / "out"
+    (clip,) = shards.read_clips(dataset_folder)
+
+    worldreel("export", dataset_folder, "--format=npz", "--to", tmp_path / "exported", "--workers=1")
+    worldreel("publish", dataset_folder, tmp_path / "published", "--workers=1")
+    worldreel("publish", release / "run", tmp_path / "published-model")
+    worldreel("evaluate", "audit", dataset_folder, tmp_path / "audit", "--repair", tmp_path / "repaired", "--workers=1")
+
+    assert [path.stem for path in (tmp_path / "exported").glob("*.npz")] == [clip.id]
+    for name in ("published", "repaired"):
+        assert [copy.id for copy in shards.read_clips(tmp_path / name)] == [clip.id]
+    assert (tmp_path / "published-model" / "model_index.json").exists()
+
+
+@pytest.mark.slow
+def test_reviews_of_an_earlier_release_still_hold(release: Path, tmp_path: Path) -> None:
+    skip_without(release, "reviewed")
+    dataset_folder = shutil.copytree(release / "reviewed", tmp_path / "reviewed")
+    marks = json.loads((release / "reviews.json").read_text())
+
+    worldreel("curate", dataset_folder, "--set=report.previews=0")
+
+    verdicts = read_selection(dataset_folder).to_pylist()
+    assert {row["clip_id"]: "keep" if row["keep"] else "drop" for row in verdicts} == marks

@@ -19,7 +19,6 @@ from tests.benchmarks.comparison.differences import list_differences
 from tests.benchmarks.comparison.exit_codes import DIFFERENT, EQUAL, FAILED
 from tests.benchmarks.comparison.record import Record
 from tests.benchmarks.comparison.runner import Runner, ScriptError
-from tests.benchmarks.stability import versions
 from tests.support import commits
 from worldreel.pipelines.demo.run import CUT as DEMO_CUT
 from worldreel.pipelines.recipes import annotate_recipe

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from tests.benchmarks import bench_stability
-from tests.benchmarks.stability import versions
 from tests.support import commits
 from worldreel.pipelines.demo import footage
 

@@ -1,6 +1,5 @@
 """How many workers fit on the machines, and how a cluster is addressed."""
 
-import shutil
 import subprocess
 import sys
 from contextlib import closing
