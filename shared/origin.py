@@ -15,8 +15,6 @@ SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "networ
 """Scores that ground truth never has. Only plain videos get the first, and only estimated depth gets the others."""
 _METRIC_NETWORKS = ("moge2", "transformers(", "map_anything", "depth_anything_3")
 """The name prefixes of the built-in annotators whose networks predict metric scale."""
-_CAMERA_ESTIMATORS = ("flow_ba", "vipe")
-"""The name prefixes of the built-in annotators that estimated cameras before clips had a provenance."""
 _DATASETS_OF_POSES = ("capture", "realestate10k", "spatialvid")
 """The built-in dataset readers that may give cameras without depth."""
 
@@ -94,10 +92,7 @@ def _of_cameras(source: str | None, scores: Mapping[str, float], provenance: Map
         return Origin.IMPORTED
     if source is None:
         return None
-
-    # Early releases recorded no provenance.
-    is_estimated = is_from_stage("cameras", provenance) if provenance else source.startswith(_CAMERA_ESTIMATORS)
-    return Origin.ESTIMATED if is_estimated else Origin.MEASURED
+    return Origin.ESTIMATED if is_from_stage("cameras", provenance) else Origin.MEASURED
 
 
 def is_metric_network(source: str) -> bool:

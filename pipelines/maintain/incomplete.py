@@ -10,7 +10,7 @@ from collections.abc import Collection
 
 from ...shared import files, shards
 from ...shared.errors import InputError
-from ...shared.files import stamps, url_secrets
+from ...shared.files import stamps
 from ...shared.process import terminal
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import IndexRow
@@ -98,7 +98,7 @@ def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[S
             result = stored.target.results[key]
             index, tar = map(stored.target.uri, result.files)
             rows = _read_remaining_rows(index, tar)
-            rows_to_drop = [row | {"tar": key} for row in rows if url_secrets.public(row["source"]) in sources]
+            rows_to_drop = [row | {"tar": key} for row in rows if row["source"] in sources]
             if files.exists(tar) and 0 < len(rows_to_drop) < len(rows):
                 raise InputError(
                     f"{index}: is missing, and its tar also holds {number(len(rows) - len(rows_to_drop), 'clip')} of "

@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import itertools
-import json
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -13,8 +12,8 @@ from ...annotate.ingest.video_options import tag_of
 from ...curate.find import read_index_rows
 from ...shared import files, shards
 from ...shared.errors import InputError
-from ...shared.files import url_secrets
 from ...shared.output import Output, RecordEntry
+from ...shared.shards.members import parse_metadata
 from ...shared.shards.row_types import IndexRow, with_columns
 from ..dataset import manifest, shard_statistics
 from ..dataset.batch import artifacts_folders, read_source_hash, video_key
@@ -182,9 +181,9 @@ class DatasetContents(Tars):
         for row in self.clips(video):
             with contextlib.suppress(InputError):  # another one may be intact
                 if "artifact" in row:
-                    return json.loads(shards.read_artifact(row["artifact"])[1]["json"])
+                    return parse_metadata(shards.read_artifact(row["artifact"])[1]["json"])
                 (full_row,) = read_index_rows(self.folder, [row]).values()
-                return json.loads(shards.read_members(self.folder, full_row, ())["json"])
+                return parse_metadata(shards.read_members(self.folder, full_row, ())["json"])
         return None
 
     def count(self) -> Progress:
@@ -281,7 +280,7 @@ class DatasetContents(Tars):
 
         by_source = defaultdict(list)
         for row in rows:
-            by_source[url_secrets.public(row["source"]), tag_of(row["clip_id"])].append(row)
+            by_source[row["source"], tag_of(row["clip_id"])].append(row)
         return by_source
 
 

@@ -3,12 +3,14 @@
 import io
 import os
 import tarfile
+from typing import Any, cast
 
 from .. import files
 from ..errors import InputError
 from .members import Members, checksums, seal, sort_members, unseal
 from .row_types import ColumnValues, IndexRow
 from .tars import add_member, iter_tar, open_tar
+from .upgrade import upgrade_row
 
 _ROW = "row.json"
 
@@ -42,7 +44,7 @@ def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], IndexRow]:
     damaged = [suffix for suffix, expected in metadata["crc32"].items() if actual.get(suffix) != expected]
     if damaged:
         raise InputError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(damaged)} is truncated or corrupt")
-    return clip_id, members, metadata["row"]
+    return clip_id, members, _get_row(metadata)
 
 
 def read_artifact_row(uri: str) -> IndexRow:
@@ -50,4 +52,8 @@ def read_artifact_row(uri: str) -> IndexRow:
     with files.open_input(uri) as file:
         first = next(iter_tar(uri, file), tarfile.TarInfo())
         file.seek(first.offset_data)
-        return unseal(file.read(first.size))["row"]
+        return _get_row(unseal(file.read(first.size)))
+
+
+def _get_row(metadata: dict[str, Any]) -> IndexRow:
+    return cast(IndexRow, upgrade_row(metadata["row"]))

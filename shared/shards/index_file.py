@@ -8,8 +8,8 @@ import pyarrow as pa
 
 from .. import files
 from ..errors import InputError
-from ..old_names import former_names, with_both_names
-from .index import FORMAT, INDEX, SCORE, check_paths, without_secrets
+from . import upgrade
+from .index import FORMAT, INDEX, SCORE, check_paths
 from .row_types import ColumnValues
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def make_table(shard: str, rows: list[ColumnValues]) -> pa.Table:
             columns[field.name] = pa.array([row.get(field.name) for row in rows], field.type)
         except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError) as error:
             raise InputError(f"{shard}: index column {field.name}: {error}") from None
-    return with_both_names(pa.table(columns, schema=schema), INDEX)
+    return pa.table(columns, schema=schema)
 
 
 def to_parquet(table: pa.Table, metadata: Mapping[bytes, str]) -> bytes:
@@ -55,21 +55,16 @@ def to_parquet(table: pa.Table, metadata: Mapping[bytes, str]) -> bytes:
 def read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     """Reads and validates the Parquet index of a shard, or only the given columns of it.
 
-    Standard columns that an older index lacks are filled with nulls, and secrets are removed from URLs.
+    The index of an earlier release is converted to today's format.
     """
     file, metadata = _open_index(uri)
     try:
-        names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns), "source"])]
+        names = None if columns is None else upgrade.list_needed_columns(columns)
         table = file.read(names, use_threads=file.metadata.num_rows > MANY_ROWS).replace_schema_metadata()
     except (pa.ArrowException, OSError) as error:
         raise _damaged_index_error(uri, error) from None
 
-    stored_columns = set(table.column_names)
-    for position, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
-        if name not in stored_columns:  # the index is older than this column
-            table = table.add_column(position, INDEX.field(name), pa.nulls(len(table), INDEX.field(name).type))
-
-    table = without_secrets(with_both_names(table, INDEX))
+    table = upgrade.upgrade_index(table, columns)
     if columns is not None:
         table = table.select([name for name in table.column_names if name in columns])
     return check_paths(table, uri, int(metadata[BYTES_KEY]))

@@ -15,7 +15,7 @@ from ..errors import InputError
 from ..files import stamps
 from .index import FORMAT, SCORE, SPLIT_NAMES, check_paths
 from .index_file import make_table
-from .members import PUBLISHED_FACTS, PUBLISHED_NAMES, unseal
+from .members import PUBLISHED_FACTS, PUBLISHED_NAMES, parse_metadata, unseal
 from .row_types import MemberLocation
 from .tars import index_plain_tar, iter_tar
 
@@ -63,7 +63,7 @@ def _read_columns(tar: str, parts: Mapping[str, MemberLocation]) -> dict[str, An
         return files.read_range(tar, parts[name]["offset"], parts[name]["size"])
 
     try:
-        columns = _columns_from_metadata(unseal(read("json")))
+        columns = _columns_from_metadata(parse_metadata(read("json")))
         if PUBLISHED_FACTS in parts:
             published = json.loads(read(PUBLISHED_FACTS))
             columns |= {name: published[name] for name in _PUBLISHED_COLUMNS if name in published}

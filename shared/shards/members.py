@@ -17,12 +17,12 @@ import numpy as np
 from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
 from ..config.store import Store
 from ..errors import InputError
-from ..files import url_secrets
 from ..origin import is_from_stage
 from ..scale import ScaleSource, source_of_meters
 from ..source_map import SourceMap
 from . import codecs
 from .index import FORMAT
+from .upgrade import upgrade_metadata
 
 Members = Mapping[str, bytes]
 
@@ -221,7 +221,7 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
             id=metadata["id"],
             rgb=rgb,
             fps=metadata["fps"],
-            source=url_secrets.public(metadata["source"]),  # earlier releases stored its signature
+            source=metadata["source"],
             frames=np.array(metadata["frames"], np.int64),
             caption=metadata["caption"],
             caption_source=metadata.get("caption_source", ""),
@@ -325,12 +325,17 @@ def unseal(data: bytes) -> dict[str, Any]:
     return metadata
 
 
+def parse_metadata(data: bytes) -> dict[str, Any]:
+    """Parses a clip's JSON file, of any release, into today's format. Raises InputError if it is damaged."""
+    return upgrade_metadata(unseal(data))
+
+
 def update_metadata(data: bytes, **changes: Any) -> bytes:
     """Returns a clip's JSON file with new values for fields such as `source`, `caption` or `licence`.
 
     Replacing a model's caption also clears `caption_source`.
     """
-    metadata = unseal(data)
+    metadata = parse_metadata(data)
     if metadata.get("caption_source") and changes.get("caption", metadata["caption"]) != metadata["caption"]:
         changes["caption_source"] = ""
     return seal(metadata | changes)
@@ -343,7 +348,7 @@ def _to_canonical_json(metadata: dict[str, Any]) -> bytes:
 def _read_metadata(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
     """Parses a clip's JSON file. Raises InputError if it is missing, damaged, too new, or belongs to another clip."""
     try:
-        metadata = unseal(members["json"])
+        metadata = parse_metadata(members["json"])
     except KeyError:
         raise InputError(f"clip {clip_id}: has no json metadata file in its shard") from None
     except ValueError as error:

@@ -59,7 +59,6 @@ class IndexRow(_CommonColumns):
     degenerate: str | None
     metric: bool | None
     instances: list[dict[str, Any]] | None
-    things: list[dict[str, Any]] | None
     embedding: list[float] | None
     phash: int | None
     sketch: str | None

@@ -11,7 +11,6 @@ import pyarrow as pa
 
 from .. import files, output
 from ..errors import InputError
-from ..old_names import with_both_names
 from ..output import Output, RecordEntry, kinds
 from . import absent, current
 from .current import folder_of, uris_of
@@ -114,7 +113,6 @@ def edit_index(
         column_type = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
         table = table.append_column(column, pa.array(values, column_type))
 
-    table = with_both_names(table, INDEX)
     table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
     return to_parquet(table, {key: metadata[key].decode() for key in (FORMAT_KEY, SHA256_KEY, BYTES_KEY)})
 

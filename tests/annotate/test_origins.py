@@ -155,10 +155,3 @@ def test_object_masks_are_imported_only_with_the_cameras_of_their_file(source, e
     clip = imported().with_(instances=Instances(ids=truth().motion.instances, source=source))
 
     assert clip.origins.instances == expected
-
-
-@pytest.mark.parametrize(
-    ("source", "expected"), [("flow_ba(dis)", "estimated"), ("vipe", "estimated"), ("kubric", "measured")]
-)
-def test_cameras_of_an_early_release_are_known_by_their_name(source, expected):
-    assert labeling.bare(truth(), cameras=cameras_of(source)).origins.cameras == expected

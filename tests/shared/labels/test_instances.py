@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-from pyarrow import parquet
 
 from tests.support import scene
 from worldreel.curate import measure
@@ -39,43 +38,15 @@ def test_object_summaries_match_the_true_size_path_and_rotation() -> None:
 def test_curation_scores_report_the_number_and_size_of_moving_objects() -> None:
     clip = scene.tiny("lateral")
     scores = measure.scores(clip)
-    assert scores["num_dynamic_instances"] == scores["num_movers"] == 1
+    assert scores["num_dynamic_instances"] == 1
     assert scores["largest_dynamic_share"] == pytest.approx(instances.dynamic_instances(clip)[0].share)
 
 
-def test_shard_index_lists_moving_objects_under_current_and_legacy_column_names(tmp_path) -> None:
+def test_shard_index_lists_moving_objects(tmp_path) -> None:
     clip = scene.tiny("lateral")
 
     shards.write_shard(str(tmp_path), "a", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))])
 
     (row,) = next(iter(shards.iter_index(str(tmp_path)))).to_pylist()
     (instance,) = row["instances"]
-    (legacy,) = row["things"]
     assert (instance["id"], len(instance["path"])) == (1, 3)
-    assert (legacy["number"], legacy["way"], legacy["turn_deg"]) == (
-        1,
-        instance["path_length"],
-        instance["rotation_deg"],
-    )
-
-
-def test_shard_index_with_legacy_column_names_is_read_under_the_current_names(tmp_path) -> None:
-    clip = scene.tiny("lateral").with_(scores={"num_movers": 1.0})
-    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)), ("x", {}, {"status": "failed"})]
-    shards.write_shard(str(tmp_path), "a", items)
-    names = ["instances", "score.num_dynamic_instances"]
-    written = parquet.read_table(tmp_path / "a.parquet")
-    assert written["instances"][0][0]["id"].as_py() == written[names[1]][0].as_py() == 1
-
-    parquet.write_table(written.drop_columns(names), tmp_path / "a.parquet")
-    (table,) = shards.iter_index(str(tmp_path), names)
-
-    assert table.to_pylist() == written.select(names).to_pylist()
-
-
-def test_a_shard_may_hold_clips_that_an_earlier_release_annotated(tmp_path) -> None:
-    row = shards.index_row(scene.tiny("lateral"))
-    earlier = {name: value for name, value in row.items() if name != "instances"} | {"things": [{"number": 7}]}
-    shards.write_shard(str(tmp_path), "a", [("old", {}, earlier | {"clip_id": "old"}), (row["clip_id"], {}, row)])
-    rows = parquet.read_table(tmp_path / "a.parquet").to_pylist()
-    assert [(stored["instances"][0]["id"], stored["things"][0]["number"]) for stored in rows] == [(7, 7), (1, 1)]

@@ -261,7 +261,7 @@ def test_index_rows_are_rebuilt_from_the_tar_when_the_parquet_index_is_missing(
     assert [clip.id for clip in shards.read_clips(tmp_path)] == ["a1b2c3d4", "b0"]
     (row,) = shards.read_index(tmp_path / "s-000000.tar").to_pylist()
     assert dict(row.pop("annotators")) == dict(before.pop("annotators"))
-    only_in_index = {"camera_motion", "object_motion", "instances", "things", "work_key", "annotator_licences"}
+    only_in_index = {"camera_motion", "object_motion", "instances", "work_key", "annotator_licences"}
     assert {name for name in before if row[name] != before[name]} <= only_in_index
     assert row["annotator_licences"] == [lone_tars.UNKNOWN_LICENCE]
 

@@ -1,0 +1,83 @@
+"""Indexes, waiting clips and clip metadata of earlier releases are read in today's format."""
+
+from dataclasses import replace
+
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+import worldreel
+from tests.support import scene
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+
+ADDRESS = "https://example.org/walk.mp4"
+OLD_TEXTS = {"source": f"{ADDRESS}?X-Amz-Signature=secret", "licence": "['MIT', 'CC0-1.0']"}
+TEXTS = {"source": ADDRESS, "licence": "MIT AND CC0-1.0"}
+OLD_FIELDS = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
+
+
+def write_shard(folder, clip):
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)), ("x", {}, {"status": "failed"})]
+    shards.write_shard(str(folder), "a", items)
+
+
+@pytest.mark.parametrize("has_both_names", [False, True])
+@pytest.mark.parametrize("columns", [None, ["instances", "licence", "score.num_dynamic_instances"]])
+def test_an_old_index_is_read_like_a_new_one(tmp_path, has_both_names, columns):
+    write_shard(tmp_path, scene.tiny("lateral").with_(scores={"num_dynamic_instances": 1.0}, **TEXTS))
+    (expected,) = shards.iter_index(str(tmp_path), columns)
+    assert expected["instances"][0][0]["id"].as_py() == 1
+
+    table = parquet.read_table(tmp_path / "a.parquet")
+    fields = [(OLD_FIELDS.get(field.name, field.name), field.type) for field in table["instances"].type.value_type]
+    table = table.append_column("things", table["instances"].combine_chunks().view(pa.list_(pa.struct(fields))))
+    table = table.append_column("score.num_movers", table["score.num_dynamic_instances"])
+    for name, text in OLD_TEXTS.items():
+        table = table.set_column(table.column_names.index(name), name, [[text, None]])
+    if not has_both_names:
+        table = table.drop_columns(["instances", "score.num_dynamic_instances", "sketch"])
+    parquet.write_table(table, tmp_path / "a.parquet")
+
+    (upgraded,) = shards.iter_index(str(tmp_path), columns)
+    assert upgraded.to_pylist() == expected.to_pylist()
+
+
+def test_a_clip_that_an_earlier_release_left_unpacked_gets_a_row_of_today(tmp_path):
+    uri = str(tmp_path / "a.clip")
+    shards.write_artifact(uri, "a", {}, {"things": [{"number": 7, "first": 0}], "score.num_movers": 1.0, **OLD_TEXTS})
+
+    expected = {"instances": [{"id": 7, "first": 0}], "score.num_dynamic_instances": 1.0, **TEXTS}
+    assert shards.read_artifact(uri)[2] == shards.read_artifact_row(uri) == expected
+
+
+def test_every_reader_converts_the_metadata_of_an_old_clip(tmp_path):
+    clip = scene.tiny("lateral").with_(scores={"num_movers": 1.0}, **OLD_TEXTS)
+    members = shards.encode(clip, shards.Store())
+    write_shard(tmp_path, clip)
+    (tmp_path / "a.parquet").unlink()
+
+    expected = {"scores": {"num_dynamic_instances": 1.0}, **TEXTS}
+    for metadata in vars(shards.decode(clip.id, members)), worldreel.decode(".json", members["json"]):
+        assert {name: metadata[name] for name in expected} == expected
+    (row,) = shards.read_index(tmp_path / "a.tar").to_pylist()
+    assert row.items() >= {"score.num_dynamic_instances": 1.0, **TEXTS}.items()
+
+
+def test_damaged_metadata_is_refused_instead_of_converted():
+    data = shards.encode(scene.tiny("lateral").with_(**OLD_TEXTS), shards.Store())["json"]
+
+    with pytest.raises(InputError, match="does not match its checksum"):
+        worldreel.decode(".json", data.replace(b"CC0-1.0", b"CC0-1.1"))
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"), [("flow_ba(dis)", "estimated"), ("vipe", "estimated"), ("kubric", "measured")]
+)
+def test_cameras_of_a_clip_without_provenance_are_known_by_their_name(source, expected):
+    clip = scene.tiny("lateral")
+    members = shards.encode(clip.with_(cameras=replace(clip.cameras, source=source)), shards.Store())
+
+    stored = shards.decode(clip.id, members)
+
+    assert stored.origins.cameras == stored.cut(1, 3).origins.cameras == expected
