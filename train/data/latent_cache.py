@@ -13,7 +13,7 @@ import logging
 import math
 import shutil
 import threading
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,7 +29,7 @@ from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.files import StorageError
 from ...shared.files.paths import AnyPath
-from . import targets
+from . import cache_entries, targets
 from .sample import Batch, Encoded
 from .window import Window
 
@@ -65,7 +65,7 @@ class LatentCache:
     folder: AnyPath
     identity: str
 
-    def name(self, record: Mapping[str, bytes], window: Window) -> str:
+    def name(self, clip_id: str, record: Mapping[str, bytes], window: Window) -> str:
         """Computes the key under which a training sample's VAE latents are cached.
 
         It hashes the clip's content, and the sample's frame range, size, excluded labels and augmentations. `record`
@@ -79,7 +79,7 @@ class LatentCache:
             digest.update(data)
         digest.update(",".join(sorted(window.unusable_labels)).encode())
         digest.update("".join(f"/{variant}" for variant in window.variants).encode())
-        return digest.hexdigest()
+        return cache_entries.name(clip_id, digest.digest())
 
     def has(self, name: str) -> bool:
         """Checks whether a sample has a file in the cache, without reading it. The file may still be damaged."""
@@ -106,7 +106,12 @@ class LatentCache:
         return sum(files.sizes(self.folder / self.identity).values())
 
     def _path(self, name: str) -> AnyPath:
-        return self.folder / self.identity / f"{name}.clip"
+        return self.folder / self.identity / f"{name}{cache_entries.SUFFIX}"
+
+
+def delete_clips(folder: AnyPath, clip_ids: Collection[str]) -> int:
+    """Deletes the windows of these clips from a latent cache, for every VAE. Returns their number."""
+    return cache_entries.delete(folder.glob(f"*/*{cache_entries.SUFFIX}"), clip_ids)
 
 
 class LatentWriter:

@@ -36,7 +36,7 @@ from ...shared.shards.selection import Frames
 from ..config import Generator as GeneratorStage
 from ..config import Reading, Stage
 from ..inputs import augmentation
-from . import loader_workers, unlabeled
+from . import cache_entries, loader_workers, unlabeled
 from .latent_cache import CachedWindow, LatentCache
 from .sample import Batch, Encoded, Sample, collate
 from .shard_cache import ShardCache
@@ -120,7 +120,7 @@ class Fetcher:
                 return SampleBytes(members=self._read(row, self.parts))
 
             members = self.read_record(row)
-            name = self.latents.name(members, sampled.window)
+            name = self.latents.name(sampled.clip_id, members, sampled.window)
             cached = self.latents.read(name) if use_latents else None
 
             parts = self.parts if cached is None else self.parts_beside_latents
@@ -150,7 +150,8 @@ class Fetcher:
             return shards.read_members(self.dataset_folder, row, parts)
 
         identity = repr((self.dataset_folder, parts, row["shard"], row["clip_id"], row["work_key"], row["parts"]))
-        name = f"{hashlib.blake2b(identity.encode(), digest_size=16).hexdigest()}.clip"
+        key = hashlib.blake2b(identity.encode(), digest_size=16).digest()
+        name = cache_entries.name(row["clip_id"], key) + cache_entries.SUFFIX
         members = self.cache.get(name)
         if members is None:
             members = shards.read_members(self.dataset_folder, row, parts)

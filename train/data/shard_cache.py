@@ -1,11 +1,12 @@
 """A cache on a local disk for the bytes that training reads from shards, so that later epochs need no download."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from ...shared import shards
 from ...shared.errors import InputError
+from . import cache_entries
 
 
 class ShardCache:
@@ -40,7 +41,7 @@ class ShardCache:
     def _evict(self) -> None:
         """Deletes the least recently used files, until the others fit into `max_bytes`."""
         files = []
-        for path in self.folder.glob("*.clip"):
+        for path in self.folder.glob(f"*{cache_entries.SUFFIX}"):
             try:
                 stat = path.stat()
             except FileNotFoundError:
@@ -52,3 +53,8 @@ class ShardCache:
             total_bytes += num_bytes
             if total_bytes > self.max_bytes:
                 path.unlink(missing_ok=True)
+
+
+def delete_clips(folder: str, clip_ids: Collection[str]) -> int:
+    """Deletes the files of these clips from a cache, and returns their number."""
+    return cache_entries.delete(Path(folder).glob(f"*{cache_entries.SUFFIX}"), clip_ids)

@@ -18,7 +18,7 @@ from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import SelectionRow
 from ..config import Autoencoder, Reading, Rendering, ScheduledPhase
-from ..data import latent_cache, reader
+from ..data import cache_entries, latent_cache, reader
 from ..data.used_windows import FirstUse, StreamRange, UsedWindows
 from ..models.world_model import Models
 from ..step import parallel
@@ -35,7 +35,9 @@ All ranks then encode in nearly every step anyway, so a separate pass would only
 _LOOKUP_THREADS = 32
 _CLIPS_PER_ROUND = 512
 """Each rank looks up this many clips before the ranks compare their progress, and check whether they must stop."""
-_MISSING_WINDOW = np.dtype([("num_bytes", "i8"), ("range_index", "i4"), ("position", "i8"), ("name", "S32")])
+_MISSING_WINDOW = np.dtype(
+    [("num_bytes", "i8"), ("range_index", "i4"), ("position", "i8"), ("name", f"S{cache_entries.NAME_LENGTH}")]
+)
 """A window that the cache lacks. There can be millions, so they are kept in an array."""
 
 
@@ -160,7 +162,7 @@ class PreEncoder:
         dtype = parallel.dtype_of(self.models.vae, self.networks.config, self.state.world.device)
         missing = []
         for use in uses:
-            name = self.writer.cache.name(identifying_files, use.sample.window)
+            name = self.writer.cache.name(use.sample.clip_id, identifying_files, use.sample.window)
             if not self.writer.cache.has(name):
                 num_bytes = encoders.cache_entry_bytes(self.models.base, use.sample.size, dtype)
                 missing.append((num_bytes, use.range_index, use.sample.position, name))

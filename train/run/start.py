@@ -20,7 +20,7 @@ from ..models import camera_range
 from ..models.world_model import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
-from . import cache_folder, cached_prompts, finished, saved_options, upgrade
+from . import cache_folder, cached_prompts, finished, removed_footage, saved_options, upgrade
 from .callbacks import (
     Callbacks,
     cameras,
@@ -82,7 +82,8 @@ def start_run(
             checks.check_machine(recipe, world.size)
             checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
-        world.on_first(lambda: checks.check_folders(dataset_folders, run, unlabeled=recipe.unlabeled))
+        world.on_first(lambda: output.check(run, kinds.TRAINING, inputs=dataset_folders))
+        removed_footage.delete(recipe, dataset_folders, run_folder, world, WORKING)
         world.on_first(lambda: export.recover_interrupted_upload(run_folder))
 
         selection = checks.open_selection(recipe, dataset_folders, run_folder, world)

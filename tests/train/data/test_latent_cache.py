@@ -175,12 +175,12 @@ def test_cache_key_depends_on_clip_content_start_and_size_but_not_on_the_row_num
     cache = LatentCache(folder=tmp_path, identity=latent_cache.identity(models.vae, "options", "gates"))
     window = Window(row=0, start=4, size=SIZE)
 
-    name = cache.name({"json": b"abc"}, window)
+    name = cache.name("clip", {"json": b"abc"}, window)
 
-    assert name == cache.name({"json": b"abc"}, replace(window, row=1))
-    assert name != cache.name({"json": b"abd"}, window)
-    assert name != cache.name({"json": b"abc"}, replace(window, start=8))
-    assert name != cache.name({"json": b"abc"}, replace(window, size=Size(frames=9, height=48, width=32)))
+    assert name == cache.name("clip", {"json": b"abc"}, replace(window, row=1))
+    assert name != cache.name("clip", {"json": b"abd"}, window)
+    assert name != cache.name("clip", {"json": b"abc"}, replace(window, start=8))
+    assert name != cache.name("clip", {"json": b"abc"}, replace(window, size=Size(frames=9, height=48, width=32)))
 
 
 def test_cache_identity_depends_on_vae_weights_precision_options_and_pixel_filter():

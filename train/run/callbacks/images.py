@@ -11,7 +11,7 @@ from ...data.stream import Stream
 from ...step import stages
 from ...step.networks import Networks
 from ..data import Data
-from ..monitoring import first_samples, predictions, sheet
+from ..monitoring import clip_images, first_samples, predictions, sheet
 from . import Callback
 
 NUM_TARGET_SAMPLES = 4
@@ -32,6 +32,7 @@ class TargetsImage(Callback):
             phase = self.state.schedule[0]
             stream = self.data.stream_of(phase)
             positions = range(min(NUM_TARGET_SAMPLES, stream.num_clips, len(phase.steps) * phase.batch))
+            clip_images.record(self.state.log, first_samples.FILE_NAME, (stream[p].clip_id for p in positions))
             samples = (self.data.read(stream, [position]).batch for position in positions)
             self.state.world.on_first(lambda: first_samples.write(samples, self.data.model.latent, self.state.folder))
 
@@ -49,13 +50,15 @@ class PredictionsImage(Callback):
         if all(isinstance(phase.stage, Decoder) for phase in self.state.schedule):
             streams = {"from the training data": self.data.stream, "held out": self.held_out}
             with self.networks.using_ema():
-                rows = [row for origin, stream in streams.items() if stream for row in self._draw(stream, origin)]
+                drawn = [pair for origin, stream in streams.items() if stream for pair in self._draw(stream, origin)]
+            clip_ids, rows = zip(*drawn)
+            clip_images.record(self.state.log, predictions.FILE_NAME, clip_ids)
             path = self.state.folder / predictions.FILE_NAME
             self.state.world.on_first(lambda: sheet.write(path, rows))
             self.state.results.append(f"{path} shows its predictions.")
 
-    def _draw(self, stream: Stream, origin: str) -> Iterator[np.ndarray]:
-        """Runs the decoder on a few clips, and yields an image for each with its labels above the predictions."""
+    def _draw(self, stream: Stream, origin: str) -> Iterator[tuple[str, np.ndarray]]:
+        """Runs the decoder on a few clips, and yields each one's ID and an image of its labels and predictions."""
         models = self.networks.models
         stream = self.data.stream_of(self.state.schedule[-1], stream)
         positions = {stream[position].clip_id: position for position in range(NUM_CANDIDATES)}
@@ -64,4 +67,4 @@ class PredictionsImage(Callback):
             with torch.no_grad(), self.networks.autocast():
                 predicted = models.dpt(stages.encode_clean_latent(models, batch.to(self.state.world.device))).cpu()
             title = f"clip {batch.ids[0][:8]}, {origin}: labels above the decoder's predictions"
-            yield sheet.row(title, predictions.draw(batch, predicted, models.config.latent))
+            yield batch.ids[0], sheet.row(title, predictions.draw(batch, predicted, models.config.latent))

@@ -20,7 +20,7 @@ from ...generate.sampling import Requested, Sampler, generate
 from ...step.networks import Networks
 from .. import cached_prompts
 from ..data import Data
-from ..monitoring import preview
+from ..monitoring import clip_images, preview
 from . import Callback, Step
 
 OUT_OF_MEMORY_TIMEOUT = timedelta(minutes=5)
@@ -42,6 +42,8 @@ class PreviewInput:
     seed: int
     name: str | None = None
     """The name of the table's row, for warnings. It is None for the preview of a training sample."""
+    clip_id: str | None = None
+    """The clip of that training sample."""
     suffix: str = ""
     """What follows the step in the names of the preview's files."""
     fps: float | None = None
@@ -103,6 +105,8 @@ class Previews(Callback):
             clip = generate_preview(self.networks, example)
             if state.world.is_first:
                 path = state.folder / "samples" / f"{state.step:08d}{example.suffix}"
+                if example.clip_id is not None:
+                    clip_images.record(state.log, f"samples/{path.name}.png", [example.clip_id])
                 preview.write(clip, path)
                 preview.add_caption(path, preview.Caption(prompt=example.prompt, warning=untrained))
                 videos.append((example.prompt, path.parent / f"{path.name}.mp4"))
@@ -186,6 +190,7 @@ def _read_first_sample(sizes: Sequence[Size], data: Data) -> PreviewInput:
         prompt=batch.captions[0],
         size=size_for(image.shape, sizes),
         seed=stream.seed,
+        clip_id=sampled.clip_id,
         fps=fps * data.model.upscale,
     )
 

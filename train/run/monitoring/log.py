@@ -5,7 +5,7 @@ import json
 import os
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from importlib.util import find_spec
 from itertools import accumulate, repeat
@@ -177,6 +177,29 @@ def drop_after(path: Path, step: int) -> None:
     if path.exists():
         kept_lines = (f"{json.dumps(record)}\n" for record in read(path) if int(record["step"]) <= step)
         files.write_whole(path, "".join(kept_lines).encode())
+
+
+def delete_videos(run: AnyPath, steps: Collection[int]) -> None:
+    """Deletes the preview videos of these steps from a run's TensorBoard files, and keeps all other entries."""
+    paths = list((local_copy.fetch(run, _FILES) / "tensorboard").glob("events.out.tfevents.*"))
+    if not paths:
+        return
+    if find_spec("tensorboard") is None:
+        raise InputError(
+            f"{run}/tensorboard: may hold previews of removed clips, which only TensorBoard can take out. "
+            "Run `pip install tensorboard`, or delete that folder."
+        )
+    from tensorboard.backend.event_processing.event_file_loader import LegacyEventFileLoader
+    from tensorboard.summary.writer.record_writer import RecordWriter
+
+    for path in paths:
+        content = io.BytesIO()
+        writer = RecordWriter(content)
+        for event in LegacyEventFileLoader(str(path)).Load():
+            if event.step not in steps or not any(value.HasField("image") for value in event.summary.value):
+                writer.write(event.SerializeToString())
+        files.write_whole(path, content.getvalue())
+    local_copy.send(run, _FILES)
 
 
 def read(path: AnyPath) -> list[Record]:

@@ -3,7 +3,7 @@
 import html
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 
 import numpy as np
@@ -107,6 +107,15 @@ def abandon_after(folder: AnyPath, step: int) -> None:
 
     if captions := _read_captions(folder):
         _write_captions(folder, {name: caption for name, caption in captions.items() if int(name[:8]) <= step})
+
+
+def delete(folder: AnyPath, names: Collection[str]) -> None:
+    """Deletes the videos, 3-D pages and captions of these previews, and takes them off the page that lists them."""
+    for name in names:
+        files.remove(folder / f"{name}.mp4")
+        _remove_page(folder / name)
+    _write_captions(folder, {name: caption for name, caption in _read_captions(folder).items() if name not in names})
+    write_page(folder)
 
 
 def _remove_page(folder: AnyPath) -> None:
