@@ -177,12 +177,9 @@ def _video_from_json(content: dict[str, Any], span: dict[str, Any]) -> Video:
     video_fields = content["video"]
     video_fields["height"], video_fields["width"] = span["size"]
 
-    pts = np.array(video_fields["pts"], np.int64)
-    if "first_pts" in content:  # an earlier release wrote the times of all frames
-        stored_pts = pts
-        first = content["first_frame"]
-        pts = np.repeat(np.array(content["first_pts"], np.int64), video_fields["num_frames"])
-        pts[first : first + len(stored_pts)] = stored_pts
+    first = content["first_frame"]
+    pts = np.repeat(np.array(content["first_pts"], np.int64), video_fields["num_frames"])
+    pts[first : first + len(video_fields["pts"])] = video_fields["pts"]
     return Video(**video_fields | {"time_base": Fraction(video_fields["time_base"]), "pts": pts})
 
 
