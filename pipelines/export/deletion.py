@@ -1,9 +1,6 @@
-"""Decides whether a clip may be deleted from a copy of a dataset: an export, a publication or a repaired dataset.
+"""Finds out what a dataset knows about the clips that an update of its copy leaves out, and reports their deletion.
 
-The copy may be the last one. So a clip goes only if the user has removed it, if the dataset has it and a filter rejects
-it, or if the dataset has sound clips of the same video in its place. That the dataset merely lacks the clip proves
-nothing. A shard may be lost, labeling may have failed, or another dataset may now lie at the same path.
-A dataset that is itself a copy records which clips it has dropped by this rule, and its own copies follow it.
+`decision.decide` judges these facts.
 """
 
 import functools
@@ -17,14 +14,9 @@ from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import ColumnValues
 from ..maintain.removed import Blocklist, Removal
+from .decision import Cause, Footage, LeftOut
 from .local_paths import without_paths
 from .origin import SourceDataset, has_index
-
-# The reasons why a clip must stay. Each completes the words "was not updated, because".
-ABSENT_SHARD = "a shard or its index is missing from the dataset; restore it"
-NO_REPLACEMENT = "a clip would be deleted, although its replacement has failed or is missing; fix that first"
-UNKNOWN_VIDEO = "a clip would be deleted that may come from a video outside this dataset; choose another folder"
-OTHER_VIDEO = "the folder holds other clips, which do not come from this dataset; choose another folder"
 
 COLUMNS = ("clip_id", "source", "source_sha256")
 """The index columns that `VideoHashes.of` reads."""
@@ -90,8 +82,8 @@ def _read_inventory(origin: SourceDataset) -> _Inventory:
     return inventory
 
 
-class DeletionRule:
-    """Judges the clips that a copy holds, and that the current command did not write again.
+class Evidence:
+    """Gathers the facts about the clips that a copy holds, and that the current command did not write again.
 
     `failed_ids` are the clips of the dataset that the command has tried to copy in vain.
     """
@@ -112,56 +104,48 @@ class DeletionRule:
             return False
         return video.path not in _read_inventory(self.origin).videos
 
-    def find_obstacle(self, clip_id: str, video: VideoHashes, *, has_same_history: bool) -> str | None:
-        """Returns why a clip must stay in the copy, or None if it may be deleted.
-
-        `has_same_history` says that the clip came from this very dataset, and not just from one at the same path.
-        Only then does the path of a video count as evidence, because `annotate` has seen the file change.
-        """
+    def describe(self, clip_id: str, video: VideoHashes, *, has_same_history: bool) -> LeftOut:
+        """Returns what the dataset has of a clip and of its video. See `LeftOut` for `has_same_history`."""
+        origin = self.origin
         if self.is_removed(clip_id, video):
-            return None
+            return LeftOut(cause=Cause.REMOVED)
+        if clip_id in _read_inventory(origin).sound_clips and clip_id not in self._failed_ids:
+            return LeftOut(cause=Cause.FILTERED)
+        if clip_id in origin.clip_ids:
+            return LeftOut(cause=Cause.FAILED, is_dataset_partial=origin.is_partial)
+
+        return LeftOut(
+            cause=Cause.ABSENT,
+            by_content=self._find_by_content(video, tag_of(clip_id)),
+            by_path=self._find_by_path(video, tag_of(clip_id)),
+            has_content_hash=bool(video.content),
+            has_same_history=has_same_history,
+            was_dropped=clip_id in origin.dropped_ids,
+            is_dataset_partial=origin.is_partial,
+            has_journal=bool(origin.first_event),
+            has_lasting_history=bool(origin.lasting_history),
+        )
+
+    def _find_by_content(self, video: VideoHashes, tag: str) -> Footage:
+        """Looks for a video with this content. It counts even if the user has removed each of its clips."""
         inventory = _read_inventory(self.origin)
-        if clip_id in inventory.sound_clips and clip_id not in self._failed_ids:
-            return None
-        if clip_id in self.origin.clip_ids:
-            return ABSENT_SHARD if self.origin.is_partial else NO_REPLACEMENT
+        is_emptied = video.path not in inventory.videos and (video.content, tag) in inventory.rejected_ranges
+        if video.content in inventory.videos or is_emptied:
+            return self._describe_range((video.content, tag))
+        return Footage.UNKNOWN
 
-        was_dropped = clip_id in self.origin.dropped_ids
-        has_same_history = has_same_history or was_dropped
-        tag = tag_of(clip_id)
-        if self._has_content(video, tag):
-            return self._check_replacement((video.content, tag), has_same_history)
+    def _find_by_path(self, video: VideoHashes, tag: str) -> Footage:
+        if video.path in _read_inventory(self.origin).videos:
+            return self._describe_range((video.path, tag))
+        return Footage.REMOVED if video.path in self._removed_paths else Footage.UNKNOWN
 
-        # A dataset without a journal is identified by its shards, so it is not recognized while one is missing.
-        if self.origin.is_partial and (has_same_history or not self.origin.first_event):
-            return ABSENT_SHARD
-        if not has_same_history:
-            return UNKNOWN_VIDEO if self.knows_path(video) and not video.content else OTHER_VIDEO
-        if video.path in inventory.videos:
-            return self._check_replacement((video.path, tag), has_same_history)
-        return None if was_dropped or video.path in self._removed_paths else UNKNOWN_VIDEO
-
-    def knows_path(self, video: VideoHashes) -> bool:
-        """Tells whether the dataset has or had some video at this video's path."""
-        return video.path in _read_inventory(self.origin).videos or video.path in self._removed_paths
-
-    def _has_content(self, video: VideoHashes, tag: str) -> bool:
-        """Tells whether the dataset has a video with this content, even if the user has removed each of its clips."""
+    def _describe_range(self, time_range: tuple[str, str]) -> Footage:
         inventory = _read_inventory(self.origin)
-        if video.content in inventory.videos:
-            return True
-        return video.path not in inventory.videos and (video.content, tag) in inventory.rejected_ranges
-
-    def _check_replacement(self, time_range: tuple[str, str], has_same_history: bool) -> str | None:
-        """Returns why the dataset's clips of a video's time range cannot replace earlier ones, or None if they can."""
-        if self.origin.is_partial:
-            return ABSENT_SHARD
         if time_range in self._failed_ranges or self.origin.is_unfinished:
-            return NO_REPLACEMENT
-
-        inventory = _read_inventory(self.origin)
-        is_rejected = has_same_history and time_range in inventory.rejected_ranges
-        return None if is_rejected or time_range in inventory.labeled_ranges else NO_REPLACEMENT
+            return Footage.INCOMPLETE
+        if time_range in inventory.labeled_ranges:
+            return Footage.LABELED
+        return Footage.REJECTED if time_range in inventory.rejected_ranges else Footage.INCOMPLETE
 
     @functools.cached_property
     def _failed_ranges(self) -> set[tuple[str, str]]:

@@ -1,8 +1,4 @@
-"""Records what exported files were made from, and decides whether new files may replace them.
-
-A repeated export normally updates its files. `find_obstacle` detects the few cases in which that would lose data. The
-existing files then stay and the command fails, unless it has `--redo`.
-"""
+"""Records what exported files were made from, and compares that with what a new export would be made from."""
 
 from collections.abc import KeysView, Mapping
 from dataclasses import dataclass, field
@@ -10,7 +6,8 @@ from typing import Any
 
 from ...shared.output import PackedFacts
 from ...shared.shards.row_types import IndexRow
-from .deletion import ABSENT_SHARD, DeletionRule, VideoHashes
+from .decision import Offered
+from .deletion import Evidence, VideoHashes
 from .origin import SourceDataset, has_index
 
 
@@ -91,38 +88,23 @@ class Provenances:
         return self._facts_by_key.keys()
 
 
-OTHER_DATASET = "the folder has different labels from another dataset; choose another folder"
-ABSENT_SELECTION = "the dataset's selection with the splits is missing; restore it or run `worldreel curate`"
-
-
-def find_obstacle(rule: DeletionRule, existing: Provenance, new: Provenance) -> str | None:
-    """Checks whether exporting a clip again would lose data that its existing export has.
-
-    For example, the existing files may come from another dataset, or from a source video that is now missing. Returns a
-    message with the reason and the remedy, or None if the files may be replaced.
-    """
-    origin = rule.origin
+def compare(evidence: Evidence, existing: Provenance, new: Provenance) -> Offered:
+    """Finds out which data of an exported clip or shot a new export of it would lack."""
+    origin = evidence.origin
     has_same_labels = existing.label_hashes and existing.label_hashes.items() <= new.label_hashes.items()
-    if not origin.has_identity(existing.dataset) and not has_same_labels:
-        return OTHER_DATASET
-
     input_ids = existing.clip_ids | existing.label_hashes.keys()
-    if (existing.has_index and not new.has_index) or origin.lacks_shard_of(input_ids):
-        return ABSENT_SHARD
-    if any(existing.splits.values()) and not any(new.splits.values()) and origin.lacks_selection:
-        return ABSENT_SELECTION
-    if existing.has_source_frames and not new.has_source_frames:
-        return "the source video cannot be read, and the frames in the shards may be smaller; restore the video"
-
-    # A shot that is written again may have lost some of its clips.
-    has_same_history = origin.has_history(existing.dataset)
-    for clip_id in sorted(existing.clip_ids - new.clip_ids):
-        if obstacle := rule.find_obstacle(clip_id, VideoHashes(*new.video), has_same_history=has_same_history):
-            return obstacle
-
-    if existing.has_motion and not new.has_motion:
-        return "the folder was exported without --no-motion; use the same options again"
+    loses_splits = any(existing.splits.values()) and not any(new.splits.values())
     loses_frames = new.num_frames < existing.num_frames and not existing.clip_ids & origin.removed_ids
-    if loses_frames and existing.request not in ("", new.request):
-        return "the folder was exported with other filters, which kept more frames; use the same options again"
-    return None
+    has_same_history = origin.has_history(existing.dataset)
+    return Offered(
+        has_other_origin=not origin.has_identity(existing.dataset) and not has_same_labels,
+        lacks_shard=(existing.has_index and not new.has_index) or origin.lacks_shard_of(input_ids),
+        lacks_selection=loses_splits and origin.lacks_selection,
+        lacks_source=existing.has_source_frames and not new.has_source_frames,
+        lacks_motion=existing.has_motion and not new.has_motion,
+        lacks_frames=loses_frames and existing.request not in ("", new.request),
+        former_clips=tuple(
+            evidence.describe(clip_id, VideoHashes(*new.video), has_same_history=has_same_history)
+            for clip_id in sorted(existing.clip_ids - new.clip_ids)
+        ),
+    )

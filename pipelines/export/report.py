@@ -55,9 +55,6 @@ class ExportReport:
     failures: dict[str, str] = field(default_factory=dict)
     """Why each clip failed, by its ID."""
 
-    def has_failed(self, clip_id: str) -> bool:
-        return clip_id in self.failures or clip_id in self.outdated
-
     def unlist(self, names: Iterable[str]) -> None:
         """Leaves these sequences out of the JSON files that list all exported videos."""
         for name in names:

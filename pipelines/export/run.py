@@ -20,12 +20,13 @@ from ..common.clip_filter import ClipFilter
 from ..dataset import journal
 from ..engine.cpu_workers import CpuWorkers
 from . import look, upgrade
-from .deletion import DeletionRule, VideoHashes, show_deleted
+from .decision import Action, Request, decide
+from .deletion import Evidence, VideoHashes, show_deleted
 from .folder import ExportFolder, splits_file
 from .formats import single
 from .framing import parse_size, show_cropping
 from .origin import SourceDataset
-from .provenance import Provenance, find_obstacle
+from .provenance import Provenance, compare
 from .report import REDO_ADVICE, ExportReport, show_distortion, show_units
 from .request import ExportRequest, NoClipPasses
 from .sequence import ExportSequence
@@ -89,11 +90,11 @@ def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> It
     If only some were removed, the `with` block is expected to overwrite the export. If the block raises InputError, a
     warning names the removed clips that are still in the files.
     """
-    rule = DeletionRule(origin)
+    evidence = Evidence(origin)
     shown_removed_ids = set()
     for key, result in list(target.results.items()):
         existing = upgrade.read_single_provenance(key, result, origin)
-        removed_ids = {clip for clip in existing.clip_ids if rule.is_removed(clip, VideoHashes(*existing.video))}
+        removed_ids = {clip for clip in existing.clip_ids if evidence.is_removed(clip, VideoHashes(*existing.video))}
         if removed_ids == existing.clip_ids:
             target.commit({key: None})
             messages.status(f"Deleted the files of the removed clip {key} from {target.folder}.")
@@ -124,7 +125,8 @@ def _check_replacement(target: Output, origin: SourceDataset, options_hash: str,
         elif result.fingerprint != options_hash:
             obstacle = "it holds an export with other options (--size or --shot); choose another folder"
         else:
-            obstacle = find_obstacle(DeletionRule(origin), existing, new)
+            action, reason = decide(compare(Evidence(origin), existing, new), Request())
+            obstacle = reason if action is Action.REFUSE else None
 
         if obstacle and any(files.exists(target.uri(name)) for name in result.files):
             raise InputError(f"{target.folder}: was not updated, because {obstacle}, {REDO_ADVICE}.")

@@ -4,6 +4,7 @@ Afterwards, each requested clip has the files that an export to a new folder wou
 Removals and changed licences also reach the clips that the command did not request.
 """
 
+import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,12 +22,13 @@ from ...shared.shards.row_types import IndexRow
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 from . import commit_queue, descriptions, shots, upgrade
-from .deletion import OTHER_VIDEO, UNKNOWN_VIDEO, DeletionRule, VideoHashes
+from .decision import Action, Cause, LeftOut, Offered, Request, decide
+from .deletion import Evidence, VideoHashes
 from .descriptions import Description, key_of
 from .folder import ExportFolder
 from .framing import Cropping
 from .origin import SourceDataset
-from .provenance import Provenance, find_obstacle
+from .provenance import Provenance, compare
 from .report import ExportReport
 from .request import ExportRequest
 from .source import SourceReader
@@ -72,7 +74,8 @@ class ExportUpdate:
         self._folder = folder
         self._request = request
         self._report = report
-        self._rule = DeletionRule(origin)
+        self._evidence = Evidence(origin)
+        self._decide = functools.partial(decide, request=Request(redo=request.redo, collects=True))
         self._sources = SourceReader(origin.out)
 
         self._existing = upgrade.read_provenances(folder.target, folder.list_keys(), origin, request)
@@ -89,6 +92,8 @@ class ExportUpdate:
         self._current_keys: set[str] = set()
         self._ids_without_source: set[str] = set()
         """The clips that got the smaller frames of the shards, and so cannot replace frames of the source video."""
+        self._failed_ids: set[str] = set()
+        """The clips that could not be written, and those whose update was refused."""
 
     def write(self, groups: Iterable[shots.ClipGroup], cpu_workers: CpuWorkers) -> None:
         """Exports all missing or outdated clips in parallel, and moves their files into place as the workers finish."""
@@ -98,7 +103,7 @@ class ExportUpdate:
         while plans := self._postponed:
             waiting_ids = {clip_id for plan in plans for clip_id in plan.provenance.clip_ids}
             self._postponed = [plan for plan in plans if self._find_former_clips(plan) & waiting_ids]
-            self._rule = DeletionRule(self._origin, {*self._report.failures, *self._report.outdated})
+            self._evidence = Evidence(self._origin, set(self._failed_ids))
             self._export([plan for plan in plans if not self._find_former_clips(plan) & waiting_ids], cpu_workers)
 
     def _export(self, plans: Iterable[_ExportPlan], cpu_workers: CpuWorkers) -> None:
@@ -123,10 +128,9 @@ class ExportUpdate:
         if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
             report.captions = dict(self._folder.listed_captions)
 
-        failed_ids = {*report.failures, *report.outdated}
-        exported_ids = self._requested_ids - failed_ids
-        rule_for_stored_frames = DeletionRule(self._origin, failed_ids)
-        rule_for_source_frames = DeletionRule(self._origin, failed_ids | self._ids_without_source)
+        exported_ids = self._requested_ids - self._failed_ids
+        for_stored_frames = Evidence(self._origin, set(self._failed_ids))
+        for_source_frames = Evidence(self._origin, self._failed_ids | self._ids_without_source)
         dropped_keys = set()
         files_of_removed_clips = set()
         for key in sorted(self._existing.keys):
@@ -135,17 +139,21 @@ class ExportUpdate:
                 report.deleted_ids |= existing.clip_ids - exported_ids  # a shot has become shorter
                 continue
 
-            rule = rule_for_source_frames if existing.has_source_frames else rule_for_stored_frames
-            video = VideoHashes(*existing.video)
-            unrequested_ids = existing.clip_ids - self._requested_ids
-            unwanted_ids = {clip_id for clip_id in unrequested_ids if rule.is_removed(clip_id, video)}
-            if unwanted_ids:
+            evidence = for_source_frames if existing.has_source_frames else for_stored_frames
+            left_out = self._describe_left_out(key, evidence, knows_clips=knows_clips)
+            if any(clip.cause is Cause.REMOVED for clip in left_out.values()):
                 files_of_removed_clips.update(self._folder.target.results[key].files)
-            if knows_clips:
-                unwanted_ids |= self._find_obsolete(key, unrequested_ids - unwanted_ids, rule)
 
-            has_failed = any(map(report.has_failed, existing.clip_ids))
-            if unwanted_ids == unrequested_ids and not has_failed and self._folder.knows_files(key):
+            unwanted_ids = set()
+            for clip_id, clip in left_out.items():
+                action, reason = self._decide(clip)
+                if action is Action.DELETE:
+                    unwanted_ids.add(clip_id)
+                elif action is Action.REFUSE:
+                    self._refuse([clip_id], reason)
+
+            has_failed = not self._failed_ids.isdisjoint(existing.clip_ids)
+            if unwanted_ids == left_out.keys() and not has_failed and self._folder.knows_files(key):
                 dropped_keys.add(key)
                 report.deleted_ids |= unwanted_ids | (existing.clip_ids & report.unsuitable.keys())
                 if not self._requested_ids:
@@ -264,14 +272,16 @@ class ExportUpdate:
         if plan.error is not None:
             self._fail(plan, plan.error)
             return None
-        if self._refuse_if_blocked(rows, plan.provenance):
+
+        corrected = descriptions.refresh_metadata(plan.description, rows) if plan.is_reusable else {}
+        action = self._decide_or_refuse(plan, has_same_metadata=corrected == plan.description)
+        if action is Action.REFUSE:
+            return None
+        if action is Action.KEEP:
+            self._queue_result(plan, corrected, {})
             return None
 
-        if plan.is_reusable:
-            corrected = descriptions.refresh_metadata(plan.description, rows)
-            if corrected == plan.description:
-                self._queue_result(plan, corrected, {})
-                return None
+        if action is Action.AMEND:
             has_new_caption = descriptions.captions(corrected) != descriptions.captions(plan.description)
             arguments = CorrectionArguments(
                 description=corrected, has_new_caption=has_new_caption, staging=self._folder.target.staging()
@@ -303,7 +313,7 @@ class ExportUpdate:
             advice = "put the videos on a disk that all machines share, or use --size stored"
             self._fail(plan, f"{source}: a machine of the cluster does not see this video; {advice}")
             files.remove_folder(staging)
-        elif self._refuse_if_blocked(plan.group.rows, plan.provenance):
+        elif self._decide_or_refuse(plan, has_same_metadata=False) is Action.REFUSE:
             files.remove_folder(staging)
         else:
             self._queue_result(plan, description, answer["staged_files"])
@@ -335,6 +345,12 @@ class ExportUpdate:
     def _fail(self, plan: _ExportPlan, reason: str) -> None:
         """Reports the clips of a group as failed. Their existing files stay."""
         self._report.failures |= {row["clip_id"]: reason for row in plan.group.rows}
+        self._failed_ids |= plan.provenance.clip_ids
+
+    def _refuse(self, clip_ids: list[str], reason: str) -> None:
+        """Reports these clips as outdated. Their existing files stay."""
+        self._report.outdated |= dict.fromkeys(clip_ids, reason)
+        self._failed_ids.update(clip_ids)
 
     def _build_provenance(self, group: shots.ClipGroup) -> Provenance:
         """Describes the dataset, options and filters of this export, so that a later run can detect outdated files.
@@ -367,22 +383,17 @@ class ExportUpdate:
             options.append(name_behind_scene())
         return options
 
-    def _refuse_if_blocked(self, rows: list[IndexRow], new: Provenance) -> bool:
-        """Returns True, and reports the clips as outdated, if exporting them again would lose existing data.
-
-        For example, the existing frames may come from a source video that is now unreadable. In that case, only the
-        JSON metadata is updated. `new` describes the planned export. With `--redo`, the result is always False.
-        """
-        if self._request.redo:
-            return False
-
+    def _decide_or_refuse(self, plan: _ExportPlan, *, has_same_metadata: bool) -> Action:
+        """Returns what to do with a requested clip or shot. If that is to refuse it, its clips are reported."""
+        rows = plan.group.rows
+        new = plan.provenance
         for key in sorted({key for clip_id in new.clip_ids for key in self._keys_by_clip.get(clip_id, ())}):
             existing = self._existing[key]
-            obstacle = find_obstacle(self._rule, existing, new)
-            if obstacle is None or not self._folder.has_files(key):
+            action, reason = self._decide(compare(self._evidence, existing, new))
+            if action is not Action.REFUSE or not self._folder.has_files(key):
                 continue
 
-            self._report.outdated |= {row["clip_id"]: obstacle for row in rows}
+            self._refuse([row["clip_id"] for row in rows], reason)
             if not new.has_source_frames and key not in self._current_keys:
                 # Splits need no video. Neither does a caption that only the description and the lists hold.
                 with self._failing_alone(key, unwanted_ids=set()):
@@ -391,37 +402,28 @@ class ExportUpdate:
                         description, rows, with_captions=not self._folder.format.recaption
                     )
                     self._folder.amend(key, corrected, existing)
-            return True
-        return False
+            return action
+        return self._decide(Offered(has_same_files=plan.is_reusable, has_same_metadata=has_same_metadata)).action
 
-    def _find_obsolete(self, key: str, unrequested_ids: set[str], rule: DeletionRule) -> set[str]:
-        """Returns which clips of an exported clip or shot may be deleted, among those that this command leaves out.
-
-        Clips of other datasets and of other filters stay. A clip that ought to go, but whose deletion would lose data,
-        is reported as outdated unless the command has `--redo`.
-        """
+    def _describe_left_out(self, key: str, evidence: Evidence, *, knows_clips: bool) -> dict[str, LeftOut]:
+        """Returns the facts about those clips of an exported clip or shot that this command leaves out, by their ID."""
         request = self._request
         existing = self._existing[key]
-        if self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids):
-            return unrequested_ids
+        is_given_up = self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids)
         has_same_filters = existing.request == request.hash_filters() or (request.redo and request.is_for_whole_dataset)
-        if not has_same_filters or not self._origin.has_identity(existing.dataset):
-            return set()
+        is_covered = has_same_filters and self._origin.has_identity(existing.dataset)
 
-        obsolete_ids = set()
-        video = VideoHashes(*existing.video) if existing.video else upgrade.read_video(self._folder.target.uri(key))
-        has_same_history = self._origin.has_history(existing.dataset)
-        for clip_id in sorted(unrequested_ids):
-            obstacle = rule.find_obstacle(clip_id, video, has_same_history=has_same_history)
-            if obstacle == OTHER_VIDEO:
-                if self._origin.lasting_history or not rule.knows_path(video):
-                    continue
-                obstacle = UNKNOWN_VIDEO  # it may be a later state of the same dataset
-            if obstacle is None or request.redo:
-                obsolete_ids.add(clip_id)
-            else:
-                self._report.outdated[clip_id] = obstacle
-        return obsolete_ids
+        def describe(clip_id: str) -> LeftOut:
+            if evidence.is_removed(clip_id, VideoHashes(*existing.video)):
+                return LeftOut(cause=Cause.REMOVED)
+            if knows_clips and is_given_up:
+                return LeftOut(cause=Cause.GIVEN_UP)
+            if not knows_clips or not is_covered:
+                return LeftOut(cause=Cause.NOT_COVERED)
+            video = VideoHashes(*existing.video) if existing.video else upgrade.read_video(self._folder.target.uri(key))
+            return evidence.describe(clip_id, video, has_same_history=self._origin.has_history(existing.dataset))
+
+        return {clip_id: describe(clip_id) for clip_id in sorted(existing.clip_ids - self._requested_ids)}
 
     @contextmanager
     def _failing_alone(self, key: str, unwanted_ids: set[str]) -> Iterator[None]:
@@ -434,6 +436,7 @@ class ExportUpdate:
         except InputError as error:
             existing = self._existing[key]
             self._report.failures |= dict.fromkeys(sorted(existing.clip_ids), str(error))
+            self._failed_ids |= existing.clip_ids
             for name in existing.splits:
                 if unwanted_ids:
                     self._report.unlist([name])

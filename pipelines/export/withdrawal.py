@@ -15,7 +15,7 @@ from ...shared.shards.row_types import IndexRow
 from ..common.hub import CARD, PREVIEWS
 from ..maintain.publications import discard_unfinished
 from . import deletion, lineage
-from .deletion import DeletionRule, VideoHashes, show_deleted
+from .deletion import Evidence, VideoHashes, show_deleted
 from .origin import SourceDataset
 from .request import NoClipPasses
 
@@ -38,7 +38,7 @@ class _Holdings:
         self.is_foreign = bool(identity) and not self.is_ours
         """Whether the copy came from another dataset. Earlier releases did not record where it came from."""
 
-        rule = DeletionRule(origin)
+        evidence = Evidence(origin)
         folder = shards.folder_of(copy_folder)
         for name in current.list_current(folder):
             try:
@@ -51,10 +51,10 @@ class _Holdings:
             for row in index.to_pylist():
                 clip_id = row["clip_id"]
                 video = VideoHashes.of(row)
-                is_removed = rule.is_removed(clip_id, video)
+                is_removed = evidence.is_removed(clip_id, video)
                 if clip_id in origin.removed_ids or (is_removed and self.is_ours):
                     self.removed_ids.add(clip_id)
-                elif is_removed or rule.may_be_removed(video):
+                elif is_removed or evidence.may_be_removed(video):
                     self.suspect_ids.add(clip_id)
                 elif origin.licences.get(clip_id, row["licence"]) != row["licence"]:
                     self.relicensed_ids.add(clip_id)

@@ -10,11 +10,13 @@ from ....shared.shards import current
 from ....shared.shards.index_file import read_table
 from ....shared.shards.row_types import IndexRow, with_columns
 from ...export import deletion
-from ...export.deletion import DeletionRule, VideoHashes
+from ...export.decision import Action, Cause, LeftOut, Offered, Request, decide
+from ...export.deletion import Evidence, VideoHashes
 from ...export.origin import SourceDataset
-from ...export.provenance import ABSENT_SELECTION
 from ...export.withdrawal import copy_clips
 from .parts import AuditPart
+
+_OTHER_FOLDER = "or choose another folder for --repair"
 
 
 @dataclass
@@ -45,25 +47,24 @@ def check_plan(
     )
     replaced_tars = [repair_output.uri(f"{key}.tar") for key in complete_keys if key not in unchanged_keys]
 
-    if replaced_tars and origin is not None and origin.is_partial:
-        raise InputError(
-            f"{repair_output.folder}: was not updated, because a shard or its index is missing from {origin.out}. "
-            "Restore it, or choose another folder for --repair."
+    if replaced_tars and origin is not None:
+        action, reason = decide(
+            Offered(lacks_shard=origin.is_partial, lacks_selection=origin.lacks_selection), Request()
         )
-
-    if replaced_tars and origin is not None and origin.lacks_selection:
-        raise InputError(f"{repair_output.folder}: was not updated, because {ABSENT_SELECTION}.")
+        if action is Action.REFUSE:
+            raise InputError(f"{repair_output.folder}: was not updated, because {reason}, {_OTHER_FOLDER}.")
 
     if is_sample:
         sampled = {name for part in planned_parts for name in (part.place, *part.splits)}
-        if origin is not None:
-            sampled |= origin.removed_ids  # these clips are meant to go
+        removed_ids = origin.removed_ids if origin else set()
         rows = (row for tar in replaced_tars for row in shards.read_stored_index(tar).to_pylist())
-        if any(sampled.isdisjoint((row["clip_id"], row["source"])) for row in rows):
-            raise InputError(
-                f"{repair_output.folder}: holds clips outside this sample, which would be deleted. "
-                "Leave out --sample, or choose another folder for --repair."
-            )
+        for row in (row for row in rows if sampled.isdisjoint((row["clip_id"], row["source"]))):
+            cause = Cause.REMOVED if row["clip_id"] in removed_ids else Cause.NOT_COVERED
+            if decide(LeftOut(cause=cause), Request()).action is Action.REFUSE:
+                raise InputError(
+                    f"{repair_output.folder}: holds clips outside this sample, which would be deleted. "
+                    f"Leave out --sample, {_OTHER_FOLDER}."
+                )
 
 
 def _check_indexes(repair_output: Output) -> None:
@@ -102,29 +103,37 @@ def sort_out(
     judged_ids |= repaired_ids  # the report of an earlier release may still call a restored clip unreadable
     splits = {clip_id: split for part in planned_parts for clip_id, split in part.splits.items()}
     unreadable_ids = splits.keys() - judged_ids
-    rule = DeletionRule(origin, unreadable_ids) if origin else None
+    evidence = Evidence(origin, unreadable_ids) if origin else None
 
     # Earlier releases did not record the dataset. It is taken for the same if it still has one of the repaired clips.
     shares_clip = bool(new_keys & old_results.keys()) or any(
         row["clip_id"] in judged_ids for row in _read_rows(repair_output, replaced_keys)
     )
 
+    def describe(row: IndexRow, has_same_history: bool) -> LeftOut:
+        if row["clip_id"] in judged_ids:
+            return LeftOut(cause=Cause.AUDITED)
+        if row["clip_id"] in unreadable_ids:
+            return LeftOut(cause=Cause.UNREADABLE)
+        if evidence is None:
+            return LeftOut(cause=Cause.FAILED)
+        return evidence.describe(row["clip_id"], VideoHashes.of(row), has_same_history=has_same_history)
+
     try:
         for key in sorted(replaced_keys):
             identity = old_results[key].facts.get("dataset")
             has_same_history = origin.has_history(identity) if origin and identity else shares_clip
-            rows = {row["clip_id"]: row for row in _read_rows(repair_output, [key])}
-            for clip_id in sorted(rows.keys() - judged_ids - unreadable_ids):
-                video = VideoHashes.of(rows[clip_id])
-                if rule is None or rule.find_obstacle(clip_id, video, has_same_history=has_same_history):
+            kept_ids = set()
+            for row in (row for row in _read_rows(repair_output, [key]) if row["clip_id"] not in repaired_ids):
+                action, _ = decide(describe(row, has_same_history), Request())
+                if action is Action.REFUSE:
                     raise InputError(
-                        f"{repair_output.folder}: was not updated, because it would lose the clip {clip_id}, which is "
-                        "unreadable or missing in the audited dataset. "
-                        "Restore it, or choose another folder for --repair."
+                        f"{repair_output.folder}: was not updated, because it would lose the clip {row['clip_id']}, "
+                        f"which is unreadable or missing in the audited dataset. Restore it, {_OTHER_FOLDER}."
                     )
+                (leftovers.deleted_ids if action is Action.DELETE else kept_ids).add(row["clip_id"])
 
-            leftovers.deleted_ids |= rows.keys() - repaired_ids - unreadable_ids
-            if origin and (kept_ids := unreadable_ids.intersection(rows)):
+            if origin and kept_ids:
                 leftovers.kept_ids |= kept_ids
                 leftovers.kept_shards |= _keep_clips(repair_output, key, kept_ids, origin, splits)
     except InputError:

@@ -14,9 +14,9 @@ from ....shared.shards.row_types import IndexRow
 from ...common import hub
 from ...dataset import journal
 from .. import deletion
-from ..deletion import ABSENT_SHARD, DeletionRule, VideoHashes
+from ..decision import Action, Decision, Offered, Request, decide
+from ..deletion import Evidence, VideoHashes
 from ..origin import SourceDataset, has_index
-from ..provenance import ABSENT_SELECTION, OTHER_DATASET
 from ..report import REDO_ADVICE
 from .data_card import PublicationSummary
 
@@ -47,33 +47,32 @@ class PublishedClips:
     def find_deleted(self, update: PublicationSummary) -> set[str]:
         """Returns the IDs of the published clips that the update lacks. Raises InputError if one of them must stay."""
         deleted_ids = self._videos.keys() - update.clip_ids
-        if self._redo:
-            return deleted_ids
-
         can_replace_any_clip = self._has_same_history and not update.failures and not self._origin.is_partial
-        if self._unreadable_tars and not can_replace_any_clip:
+        if self._unreadable_tars and not can_replace_any_clip and not self._redo:
             raise InputError(
                 f"{min(self._unreadable_tars)}: is damaged and has no index, so it may hold clips that the update "
                 f"lacks. Restore it, {REDO_ADVICE}."
             )
 
-        for clip_id, obstacle in self._judge_absent_clips(update):
-            if obstacle:
+        for clip_id, (action, reason) in self._decide_left_out(update, Request(redo=self._redo)):
+            if action is Action.REFUSE:
                 raise InputError(
-                    f"{update.dest}: was not updated, because {obstacle}, {REDO_ADVICE}. "
+                    f"{update.dest}: was not updated, because {reason}, {REDO_ADVICE}. "
                     f"The update lacks {number(len(deleted_ids), 'published clip')}, such as {clip_id}."
                 )
         return deleted_ids
 
     def find_dropped(self, update: PublicationSummary) -> set[str]:
         """Returns the IDs of the deleted clips, except for those that only `redo` has given up."""
-        return {clip_id for clip_id, obstacle in self._judge_absent_clips(update) if obstacle is None}
+        decisions = self._decide_left_out(update, Request())
+        return {clip_id for clip_id, decision in decisions if decision.action is Action.DELETE}
 
-    def _judge_absent_clips(self, update: PublicationSummary) -> Iterator[tuple[str, str | None]]:
-        """Yields the ID of each published clip that the update lacks, with the reason why it must stay, if any."""
-        rule = DeletionRule(self._origin, failed_ids=update.failures)
+    def _decide_left_out(self, update: PublicationSummary, request: Request) -> Iterator[tuple[str, Decision]]:
+        """Yields the ID of each published clip that the update lacks, with what becomes of it."""
+        evidence = Evidence(self._origin, failed_ids=update.failures)
         for clip_id in sorted(self._videos.keys() - update.clip_ids):
-            yield clip_id, rule.find_obstacle(clip_id, self._videos[clip_id], has_same_history=self._has_same_history)
+            clip = evidence.describe(clip_id, self._videos[clip_id], has_same_history=self._has_same_history)
+            yield clip_id, decide(clip, request)
 
     def _read_hub_index(self, uri: str) -> list[IndexRow]:
         with suppress(InputError) if self._redo else nullcontext():
@@ -111,8 +110,8 @@ def check_same_labels(target: Output, origin: SourceDataset) -> None:
 
     columns = ["clip_id", "work_key"]
     published_keys = set(identify_labels(_read_published_rows(target, columns)))
-    if not published_keys.issubset(identify_labels(_read_rows(origin.out, columns))):
-        raise InputError(f"{target.folder}: was not updated, because {OTHER_DATASET}, {REDO_ADVICE}.")
+    has_same_labels = published_keys.issubset(identify_labels(_read_rows(origin.out, columns)))
+    _raise_if_refused(target, Offered(has_other_origin=not has_same_labels))
 
 
 def check_inputs(target: Output, origin: SourceDataset) -> None:
@@ -129,10 +128,16 @@ def check_inputs(target: Output, origin: SourceDataset) -> None:
 
     for row in map(origin.with_split, _read_rows(origin.out, columns)):
         had_index, had_split = published.get(row["clip_id"], (False, False))
-        if had_index and not has_index(row):
-            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SHARD}, {REDO_ADVICE}.")
-        if had_split and not row["split"] and origin.lacks_selection:
-            raise InputError(f"{target.folder}: was not updated, because {ABSENT_SELECTION}, {REDO_ADVICE}.")
+        lacks_selection = had_split and not row["split"] and origin.lacks_selection
+        _raise_if_refused(
+            target, Offered(lacks_shard=had_index and not has_index(row), lacks_selection=lacks_selection)
+        )
+
+
+def _raise_if_refused(target: Output, clip: Offered) -> None:
+    action, reason = decide(clip, Request())
+    if action is Action.REFUSE:
+        raise InputError(f"{target.folder}: was not updated, because {reason}, {REDO_ADVICE}.")
 
 
 def find_tars_of_clips(target: Output) -> dict[str, str]:
