@@ -8,6 +8,7 @@ from statistics import median
 from ...shared import scale
 from ...shared.process import messages
 from ...shared.process.terminal import number, some_of
+from ..checks.image import is_supplied_score
 from ..verdicts.evidence import UNTESTED
 from ..verdicts.explain import DROPPED, FLAGGED, PARTLY_USABLE, advice
 from ..verdicts.quality import FAIL_FACTOR
@@ -103,10 +104,9 @@ def _detail_lines(summary: Summary) -> Iterator[str]:
 def warnings(summary: Summary, out: str) -> Iterator[str]:
     """Yields the warnings that `curate` prints, such as about an empty training split."""
     for gate, count in sorted(summary.not_judged_by.items()):
-        yield (
-            f"Your threshold checks.{gate} could not judge {some_of(count, summary.status['annotated'], 'clip')}. "
-            "Clips that lack this score always pass the threshold."
-        )
+        clips = some_of(count, summary.status["annotated"], "clip")
+        remedy = "Add their scores to your list of videos." if is_supplied_score(gate) else "They pass the threshold."
+        yield f"Your threshold checks.{gate} could not judge {clips}. {remedy}"
 
     if summary.kept and not summary.split["train"]:
         yield (

@@ -39,6 +39,7 @@ _COMPLAINTS = {
     "balance": "its group already has the maximum number of clips",
     "best": "other clips have a higher quality score",
     "licences": "its licence is not allowed",
+    "unscored": "it lacks a score that you filter by",
     "min_frames": "too short",
     "fps": "its frame rate is not the requested one",
     "split_at_jumps": "time jumps where frames were dropped",
