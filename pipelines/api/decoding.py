@@ -4,7 +4,6 @@ import json
 from typing import Any
 
 from ...shared.errors import InputError
-from ...shared.files import url_secrets
 from ...shared.shards import members
 
 
@@ -30,8 +29,8 @@ def decode(key: str, data: bytes) -> Any:
 
 
 def _decode_metadata(data: bytes) -> dict[str, Any] | None:
-    metadata = json.loads(data)
-    if not isinstance(metadata, dict) or "seal" not in metadata:
-        return None
-    source = url_secrets.public(metadata["source"])  # earlier releases stored its signature
-    return metadata | {"source": source, "scale_source": members.scale_source_of(metadata)}
+    content = json.loads(data)
+    if not isinstance(content, dict) or "seal" not in content:
+        return None  # the JSON file of another dataset
+    metadata = members.parse_metadata(data)
+    return metadata | {"scale_source": members.scale_source_of(metadata)}

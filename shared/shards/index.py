@@ -9,8 +9,6 @@ import pyarrow as pa
 from jaxtyping import Int32
 
 from ..errors import InputError
-from ..files import url_secrets
-from ..old_names import FORMER_FIELDS
 
 FORMAT = 1
 """Version of shards and tables. Readers refuse a newer one."""
@@ -86,7 +84,6 @@ INDEX = pa.schema(
         ("degenerate", pa.string()),  # the cameras' flags; null if none
         ("metric", pa.bool_()),
         ("instances", pa.list_(pa.struct(_INSTANCE))),  # the dynamic ones, the largest first; null if the clip has none
-        ("things", pa.list_(pa.struct([(FORMER_FIELDS.get(name, name), kind) for name, kind in _INSTANCE]))),
         *zip(WORDS.names, WORDS.types),
         *zip(TIMES.names, TIMES.types),
         ("embedding", pa.list_(pa.float32())),  # a unit vector; null unless the recipe asks for it
@@ -112,33 +109,6 @@ SPLIT_FOLDERS = SPLIT_NAMES
 
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
-
-
-def without_secrets(table: pa.Table) -> pa.Table:
-    """Removes credentials and signatures from the source URLs in a table of clips, and from messages that quote them.
-
-    Earlier releases stored URLs together with their signatures.
-    """
-    import pyarrow.compute as pc
-
-    if "source" not in table.column_names:
-        return table
-    sources = table["source"]
-    suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@#]"))  # pyright: ignore[reportAttributeAccessIssue]
-    if all(url_secrets.public(source) == source for source in suspects.unique().to_pylist()):
-        return table
-
-    for column in {"source", "reason", "unused", "reasons"} & set(table.column_names):
-        texts = map(_redact, table[column].to_pylist(), sources.to_pylist())
-        position = table.column_names.index(column)
-        table = table.set_column(position, table.field(position), pa.array(texts, table.field(position).type))
-    return table
-
-
-def _redact(value: str | list | None, source: str | None) -> str | list | None:
-    if isinstance(value, list):
-        return [_redact(text, source) for text in value]
-    return url_secrets.redact(value.replace(source, url_secrets.public(source))) if value and source else value
 
 
 def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:

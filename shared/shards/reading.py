@@ -12,7 +12,7 @@ from ..clip import AnnotatedClip
 from ..errors import InputError
 from . import absent, current, lone_tars, removals
 from .current import CurrentShard, folder_of, split_uri, uris_of
-from .index import INDEX, VERSION, without_secrets
+from .index import INDEX, VERSION
 from .index_file import SHA256_KEY, read_index_metadata, read_table
 from .members import decode, is_requested
 from .read_ahead import map_ahead
@@ -104,7 +104,7 @@ def _iter_stored_indexes(
 def _read_rows(name: str, shard: CurrentShard, columns: Collection[str] | None) -> pa.Table:
     """Reads a shard's index rows. They name its tar as it is called now, since merging datasets renames shards."""
     if not shard.has_index:
-        return _select(without_secrets(lone_tars.rebuild_index(shard.index)), columns)
+        return _select(lone_tars.rebuild_index(shard.index), columns)
     table = read_table(shard.index, columns)
     if "shard" not in table.column_names:
         return table

@@ -31,8 +31,9 @@ from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
 from . import absent, current, duplicate_search_cache, exclusion_columns, removals
-from .index import PARTS, TIMES, VERSION, WORDS, distinct_texts, without_secrets
+from .index import PARTS, TIMES, VERSION, WORDS, distinct_texts
 from .row_types import SelectionRow
+from .upgrade import without_secrets
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile

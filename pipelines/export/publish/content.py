@@ -66,8 +66,7 @@ def assemble(folder: str, row: IndexRow, conversion: Conversion | None) -> Shard
     """
     members = _read_verified(folder, row) if conversion is None else _complete_members(folder, row, conversion)
     if conversion is not None and conversion.columns:
-        # `things` is the former name of `instances`, and is filled in again when the index is written.
-        stored_columns = {name: row.get(name) for name in INDEX.names if name != "things"}
+        stored_columns = {name: row.get(name) for name in INDEX.names}
         row = cast(IndexRow, {**stored_columns, **conversion.columns})
 
     corrected = {name: row[name] or "" for name in CORRECTABLE}
