@@ -43,3 +43,7 @@ def parse(text: str | None, num_frames: int) -> Sketch | None:
         return np.frombuffer(base64.b64decode(text or ""), np.uint8).reshape(num_frames, CELLS)
     except ValueError:
         return None
+
+
+def count_frames(text: str | None) -> int:
+    return len(base64.b64decode(text or "")) // CELLS
