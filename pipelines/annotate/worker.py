@@ -83,11 +83,13 @@ class VideoClips:
         """
         caption = entry.caption
         scores = entry.scores
+        recording = ""
         if self._footage is not None:
             self._footage.refuse_excluded(entry.uri, entry.place or entry.uri)
             note = self._footage.describe(entry.uri)
             caption = note.caption
             scores = note.scores
+            recording = note.recording
         metadata = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as, "raw_fps": entry.fps}
         source_video = video.probe(
             entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
@@ -100,7 +102,7 @@ class VideoClips:
             camera = camera and self._importer.complete_calibration(entry, source_video, camera)
 
         untested_spans: list[cutting.Span] = []
-        clips = cut_list.ClipListWriter(to, entry.dataset, matched.longest_gap if matched else 0)
+        clips = cut_list.ClipListWriter(to, entry.dataset, matched.longest_gap if matched else 0, recording=recording)
 
         def add_wanted_clips(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
@@ -173,9 +175,8 @@ class SceneClips:
         self._dataset.refuse_excluded(entry.uri, entry.place or entry.uri)
         scene = self._open(entry.uri)
         spans = importing.cut_scene(scene, self._cut, selfcheck.check_scene(scene), entry.known_as)
-        cut_list.write(
-            to, entry.dataset, importing.as_video(scene.facts, self._cut.fps), list(filter(is_wanted, spans))
-        )
+        scene_video = importing.as_video(scene.facts, self._cut.fps)
+        cut_list.write(to, entry.dataset, scene_video, list(filter(is_wanted, spans)), recording=scene.facts.recording)
         return scene.facts.unused
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:

@@ -64,7 +64,8 @@ def _read_labeled_clip(folder: str, row: DraftRow) -> Item:
     except InputError:
         files.remove(clip_uri(folder, clip_id))
         raise _DamagedClipError(clip_id) from None
-    return clip_id, members, complete_row | {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
+    from_cutting = ("source", "source_sha256", "recording", "phash", "unused")
+    return clip_id, members, complete_row | {name: row[name] for name in from_cutting}
 
 
 def _update_metadata(clip: Item, metadata: DraftRow) -> Item:
