@@ -16,7 +16,7 @@ from ...shared.video import Video, frame_folder, hash_content, is_frame_folder
 from .ranges import advise_renaming
 
 IsRecorded = Callable[[str], bool]
-"""Tells whether the dataset folder already has an entry with this `key`, `file_name` or `key_after_move`."""
+"""Tells whether the dataset folder already has an entry with this `key` or `file_name`."""
 
 _HASHED_FILES = 64
 """A scene of a dataset may have many gigabytes, so its hash is that of its size and of this many of its files."""

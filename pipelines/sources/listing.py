@@ -291,7 +291,7 @@ class Listing:
     ) -> None:
         """Prepares a cached listing of the videos in `source`, without reading it yet.
 
-        `recorded_keys` returns the `key`, `file_name` and `key_after_move` of each video that the dataset already has.
+        `recorded_keys` returns the `key` and `file_name` of each video that the dataset already has.
         The other arguments are passed on to `entries`.
         """
         self._recorded = functools.cache(lambda: set(map(hash, recorded_keys())))

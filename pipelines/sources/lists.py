@@ -18,7 +18,7 @@ from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.process.terminal import number
-from . import origins, own_output, ranges, row_parts, rows, times_of_day, upgrade
+from . import origins, own_output, ranges, row_parts, rows, times_of_day
 from .columns import MEANINGS, TIMES, meaning_of
 from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
@@ -58,7 +58,6 @@ class VideoList:
 
         expected = f"a column that names the video: {_VIDEO_COLUMNS}"
         self._table = tables.Table(uri, lambda column: meaning_of(column) != "", expected)
-        self._was_ignored = False
         self._holds_times_of_day: dict[str, bool] = {}
         locate_label_file = functools.partial(_locate_path, _folder_of(uri))
         self._pose_columns = PoseColumns(uri, copy.deepcopy(self._table).with_bad_rows, locate_label_file)
@@ -145,11 +144,10 @@ class VideoList:
         """
         example = ""
         try:
-            for index, (row, videos, is_absent) in enumerate(self._look_for_videos()):
+            for row, videos, is_absent in self._look_for_videos():
                 if not videos or not self._has_video_column():
                     continue
                 if not is_absent and not any(map(files.is_web, videos)):
-                    self._was_ignored = upgrade.was_ignored(self.uri, index, self._table.columns)
                     return ""
                 if not example and isinstance(row, tables.Row):
                     example = files.printable(videos[0])
@@ -206,10 +204,7 @@ class VideoList:
         return _locate_path(self._video_folder, name)
 
     def _read_row(self, row: tables.Row, video: str, left_out: LeftOut) -> list[Entry]:
-        """Parses a table row into the video segments to label, one per time range. Errors are recorded in `left_out`.
-
-        If the video was already labeled without these ranges, it warns and ignores them.
-        """
+        """Parses a table row into the video segments to label, one per time range. Errors go to `left_out`."""
         parts = []
         entries = []
         errors = []
@@ -225,15 +220,6 @@ class VideoList:
             except InputError as error:
                 errors.append(error)
 
-        if labeled_entry := self._find_labeled_without_range(row, video, entries):
-            rows.warn_once(
-                self.uri,
-                f"{row.where}: the row selects parts of a video that this dataset folder has labeled without that "
-                "selection. Such videos keep their clips, which all have the first caption. To label only the parts, "
-                "annotate into a new folder.",
-            )
-            return [labeled_entry]
-
         range_column = next(iter(ranges.find_columns(row).values()), "")
         if errors:
             problem = str(errors[0])
@@ -241,22 +227,6 @@ class VideoList:
                 problem = f"{problem.removesuffix('.')}. {ranges.advise_renaming(range_column)}"
             left_out.add_bad_row(row.where, problem, [video])
         return [replace(entry, range_column=range_column) if entry.tag else entry for entry in entries]
-
-    def _find_labeled_without_range(self, row: tables.Row, video: str, parts: list[Entry]) -> Entry | None:
-        """Detects a video that was already labeled without the time ranges in its table row, as older releases did.
-
-        Labeling those ranges (`parts`) now would label their frames twice. Returns the video's entry without them, to
-        be used in their place, or None if the video was not labeled that way.
-        """
-        if not self._is_recorded(video.rpartition("/")[2]) or any(self._is_recorded(part.key) for part in parts):
-            return None
-
-        entry = upgrade.read_as_before(self.uri, row, video, ignores_range=self._was_ignored)
-        if entry is None or any(part.key == entry.key for part in parts):
-            return None
-        if any(upgrade.is_in_dataset(part, self._is_recorded) for part in parts):
-            return None
-        return entry if upgrade.is_in_dataset(entry, self._is_recorded) else None
 
 
 def find_video_list(

@@ -23,7 +23,7 @@ def split_by_range(row: tables.Row) -> list[tables.Row]:
     shared_cells = _cells_without_range(row)
     lists = _read_lists(shared_cells)
     if len(part_ranges) == 1:
-        return [_with_cells(row, {**without_ranges(row).cells, **part_ranges[0]})]
+        return [_with_cells(row, {**_without_ranges(row).cells, **part_ranges[0]})]
 
     parts = [shared_cells | range_cells for range_cells in part_ranges]
     for column, values in lists.items():
@@ -43,7 +43,7 @@ def split_by_range(row: tables.Row) -> list[tables.Row]:
     return [_with_cells(row, cells) for cells in parts]
 
 
-def without_ranges(row: tables.Row) -> tables.Row:
+def _without_ranges(row: tables.Row) -> tables.Row:
     """Reduces a table row with several time ranges to a row for the whole video.
 
     It keeps the lists of licences and captions, and the first value of any other per-range list.

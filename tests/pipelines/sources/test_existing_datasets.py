@@ -1,4 +1,4 @@
-"""A dataset folder continues as it began, although its list is now read differently than when it was labeled."""
+"""A dataset folder keeps its clips if the metadata of their videos changes or becomes unreadable."""
 
 import json
 from pathlib import Path
@@ -24,45 +24,21 @@ def annotate_row(folder: Path, **cells: Any) -> list[tuple[str, str, str]]:
     return sorted((clip.id, clip.caption, clip.licence) for clip in shards.read_clips(str(folder / "out")))
 
 
-@pytest.mark.parametrize("captions", [["one", "two"], ["one", "two", "three"]])
-def test_a_video_that_was_labeled_whole_keeps_its_clips_and_caption(tmp_path: Path, captions: list[str]) -> None:
-    clips_before = annotate_row(tmp_path, caption="one")
+def test_ranges_of_a_video_that_was_labeled_whole_are_labeled_beside_its_clips(tmp_path: Path) -> None:
+    clips_before = annotate_row(tmp_path, caption="whole")
 
-    assert annotate_row(tmp_path, caption=captions, timestamps=TWO_RANGES) == clips_before
+    clips = annotate_row(tmp_path, caption=["one", "two"], timestamps=TWO_RANGES)
 
-
-def test_annotate_restores_a_lost_caption_and_a_garbled_licence(tmp_path: Path) -> None:
-    damaged_clips = annotate_row(tmp_path, licence="garbled")
-
-    clips = annotate_row(tmp_path, caption=["one", "two"], licence=["MIT", "CC0-1.0"], timestamps=TWO_RANGES)
-
-    assert clips == [(clip_id, "one", "MIT AND CC0-1.0") for clip_id, _, _ in damaged_clips]
+    assert set(clips_before) < set(clips)
+    assert {caption for _, caption, _ in clips} == {"whole", "one", "two"}
 
 
-@pytest.mark.parametrize("cells", [{"start_frame": 2, "end_frame": 8}, {"timestamp": [0, 1]}, {"start_ms": "soon"}])
-def test_adding_a_time_range_to_an_already_labeled_video_changes_no_clips(
-    tmp_path: Path, cells: dict[str, Any]
-) -> None:
-    clips_before = annotate_row(tmp_path, caption="one")
+def test_annotate_corrects_a_licence_and_labels_nothing(tmp_path: Path) -> None:
+    clips_before = annotate_row(tmp_path, licence="garbled")
 
-    assert annotate_row(tmp_path, caption="one", **cells) == clips_before
+    clips = annotate_row(tmp_path, caption="one", licence=["MIT", "CC0-1.0"])
 
-
-def test_a_moved_video_that_was_labeled_whole_is_not_labeled_in_parts(tmp_path: Path) -> None:
-    clips_before = annotate_row(tmp_path / "before")
-    moved_folder = (tmp_path / "before").rename(tmp_path / "after")
-
-    assert annotate_row(moved_folder, timestamps=TWO_RANGES) == clips_before
-
-
-def test_adding_metadata_json_with_a_time_range_captions_existing_clips_and_adds_none(tmp_path: Path) -> None:
-    quick.video(tmp_path / "in" / "a.mp4", 0)
-    run_annotate(tmp_path / "in", tmp_path / "out")
-    (tmp_path / "in" / "metadata.json").write_text('[{"video": "a.mp4", "end": 1, "text": "one"}]')
-
-    run_annotate(tmp_path / "in", tmp_path / "out")
-
-    assert [clip.caption for clip in shards.read_clips(str(tmp_path / "out"))] == ["one", "one"]
+    assert clips == [(clip_id, "one", "MIT AND CC0-1.0") for clip_id, _, _ in clips_before]
 
 
 def test_annotate_fails_but_keeps_the_clips_of_a_video_whose_csv_row_becomes_malformed(tmp_path: Path) -> None:
