@@ -105,7 +105,6 @@ SPLIT_NAMES = {
     **dict.fromkeys(("test", "testing"), "test"),
 }
 """The `split` that a video gets from each of these names, in a folder's name or in its metadata."""
-SPLIT_FOLDERS = SPLIT_NAMES
 
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
