@@ -1,4 +1,4 @@
-"""Reads the kept clips of a dataset folder in batches: python examples/dataloader.py OUT"""
+"""Reads the training clips of a dataset folder in batches: python examples/dataloader.py OUT"""
 
 import sys
 

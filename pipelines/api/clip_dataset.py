@@ -9,21 +9,22 @@ import torch
 from torch.utils.data import Dataset
 
 from ...shared.shards.kept import sampling_weights
-from .items import Item, ItemReader, Split, WindowChoice
+from .items import Item, ItemReader, WindowChoice
 from .ranks import detect_rank, find_starting_loader
+from .splits import Split
 
 
 class ClipDataset(Dataset[Item]):
-    """A map-style PyTorch dataset of the clips that `worldreel curate` kept.
+    """A map-style PyTorch dataset of the training clips that `worldreel curate` kept.
 
     Each item is a dict with the tensors `rgb`, `world_from_cam`, `intrinsics`, `depth`, `flow`, `dynamic`,
     `unknown`, `scene_flow`, `scene_flow_valid` and `source_frames`, the number of each frame in the source video. It
-    also has the plain values `id`, `source`, `caption`, `fps`, `metric` and `scale_source`. All items have the same
-    shapes, so a plain `DataLoader` can batch them. To train on several ranks, use a `DistributedSampler`.
+    also has the plain values `id`, `source`, `split`, `caption`, `fps`, `metric` and `scale_source`. All items have the
+    same shapes, so a plain `DataLoader` can batch them. To train on several ranks, use a `DistributedSampler`.
     The scene flow is that between adjacent frames. Only `read_clips` gives `key_scene_flow`, which spans four.
 
     * `out` is a curated dataset folder, on a disk or in a bucket.
-    * `split` is `"train"`, `"validation"` or `"test"`. By default, the dataset holds the clips of all three splits.
+    * `split` is `"train"` by default. Pass `"validation"` or `"test"` for held-out clips, or `"all"` for every split.
     * `frames` is the number of frames per item, by default that of the shortest clip. Shorter clips are left out.
     * `window="first"` takes the first frames of a clip's longest usable frame range. With `"random"`, the epochs go
       through all usable windows of `frames` frames in a random order. Windows start at every fourth frame.
@@ -47,7 +48,7 @@ class ClipDataset(Dataset[Item]):
         self,
         out: str | os.PathLike[str],
         *,
-        split: Split | None = None,
+        split: Split = "train",
         frames: int | None = None,
         size: tuple[int, int] | None = None,
         labels: Collection[str] | None = None,

@@ -29,8 +29,13 @@ _ADVICE = (
     "take previews from a second stream, or give this one directly to torchdata's StatefulDataLoader "
     "and save that loader's state"
 )
-_LATER_FIELDS = {"bookmark": 0, "moves_from": 0, "mixes_passes": True}
-"""The fields of `Progress` that the first release with states lacked, with the values that describe its behavior."""
+_RESTART = "instead of loading that state, call set_epoch(n) on the stream to begin the interrupted epoch again"
+OLD_STATE = (
+    "the loader's state is from an earlier release of worldreel, which gave this stream another order, so resuming "
+    f"would repeat some clips and miss others; {_RESTART}"
+)
+_LATER_FIELDS = {"bookmark": 0, "moves_from": 0, "split": None}
+"""The fields of `Progress` that the first release with states lacked, with their values for a state without them."""
 
 
 @dataclass(kw_only=True)
@@ -47,12 +52,12 @@ class Progress:
     seed: int
     moves_from: int | None = None
     """The position from which each pass divides the clips anew. Before it, and with None, readers keep their clips."""
-    mixes_passes: bool = False
-    """Whether a `shuffle` stage keeps its buffer from one pass to the next."""
     rank: int
     worker: int
     num_readers: int
     division: str
+    split: str | None
+    """The stream's argument `split`. Earlier releases did not record it, and read all splits by default."""
     is_finished: bool = False
     """Whether the epoch is over, so that a resumed reader begins the next one."""
 
@@ -66,10 +71,16 @@ class Progress:
         return state | {"division": f"{self.division}\n{json.dumps(later_fields)}"}
 
     @classmethod
-    def from_state(cls, state: Mapping[str, Any]) -> "Progress":
-        """Reads a saved state. One of the release that first had states continues by that release's rules."""
+    def from_state(cls, state: Mapping[str, Any], *, shuffles_epochs: bool) -> "Progress":
+        """Reads a saved state. `shuffles_epochs` says whether the stream has a `shuffle` stage and `with_epoch`.
+
+        The first release with states ordered such a stream differently, so its unfinished epochs raise InputError.
+        """
         division, _, appended = state["division"].partition("\n")
-        later_fields = json.loads(appended) if appended else _LATER_FIELDS
+        later_fields = _LATER_FIELDS | json.loads(appended or "{}")
+        has_first_order = later_fields.pop("mixes_passes", not appended)
+        if has_first_order and shuffles_epochs and not state["is_finished"]:
+            raise InputError(OLD_STATE)
         return cls(**{**state, **later_fields, "division": division})
 
 
@@ -155,6 +166,7 @@ class Bookmarks:
             worker=reader.worker,
             num_readers=reader.share.num_readers,
             division=reader.division,
+            split=reader.split,
         )
 
     def begin(self, reader: Reader, position: int) -> None:
@@ -187,6 +199,7 @@ class Bookmarks:
                 "the stream's state was not saved by this loader worker; "
                 "to resume with workers, save and load the state of torchdata's StatefulDataLoader"
             )
+        _check_split(saved, reader)
         if saved.division != reader.division:
             log.warning(
                 f"The stream's state was saved with {saved.division}, but the stream has {reader.division}. "
@@ -199,6 +212,21 @@ class Bookmarks:
         self._resumed_moves[_local_rank(reader)] = saved.moves_from == 0
         if saved.rank == reader.rank_info.rank:
             self._torch_seeds[_local_rank(reader)] = saved.seed % 2**63
+
+
+def _check_split(saved: Progress, reader: Reader) -> None:
+    """Raises InputError unless a saved state is of the reader's split. Its positions would then mean other clips."""
+    if saved.split is None and saved.division != reader.division:
+        raise InputError(
+            f"the stream's state was saved with {saved.division}, but the stream has {reader.division}. The release "
+            "that saved it read all splits by default. To resume exactly, and keep reading held-out clips, pass "
+            f'split="all" and use the same ranks and workers. Otherwise, {_RESTART}'
+        )
+    if saved.split not in (None, reader.split):
+        raise InputError(
+            f"the stream's state was saved with split={saved.split!r}, but the stream has split={reader.split!r}; "
+            f"pass the same split or, {_RESTART}"
+        )
 
 
 def _make_shared(shape: tuple[int, ...], value: int) -> torch.Tensor:
@@ -243,6 +271,7 @@ class Epoch:
                 rank=reader.rank_info.rank,
                 num_readers=reader.share.num_readers,
                 division=reader.division,
+                split=reader.split,
             )
             self._has_begun = True
 
@@ -261,12 +290,6 @@ class Epoch:
         """Records where an epoch with a length has ended."""
         is_old = self._set_epoch_at_start != self._bookmarks.last_set_epoch
         self._bookmarks.finish(self.reader, self.progress.position, is_old=is_old)
-
-    def begin_without_moves(self) -> None:
-        """Begins as the releases without a saved state did. They moved no clips, and `set_epoch` ignored `repeat`."""
-        self.rules = replace(self.rules, passes=1, moves_clips=False)
-        self.begin()
-        self._bookmarks.restore(self.reader, self.progress)  # for the later epochs
 
     def moves_clips(self, position: int) -> bool:
         return self.progress.moves_from is not None and position >= self.progress.moves_from

@@ -34,8 +34,8 @@ from ...shared.shards.removals import removed_uri
 from ...shared.shards.resizing import ResizeCounter
 from ...shared.shards.row_types import ClipRow, SelectionRow, with_columns
 from ...shared.shards.selection import check_current, in_shards, iter_row_groups, read_schema, selection_uri
+from .splits import Split, check_split
 
-Split = Literal["train", "validation", "test"]
 WindowChoice = Literal["first", "random"]
 Item = dict[str, Any]
 
@@ -67,7 +67,7 @@ class ItemReader:
     def __init__(
         self,
         out: str,
-        split: Split | None,
+        split: Split,
         frames: int | None,
         size: tuple[int, int] | None,
         labels: Collection[str] | None,
@@ -83,12 +83,13 @@ class ItemReader:
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
         if window not in ("first", "random"):
             raise InputError(f"window is {window!r}, expected 'first' or 'random'")
+        check_split(split)
 
         self._labels = _parse_label_names(labels)
         out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
         self._missing_shards = check_current(out)
         self.dataset_folder = out
-        self._split = split
+        self.split = split
         self._has_weights = weights
         self._window = window
         self._partial_clips = partial_clips
@@ -181,7 +182,7 @@ class ItemReader:
             clip = weights.unfiltered.with_(motion=clip.motion)
         clip = clip.cut(0, self.frames - 1)
 
-        item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
+        item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps, "split": row["split"]}
         item["source"] = url_secrets.public(clip.source)  # the selection of an earlier release may have a signed URL
         cameras = clip.cameras if "cameras" in self._labels else None
         depth = clip.depth if "depth" in self._labels else None
@@ -231,7 +232,7 @@ class ItemReader:
             longest = int(kept.kept_lengths(rows).max(initial=longest))
             sizes.update(zip(rows["height"].to_pylist(), rows["width"].to_pylist()))
 
-        in_split = f" in the split {self._split}" if self._split else ""
+        in_split = "" if self.split == "all" else f" in the split {self.split}"
         explanation = f"of {num_kept} kept clips{in_split}, {num_short} have fewer than {self.frames} frames"
         if self._required:
             explanation += f" and {num_unlabeled} lack {' or '.join(self._required)}"
@@ -239,7 +240,8 @@ class ItemReader:
         num_partial = sum(map(len, with_partial)) - sizes.total()
         advice = f"partial_clips=True would add {number(num_partial, 'partly usable clip')}" if num_partial > 0 else ""
         if not sizes:
-            reasons = "; ".join(filter(None, [explanation, advice]))
+            other_splits = 'split="all" reads the other splits too' if in_split and not num_kept else ""
+            reasons = "; ".join(filter(None, [explanation, advice, other_splits]))
             raise InputError(
                 f"{self.dataset_folder}: has no clip that fits the arguments of this ClipDataset ({reasons})"
             )
@@ -258,7 +260,7 @@ class ItemReader:
                 rows = rows.select([name for name in rows.schema.names if name != "kept_frames"])
                 rows = rows.append_column("kept_frames", pa.array(ranges, exclusion_columns.FRAMES))
             rows = rows.filter((kept.sampling_weights(rows) > 0) & ~in_shards(rows, self._missing_shards))
-            yield rows if self._split is None else rows.filter(pc.field("split") == self._split)
+            yield rows if self.split == "all" else rows.filter(pc.field("split") == self.split)
 
     def _find_partial_ranges(self, row: Any) -> list[Any]:
         """Returns the frame ranges that `partial_clips` takes from a clip, in place of those that passed every check.

@@ -27,15 +27,6 @@ class AccelerateLoaderInfo:
 
 
 @dataclass(frozen=True, kw_only=True)
-class StateWithoutPosition:
-    """Describes a state of a StatefulDataLoader from a release whose stream had none, so it only counts batches."""
-
-    is_within_epoch: bool
-    items_to_skip: int
-    """The items that the stream must skip itself. With workers, torchdata skips them."""
-
-
-@dataclass(frozen=True, kw_only=True)
 class RankInfo:
     """The rank of a process in distributed training, and the Accelerate loader that it reads through, if any."""
 
@@ -44,8 +35,8 @@ class RankInfo:
     is_in_group: bool
     """Whether the ranks have a process group, so that one which takes more steps would wait for the others forever."""
     prepared: AccelerateLoaderInfo | None
-    old_state: StateWithoutPosition | None
-    """The state with which a loader is starting the process or its iterator, if that state has no position."""
+    lacks_position: bool
+    """Whether a loader is starting the process or its iterator from a state that has no position of the stream."""
 
 
 def detect_rank() -> RankInfo:
@@ -54,8 +45,13 @@ def detect_rank() -> RankInfo:
     is_in_group = torch.distributed.is_available() and torch.distributed.is_initialized()
     loader = _find_prepared_loader()
     prepared = None if loader is None else _inspect_accelerate_loader(loader)
-    old_state = _find_state_without_position()
-    return RankInfo(rank=rank, num_ranks=num_ranks, is_in_group=is_in_group, prepared=prepared, old_state=old_state)
+    return RankInfo(
+        rank=rank,
+        num_ranks=num_ranks,
+        is_in_group=is_in_group,
+        prepared=prepared,
+        lacks_position=_is_resuming_without_position(),
+    )
 
 
 def find_starting_loader() -> AccelerateLoaderInfo | None:
@@ -85,10 +81,10 @@ def find_saving_iterator() -> Iterator[Any] | None:
     return None
 
 
-def _find_state_without_position() -> StateWithoutPosition | None:
-    """Describes the state that a calling StatefulDataLoader is loading, if it lacks the state of its dataset.
+def _is_resuming_without_position() -> bool:
+    """Whether a calling StatefulDataLoader resumes within an epoch, from a state that lacks that of its dataset.
 
-    torchdata tells the dataset nothing of such a state, and without workers, it would begin the epoch again.
+    The stream of earlier releases had no state. torchdata does not tell the dataset, which would begin the epoch again.
     """
     for variables in _find_calls(_TORCHDATA, method="__init__"):
         loader, state = variables.get("loader"), variables.get("next_iter_state")
@@ -98,16 +94,11 @@ def _find_state_without_position() -> StateWithoutPosition | None:
         if snapshot := state.get("_snapshot"):
             dataset_states = [worker["dataset_state"] for worker in snapshot["_worker_snapshots"].values() if worker]
             num_batches = snapshot["_snapshot_step"] + state["_steps_since_snapshot"]
-            items_to_skip = 0
         else:
             dataset_states = [state["dataset_state"]]
             num_batches = state["_num_yielded"]
-            items_to_skip = num_batches * (loader.batch_size or 1)
-
-        if None in dataset_states:
-            is_within_epoch = num_batches > 0 and not state["_iterator_finished"]
-            return StateWithoutPosition(is_within_epoch=is_within_epoch, items_to_skip=items_to_skip)
-    return None
+        return None in dataset_states and num_batches > 0 and not state["_iterator_finished"]
+    return False
 
 
 def _find_prepared_loader(method: str | None = None) -> Any:

@@ -80,6 +80,7 @@ class Reader:
     """The seed of its orders and windows, or None if that is the seed of torch."""
     division: str
     """What is divided among whom. Positions mean other clips if that changes."""
+    split: str
 
 
 class RowSource:
@@ -121,6 +122,7 @@ class RowSource:
             share=share,
             seed=default_seed if self._seed is None else self._seed,
             division=f"{self.num_items} clips, {share.num_readers} readers and seed={self._seed}",
+            split=self._items.split,
         )
 
     def _divide(self, rank_info: RankInfo, *, has_length: bool) -> Share:

@@ -51,10 +51,6 @@ class Stages:
     def have_shuffle(self) -> bool:
         return any(_is_filter(stage, filters.shuffle) for stage in self._stages)
 
-    @property
-    def have_unseeded_shuffle(self) -> bool:
-        return any(map(_is_unseeded_shuffle, self._stages))
-
     def _has_only(self, *kinds: Any) -> bool:
         return all(any(_is_filter(stage, kind) for kind in kinds) for stage in self._stages)
 
@@ -94,7 +90,7 @@ class Stages:
         chunk_size = self.count_epoch_inputs(index)
         if chunk_size is None:
             return stage(inputs)
-        if self.span_passes and not epoch.progress.mixes_passes:
+        if self.span_passes:
             stage = partial(_run_in_passes, stage, epoch)
         return _run_in_chunks(stage, inputs, chunk_size)
 

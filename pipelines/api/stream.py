@@ -12,15 +12,11 @@ from webdataset.compat import FluidWrapper
 
 from ...shared.errors import InputError
 from ...shared.shards.selection import check_current
-from .epochs import Bookmarks, Epoch, Iterators, Progress
-from .items import Item, ItemReader, Split, WindowChoice
-from .ranks import (
-    StateWithoutPosition,
-    find_saving_iterator,
-    find_starting_loader,
-    is_lightning_fetching_ahead,
-)
+from .epochs import OLD_STATE, Bookmarks, Epoch, Iterators, Progress
+from .items import Item, ItemReader, WindowChoice
+from .ranks import find_saving_iterator, find_starting_loader, is_lightning_fetching_ahead
 from .row_source import RowSource
+from .splits import Split
 from .stages import Stages
 
 log = logging.getLogger(__name__)
@@ -34,7 +30,7 @@ _MAX_EMPTY_PASSES = 20
 def stream_clips(
     out: str | os.PathLike[str],
     *,
-    split: Split | None = None,
+    split: Split = "train",
     frames: int | None = None,
     size: tuple[int, int] | None = None,
     labels: Collection[str] | None = None,
@@ -50,7 +46,8 @@ def stream_clips(
     """Streams the clips that `worldreel curate` kept, for datasets that are too large for `ClipDataset`.
 
     The result is a `webdataset` pipeline whose memory use does not grow with the number of clips. It takes the
-    arguments of `ClipDataset` and yields the same items, but it ignores the clips' sampling weights.
+    arguments of `ClipDataset` and yields the same items, by default those of the split `train`. But it ignores the
+    clips' sampling weights.
 
     * `shuffle=True` gives each pass over the clips another order.
     * `seed` determines these orders and the random windows, and must be the same on all ranks. By default, it is the
@@ -142,12 +139,15 @@ class _ClipPipeline(FluidWrapper):
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Makes the next iteration continue from a state that `state_dict` returned."""
-        self._iterators.loaded = Progress.from_state(state) if state else None
+        shuffles_epochs = self._stages.have_shuffle and self.nsamples > 0
+        self._iterators.loaded = Progress.from_state(state, shuffles_epochs=shuffles_epochs) if state else None
 
     def __iter__(self) -> Iterator[Any]:
         # This is no generator, because a loader may ask for the state before it takes the first item.
         reader = self._source.find_reader(has_length=self.nsamples > 0)
-        is_reused_worker = self._has_worker_iterated()
+        if reader.rank_info.lacks_position:
+            raise InputError(OLD_STATE)
+
         saved, self._iterators.loaded = self._iterators.loaded, None
         epoch = Epoch(self._bookmarks, reader, self._stages.epoch_rules, saved)
         if epoch.progress.steps and reader.worker <= 1 and is_lightning_fetching_ahead():
@@ -158,8 +158,6 @@ class _ClipPipeline(FluidWrapper):
 
         iterator = self._run_epoch(epoch)
         self._iterators.add(iterator, epoch)
-        if reader.rank_info.old_state and not saved and not is_reused_worker:
-            self._replay(reader.rank_info.old_state, epoch, iterator)
         return iterator
 
     iterator = __iter__
@@ -167,27 +165,6 @@ class _ClipPipeline(FluidWrapper):
     def _has_worker_iterated(self) -> bool:
         """Whether this is a loader worker that has made an iterator itself, as opposed to inheriting one by a fork."""
         return self._iterators.latest is not None and self._iterators.latest.reader.worker > 0
-
-    def _replay(self, state: StateWithoutPosition, epoch: Epoch, iterator: Iterator[Any]) -> None:
-        """Resumes a loader whose state only counts batches, by giving the order of the release that saved it.
-
-        That is impossible after a `shuffle` stage without a seed, which that release seeded in another way. With
-        `with_epoch`, it is impossible after any `shuffle` stage, or if the readers' batches do not divide the clips.
-        """
-        share = epoch.reader.share
-        rows_per_step = epoch.rules.rows // self.nsamples if epoch.rules.rows else 1
-        is_even = share.period % (share.num_readers * share.block) == 0 and share.pass_length % rows_per_step == 0
-        is_reshuffled = self._stages.have_shuffle if epoch.rules.rows else self._stages.have_unseeded_shuffle
-        if state.is_within_epoch and (not is_even or is_reshuffled):
-            raise InputError(
-                "the loader's state is from worldreel 0.2.2474 or older, which gave this stream another order, so "
-                "resuming would repeat some clips and miss others; instead of loading that state, call set_epoch(n) "
-                "on the stream to begin the interrupted epoch again"
-            )
-
-        epoch.begin_without_moves()
-        for _ in islice(iterator, state.items_to_skip):
-            pass
 
     def _run_epoch(self, epoch: Epoch) -> Iterator[Any]:
         """Yields the rest of an epoch, and counts its steps."""

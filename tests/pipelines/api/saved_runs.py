@@ -15,8 +15,6 @@ STAGES = {
     "epochs": lambda clips: clips.with_epoch(8),
     "shuffle stage": lambda clips: clips.shuffle(4),
     "shuffle stage in epochs": lambda clips: clips.shuffle(30).with_epoch(25),
-    "seeded shuffle": lambda clips: clips.shuffle(5, seed=1),
-    "seeded shuffle stage in epochs": lambda clips: clips.shuffle(5, seed=1).with_epoch(8),
 }
 EPOCH = 2
 STOP = 2
@@ -27,13 +25,11 @@ def name_window(item):
     return f"{item['id']}@{int(item['source_frames'][0])}"
 
 
-def make_loader(out, stages, workers, shuffle, **options):
-    clips = worldreel.stream_clips(out, frames=9, labels=["cameras"], window="random", shuffle=shuffle, seed=0)
+def make_loader(out, stages, workers, shuffle, **split):
+    clips = worldreel.stream_clips(out, frames=9, labels=["cameras"], window="random", shuffle=shuffle, seed=0, **split)
     clips = STAGES[stages](clips.map(name_window))
     context = "fork" if workers else None
-    return StatefulDataLoader(
-        clips, 2, num_workers=workers, collate_fn=list, multiprocessing_context=context, **options
-    )
+    return StatefulDataLoader(clips, 2, num_workers=workers, collate_fn=list, multiprocessing_context=context)
 
 
 def save(out, runs, path):

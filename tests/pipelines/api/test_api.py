@@ -151,7 +151,7 @@ def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", ".*partial_clips=True would add")  # it depends on the labels
             item = worldreel.ClipDataset(out, labels=labels)[3]
-        assert set(item) == {"id", "source", "source_frames", "caption", "fps", *names}
+        assert set(item) == {"id", "source", "split", "source_frames", "caption", "fps", *names}
         assert all(np.array_equal(item[name], full_item[name]) for name in item)
 
 

@@ -74,7 +74,7 @@ def test_the_default_window_is_the_first_in_every_epoch(make: Callable, out: Pat
 def test_an_unknown_window_is_refused(out: Path) -> None:
     """The type checks of the test suite would stop the value before it gets from a loader to their common reader."""
     with pytest.raises(InputError, match="window is 'last', expected 'first' or 'random'"):
-        ItemReader(str(out), None, None, None, None, weights=False, window="last")
+        ItemReader(str(out), "train", None, None, None, weights=False, window="last")
 
 
 @both_loaders

@@ -1,0 +1,66 @@
+"""The training readers give the split `train`, unless they are asked for another."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import worldreel
+from tests.pipelines import test_weights_law as law
+from tests.pipelines.api.test_windows import both_loaders, curate_without_checks
+from worldreel.pipelines.api.splits import check_split
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+
+pytestmark = pytest.mark.slow
+
+GIVEN = {"a": "train", "b": None, "c": "validation", "d": "test"}
+CURATED = GIVEN | {"b": "train"}
+
+
+def write(folder: Path, splits: dict[str, str | None]) -> Path:
+    """Writes a dataset folder with one video for each name, which comes with this split."""
+    labels = law.labels().with_(depth=None, flow=None, motion=None)
+    clips = [labels.with_(id=name, source=f"/videos/{name}.mp4") for name in splits]
+    rows = [shards.index_row(clip) | {"split": splits[clip.id]} for clip in clips]
+    items = [(clip.id, shards.encode(clip, shards.Store()), row) for clip, row in zip(clips, rows)]
+    shards.write_shard(folder / "shards", "a", items)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return curate_without_checks(write(tmp_path_factory.mktemp("splits"), GIVEN))
+
+
+@both_loaders
+def test_only_training_clips_are_read_by_default(make: Callable, out: Path) -> None:
+    def read(**split: str) -> dict[str, str]:
+        return {item["id"]: item["split"] for item in make(out, labels=["cameras"], **split)}
+
+    assert read() == {"a": "train", "b": "train"}
+    assert read(split="test") == {"d": "test"}
+    assert read(split="all") == CURATED
+
+
+@both_loaders
+def test_a_dataset_without_training_clips_is_refused_with_advice(make: Callable, tmp_path: Path) -> None:
+    with pytest.raises(InputError, match='split="all" reads the other splits'):
+        make(curate_without_checks(write(tmp_path, {"d": "test"})), labels=["cameras"])
+
+
+@pytest.mark.parametrize("split", [None, "val"])
+def test_an_unknown_split_is_refused(split: str | None) -> None:
+    with pytest.raises(InputError, match="expected 'train', 'validation', 'test' or 'all'"):
+        check_split(split)
+
+
+def test_the_state_of_another_split_is_refused_although_it_has_as_many_clips(out: Path) -> None:
+    validation, test = (
+        worldreel.stream_clips(out, split=split, labels=["cameras"]) for split in ("validation", "test")
+    )
+    next(iter(validation))
+    test.load_state_dict(validation.state_dict())
+
+    with pytest.raises(InputError, match="saved with split='validation'"):
+        iter(test)
