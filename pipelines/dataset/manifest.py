@@ -208,7 +208,7 @@ def recorded_keys(dataset_folder: str) -> Iterator[str]:
     """Yields the keys by which a listing recognizes the videos and time ranges in a dataset's manifest."""
     for uri in list_files(dataset_folder):
         for _, entry in read(uri):
-            yield from (entry.key, entry.file_name, entry.key_after_move)
+            yield from (entry.key, entry.file_name)
 
 
 def signed_addresses(dataset_folder: str) -> dict[str, str]:
