@@ -14,12 +14,12 @@ decide how videos are labeled.
 * `training` compares the losses and weights after four steps of each phase of the recipe `tiny`.
 * `signatures` compares the arguments and defaults of the documented Python names, their public methods and the stream's
   methods, and the names of their attributes. It also compares the arguments and options of all commands, with their
-  defaults, types, choices and ranges.
+  defaults, types, choices and ranges, and every option of the built-in recipes.
 
 Nothing else is compared. In particular, it does not see:
 
 * input checks, messages, help texts and type annotations;
-* the names and defaults of the options of `--set`, unless they change one of the results above;
+* the options of methods that no built-in recipe uses;
 * what commands other than `annotate`, `curate` and `train` write;
 * the readers with other arguments, after previews, with damaged clips, or under Accelerate and Lightning.
 

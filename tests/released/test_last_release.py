@@ -1,33 +1,31 @@
-"""Runs the last release beside this version, to test that its folders resume and its options keep their meaning.
+"""Begins folders with the last release, to test that this version continues them and runs that release's plug-ins.
 
-`observe.py` and `observe_commands.py` do the work once with each version. `intended.yaml` lists the differences that we
-want. WORLDREEL_COMPARE=OLD..NEW compares two other commits; without NEW, it compares OLD with this code.
+`observe.py` does the work with each version. `intended.yaml` lists the options that a resumed folder may gain or lose.
+`make compare` lists the differences in results and signatures.
 """
 
 import json
 import os
-import re
 import shutil
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import yaml
 
 import worldreel
-from tests.released import command_inputs
-from tests.support import scene
-from tests.support.commits import extract, has_commit
-from tests.support.curation import row
+from tests.pipelines.test_extend import _save_network
+from tests.support import commits, scene
+from tests.support.commits import LAST_RELEASE
 from tests.support.training import reimported
 from worldreel.shared.shards import codecs
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]  # the first test does the work of all
+pytestmark = pytest.mark.slow
 
-LAST_RELEASE = "7c6b4e7e"
-OLD, _, NEW = os.environ.get("WORLDREEL_COMPARE", LAST_RELEASE).partition("..")
 ABSENT = "absent"
 HERE = Path(__file__).parent
 DRIVER = """
@@ -80,52 +78,58 @@ def write_inputs(work: Path, release: Path) -> None:
             "curate": curate | {"splits": {"validation": 0, "test": 0}},
             "train": train | {"splits": ["train"]},
         },
-        "row": row("", annotators=dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")),
     }
     for name, options in files.items():
         (work / f"{name}.yaml").write_text(yaml.safe_dump(options))
 
 
-def observe(script: str, role: str, code: Path, work: Path) -> None:
-    """Runs a script of this folder with one version of worldreel, and with the plug-ins once they are installed."""
-    result = work / f"{script}-{role}.json"
-    reimported.run(script, role, str(result), path=(code, HERE, work / "site"), folder=work)
-    assert Path(json.loads(result.read_text())["code"]) == code
+def install_example_plugins(work: Path) -> None:
+    """Lays out the release's example plug-ins in `site` as pip would, and writes the files that they read."""
+    site = work / "site"
+    metadata = site / "my_reel-0.1.dist-info"
+    metadata.mkdir(parents=True)
+    for path, content in commits.read_files(LAST_RELEASE, "examples/plugins").items():
+        (site / Path(path).name).write_bytes(content)
+
+    groups = tomllib.loads((site / "pyproject.toml").read_text())["project"]["entry-points"]
+    lines = []
+    for group, entries in groups.items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
+    (metadata / "entry_points.txt").write_text("\n".join(lines))
+    (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: my-reel\nVersion: 0.1\n")
+    (work / "plugins.yaml").write_text(yaml.safe_dump(groups))
+
+    _save_network(work / "network")
+    clip = scene.clip("lateral", frames=9, height=64, width=96, focal=90.0)
+    cameras = {name: getattr(clip.cameras, name).astype(np.float64) for name in ("world_from_cam", "intrinsics")}
+    (work / "scans").mkdir()
+    np.savez(work / "scans" / "a.npz", rgb=clip.rgb, **cameras)
 
 
-def observe_both(script: str, folder: Path) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Runs a script with the last release and then with the current code, and returns both results."""
-    work = folder / "work"
-    observe(script, "begin", folder / "old", work)
-    observe(script, "continue", folder / "new" if NEW else Path(worldreel.__file__).parent, work)
-    then, now = (json.loads((work / f"{script}-{role}.json").read_text()) for role in ("begin", "continue"))
-    return then, now
+def observe(role: str, folder: Path, *path: Path) -> dict[str, Any]:
+    """Runs `observe.py`, with the release in the role `begin` and otherwise with the present code."""
+    code = folder / "release" if role == "begin" else Path(worldreel.__file__).parents[1]
+    result = folder / f"{role}.json"
+    reimported.run("observe", role, str(result), path=(code, HERE, *path), folder=folder / "work")
+    seen = json.loads(result.read_text())
+    assert Path(seen["code"]).is_relative_to(code)
+    return seen
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory) -> Path:
     """Extracts the last release from git into a temporary folder, and writes the test's videos and recipes there."""
-    if not has_commit(OLD):
+    if not commits.has_commit(LAST_RELEASE):
         stop = pytest.fail if os.environ.get("CI") else pytest.skip
-        stop(f"needs git and the commit {OLD}; in a shallow clone, run `git fetch --unshallow`")
+        stop(f"needs git and the commit {LAST_RELEASE}; in a shallow clone, run `git fetch --unshallow`")
     folder = tmp_path_factory.mktemp("last_release")
-    write_inputs(folder / "work", extract(OLD, folder / "old"))
-    if NEW:
-        extract(NEW, folder / "new")
+    write_inputs(folder / "work", commits.install(commits.read_source(LAST_RELEASE), folder / "release"))
     return folder
 
 
 @pytest.fixture(scope="module")
 def seen(folder) -> tuple[dict[str, Any], dict[str, Any]]:
-    return observe_both("observe", folder)
-
-
-@pytest.fixture(scope="module")
-def commands(folder, seen) -> list[dict[str, Any]]:
-    then, now = (side["names"] for side in seen)
-    new_names = {kind: sorted(set(now[kind]) - set(then[kind])) for kind in now}
-    command_inputs.write(folder / "work", folder / "old", new_names)
-    return [side["commands"] for side in observe_both("observe_commands", folder)]
+    return observe("begin", folder), observe("continue", folder)
 
 
 def compare(then: Any, now: Any, path: str = "") -> Iterator[tuple[str, Any, Any]]:
@@ -140,61 +144,19 @@ def compare(then: Any, now: Any, path: str = "") -> Iterator[tuple[str, Any, Any
         yield path, then, now
 
 
-def describe(path: str, then: Any, now: Any) -> str:
-    """A difference as `intended.yaml` lists it.
-
-    Hashes and clip IDs are left out, because they depend on the machine.
-    """
-    return re.sub(r"\b(?<!\d\.)([0-9a-f]{8})+\b", "HASH", f"{path} was {json.dumps(then)}, is {json.dumps(now)}")
-
-
-def assert_only_intended(part: str, differences: dict[str, str]) -> None:
-    """Asserts that the differences from the release are exactly those that intended.yaml lists under `part`.
-
-    `differences` maps the description of each difference to a case that shows it.
-    """
-    reasons = yaml.safe_load((HERE / "intended.yaml").read_text()) if OLD == LAST_RELEASE else None
-    intended = {line for parts in (reasons or {}).values() for line in parts.get(part, ())}
-    problems = [f"{line}  # {case}" for line, case in differences.items() if line not in intended]
-    problems += [f"listed as intended, but not found: {line}" for line in intended - differences.keys()]
-    assert not problems, "\n".join(problems[:200])
-
-
 def test_folders_of_the_last_release_resume_with_unchanged_options(seen) -> None:
     """A new option counts as a difference, because its value decides whether the folder behaves as before."""
     then, now = (side["folders"] for side in seen)
     assert [result["status"] for result in then.values()] == [0, 0, 143, 143, 143, 143]
     (added,) = now["curate"]["verdicts"].keys() - then["curate"]["verdicts"].keys()
-    assert_only_intended("folders", {describe(*change): "" for change in compare(then, now) if added not in change[0]})
 
-
-@pytest.mark.parametrize("part", ["curate", "verdicts", "train"])
-def test_each_option_has_the_same_effect_as_in_the_last_release(seen, part: str) -> None:
-    then, now = (side[part] for side in seen)
-    accepted = [case for case in then if isinstance(then[case], dict)]  # the others hold the release's error message
-    assert len(accepted) > 0.7 * len(then) > 20
-    assert_only_intended(
-        part, {describe(*change): case for case in accepted for change in compare(then[case], now[case])}
-    )
-
-
-def test_commands_and_plugins_give_the_same_results_as_in_the_last_release(commands) -> None:
-    then, now = commands
-    assert {case: result["status"] for case, result in now.items() if result.get("status")} == {}
-    assert len(now["cuts"]["hard_cut"]) == 2
-
-    accepted = [case for case in then if not then[case].get("status")]
-    assert len(accepted) > 0.8 * len(then)
-    differences = {describe(*change): case for case in accepted for change in compare(then[case], now[case], case)}
-    assert_only_intended("commands", differences)
-
-
-def test_every_loss_contributes_to_the_training_that_is_compared(commands) -> None:
-    """A loss without labels is 0 in both versions, whatever has changed in it."""
-    for side in commands:
-        losses = side["train with plug-ins"]["losses"]
-        assert {"decoder.depth", "decoder.scene_flow", "generator.diffusion_geometry", "joint.cameras"} <= losses.keys()
-        assert [name for name, values in losses.items() if not any(values)] == []
+    differences = [
+        f"{path} was {json.dumps(before)}, is {json.dumps(after)}"
+        for path, before, after in compare(then, now)
+        if added not in path
+    ]
+    reasons = yaml.safe_load((HERE / "intended.yaml").read_text()) or {}
+    assert sorted(differences) == sorted(line for lines in reasons.values() for line in lines)
 
 
 def test_a_stage_whose_labels_change_has_a_new_version(seen) -> None:
@@ -203,3 +165,13 @@ def test_a_stage_whose_labels_change_has_a_new_version(seen) -> None:
     assert all(labels["new"].values())
     stale = [path for path, new, _ in compare(labels["new"], labels["redone"]) if new != ABSENT]
     assert not stale, f"raise the version of the stage that makes the first of these: {', '.join(stale)}"
+
+
+def test_the_example_plugins_of_the_last_release_label_and_train(folder) -> None:
+    install_example_plugins(folder / "work")
+
+    seen = observe("plug-ins", folder, folder / "work" / "site")["plug-ins"]
+
+    assert "my_depth" in seen["depth"]
+    assert "overexposed" in seen["scores"]
+    assert all(seen["losses"]["decoder.far_depth"])

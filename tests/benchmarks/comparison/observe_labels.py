@@ -15,7 +15,7 @@ from pyarrow import parquet
 
 from tests.benchmarks.comparison import record
 from tests.benchmarks.comparison.record import Fingerprint, Record
-from tests.released.observing import list_fields, run
+from tests.support.observing import list_fields, run
 from worldreel.shared import shards
 from worldreel.shared.clip import KEY_STRIDE, AnnotatedClip
 from worldreel.shared.labels.exclusions import Frames

@@ -1,4 +1,4 @@
-"""Records the signatures of the documented Python names and of their members, and what all commands accept.
+"""Records the signatures of the documented Python names and of their members, all commands and all recipes.
 
 Its arguments are the folder that `write_datasets.py` has written, and names such as `shared.clip:Depth`. The
 annotations of Python names are left out, because no caller depends on them.
@@ -23,7 +23,7 @@ import worldreel
 from tests.benchmarks.comparison import record
 from tests.benchmarks.comparison.command_line import describe_command
 from tests.benchmarks.comparison.record import Record
-from worldreel.pipelines import cli
+from worldreel.pipelines import cli, recipes
 
 
 def observe(datasets: str, *names: str) -> Record:
@@ -43,7 +43,20 @@ def observe(datasets: str, *names: str) -> Record:
 
     commands = describe_command("worldreel", typer.main.get_command(cli.app))
     seen["command line"] = {name: remove_locations(description) for name, description in commands}
+
+    for command, named in {"annotate": recipes.ANNOTATE, "curate": recipes.CURATE, "train": recipes.TRAIN}.items():
+        for name, recipe in named.items():
+            seen[f"recipe {name} of {command}"] = dict(list_options(recipe.model_dump(mode="json")))
     return seen
+
+
+def list_options(options: Any, path: str = "") -> Iterator[tuple[str, str]]:
+    """Yields the dotted name and the value of each option of a recipe."""
+    if not (options and isinstance(options, dict | list)):
+        yield path, remove_locations(repr(options))
+        return
+    for name, value in options.items() if isinstance(options, dict) else enumerate(options):
+        yield from list_options(value, f"{path}.{name}".lstrip("."))
 
 
 def import_name(module: str, name: str) -> Any:

@@ -13,7 +13,7 @@ from safetensors.numpy import load_file
 
 from tests.benchmarks.comparison import record
 from tests.benchmarks.comparison.record import Record
-from tests.released.observing import prepare, read_losses
+from tests.support.observing import prepare, read_losses
 
 PHASES = ("generator", "decoder", "joint")
 STEPS = 4

@@ -16,7 +16,7 @@ from worldreel.shared import files
 from worldreel.shared.errors import InputError
 
 HERE = Path(__file__).parent
-SHARED_CODE = (HERE / "record.py", HERE / "command_line.py", versions.ROOT / "tests" / "released" / "observing.py")
+SHARED_CODE = (HERE / "record.py", HERE / "command_line.py", versions.ROOT / "tests" / "support" / "observing.py")
 """What the scripts import from outside the product."""
 QUOTED_LINES = 12
 

@@ -60,6 +60,7 @@ _with_epoch = webdataset.DataPipeline.with_epoch
 webdataset.DataPipeline.with_epoch = lambda self, steps: _with_epoch(self, steps + 1)
 """,
     "pipelines/api/clip_dataset.py": ("self.weights", "self.sample_weights"),
+    "curate/config.py": ("Field(ge=0)] = 500", "Field(ge=0)] = 400"),
     "pipelines/cli/curate.py": ("def curate(", "def curate(extra: Out, "),
     "pipelines/cli/export.py": ('"tapvid3d", ', ""),
 }
@@ -177,6 +178,13 @@ def test_the_arguments_of_a_command_and_the_choices_of_an_option_are_compared(ch
     lines = changed_interface.differences["[signatures] command line"]
     assert "worldreel curate, argument 2: is new, out, required" in lines
     assert re.search(r"worldreel export --format: differs\n +was .*'tapvid3d'.*\n +is (?!.*tapvid3d)", lines)
+
+
+@pytest.mark.slow
+def test_the_options_of_the_recipes_are_compared(changed_interface):
+    assert find(changed_interface, "recipe") == {
+        "[signatures] recipe default of curate": "    evaluation_clips: was 500, is 400\n"
+    }
 
 
 @pytest.mark.slow

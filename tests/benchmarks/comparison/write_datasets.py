@@ -6,7 +6,7 @@ it also has confidences, unknown pixels and partly usable clips. Real clips of t
 
 from pathlib import Path
 
-from tests.released.observing import prepare
+from tests.support.observing import prepare
 from worldreel import read_clips
 from worldreel.shared.shards import codecs
 

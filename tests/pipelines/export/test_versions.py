@@ -13,9 +13,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.released.test_last_release import OLD, extract, has_commit
 from tests.support import shot
 from tests.support.command import worldreel
+from tests.support.commits import LAST_RELEASE, extract, has_commit
 from tests.support.training import reimported
 from worldreel.pipelines.export import formats
 
@@ -37,8 +37,8 @@ def list_arguments(folder: Path, case: str) -> list[str]:
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Writes a shot of two clips, of which the second has a gap in time, and exports it with the last release."""
-    if not has_commit(OLD):
-        pytest.skip(f"needs git and the commit {OLD}")
+    if not has_commit(LAST_RELEASE):
+        pytest.skip(f"needs git and the commit {LAST_RELEASE}")
     folder = tmp_path_factory.mktemp("versions")
 
     clips = shot.clips(folder / "video.mp4", is_small=True)[:2]
@@ -49,7 +49,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ]
     shot.store(clips, folder / "out")
 
-    release = extract(OLD, folder / "release")
+    release = extract(LAST_RELEASE, folder / "release")
     exports = {str(CASES.index(case)): list_arguments(folder, case) for case in CASES}
     reimported.run("tests.support.exporting", str(release), exports, path=[release], folder=folder)
     assert (folder / "0").exists()

@@ -44,10 +44,3 @@ def read_losses(run_folder: str) -> dict[str, list[float]]:
                 if name.startswith("loss."):
                     losses.setdefault(line["phase"] + name.removeprefix("loss"), []).append(value)
     return losses
-
-
-def observe_command_line(command: Any) -> dict[str, Any]:
-    """The default of each option, by command and subcommand."""
-    options = (option for option in command.params if option.param_type_name == "option")
-    defaults = {name: str(option.default) for option in options for name in option.opts}
-    return defaults | {name: observe_command_line(part) for name, part in getattr(command, "commands", {}).items()}
