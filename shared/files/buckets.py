@@ -16,7 +16,6 @@ import errno
 import functools
 import logging
 import os
-import random
 import re
 import tempfile
 import threading
@@ -44,7 +43,7 @@ patience_seconds = PATIENCE_SECONDS
 BRIEF_SECONDS = 4.0
 """The retry time for disks, and for servers that have never answered, whose address may be wrong."""
 FIRST_WAIT_SECONDS = 0.2
-"""The wait after the first attempt, with 50 % jitter. It doubles after each attempt, up to `MAX_WAIT_SECONDS`."""
+"""The wait after the first attempt. It doubles after each attempt, up to `MAX_WAIT_SECONDS`."""
 MAX_WAIT_SECONDS = 20.0
 
 _COARSE_NS = 2 * 10**9
@@ -84,8 +83,7 @@ _DENIED_WORDS = re.compile(
     r"ACCESS_DENIED|HTTP status 40[13]|INVALID_ACCESS_KEY|SIGNATURE_DOES_NOT_MATCH|PERMISSION_DENIED|UNAUTHENTICATED",
     re.I,
 )
-_EXPIRED_WORDS = re.compile(r"ExpiredToken|TokenRefreshRequired")
-_UNKNOWN_KEY_WORDS = re.compile(r"INVALID_ACCESS_KEY_ID|InvalidToken")
+_BAD_KEY_WORDS = re.compile(r"ExpiredToken|TokenRefreshRequired|INVALID_ACCESS_KEY_ID|InvalidToken")
 _REFUSED_HEAD = re.compile(r"(ACCESS_DENIED|HTTP status 40[03]\)?) during HeadObject")
 """Matches the refusal of a HEAD request, which has no body that could say why."""
 _WAITS_FOR_ACCESS = "WORLDREEL_WAITS_FOR_ACCESS"
@@ -290,32 +288,40 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
 
     A lasting OSError is raised as `NotFound` or `StorageError`. `verb`, such as "read", is used in the message.
     """
+    import tenacity
+
+    from . import retries
+
     scheme, path = split(uri)
-    server = Settings("http", endpoint=path.partition("/")[0]) if is_web(uri) else settings(scheme)
-    began = time.monotonic()
-    wait = FIRST_WAIT_SECONDS
+    host = path.partition("/")[0]
+    server = Settings("http", endpoint=host) if is_web(uri) else settings(scheme)
     has_warned = False
 
+    def find_patience(state: tenacity.RetryCallState) -> float:
+        seconds = _retry_seconds(server, retries.last_error(state))
+        return min(seconds, BRIEF_SECONDS) if _is_hurried() else seconds
+
+    def prepare_retry(state: tenacity.RetryCallState) -> None:
+        nonlocal has_warned
+        error = retries.last_error(state)
+        if scheme == "s3" and _REDIRECT_WORDS.search(str(error)):
+            cast(_S3, resolve(uri)[0]).find_region(host)
+        if retries.elapsed(state) > BRIEF_SECONDS and not has_warned:
+            has_warned = True
+            log.warning(f"{explain(uri, verb, error)}; trying again for {find_patience(state) / 60:.0f} min")
+
+    retrying = tenacity.Retrying(
+        retry=tenacity.retry_if_exception_type(OSError),
+        stop=lambda state: retries.elapsed(state) >= find_patience(state),
+        wait=lambda state: retries.choose_wait(state, FIRST_WAIT_SECONDS, MAX_WAIT_SECONDS, find_patience(state)),
+        before_sleep=prepare_retry,
+        sleep=_sleep,
+        reraise=True,
+    )
     with explain_errors(uri, verb):
-        while True:
-            try:
-                result = action()
-                _answered.add(server)
-                return result
-            except OSError as error:
-                if scheme == "s3" and _REDIRECT_WORDS.search(str(error)):
-                    cast(_S3, resolve(uri)[0]).find_region(path.partition("/")[0])
-
-                waited = time.monotonic() - began
-                patience = _retry_seconds(server, error)
-                if waited >= patience or (waited >= BRIEF_SECONDS and _is_hurried()):
-                    raise
-                if waited > BRIEF_SECONDS and not has_warned:
-                    has_warned = True
-                    log.warning(f"{explain(uri, verb, error)}; trying again for {patience / 60:.0f} min")
-
-            _sleep(min(wait * random.uniform(0.5, 1.5), max(patience - waited, 0.0)))
-            wait = min(2 * wait, MAX_WAIT_SECONDS)
+        result = retrying(action)
+    _answered.add(server)
+    return result
 
 
 @contextlib.contextmanager
@@ -381,7 +387,7 @@ def _retry_seconds(server: Settings, error: OSError) -> float:
         return 0.0
 
     is_remote = server.scheme != "file"
-    refusals = (_DENIED_WORDS, _EXPIRED_WORDS, _REFUSED_HEAD)
+    refusals = (_DENIED_WORDS, _BAD_KEY_WORDS, _REFUSED_HEAD)
     if is_remote and _WAITS_FOR_ACCESS in os.environ and any(words.search(str(error)) for words in refusals):
         return patience_seconds
     if isinstance(error, PermissionError):
@@ -419,9 +425,8 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     """
     name = url_secrets.public(os.fspath(uri))
     text = " ".join(url_secrets.redact(str(error)).split())
-    if split(uri)[0] == "s3" and (fault := _diagnose_access_key(name, text)):
-        key = "the key in AWS_ACCESS_KEY_ID" if os.environ.get("AWS_ACCESS_KEY_ID") else "this machine's AWS key"
-        return StorageError(f"{name}: cannot {verb} it, because {key} {fault}; get a new key")
+    if split(uri)[0] == "s3" and (_BAD_KEY_WORDS.search(text) or _REFUSED_HEAD.search(text)):
+        return StorageError(f"{name}: no permission to {verb} it (check permissions, and whether the key has expired)")
 
     is_missing = isinstance(error, FileNotFoundError) or (
         _MISSING_WORDS.search(text) and not _DENIED_WORDS.search(text)
@@ -437,22 +442,6 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
         return StorageError(f"{name}: no permission to {verb} it (check permissions or credentials)")
     reason = error.strerror if error.errno and error.strerror and len(error.strerror) < 80 else text
     return StorageError(f"{name}: cannot {verb} it: {reason}")
-
-
-def _diagnose_access_key(uri: str, error_text: str) -> str | None:
-    """Returns a phrase such as "has expired" if an S3 error blames the access key itself, and otherwise None.
-
-    The response to a HEAD request has no body, so a listing is requested to learn the reason.
-    """
-    if _REFUSED_HEAD.search(error_text):
-        filesystem, path = resolve(uri)
-        try:
-            cast(_S3, filesystem).list(path)
-        except OSError as error:
-            error_text = str(error)
-    if _EXPIRED_WORDS.search(error_text):
-        return "has expired"
-    return "has expired or is unknown to the store" if _UNKNOWN_KEY_WORDS.search(error_text) else None
 
 
 def _has_no_bucket(uri: str) -> bool:
