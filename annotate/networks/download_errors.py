@@ -2,8 +2,6 @@
 
 import errno
 import ssl
-import time
-import urllib.error
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
@@ -22,20 +20,21 @@ def retry(name: str, request: Callable[[], T]) -> T:
 
     Raises StorageError if all attempts fail in this way. Other errors are raised at once.
     """
-    pauses = list(PAUSES_S)
-    while True:
-        try:
-            return request()
-        except Exception as error:
-            fault = _describe_transient_error(error)
-            if fault is None:
-                raise
-            if not pauses:
-                raise StorageError(
-                    f"{name}: the server of its weights {fault} in {len(PAUSES_S) + 1} attempts; run the same command "
-                    "again later, or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
-                ) from None
-        time.sleep(pauses.pop(0))
+    import tenacity
+
+    retrying = tenacity.Retrying(
+        retry=tenacity.retry_if_exception(lambda error: _describe_transient_error(error) is not None),
+        wait=tenacity.wait_chain(*map(tenacity.wait_fixed, PAUSES_S)),
+        stop=tenacity.stop_after_attempt(len(PAUSES_S) + 1),
+    )
+    try:
+        return retrying(request)
+    except tenacity.RetryError as error:
+        fault = _describe_transient_error(error.last_attempt.exception())
+        raise StorageError(
+            f"{name}: the server of its weights {fault} in {len(PAUSES_S) + 1} attempts; run the same command "
+            "again later, or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
+        ) from None
 
 
 def is_denied(error: BaseException) -> bool:
@@ -73,7 +72,7 @@ def explain(weights_name: str, error: BaseException) -> InputError:
     return NotFound(f"the Hugging Face Hub cannot be reached ({' '.join(str(error).split())[:160]})")
 
 
-def _describe_transient_error(error: BaseException) -> str | None:
+def _describe_transient_error(error: BaseException | None) -> str | None:
     """Describes a download error that is worth a retry: a busy server, a timeout or a dropped connection.
 
     Returns None for other errors, such as a refusal or a machine that is offline.
@@ -93,8 +92,10 @@ def _describe_transient_error(error: BaseException) -> str | None:
 
 def _http_status(error: BaseException) -> int:
     """Returns the HTTP status code of an error, or 0 if it has none."""
-    if isinstance(error, urllib.error.HTTPError):
-        return error.code
+    from ...shared.files import web
+
+    if isinstance(error, web.Refused | web.Unavailable):
+        return error.status
     response = getattr(error, "response", None)
     return getattr(response, "status_code", 0)
 

@@ -6,8 +6,6 @@ import os
 import re
 import sys
 import threading
-import urllib.error
-import urllib.request
 import zipfile
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -302,8 +300,6 @@ def get(network: Network, fetch_command: str = "worldreel tools weights fetch") 
         raise StorageError(network.with_alternative(error)) from None
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
         reason = " ".join(str(error).split()).split(". ")[0][:160]
-        if network.signed and not isinstance(error, OSError | InputError):  # it may quote the address
-            reason = "the address is invalid, or has a login, which is not supported"
         hub_files = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
         server, wanted_files = ("its server", network.source) if network.is_url else ("the hub", hub_files)
         problem = f"{network.name}: not on this machine, and {server} did not provide it"
@@ -365,27 +361,26 @@ def _download_from_url(network: Network) -> Path:
     """Downloads a weights file atomically, and returns its path. Rejects truncated downloads and HTML pages."""
     from huggingface_hub import constants
 
+    from ...shared.files import web
+
     if constants.HF_HUB_OFFLINE:
         raise ConnectionError("HF_HUB_OFFLINE forbids downloads")
 
     def download(file: BinaryIO) -> None:
         try:
-            response = urllib.request.urlopen(network.signed or network.source, timeout=60)
-        except urllib.error.HTTPError as error:
-            if network.cache is not None or error.code not in (401, 403):
+            with web.get(network.signed or network.source) as response:
+                if response.headers.get("Content-Type", "").startswith("text/html"):  # Google Drive beyond its quota
+                    raise InputError("the server answered with a web page instead of the weights file")
+                file.writelines(web.read_chunks(response))
+        except web.Refused as error:
+            if network.cache is not None or error.status not in (401, 403):
                 raise
-            error.close()
             raise InputError(
                 "the server denies access; the signature of a URL is never stored, "
                 "so pass a valid signed URL with --set"
             ) from None
-        with response:
-            if response.headers.get_content_type() == "text/html":  # as Google Drive does when its quota is used up
-                raise InputError("the server answered with a web page instead of the weights file")
-            while chunk := response.read(1 << 20):
-                file.write(chunk)
-            if response.length:
-                raise InputError(f"the download ended {response.length} bytes early")
+        except web.Unavailable as error:  # `write_whole` would blame the disk for an OSError
+            raise InputError(str(error)) from error
 
     files.write_whole(str(network.place), download)
     return network.place

@@ -5,11 +5,7 @@ import io
 import json
 import os
 import re
-import time
-import urllib.error
 import urllib.parse
-import urllib.request
-from http.client import HTTPException
 from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
@@ -17,8 +13,7 @@ from jaxtyping import UInt8
 from pydantic import Field, field_validator
 
 from ...shared.config import FREE, RECORDED
-from ...shared.errors import InputError
-from ...shared.files.web import parse_retry_after
+from ...shared.errors import InputError, NotFound
 from .base import Frames
 from .caption import Answer, Captioner
 
@@ -65,14 +60,6 @@ class ServerCaptioner(Captioner):
 
     def load_answer(self) -> Answer:
         return _ChatClient(self)
-
-
-class _ServerUnavailable(Exception):
-    """The server is busy, failing or unreachable, so the same request may succeed later."""
-
-    def __init__(self, reason: str, retry_after: str = "") -> None:
-        super().__init__(reason)
-        self.wait_s = parse_retry_after(retry_after)
 
 
 class _BadRequest(InputError):
@@ -122,7 +109,7 @@ class _ChatClient:
         """
         while True:
             try:
-                return self._post_with_retries(json.dumps(body | self._sampling).encode())
+                return self._post_with_retries(body | self._sampling)
             except _BadRequest as error:
                 refused = [
                     name for name in ("max_tokens", "temperature") if name in self._sampling and name in error.answer
@@ -134,55 +121,61 @@ class _ChatClient:
                 if refused[0] == "max_tokens":
                     self._sampling["max_completion_tokens"] = self._config.max_tokens + REASONING_TOKENS
 
-    def _post_with_retries(self, body: bytes) -> bytes:
+    def _post_with_retries(self, body: dict[str, Any]) -> bytes:
         """Posts a request, and retries with exponential backoff for up to `patience_s` while the server is unavailable.
 
         Once that time has run out, later requests get only one attempt until the server is back.
         """
-        deadline = time.monotonic() + (0 if self._is_down else self._config.patience_s)
-        wait_s = FIRST_WAIT_S
-        while True:
-            try:
-                data = self._post(body)
-            except _ServerUnavailable as error:
-                left_s = deadline - time.monotonic()
-                if left_s <= 0:
-                    self._is_down = True
-                    raise InputError(f"{self._url}: {error}; check the server, or raise caption.patience_s") from None
-                time.sleep(min(max(wait_s, error.wait_s), left_s))
-                wait_s = min(2 * wait_s, MAX_WAIT_S)
-            else:
-                self._is_down = False
-                return data
+        import tenacity
 
-    def _post(self, body: bytes) -> bytes:
+        from ...shared.files import retries, web
+
+        patience_s = 0.0 if self._is_down else self._config.patience_s
+        retrying = tenacity.Retrying(
+            retry=tenacity.retry_if_exception_type(web.Unavailable),
+            wait=lambda state: retries.choose_wait(state, FIRST_WAIT_S, MAX_WAIT_S, patience_s),
+            stop=tenacity.stop_after_delay(patience_s),
+            reraise=True,
+        )
+        try:
+            data = retrying(self._post, body)
+        except web.Unavailable as error:
+            self._is_down = True
+            raise InputError(f"{self._url}: {error}; check the server, or raise caption.patience_s") from None
+        self._is_down = False
+        return data
+
+    def _post(self, body: dict[str, Any]) -> bytes:
         """Sends one POST request to the caption server, and returns the response body.
 
         Raises:
-            _ServerUnavailable: If a retry may succeed.
+            web.Unavailable: If a retry may succeed.
             _BadRequest: For HTTP 400 and 422.
             InputError: For any other HTTP error.
         """
-        request = urllib.request.Request(self._url, body, {"Content-Type": "application/json"})
-        if self._key:
-            request.add_unredirected_header("Authorization", f"Bearer {self._key}")
+        from ...shared.files import web
 
+        options = {"json": body, "auth": self._authorize, "timeout": self._config.timeout_s}
         try:
-            with urllib.request.urlopen(request, timeout=self._config.timeout_s) as response:
-                return response.read(MAX_ANSWER_BYTES)
-        except urllib.error.HTTPError as error:
-            with error:
-                if error.code in (408, 429) or error.code >= 500:
-                    raise _ServerUnavailable(f"answered {error.code}", error.headers.get("Retry-After", "")) from None
-                data = error.read(MAX_ANSWER_BYTES)
+            with web.send("POST", self._url, self._url, **options) as response:
+                status = response.status_code
+                data = response.raw.read(MAX_ANSWER_BYTES, decode_content=True)
+        except NotFound as error:  # a cluster's name service may not know a server while it restarts
+            raise web.Unavailable(str(error).removeprefix(f"{self._url}: ")) from None
+        if status < 300:
+            return data
 
-            advice = KEY_VARIABLE if error.code in (401, 403) else "caption.url, caption.model and caption.frames"
-            message = f"{self._url}: answered {error.code} {self._excerpt(data)}; check {advice}"
-            if error.code in (400, 422):
-                raise _BadRequest(message, data.decode(errors="replace")) from None
-            raise InputError(message) from None
-        except (OSError, HTTPException) as error:
-            raise _ServerUnavailable(f"does not answer ({getattr(error, 'reason', error)})") from None
+        advice = KEY_VARIABLE if status in (401, 403) else "caption.url, caption.model and caption.frames"
+        message = f"{self._url}: answered {status} {self._excerpt(data)}; check {advice}"
+        if status in (400, 422):
+            raise _BadRequest(message, data.decode(errors="replace"))
+        raise InputError(message)
+
+    def _authorize(self, request: Any) -> Any:
+        """Adds the API key to a request. As a plain header, a login in ~/.netrc would replace it."""
+        if self._key:
+            request.headers["Authorization"] = f"Bearer {self._key}"
+        return request
 
     def _excerpt(self, data: bytes) -> str:
         """Quotes the beginning of a response for an error message, with the API key masked."""

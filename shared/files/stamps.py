@@ -72,8 +72,8 @@ def read(uri: str, ask: Callable[[str], str] | None = None) -> str:
         tar, size = member
         return f"{size} {ask(tar).partition(' ')[2]}"
     except (NotFound, FileNotFoundError, NotADirectoryError) as error:
-        status = getattr(error.__context__, "code", None)
-        return ABSENT if not files.is_web(uri) or status in (404, 410) else UNREACHABLE
+        is_gone = getattr(error, "status", None) in (404, 410)  # of `web.Refused`
+        return ABSENT if is_gone or not files.is_web(uri) else UNREACHABLE
     except (ValueError, StorageError, OSError):
         return UNREACHABLE
 
@@ -134,7 +134,7 @@ def _read_url_stamp(uri: str) -> str:
     """
     from . import web  # imported late: few commands need an HTTP client
 
-    with web.request(url_secrets.signed(uri), "bytes=0-0") as response:
+    with web.get(url_secrets.signed(uri), "bytes=0-0") as response:
         headers = response.headers
 
     total = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "unknown")

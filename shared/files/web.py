@@ -1,27 +1,30 @@
-"""Reads files at http:// and https:// URLs: in ranges where the server allows it, else from a temporary copy.
+"""Sends HTTP requests, and reads files at URLs: in ranges where the server allows it, else from a temporary copy.
 
 A failure that concerns one URL (it is gone or forbidden, or its host does not exist) is a `NotFound`, so that a dead
-link costs only its own row. Everything else is an OSError that `buckets.retry` retries.
+link costs only its own row. Everything else is `Unavailable`, which the caller may retry.
+
+Each request has its own connection, so none is shared with a forked process. Import this module late, because
+`requests` is slow to import.
 """
 
-import base64
 import contextlib
-import email.utils
-import errno
+import contextvars
 import functools
 import http.client
+import logging
 import re
 import socket
 import ssl
 import tempfile
-import time
-import urllib.error
-import urllib.request
 import weakref
 from collections.abc import Iterator
-from urllib.parse import quote, unquote_to_bytes
+from typing import Any
+from urllib.parse import unquote_to_bytes
 
-from ..errors import NotFound
+import requests
+import urllib3
+
+from ..errors import InputError, NotFound
 from ..process import heartbeat, system
 from . import url_secrets
 
@@ -29,8 +32,29 @@ _TIMEOUT_SECONDS = 30.0
 _CHUNK_BYTES = 1 << 20
 _TRANSIENT_STATUSES = (408, 425, 429)
 """HTTP statuses below 500 that ask for a retry."""
-_pauses: dict[str, tuple[float, int]] = {}
-"""Maps each host that sent `Retry-After` to the time at which requests may resume, and to its HTTP status."""
+_LIBRARY_ERRORS = (requests.RequestException, urllib3.exceptions.HTTPError)
+
+# urllib3 logs addresses with their signatures, so it is silenced while a thread sends one of our requests.
+_is_sending = contextvars.ContextVar("is_sending", default=False)
+for _logger in ("urllib3.connection", "urllib3.connectionpool"):
+    logging.getLogger(_logger).addFilter(lambda _: not _is_sending.get())
+
+
+class Refused(NotFound):
+    """The server has answered that it does not hand out this file."""
+
+    def __init__(self, message: str, status: int = 0) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class Unavailable(OSError):
+    """The server is busy, failing or unreachable, so the same request may succeed later."""
+
+    def __init__(self, message: str, status: int = 0, retry_after_s: float = 0.0) -> None:
+        super().__init__(message)
+        self.status = status
+        self.retry_after_s = retry_after_s
 
 
 class File:
@@ -40,16 +64,17 @@ class File:
         """Requests one byte to learn the file's size. If the server cannot serve ranges, it downloads the file."""
         self._address = address
         self._copy = None
-        with request(address, "bytes=0-0") as response:
+        with get(address, "bytes=0-0") as response:
             self._target = response.url
             """The URL after redirects. Range requests go there, because a hub counts those for the original URL."""
-            if response.status == 206 and (total := re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))):
+            total = re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))
+            if response.status_code == 206 and total:
                 self._size = int(total[1])
                 return
-            if response.status == 200:
+            if response.status_code == 200:
                 self._download(response)
                 return
-        with request(address, None) as response:  # it is empty, or the server does not know its size
+        with get(address) as response:  # it is empty, or the server does not know its size
             self._download(response)
 
     def size(self) -> int:
@@ -75,23 +100,19 @@ class File:
 
         Raises OSError if the response does not start at `offset`, or shows that the file's size has changed.
         """
-        with request(self._address, f"bytes={offset}-{offset + length - 1}", target) as response:
+        with get(self._address, f"bytes={offset}-{offset + length - 1}", target) as response:
             content_range = response.headers.get("Content-Range", "")
-            if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", content_range):
+            if response.status_code != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", content_range):
                 open_file.cache_clear()
-                raise OSError("the file has changed on the server while it was read")
+                raise Unavailable("the server is unavailable (the file has changed there while it was read)")
             self._target = response.url
-            return response.read()
+            return b"".join(read_chunks(response))
 
-    def _download(self, response: http.client.HTTPResponse) -> None:
+    def _download(self, response: requests.Response) -> None:
         """Saves the whole response to a temporary file, for a server that cannot serve byte ranges."""
         self._copy = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as this object
         weakref.finalize(self, self._copy.close)
-        while chunk := response.read(_CHUNK_BYTES):
-            self._copy.write(chunk)
-            heartbeat.report_progress()
-        if response.length:
-            raise http.client.IncompleteRead(b"", response.length)
+        self._copy.writelines(read_chunks(response))
         self._copy.flush()
         self._size = self._copy.tell()
 
@@ -102,88 +123,93 @@ def open_file(address: str) -> File:
     return File(address)
 
 
-def parse_retry_after(header: str) -> float:
-    """Converts a `Retry-After` header, which is a number or a date, to the seconds to wait; 0 if it is invalid."""
-    if header.strip().isdecimal():
-        return float(header)
-    try:
-        return max(0.0, email.utils.parsedate_to_datetime(header).timestamp() - time.time())
-    except (ValueError, OverflowError):
-        return 0.0
-
-
-def _check_pause(host: str) -> None:
-    """Raises OSError until a host's `Retry-After` time has passed, so that retries send it no requests."""
-    until, status = _pauses.get(host, (0.0, 0))
-    if (left_s := until - time.monotonic()) > 0:
-        raise OSError(f"the server is unavailable (HTTP status {status}) and asks to wait {left_s:.0f} s more")
-
-
-class _BasicAuthHandler(urllib.request.BaseHandler):
-    """Adds HTTP basic authentication to the requests for one server, but not to redirects to other servers."""
-
-    def __init__(self, login: str, server: str) -> None:
-        self._login = login if ":" in login else f"{login}:"
-        self._server = server
-
-    def http_request(self, outgoing: urllib.request.Request) -> urllib.request.Request:
-        if f"{outgoing.full_url}/".startswith(f"{self._server}/"):
-            encoded = base64.b64encode(unquote_to_bytes(self._login)).decode()
-            outgoing.add_unredirected_header("Authorization", f"Basic {encoded}")
-        return outgoing
-
-    https_request = http_request
+def read_chunks(response: requests.Response) -> Iterator[bytes]:
+    """Yields the bytes of a response as they were sent, to which sizes and ranges refer, and reports progress."""
+    for chunk in response.raw.stream(_CHUNK_BYTES, decode_content=False):
+        heartbeat.report_progress()
+        yield chunk
 
 
 @contextlib.contextmanager
-def request(address: str, byte_range: str | None, target: str = "") -> Iterator[http.client.HTTPResponse]:
-    """Sends an HTTP GET request, and yields the response. Error messages never contain the URL's secrets.
+def get(address: str, byte_range: str | None = None, target: str = "") -> Iterator[requests.Response]:
+    """Requests a file, and yields the response. Raises like `send`, and `Refused` if the file is gone or forbidden.
 
     Args:
-        address: The URL, which may include a login.
+        address: The URL, which may include a login. Only its own server gets that login.
         byte_range: The value of the `Range` header, or None for the whole file.
         target: The URL to which `address` has redirected before. If given, it is requested instead.
-
-    Raises:
-        NotFound: If this URL is invalid, gone or forbidden, or if its host is unknown or has an invalid certificate.
-        OSError: If the server is unavailable, so that the request may be retried.
     """
-    headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
     name = url_secrets.public(address)
     login, address = url_secrets.split_login(address)
-    target = target or address
-    server = "/".join(address.split("/")[:3])
-    send = urllib.request.build_opener(_BasicAuthHandler(login, server)).open if login else urllib.request.urlopen
-    host = target.split("/")[2]
-    _check_pause(host)
+    target = url_secrets.split_login(target)[1] if target else address
+    user, _, password = login.partition(":")
+    is_own_server = target.lower().split("/")[:3] == address.lower().split("/")[:3]
+    auth = (unquote_to_bytes(user), unquote_to_bytes(password)) if login and is_own_server else None
 
+    with send("GET", target, name, byte_range, auth=auth, timeout=_TIMEOUT_SECONDS) as response:
+        status = response.status_code
+        if status >= 300 and not (status == 416 and byte_range):  # 416 only says that the range is beyond the end
+            answer = f"{status} {http.client.responses.get(status, 'Error')}"  # the server's words may quote a secret
+            raise Refused(f"{name}: the server answers {answer}, expected a file", status)
+        yield response
+
+
+@contextlib.contextmanager
+def send(
+    method: str, url: str, name: str, byte_range: str | None = None, **options: Any
+) -> Iterator[requests.Response]:
+    """Sends one request with the `options` of `requests`, and yields the response before its body is read.
+
+    Messages call the URL `name`, and never quote the library's own, which contain its secrets.
+
+    Raises:
+        NotFound: If the URL is invalid, or if its host is unknown or has an invalid certificate.
+        Unavailable: If the server is busy, failing or unreachable.
+    """
+    headers = {"User-Agent": "worldreel", "Accept-Encoding": "identity", "Range": byte_range}
+    trusted = ssl.get_default_verify_paths()  # unlike those of `requests`, they follow the system and SSL_CERT_FILE
+    options |= {"headers": headers, "stream": True, "verify": trusted.cafile or trusted.capath or True}
+
+    sending = _is_sending.set(True)
     try:
-        outgoing = urllib.request.Request(quote(target, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
-        try:
-            response = send(outgoing, timeout=_TIMEOUT_SECONDS)
-        except urllib.error.HTTPError as error:
-            if error.code != 416 or not byte_range:  # 416 only says that the range is beyond the end
-                raise
-            response = error
-        with response:
-            yield response  # pyright: ignore[reportReturnType]
-    except urllib.error.HTTPError as error:
-        error.close()
-        if error.code >= 500 or error.code in _TRANSIENT_STATUSES:
-            if header := error.headers.get("Retry-After"):
-                _pauses[host] = time.monotonic() + parse_retry_after(header), error.code
-            raise OSError(f"the server is unavailable (HTTP status {error.code})") from None
-        # the error's own message may quote a secret
-        answer = f"{error.code} {http.client.responses.get(error.code, 'Error')}"
-        raise NotFound(f"{name}: the server answers {answer}, expected a file") from None
-    except http.client.InvalidURL:
-        raise NotFound(f"{name}: not a valid address, expected a host, and a number as its port") from None
-    except (OSError, http.client.HTTPException) as error:
-        cause = error.reason if isinstance(error, urllib.error.URLError) else error
+        with requests.request(method, url, **options) as response:
+            status = response.status_code
+            if status >= 500 or status in _TRANSIENT_STATUSES:
+                message = f"the server is unavailable (HTTP status {status})"
+                raise Unavailable(message, status, _read_retry_after(response))
+            yield response
+    except InputError:  # of the caller's block
+        raise
+    except (*_LIBRARY_ERRORS, ValueError) as error:  # some invalid addresses cause a plain ValueError
+        raise _explain(name, error) from None
+    finally:
+        _is_sending.reset(sending)
+
+
+def _read_retry_after(response: requests.Response) -> float:
+    """Returns the seconds that a busy server asks its clients to wait, or 0."""
+    try:
+        return urllib3.Retry().get_retry_after(response.raw) or 0.0
+    except urllib3.exceptions.InvalidHeader:
+        return 0.0
+
+
+def _explain(name: str, error: Exception) -> NotFound | Unavailable:
+    """Converts the error of a request to one whose message is free of secrets."""
+    if isinstance(error, requests.TooManyRedirects):
+        return NotFound(f"{name}: the server redirects in a circle, expected a file")
+    if isinstance(error, ValueError):
+        return NotFound(f"{name}: not a valid address, expected a host, and a number as its port")
+
+    # The libraries wrap the error of the socket several times.
+    cause: BaseException = error
+    while isinstance(cause, _LIBRARY_ERRORS) and (wrapped := cause.__cause__ or cause.__context__):
+        cause = wrapped
+    if not isinstance(error, requests.exceptions.ProxyError):  # trouble with a proxy says nothing about the URL
         if isinstance(cause, ssl.SSLCertVerificationError):
-            raise NotFound(f"{name}: its server's certificate is not valid ({cause.verify_message})") from None
-        if isinstance(cause, str) or (isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME):
-            raise NotFound(f"{name}: there is no such host") from None
-        if getattr(cause, "errno", None) == errno.ENOSPC:  # the local disk has no room for the download
-            raise
-        raise OSError(f"the server is unavailable ({cause})") from None
+            return NotFound(f"{name}: its server's certificate is not valid ({cause.verify_message})")
+        if isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME:
+            return NotFound(f"{name}: there is no such host")
+    if isinstance(cause, http.client.IncompleteRead) and cause.expected:
+        return Unavailable(f"the server is unavailable (the download ended {cause.expected} bytes early)")
+    return Unavailable(f"the server is unavailable ({getattr(cause, 'strerror', None) or type(cause).__name__})")

@@ -2,14 +2,12 @@
 
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
-from tests.support import labeling, scene
+from tests.support import labeling, retry_clock, scene
 from tests.support.networks.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
-from worldreel.annotate.text import server as client
 from worldreel.annotate.text.transformers import TransformersCaptioner
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared.errors import InputError
@@ -25,10 +23,7 @@ def server() -> Iterator[ChatServer]:
 
 @pytest.fixture
 def waits(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Gives the caption client a fake clock that advances only in `sleep`, and returns the list of its waits."""
-    slept: list[float] = []
-    monkeypatch.setattr(client, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
-    return slept
+    return retry_clock.install(monkeypatch)
 
 
 def load(server: ChatServer, *options: str):
@@ -36,9 +31,11 @@ def load(server: ChatServer, *options: str):
 
 
 def test_caption_request_carries_the_frames_the_prompt_and_the_api_key(
-    server: ChatServer, monkeypatch: pytest.MonkeyPatch
+    server: ChatServer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame\n")
+    (tmp_path / "netrc").write_text("default login me password other")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
 
     labels = load(server, "caption.prompt=Say it", "caption.weights_licence=MIT")(FRAMES)
 
@@ -52,7 +49,7 @@ def test_caption_request_carries_the_frames_the_prompt_and_the_api_key(
 def test_caption_client_retries_a_busy_server_with_backoff(server: ChatServer, waits: list[float]) -> None:
     server.script = [(503, ""), (429, ""), (500, "")]
     assert load(server)(FRAMES)["caption"]
-    assert waits == [0.5, 3.0, 2.0]
+    assert waits == [pytest.approx(0.5, rel=0.5), 3.0, pytest.approx(2.0, rel=0.5)]
 
 
 def test_caption_client_replaces_or_drops_sampling_parameters_that_the_server_rejects(server: ChatServer) -> None:
@@ -76,13 +73,13 @@ def test_caption_client_waits_only_once_for_a_server_that_stays_down_and_then_re
     server: ChatServer, waits: list[float]
 ) -> None:
     describe = load(server, "caption.patience_s=3")
-    server.script = [(503, "")] * 6
+    server.script = [(429, "")] * 4
 
     for _ in range(3):
-        with pytest.raises(InputError, match="answered 503"):
+        with pytest.raises(InputError, match="HTTP status 429"):
             describe(FRAMES)
 
-    assert sum(waits) == 3
+    assert sum(waits) == pytest.approx(3)
     assert describe(FRAMES)["caption"]
 
 

@@ -88,7 +88,7 @@ def test_virtual_addressing_style_reaches_an_s3_server_that_rejects_path_style(m
 def test_expired_aws_key_is_named_as_a_possible_cause_of_the_error(monkeypatch, status, code):
     with mock_s3(monkeypatch, lambda environ: (status, code, [])):
         for request in (files.exists, files.read_bytes, files.sizes, lambda uri: files.write_whole(uri, b"")):
-            with pytest.raises(StorageError, match="no permission .* whether the key has expired"):
+            with pytest.raises(StorageError, match=r"no permission .* whether the key has expired"):
                 request("s3://bucket/a")
 
 

@@ -1,15 +1,16 @@
-"""Servers that count requests: redirects, and `Retry-After`."""
+"""Files on web servers: redirects, logins, `Retry-After`, and errors that keep secrets."""
 
 import base64
-import email.utils
+import logging
+import socket
 import threading
-import time
+import traceback
 from collections.abc import Iterator
 from http.server import ThreadingHTTPServer
-from types import SimpleNamespace
 
 import pytest
 
+from tests.support import retry_clock
 from tests.support.servers.http_handler import Handler
 from worldreel.shared import files
 from worldreel.shared.files import buckets, web
@@ -25,8 +26,8 @@ class Hub(Handler):
         self.server.logins.append(self.headers.get("Authorization"))
         if self.server.busy:
             self.server.busy -= 1
-            self.send(429, b"", {"Retry-After": "60"})
-        elif self.path == "/file":
+            self.send(429, b"", {"Retry-After": self.server.retry_after})
+        elif self.path.startswith("/file"):
             self.send(302, b"", {"Location": self.server.signed})
         elif self.server.signed.endswith(self.path):
             first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
@@ -36,12 +37,12 @@ class Hub(Handler):
 
 
 @pytest.fixture
-def hub(monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
+def hub() -> Iterator[ThreadingHTTPServer]:
     """Runs a local HTTP server that redirects to a signed URL, and logs the paths and logins of all requests."""
-    monkeypatch.setattr(web, "_pauses", {})
     with ThreadingHTTPServer(("127.0.0.1", 0), Hub) as server:
         server.asked = []
         server.busy = 0
+        server.retry_after = "60"
         server.signed = "/blob?signature=a%2Fb"
         server.logins = []
         server.url = f"http://127.0.0.1:{server.server_port}/file"
@@ -68,19 +69,40 @@ def test_a_login_follows_a_redirect_only_to_its_own_server(hub, host: str) -> No
     assert hub.logins == [login, *[login if host == "127.0.0.1" else None] * 2]
 
 
-def test_http_client_waits_for_retry_after_before_its_next_request(hub, monkeypatch: pytest.MonkeyPatch) -> None:
-    slept: list[float] = []
-    for module in (web, buckets):
-        monkeypatch.setattr(module, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
+@pytest.mark.parametrize(("header", "seconds"), [("60", 60), ("soon", 0), ("Sun, 06 Nov 1994 08:49:37 GMT", 0)])
+def test_http_client_waits_for_retry_after_before_its_next_request(
+    hub, monkeypatch: pytest.MonkeyPatch, header: str, seconds: int
+) -> None:
+    waits = retry_clock.install(monkeypatch)
     monkeypatch.setattr(buckets, "patience_seconds", buckets.PATIENCE_SECONDS)
     hub.busy = 1
+    hub.retry_after = header
 
     assert files.size(hub.url) == len(DATA)
-    assert 60 <= sum(slept) <= 90
+    assert sum(waits) == pytest.approx(seconds, abs=1)
     assert hub.asked == ["/file", "/file", hub.signed]
 
 
-def test_retry_after_is_seconds_or_a_date() -> None:
-    in_an_hour = email.utils.formatdate(time.time() + 3600, usegmt=True)
-    assert web.parse_retry_after(in_an_hour) == pytest.approx(3600, abs=600)
-    assert [web.parse_retry_after(text) for text in ("7", "", "soon", "Sun, 06 Nov 1994 08:49:37 GMT")] == [7, 0, 0, 0]
+@pytest.mark.parametrize(
+    ("target", "kind", "words"),
+    [
+        ("/file?signature=SECRET", files.NotFound, "redirects in a circle"),
+        ("http://127.0.0.1:port/?signature=SECRET", files.NotFound, "not a valid address"),
+        ("ftp://127.0.0.1/?signature=SECRET", files.NotFound, "not a valid address"),
+        ("http://127.0.0.1:{closed}/?signature=SECRET", files.StorageError, "Connection refused"),
+    ],
+)
+def test_failed_request_shows_no_secret_in_its_error_or_the_log(
+    hub, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, target: str, kind: type, words: str
+) -> None:
+    monkeypatch.setattr(buckets, "patience_seconds", 0.0)
+    caplog.set_level(logging.DEBUG)
+    address = f"{hub.url.replace('//', '//me:SECRET@')}?signature=SECRET"
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        hub.signed = target.format(closed=closed.getsockname()[1])
+        with pytest.raises(kind, match=words) as failure:
+            files.size(address)
+
+    assert "SECRET" not in "".join(traceback.format_exception(failure.value)) + caplog.text
