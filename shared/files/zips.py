@@ -1,6 +1,5 @@
 """Opens zip files on disks and in buckets, so that only the members that are read are fetched."""
 
-import bz2
 import contextlib
 import copy
 import errno
@@ -10,7 +9,6 @@ import struct
 import zipfile
 import zlib
 from collections.abc import Container, Iterator
-from typing import Any
 
 from ..errors import InputError, report_unread
 from ..process import heartbeat
@@ -27,8 +25,6 @@ _SIGNS_OF_DAMAGE = (
     *(EOFError, OSError, OverflowError, RuntimeError, ValueError),
 )
 _DIRECTORY_ENTRY = b"PK\x01\x02"
-_LZMA_HEADER = struct.Struct("<4xBI")
-"""Precedes the data of an LZMA member. It ends with three parameters in one byte, and the size of the dictionary."""
 
 
 class _Stream(io.BufferedReader):
@@ -104,71 +100,10 @@ def read_member(uri: str, archive: zipfile.ZipFile, name: str, max_bytes: int) -
 
 @contextlib.contextmanager
 def open_member(uri: str, archive: zipfile.ZipFile, name: str) -> Iterator[io.BufferedIOBase]:
-    """Opens one file of a zip for reading forward with bounded memory. Damage raises an InputError that names `uri`."""
-    member = archive.getinfo(name)
-    if member.compress_type not in (zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA):
-        with refusing_damage(uri), archive.open(member) as stream:
-            assert isinstance(stream, zipfile.ZipExtFile)
-            yield stream
-        return
-
-    # With these methods, one read of `zipfile` can inflate gigabytes. It therefore only fetches the compressed bytes,
-    # and verifies the checksum of the result.
-    compressed_member = _as_stored(member, member.compress_size)
-    del compressed_member.CRC
-    with (
-        refusing_damage(uri),
-        archive.open(compressed_member) as compressed,
-        _decompress(compressed, member) as decompressed,
-        zipfile.ZipExtFile(decompressed, "r", _as_stored(member, member.file_size)) as stream,
-    ):
+    """Opens one file of a zip for reading. Damage raises an InputError that names `uri`."""
+    with refusing_damage(uri), archive.open(name) as stream:
+        assert isinstance(stream, zipfile.ZipExtFile)
         yield stream
-
-
-def _as_stored(member: zipfile.ZipInfo, size: int) -> zipfile.ZipInfo:
-    """Returns a copy of a directory entry that describes `size` bytes without compression."""
-    stored = copy.copy(member)
-    stored.compress_type = zipfile.ZIP_STORED
-    stored.compress_size = stored.file_size = size
-    return stored
-
-
-def _decompress(compressed: Any, member: zipfile.ZipInfo) -> bz2.BZ2File | lzma.LZMAFile:
-    if member.compress_type == zipfile.ZIP_BZIP2:
-        return bz2.BZ2File(compressed)
-    parameters, dictionary_bytes = _LZMA_HEADER.unpack(compressed.read(_LZMA_HEADER.size))
-    lzma_filter = {
-        "id": lzma.FILTER_LZMA1,
-        "lc": parameters % 9,
-        "lp": parameters // 9 % 5,
-        "pb": parameters // 45,
-        "dict_size": min(dictionary_bytes, member.file_size, MAX_BYTES),
-    }
-    return lzma.LZMAFile(compressed, format=lzma.FORMAT_RAW, filters=[lzma_filter])
-
-
-def crc32_after_zeros(crc: int, num_zeros: int) -> int:
-    """Returns `zlib.crc32(bytes(num_zeros), crc)` in logarithmic time.
-
-    A CRC is a polynomial, which each zero byte multiplies by x⁸. The power is computed by repeated squaring.
-    """
-    remainder = crc ^ 0xFFFFFFFF
-    factor = 1 << (31 - 8)
-    for bit in range(num_zeros.bit_length()):
-        if num_zeros >> bit & 1:
-            remainder = _multiply_polynomials(remainder, factor)
-        factor = _multiply_polynomials(factor, factor)
-    return remainder ^ 0xFFFFFFFF
-
-
-def _multiply_polynomials(first: int, second: int) -> int:
-    """Multiplies two binary polynomials modulo that of CRC-32. Bit 31 holds the constant term."""
-    product = 0
-    for bit in reversed(range(32)):
-        if first >> bit & 1:
-            product ^= second
-        second = (second >> 1) ^ (0xEDB88320 if second & 1 else 0)
-    return product
 
 
 @contextlib.contextmanager

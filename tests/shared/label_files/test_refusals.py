@@ -264,11 +264,10 @@ def test_large_vipe_images_are_read(tmp_path):
 
 
 @pytest.mark.parametrize("compression", [zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA])
-def test_a_repacked_npz_is_decompressed_in_blocks(tmp_path, compression):
-    depth = np.zeros((80, 240, 400), np.float16)
+def test_a_repacked_npz_is_read(tmp_path, compression):
+    depth = np.zeros((80, 24, 40), np.float16)
     depth[-1] = 2
     path = write_export(tmp_path, poses=np.tile(np.eye(4), (80, 1, 1)), depth=depth)
     repack(path, compression)
 
-    with memory_limit(megabytes=15):  # LZMA's dictionary takes 8 of them
-        assert_array_equal(open_labels(path).read_depth([79]), depth[79:])
+    assert_array_equal(open_labels(path).read_depth([79]), depth[79:])
