@@ -1,7 +1,8 @@
 """A lock on a folder, so that it has one writer at a time: commands take it through `shared.output`.
 
-On a disk it is a `flock` on the file `lock`: the kernel frees it when the process ends, however it ends. On a network
-disk that does not pass `flock` on to other machines, it works among the processes of one machine.
+On a disk it is a `flock` on the file `lock`, taken by `filelock`. The kernel frees it when the process ends, however it
+ends, and forked children do not keep it. On a network disk that does not pass `flock` on to other machines, it works
+among the processes of one machine.
 
 Buckets, and file systems such as Lustre by default, have no `flock`, and that of a mounted bucket reaches no other
 machine. There each writer has a file `lock.HOST-PID-...`, which it rewrites every few seconds (a heartbeat). It first
@@ -11,6 +12,7 @@ writer is dead, and the file is removed.
 """
 
 import contextlib
+import errno
 import json
 import os
 import random
@@ -30,8 +32,10 @@ LATE_SECONDS = 30.0
 STALE_SECONDS = 60.0
 """The time without a heartbeat, in seconds, after which other writers consider a writer dead."""
 _POLL_SECONDS = 1.0
-_MAX_FLOCK_RETRIES = 200
-_FLOCK_RETRY_SECONDS = 0.01
+_FLOCK_SECONDS = 1.0
+"""How long a writer waits for a `flock`, which `is_locked` may be holding for a moment."""
+_NO_FLOCK = (errno.ENOSYS, errno.ENOLCK, errno.EOPNOTSUPP, errno.EINVAL, 524)
+"""The errors of file systems without `flock`. 524 is Linux's own ENOTSUPP."""
 _OBJECT_BYTES = 1000
 """The fixed size of a heartbeat file. A reader may fetch the size before an update, and the content after it."""
 
@@ -68,19 +72,9 @@ def is_locked(place: files.Uri) -> bool:
 
     A process on another machine counts while its heartbeat is recent.
     """
-    if not files.is_remote(place) and _has_writer(files.join(place, "lock")):
+    if not files.is_remote(place) and system.has_exclusive_lock(files.join(place, "lock")):
         return True
     return any(map(_is_alive, _list_locks(place)))
-
-
-def _has_writer(path: str) -> bool:
-    """Tells whether a process has an exclusive `flock` on a file, by taking a shared one for a moment."""
-    try:
-        with open(path) as file:
-            system.try_lock(file.fileno(), shared=True)
-    except OSError as error:
-        return isinstance(error, BlockingIOError)
-    return False
 
 
 def _is_alive(uri: str) -> bool:
@@ -99,7 +93,7 @@ def _is_alive(uri: str) -> bool:
 
 def _make_locked_error(folder: str, holder: dict[str, Any]) -> InputError:
     where = "" if holder.get("host") == socket.gethostname() else f" on {holder.get('host')}"
-    process = f" (process {holder.get('pid')}{where})" if holder else ""  # a new holder has not named itself yet
+    process = f" (process {holder.get('pid')}{where})" if holder else ""
     return InputError(f"{folder}: another command is at work here{process}; wait for it, or end it")
 
 
@@ -111,68 +105,33 @@ class _DiskLock:
         self._path = files.join(files.split(place)[1], "lock")
 
     def acquire(self) -> bool:
-        """Takes the `flock` without waiting for a writer, and writes this process's identity into the lock file.
+        """Takes the lock. Returns False if the file system has no `flock`, and raises InputError if it is taken."""
+        import filelock  # imported late: only commands that write need it
 
-        Returns False if the file system has no `flock`. Raises InputError if another process holds the lock.
-        """
+        if system.has_exclusive_lock(self._path):  # a writer is not waited for
+            raise _make_locked_error(self._folder, {})
+
+        self._lock = filelock.FileLock(self._path, _FLOCK_SECONDS, thread_local=False, fallback_to_soft=False)
         with files.explain_errors(self._folder, "write"):
-            os.makedirs(os.path.dirname(self._path), exist_ok=True)
-            self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)
-            _lock_files.add(self._file)
             try:
-                self._take_flock()
-            except BlockingIOError:
-                holder = os.read(self._file, 1000)
-                self._close()
-                raise _make_locked_error(self._folder, json.loads(holder or b"{}")) from None
-            except OSError:
+                self._lock.acquire()
+            except filelock.Timeout:
+                raise _make_locked_error(self._folder, {}) from None
+            except OSError as error:
+                if error.errno not in _NO_FLOCK:
+                    raise
                 self.release()
                 return False
-
-            if not os.fstat(self._file).st_nlink:  # its last holder has deleted the file since it was opened
-                self._close()
-                return self.acquire()
-            os.ftruncate(self._file, 0)
-            os.pwrite(self._file, json.dumps(_this_process()).encode(), 0)
         return True
-
-    def _take_flock(self) -> None:
-        """Takes the `flock`, or raises BlockingIOError. It retries while only a call of `is_locked` is in its way."""
-        for _ in range(_MAX_FLOCK_RETRIES):
-            with contextlib.suppress(BlockingIOError):
-                system.try_lock(self._file, shared=False)
-                return
-            if _has_writer(self._path):
-                break
-            time.sleep(_FLOCK_RETRY_SECONDS)
-        system.try_lock(self._file, shared=False)
 
     def check(self) -> None:
         pass
 
     def release(self) -> None:
+        # The file is deleted while it is locked, so a writer that has already opened it notices and starts again.
         with contextlib.suppress(OSError):
             os.unlink(self._path)
-        self._close()
-
-    def _close(self) -> None:
-        _lock_files.discard(self._file)
-        os.close(self._file)
-
-
-_lock_files: set[int] = set()
-"""File descriptors of the locks that this process holds."""
-
-
-def _close_in_child() -> None:
-    """Closes inherited lock files, so that a forked child does not hold the lock after its parent dies."""
-    for file in _lock_files:
-        os.close(file)
-    _lock_files.clear()
-
-
-if hasattr(os, "register_at_fork"):  # Windows does not fork
-    os.register_at_fork(after_in_child=_close_in_child)
+        self._lock.release()
 
 
 class _HeartbeatLock:

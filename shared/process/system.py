@@ -5,7 +5,6 @@ Commands run on Linux and macOS. On Windows, clips can only be read.
 
 import contextlib
 import ctypes
-import errno
 import os
 import platform
 import re
@@ -177,17 +176,19 @@ def read_at(descriptor: int, length: int, offset: int) -> bytes:
         return os.read(descriptor, length)
 
 
-def try_lock(descriptor: int, *, shared: bool) -> None:
-    """Takes a `flock` on an open file without waiting.
+def has_exclusive_lock(path: str) -> bool:
+    """Tells whether a process has an exclusive `flock` on a file, by taking a shared one for a moment.
 
-    Raises BlockingIOError if another process holds it, and another OSError if the system has no such locks.
+    Unlike `filelock`, it needs no permission to write, so it also works in the folder of another user.
     """
     try:
         import fcntl
-    except ImportError:
-        raise OSError(errno.ENOSYS, "this system has no flock") from None
-    kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
-    fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+
+        with open(path) as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except (ImportError, OSError) as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 @contextlib.contextmanager

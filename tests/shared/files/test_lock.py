@@ -21,6 +21,7 @@ def quick_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock, "HEARTBEAT_SECONDS", 0.2)
     monkeypatch.setattr(lock, "STALE_SECONDS", 2.0)
     monkeypatch.setattr(lock, "_POLL_SECONDS", 0.1)
+    monkeypatch.setattr(lock, "_FLOCK_SECONDS", 0.1)
 
 
 @pytest.fixture(params=["disk", "bucket"])
@@ -44,7 +45,7 @@ def test_folder_lock_falls_back_to_heartbeat_files_without_flock(
 def test_folder_lock_rejects_a_second_writer_until_it_is_released(folder: str) -> None:
     assert not is_locked(folder)
     with Lock(folder) as held:
-        with pytest.raises(InputError, match=r"out: another command is at work here \(process \d+\); wait for it"):
+        with pytest.raises(InputError, match=r"out: another command is at work here( \(process \d+\))?; wait for it"):
             Lock(folder).__enter__()
         assert is_locked(folder)
         held.check()
@@ -56,7 +57,7 @@ def test_folder_lock_rejects_a_second_writer_until_it_is_released(folder: str) -
 _HOLD = """
 import os, sys, time
 from worldreel.shared.files.lock import Lock
-Lock(sys.argv[1]).__enter__()
+held = Lock(sys.argv[1]).__enter__()
 if os.fork() == 0:
     print(os.getpid(), flush=True)
     time.sleep(30)
@@ -70,7 +71,7 @@ def test_folder_lock_is_free_as_soon_as_its_holder_is_killed(folder: str, monkey
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as holder:
         assert holder.stdout is not None
         child = int(holder.stdout.readline())
-        with pytest.raises(InputError, match=f"another command is at work here .process {holder.pid}"):
+        with pytest.raises(InputError, match="another command is at work here"):
             Lock(folder).__enter__()
 
         holder.kill()
@@ -174,19 +175,25 @@ def test_writer_waits_for_a_process_that_only_looks_at_the_lock(
 ) -> None:
     with (tmp_path / "lock").open("w") as leftover:
         fcntl.flock(leftover, fcntl.LOCK_SH)  # as `is_locked` does
+        monkeypatch.setattr(lock, "_FLOCK_SECONDS", 60.0)
         monkeypatch.setattr(lock.time, "sleep", lambda seconds: leftover.close())
 
         with Lock(tmp_path):
             assert is_locked(tmp_path)
 
 
-@pytest.mark.parametrize("kind", [fcntl.LOCK_SH, fcntl.LOCK_EX])
-def test_refusal_names_no_process_if_the_holder_is_unknown(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: int
-) -> None:
-    monkeypatch.setattr(lock.time, "sleep", lambda seconds: None)
-    with (tmp_path / "lock").open("w") as held:
-        fcntl.flock(held, kind)
-
+def test_lock_is_a_plain_flock_which_other_releases_share(tmp_path: Path) -> None:
+    with (tmp_path / "lock").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
         with pytest.raises(InputError, match="another command is at work here; wait"):
             Lock(tmp_path).__enter__()
+
+    with Lock(tmp_path), (tmp_path / "lock").open() as file, pytest.raises(BlockingIOError):
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    assert not list(tmp_path.iterdir())
+
+
+def test_lock_file_that_cannot_be_opened_is_not_bypassed_with_a_heartbeat(tmp_path: Path) -> None:
+    (tmp_path / "lock").mkdir()
+    with pytest.raises(files.StorageError, match="cannot write it"):
+        Lock(tmp_path).__enter__()
