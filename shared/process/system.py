@@ -80,15 +80,14 @@ def total_memory_bytes() -> int:
 def resident_bytes(pid: int) -> int:
     """Returns the resident memory of a process, or 0 if it has ended.
 
-    On Linux, mapped files on a disk do not count, such as a network's weights, because their pages can be dropped.
+    On Linux, pages that can be shared do not count. Most are mapped files, such as a network's weights, which the
+    system can drop.
     """
-    sizes_kib = re.findall(r"(?m)^Rss(?:Anon|Shmem):\s+(\d+)", read_kernel_file(PROC / str(pid) / "status"))
-    if sizes_kib:
-        return 1024 * sum(map(int, sizes_kib))
     try:
-        return psutil.Process(pid).memory_info().rss
+        memory = psutil.Process(pid).memory_info()
     except psutil.Error:
         return 0
+    return memory.rss - getattr(memory, "shared", 0)
 
 
 def count_oom_kills() -> int:

@@ -5,7 +5,6 @@ import os
 import sys
 
 import numpy as np
-import psutil
 import pytest
 
 from worldreel.shared.process import system
@@ -15,9 +14,6 @@ SIZE = 64 << 20
 
 
 def test_mapped_file_on_a_disk_does_not_count(tmp_path):
-    mounts = (mount for mount in psutil.disk_partitions(all=True) if tmp_path.is_relative_to(mount.mountpoint))
-    if max(mounts, key=lambda mount: len(mount.mountpoint)).fstype == "tmpfs":
-        pytest.skip("the temporary folder is in memory")
     (tmp_path / "weights").write_bytes(bytes(SIZE))
     before = system.resident_bytes(os.getpid())
 
@@ -27,9 +23,8 @@ def test_mapped_file_on_a_disk_does_not_count(tmp_path):
     assert system.resident_bytes(os.getpid()) - before < SIZE / 4
 
 
-@pytest.mark.parametrize("flags", [mmap.MAP_PRIVATE, mmap.MAP_SHARED])
-def test_private_and_shared_memory_count(flags):
+def test_private_memory_counts():
     before = system.resident_bytes(os.getpid())
-    with mmap.mmap(-1, SIZE, flags) as memory:
+    with mmap.mmap(-1, SIZE, mmap.MAP_PRIVATE) as memory:
         np.frombuffer(memory, np.uint8)[:] = 1
         assert system.resident_bytes(os.getpid()) - before > SIZE / 2
