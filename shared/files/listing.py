@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from urllib.parse import urlsplit
 
-from ..errors import NotFound
+from ..errors import InputError, NotFound
 from . import memo
 from .buckets import Uri, explain_errors, is_web, resolve, retry, split, stamp_of_object
 from .reading import exists, has_no_target, refuse_broken_link, stat
@@ -22,7 +22,6 @@ _SPECIAL = "special"
 """The stamp of a pipe, socket or device. These are never listed, because opening one may block forever."""
 _HIDDEN = re.compile(r"(^|/)\.")
 _WILDCARDS = re.compile(r"[*?\[]")
-_WILDCARD_OR_LETTER = re.compile(r"\*\*/|\*\*|\[!?[^\]/]+\]|.", re.DOTALL)
 
 
 def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
@@ -214,7 +213,7 @@ def _glob(pattern: str, suffixes: Collection[str], choose: Choose | None, on_ski
         raise NotFound(f"{pattern}: no such folder as {base}")
 
     base_length = len(base.rstrip("/")) + 1
-    regex = re.compile(_WILDCARD_OR_LETTER.sub(_to_regex, "/".join(parts[num_fixed:])), re.DOTALL)
+    regex = _translate(pattern, "/".join(parts[num_fixed:]))
     enters_folders = num_fixed < len(parts) - 1
 
     def skip_if_matching(uri: str, reason: str) -> None:
@@ -228,13 +227,14 @@ def _glob(pattern: str, suffixes: Collection[str], choose: Choose | None, on_ski
             on_skip(uri, "a link without a target, which may be a folder on a disk that is not mounted")
 
 
-def _to_regex(match: re.Match[str]) -> str:
-    """Translates one token of a glob pattern to a regular expression. Only `**` matches across folders."""
-    token = match[0]
-    if token[0] == "[" and token[1:]:
-        letters = token[1:-1].replace("\\", r"\\").replace("^", r"\^")
-        return f"[^/{letters[1:]}]" if letters[0] == "!" else f"[{letters}]"
-    return {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}.get(token) or re.escape(token)
+def _translate(pattern: str, relative_part: str) -> re.Pattern[str]:
+    """Translates the part of a glob pattern that has wildcards to a regular expression."""
+    from fsspec.utils import glob_translate  # imported late: few commands get a pattern
+
+    try:
+        return re.compile(glob_translate(relative_part))
+    except ValueError:
+        raise InputError(f"{pattern}: `**` must stand alone between slashes, as in videos/**/*.mp4") from None
 
 
 def _has_suffix(name: str, suffixes: Collection[str]) -> bool:

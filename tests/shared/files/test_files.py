@@ -411,6 +411,11 @@ def test_s3_keys_with_a_double_slash_are_listed_but_rejected_when_read(bucket: s
         files.read_bytes(f"{bucket}/in//a.mp4")
 
 
+def test_pattern_with_two_stars_inside_a_name_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(InputError, match=r"must stand alone between slashes, as in videos/\*\*/\*\.mp4"):
+        list(files.list_files(f"{tmp_path}/**.mp4"))
+
+
 def test_a_folder_is_listed_one_level_deep(root: str) -> None:
     for name in ("a/b/x", "a/y", "a.txt", "c/z"):
         files.write_whole(files.join(root, name), b"1")
