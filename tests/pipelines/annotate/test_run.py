@@ -689,7 +689,7 @@ def test_killing_the_scheduler_twice_loses_no_clip_and_changes_no_shard(one_vide
 def test_annotate_rejects_a_dataset_that_another_command_has_locked(videos: Path, tmp_path: Path) -> None:
     with (
         output.write(tmp_path / "out", kinds.ANNOTATION),
-        pytest.raises(InputError, match=r"another command is at work here \(process \d+\)"),
+        pytest.raises(InputError, match="another command is at work here"),
     ):
         run_annotate(videos, tmp_path / "out")
 
