@@ -17,7 +17,7 @@ from ...shared.process.terminal import number
 from ...train.config import Generator, Joint, TrainRecipe
 from ...train.run.checkpoint import record
 from ...train.run.checkpoint.checkpoints import list_committed, list_kept_steps, release_command
-from ...train.run.monitoring import baseline, log, waiting
+from ...train.run.monitoring import baseline, clip_images, log, waiting
 
 _ORDINARY = ("start", "stopped", "finished")
 _OF_CACHE = ("caching", "encoding", "encoded")
@@ -113,7 +113,9 @@ def facts(run_folder: AnyPath) -> dict[str, Any]:
         "kept": list_kept_steps(run_folder / "checkpoints"),
         "record": history.describe() if history else [],
         "outputs": history.outputs if history else [],
-        "events": {kind: times for kind, times in events.items() if kind not in (*_ORDINARY, *_OF_CACHE)},
+        "events": {
+            kind: times for kind, times in events.items() if kind not in (*_ORDINARY, *_OF_CACHE, clip_images.EVENT)
+        },
         "samples": sorted(map(str, (run_folder / "samples").glob("*.mp4"))),
     }
 

@@ -8,14 +8,14 @@ from ....shared import files
 from ....shared.files.paths import AnyPath
 from . import first_samples, log, predictions, preview
 
-_EVENT = "image"
+EVENT = "image"
 _PREVIEW_OF_CLIP = re.compile(r"samples/(\d{8})\.png")
 """The contact sheet of a preview that starts from a training sample. Those of a table have its row after the step."""
 
 
 def record(run_log: log.Log, name: str, clip_ids: Iterable[str]) -> None:
     """Logs the clips that an image shows. `name` is its path in the run folder; a preview's is that of its sheet."""
-    run_log.event(_EVENT, name=name, clips=sorted(set(clip_ids)))
+    run_log.event(EVENT, name=name, clips=sorted(set(clip_ids)))
 
 
 def find(run_folder: AnyPath, clip_ids: set[str], *, may_have_sampled: bool) -> list[str]:
@@ -25,7 +25,7 @@ def find(run_folder: AnyPath, clip_ids: set[str], *, may_have_sampled: bool) -> 
     the clips. The predictions always count, because they show held-out clips too.
     """
     events: list[Any] = log.read(run_folder / "events.jsonl")
-    shown_ids = {event["name"]: event["clips"] for event in events if event["event"] == _EVENT}
+    shown_ids = {event["name"]: event["clips"] for event in events if event["event"] == EVENT}
 
     def shows_a_clip(name: str) -> bool:
         if name in shown_ids:
