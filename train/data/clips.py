@@ -22,7 +22,7 @@ from ...shared.shards import current, removals
 from ...shared.shards import selection as selections
 from ...shared.shards.distinct_rows import map_rows
 from ...shared.shards.exclusion_columns import fingerprints, map_unusable_labels
-from ...shared.shards.index import check_paths
+from ...shared.shards.index import check_paths, distinct_texts
 from ...shared.shards.kept import (
     EXCLUSION_COLUMNS,
     GEOMETRY_IF_POSSIBLE,
@@ -197,6 +197,28 @@ class Selection:
             any(batch[column].filter(sampling_weights(batch, partial_clips) > 0).to_pylist())
             for batch in self.batches([column])
         )
+
+    def rescale_to_mixture(
+        self, rows: Int32[np.ndarray, " n"], weights: Float32[np.ndarray, " n"]
+    ) -> Float32[np.ndarray, " n"]:
+        """Rescales the weights of the sampled rows, so that each dataset has the share that `curate` was asked for.
+
+        The stored weights give those shares only if all clips are sampled, including the partly usable and the short
+        ones. The sum of the weights stays the same.
+        """
+        mixture = selections.mixture_of(self._schema.with_metadata(self.metadata or {}))
+        if not mixture or not len(rows):
+            return weights
+
+        datasets = pa.chunked_array([batch["dataset"] for batch in self.batches(["dataset"])]).take(rows)
+        names, codes = distinct_texts(datasets)
+        if not mixture.keys() >= set(names):  # another program has edited the selection
+            return weights
+
+        shares = np.array([mixture[name] for name in names])
+        totals = np.bincount(codes, weights)
+        factors = shares / shares.sum() * totals.sum() / totals
+        return (weights * factors[codes]).astype(np.float32)
 
     def row(self, number: int) -> SelectionRow:
         if number not in self._cached_rows:

@@ -5,7 +5,9 @@ import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
+import numpy as np
 import pyarrow as pa
+from jaxtyping import Float32, Int32
 
 from ...shared import files, output
 from ...shared.errors import InputError
@@ -67,6 +69,16 @@ class CombinedSelection(Selection):
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
         return any(selection.has(column, partial_clips) for selection in self._selections)
+
+    def rescale_to_mixture(
+        self, rows: Int32[np.ndarray, " n"], weights: Float32[np.ndarray, " n"]
+    ) -> Float32[np.ndarray, " n"]:
+        """Applies the mixture of each folder to that folder's rows."""
+        rescaled = weights.copy()
+        for selection, (first, stop) in zip(self._selections, itertools.pairwise(self._first_rows)):
+            is_own = (first <= rows) & (rows < stop)
+            rescaled[is_own] = selection.rescale_to_mixture(rows[is_own] - first, weights[is_own])
+        return rescaled
 
     def row(self, number: int) -> SelectionRow:
         """Returns a clip's row, with the absolute URI of its shard."""

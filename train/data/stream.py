@@ -131,6 +131,7 @@ class Stream:
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
         sources = _bucket_clips(clips, sizes)
+        clips = self._rescale_weights(clips, sources)
         self._schedule(clips, sources, mixture)
         self.num_too_short = len(clips.row) - self.num_clips
         self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
@@ -154,6 +155,13 @@ class Stream:
             digest.update("".join(f"{text}\n" for text in texts).encode())
             first_row += len(batch)
         return digest.hexdigest()
+
+    def _rescale_weights(self, clips: Clips, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]]) -> Clips:
+        """Makes the mixture that the dataset was curated with hold over the clips that are sampled."""
+        sampled = np.concatenate(list(sources.values()))
+        weight = clips.weight.copy()
+        weight[sampled] = self._selection.rescale_to_mixture(clips.row[sampled], weight[sampled])
+        return replace(clips, weight=weight)
 
     def _schedule(
         self,
@@ -211,7 +219,7 @@ class Stream:
 
         stream = copy.copy(self)
         stream._needs = needs
-        stream._schedule(clips, sources, mixture)
+        stream._schedule(self._rescale_weights(clips, sources), sources, mixture)
         return stream
 
     def with_batch(self, batch: int) -> "Stream":
