@@ -20,7 +20,7 @@ from ..models import camera_range
 from ..models.world_model import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
-from . import cache_folder, cached_prompts, finished, removed_footage, saved_options, upgrade
+from . import cache_folder, cached_prompts, finished, removed_footage, saved_options
 from .callbacks import (
     Callbacks,
     cameras,
@@ -178,10 +178,6 @@ def _build_loader(state: RunState, data: Data, models: Models, preview_sizes: Se
     recipe = state.record.recipe
     world = state.world
     folder = cache_folder.locate(recipe.latent_cache, state.folder)
-    is_from_earlier_release = state.record.encodes_whole_batches
-    if is_from_earlier_release:
-        folder = upgrade.find_earlier_local_cache(recipe.latent_cache, state.folder, world) or folder
-
     loader = Loader(
         data=data,
         world=world,

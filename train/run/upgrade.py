@@ -1,4 +1,4 @@
-"""Reads the run folders of earlier releases: their checkpoints, histories, commands, models and latent caches."""
+"""Reads the run folders of earlier releases: their checkpoints, histories, commands and models."""
 
 import json
 import os
@@ -13,10 +13,9 @@ import torch.distributed.checkpoint as dcp
 from torch import Tensor
 from torch.distributed.checkpoint.metadata import StorageMeta, TensorStorageMetadata
 
-from ...shared import files
 from ...shared.config import load
 from ...shared.errors import InputError
-from ...shared.files import local_copy, paths
+from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ..config import DecoderConfig, TrainRecipe
 from ..models import origin, pose
@@ -28,7 +27,6 @@ from ..models.upgrade import (
     rename_renderer_weight,
     upgrade_decoder,
 )
-from ..step.parallel import World
 from .monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
@@ -116,20 +114,6 @@ def find_users_files(model: Path, metadata: dict[str, Any], names: Sequence[str]
         return name in metadata["files"] if "files" in metadata else name.partition("/")[0] in entries
 
     return [name for name in names if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
-
-
-def find_earlier_local_cache(latent_cache: str, run_folder: AnyPath, world: World) -> Path | None:
-    """Finds the latent cache that earlier releases kept on each machine's disk when the run folder was in a bucket.
-
-    Returns None if no machine has such a cache. Every rank must call it.
-    """
-    is_relative = latent_cache and not files.is_remote(latent_cache) and not Path(latent_cache).is_absolute()
-    if not is_relative or not files.is_remote(run_folder):
-        return None
-
-    folder = local_copy.local_path_of(run_folder) / latent_cache
-    has_entries = any(folder.glob("*/*.clip"))
-    return folder if any(world.gather(has_entries)) else None
 
 
 def has_published_precision(run_folder: AnyPath) -> bool:

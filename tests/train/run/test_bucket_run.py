@@ -14,7 +14,7 @@ from unittest.mock import patch
 import pytest
 import torch.distributed as dist
 
-from tests.support.command import refusal, worldreel
+from tests.support.command import worldreel
 from tests.support.processes import forked
 from tests.support.servers import bucket_server
 from tests.support.training import ranks
@@ -235,14 +235,6 @@ def test_trainer_that_loses_the_lock_on_its_run_folder_saves_no_checkpoint(small
     with pytest.raises(InputError, match="another command has taken over"):
         train(recipe(2), small, run)
     assert saved_steps(run) == []
-
-
-def test_training_in_a_bucket_is_rejected_if_an_earlier_release_wrote_that_run_to_disk(
-    small, bucket, tmp_path, monkeypatch
-):
-    monkeypatch.chdir(tmp_path)
-    files.write_whole(Path(bucket, "run", "recipe.yaml"), b"")
-    assert "copy that folder to the bucket" in refusal("train", small, f"{bucket}/run")
 
 
 def train_as_rank(rank, disk, root, run, function, name):

@@ -15,7 +15,7 @@ from tests.support.command import refusal, worldreel
 from tests.support.training import corpus, ranks
 from tests.support.training.runs import events, losses, train, without_export
 from worldreel.shared import files
-from worldreel.shared.files import local_copy, paths
+from worldreel.shared.files import paths
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.encoding import latents
@@ -272,26 +272,6 @@ def test_two_runs_can_share_a_latent_cache_in_a_bucket(small, tmp_path, bucket, 
         worldreel("train", small, tmp_path / f"run{seed}", *options, f"--set=seed={seed}", "--set=preflight=false")
 
     assert len(entries(f"{bucket}/latents")) == len(encodings) == NUM_CLIPS
-
-
-@pytest.mark.usefixtures("earlier_release")
-def test_run_in_a_bucket_reuses_the_local_latent_cache_of_an_earlier_release(small, tmp_path, bucket, encodings):
-    run = paths.of(f"{bucket}/run")
-    train(recipe(latent_cache=str(local_copy.local_path_of(run) / "latents")), small, tmp_path)
-
-    train(recipe(), small, run)
-
-    assert len(encodings) == NUM_CLIPS
-    assert entries(run / "latents") == []
-
-
-def test_a_new_run_in_a_bucket_ignores_the_local_cache_of_a_deleted_run(small, bucket):
-    run = paths.of(f"{bucket}/run")
-    files.write_whole(local_copy.local_path_of(run) / "latents" / "other-vae" / "window.clip", b"")
-
-    train(recipe(1), small, run)
-
-    assert entries(run / "latents")
 
 
 @pytest.mark.usefixtures("earlier_release")

@@ -10,7 +10,6 @@ import shutil
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from importlib.util import find_spec
-from pathlib import Path
 
 import pyarrow.parquet as pq
 import torch
@@ -95,16 +94,6 @@ def check_folders(dataset_folders: Sequence[str], run_folder: str, *, unlabeled:
     For example, the run folder may hold other output, or a labeled dataset may not be curated or have changed since.
     """
     output.check(run_folder, kinds.TRAINING, inputs=dataset_folders)
-    if (
-        files.is_remote(run_folder)
-        and Path(run_folder, "recipe.yaml").exists()
-        and not files.exists(files.join(run_folder, "recipe.yaml"))
-    ):
-        advice = "To resume the run, copy that folder to the bucket. To start a new run, rename that folder."
-        raise InputError(
-            f"{run_folder}: an earlier release wrote this run to the local folder {Path(run_folder)}. {advice}"
-        )
-
     if not unlabeled:
         for folder in dataset_folders:
             check_current(folder)
