@@ -59,30 +59,21 @@ def decode(vae: VideoVAE, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor,
         return vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1)
 
 
-def encode_batch(
-    vae: VideoVAE,
-    batch: Batch,
-    config: LatentConfig,
-    image_latent: ImageLatent | None = None,
-    *,
-    one_by_one: bool = False,
-) -> Encoded:
+def encode_batch(vae: VideoVAE, batch: Batch, config: LatentConfig, image_latent: ImageLatent | None = None) -> Encoded:
     """Encodes a batch's RGB videos, and its videos of depth and flow, with the VAE.
 
-    Args:
-        image_latent: A function that encodes the first frame for image conditioning, if that is wanted too.
-        one_by_one: Whether to encode each sample alone, so that its bits do not depend on the other samples. The
-            latent cache needs that.
+    Each sample is encoded alone, so that its bits do not depend on the other samples. The latent cache needs that.
+    `image_latent` is a function that encodes the first frame for image conditioning, if that is wanted too.
     """
     video, ranges = geometry_video(batch, config)
 
     # Encoding both videos in one call would need twice the memory.
-    rgb_mean, rgb_std = _encode_unscaled(vae, normalize_rgb(batch.rgb), one_by_one)
-    geometry_mean, geometry_std = _encode_unscaled(vae, video, one_by_one)
+    rgb_mean, rgb_std = _encode_unscaled(vae, normalize_rgb(batch.rgb), one_by_one=True)
+    geometry_mean, geometry_std = _encode_unscaled(vae, video, one_by_one=True)
 
     image = None
     if image_latent is not None:
-        images = normalize_rgb(batch.rgb[:, 0]).split(1 if one_by_one else len(video))
+        images = normalize_rgb(batch.rgb[:, 0]).split(1)
         results = [image_latent(vae, chunk, rgb_mean.shape[1]) for chunk in images]
         image_latents = [latent for latent in results if latent is not None]
         image = torch.cat(image_latents).to(rgb_mean.dtype) if image_latents else None

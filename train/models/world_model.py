@@ -67,11 +67,6 @@ class Models:
     """Stores latents that had to be encoded; None: they are not stored."""
     clean_latents: dict[Window, Tensor] | None = None
     """The decoder's input for the samples that the reader keeps in memory, by `Batch.windows`; None: it keeps none."""
-    encodes_whole_batches: bool = False
-    """Whether the VAE gets whole micro-batches if there is no cache.
-
-    Only runs that an earlier release started do that, because a sample's rounding then depends on its batch.
-    """
     swaps_on: torch.device | None = None
     """The GPU on which the transformer and the text encoder take turns to save memory; None if they need not."""
 
@@ -123,10 +118,7 @@ class Models:
         """
         encoded = batch.encoded
         if encoded is None:
-            one_by_one = self.cache is not None or not self.encodes_whole_batches
-            encoded = latents.encode_batch(
-                self.vae, batch, self.config.latent, self.base.image_latent, one_by_one=one_by_one
-            )
+            encoded = latents.encode_batch(self.vae, batch, self.config.latent, self.base.image_latent)
             if self.cache is not None:
                 self.cache.put(batch, encoded)
         return latents.scale_latents(self.vae, encoded)

@@ -189,7 +189,6 @@ class Request:
                 exclusions=self.exclusions,
                 pins=pins.read(self.run),
                 base_replaces_defaults=False,
-                encodes_whole_batches=False,
                 shards_over_all_ranks=False,
                 has_published_precision=upgrade.has_published_precision(self.run),
             )

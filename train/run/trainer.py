@@ -123,12 +123,7 @@ class Trainer:
         """Connects the models to the latent caches, and unfreezes and returns the parameters that the phase trains."""
         world = self.state.world
         clean_latents = {} if self.loader.data.reading.memory_gb else None
-        self.models = replace(
-            self.networks.models,
-            cache=self.loader.latents,
-            clean_latents=clean_latents,
-            encodes_whole_batches=self.state.record.encodes_whole_batches,
-        )
+        self.models = replace(self.networks.models, cache=self.loader.latents, clean_latents=clean_latents)
 
         if world.size > 1 and "vae" in self.networks.trained and not isinstance(phase.stage, Autoencoder):
             # A rank that has a sample's latents skips the VAE, and would leave the others waiting for its shards.

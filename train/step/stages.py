@@ -219,13 +219,10 @@ def encode_clean_latent(models: Models, batch: Batch) -> Float[Tensor, "B F C h 
 def _encode_decoder_input(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
     """Encodes a batch's videos into the VAE latents that the geometry decoder reads, reusing any cached in memory.
 
-    Samples are encoded one at a time, so that the latents are bit-identical to those cached on disk. For compatibility,
-    a run that an earlier release started may still encode whole batches.
+    Samples are encoded one at a time, so that the latents are bit-identical to those cached on disk.
     """
     kept_latents = models.clean_latents
     windows = batch.windows
-    if kept_latents is None and models.encodes_whole_batches:
-        return latents.encode(models.vae, _decoder_video(models, batch)).mean
     if kept_latents is None or not windows:
         return torch.cat([latents.encode(models.vae, video).mean for video in _decoder_video(models, batch).split(1)])
 

@@ -20,8 +20,7 @@ from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.encoding import latents
 from worldreel.train.models import world_model
-from worldreel.train.run import cache_folder, disk_space, request
-from worldreel.train.run.checkpoint.record import TrainingHistory
+from worldreel.train.run import cache_folder, disk_space
 from worldreel.train.run.preflight import cache_plan, checks
 from worldreel.train.step.costs import memory
 
@@ -65,12 +64,6 @@ def no_local_export(request):
     """No test here reads a model. Runs in a bucket still export theirs, because the upload could harm their cache."""
     with nullcontext() if "bucket" in request.fixturenames else without_export():
         yield
-
-
-@pytest.fixture
-def earlier_release(monkeypatch):
-    """Starts runs with the record of a release that did not know `encodes_whole_batches`."""
-    monkeypatch.setattr(request, "TrainingHistory", lambda encodes_whole_batches, **fields: TrainingHistory(**fields))
 
 
 @pytest.fixture(scope="module")
@@ -272,20 +265,6 @@ def test_two_runs_can_share_a_latent_cache_in_a_bucket(small, tmp_path, bucket, 
         worldreel("train", small, tmp_path / f"run{seed}", *options, f"--set=seed={seed}", "--set=preflight=false")
 
     assert len(entries(f"{bucket}/latents")) == len(encodings) == NUM_CLIPS
-
-
-@pytest.mark.usefixtures("earlier_release")
-def test_run_from_an_earlier_release_still_passes_whole_batches_to_the_vae(small, tmp_path, before_step):
-    batch_sizes = []
-
-    def watch_vae(trainer, _):
-        trainer.models.vae.encoder.register_forward_pre_hook(lambda _, inputs: batch_sizes.append(len(inputs[0])))
-
-    before_step[0] = watch_vae
-
-    train(recipe(1, latent_cache="", batch=2, parallel={"micro_batch": 2}), small, tmp_path)
-
-    assert batch_sizes[0] == 2
 
 
 def test_relative_cache_path_with_dots_is_resolved_in_a_bucket():
