@@ -189,7 +189,6 @@ class Request:
                 exclusions=self.exclusions,
                 pins=pins.read(self.run),
                 base_replaces_defaults=False,
-                shards_over_all_ranks=False,
                 has_published_precision=upgrade.has_published_precision(self.run),
             )
             return StartingPoint(checkpoint=None, record=new_history, goes_back=goes_back)

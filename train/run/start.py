@@ -221,10 +221,9 @@ def _load_networks(
         with nullcontext() if world.is_first and not is_on_hub else torch.device("meta"):
             models = export.build(run_folder, history)
 
-    if not history.shards_over_all_ranks:
-        device_bytes = min(world.gather(layout.device_bytes(world.device)))
-        chosen = world.on_first(partial(layout.choose, recipe.changed(sizes=data.sizes), models, world, device_bytes))
-        recipe = recipe.changed(parallel=world.gather(chosen)[0])
+    device_bytes = min(world.gather(layout.device_bytes(world.device)))
+    chosen = world.on_first(partial(layout.choose, recipe.changed(sizes=data.sizes), models, world, device_bytes))
+    recipe = recipe.changed(parallel=world.gather(chosen)[0])
 
     needs_preflight = recipe.preflight and start.checkpoint is None
     preview_sizes = [example.size for example in examples]

@@ -13,8 +13,6 @@ import torch.distributed as dist
 from tests.support.training import corpus, examples, ranks, runs, two_machines
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Phase
 from worldreel.train.models import world_model
-from worldreel.train.run import request
-from worldreel.train.run.checkpoint.record import TrainingHistory
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import checks, layout, remedies
 from worldreel.train.run.preflight.needs import Needs
@@ -65,9 +63,7 @@ def train_all(folder):
             assert runs.train(recipe, folder / "out", folder / name).finished
         (folder / f"{name}-{dist.get_rank()}.json").write_text(json.dumps(received))
 
-    # The flat run starts with the record of an earlier release.
-    with patch.object(request, "TrainingHistory", lambda shards_over_all_ranks, **fields: TrainingHistory(**fields)):
-        train("flat", BASE)
+    train("flat", with_parallel(BASE, mode="fsdp"))
     train("hybrid", BASE.changed(preflight=True))  # the trial step must leave no gradient behind
     train("to_hybrid", with_parallel(BASE, mode="hybrid"), resumes="flat")
     train("to_flat", with_parallel(BASE, mode="fsdp"), resumes="hybrid")
@@ -77,7 +73,6 @@ def train_all(folder):
             train(name, RECIPES[name])
 
     with runs.only_steps():  # what follows the steps is the same as in `flat` and `hybrid`
-        train("flat_resumed", BASE, resumes="flat")
         train("bfloat16", RECIPES["bfloat16"])
         with (
             parallel.join() as world,
@@ -114,12 +109,6 @@ def test_new_and_resumed_runs_train_the_same_model_in_either_layout(folder, name
     assert last_layout(folder / name).startswith(layout)
     assert losses_and_norms(folder / name) == pytest.approx(losses_and_norms(folder / "flat"), rel=2e-5)
     torch.testing.assert_close(runs.weights(folder / name), runs.weights(folder / "flat"), atol=1e-4, rtol=0)
-
-
-@pytest.mark.slow
-def test_a_run_of_an_earlier_release_stays_sharded_over_all_ranks(folder):
-    assert last_layout(folder / "flat_resumed").startswith("fsdp")
-    assert losses_and_norms(folder / "flat_resumed") == losses_and_norms(folder / "flat")
 
 
 @pytest.mark.slow

@@ -122,8 +122,6 @@ class TrainingHistory(BaseModel):
     """The step that a run of release 0.2.1098 last went back to. Later releases record the whole request."""
     base_replaces_defaults: bool = True
     """True for a run of a release up to 0.2.1475, whose base model replaced options that were set to their default."""
-    shards_over_all_ranks: bool = True
-    """True for a run that was started before the mode `hybrid` existed. For it, `auto` never chooses that mode."""
     has_published_precision: bool = False
     """False for a run that an earlier release started; see `Base.set_published_precision`."""
 

@@ -120,10 +120,7 @@ def report(
     rows.append(("Model", _describe_base(recipe.model.base)))
     if world.spans_machines:
         device_bytes = layout.device_bytes(world.device)
-        if history is None or not history.shards_over_all_ranks:
-            recipe = recipe.changed(
-                parallel=layout.choose(recipe.changed(sizes=data.sizes), models, world, device_bytes)
-            )
+        recipe = recipe.changed(parallel=layout.choose(recipe.changed(sizes=data.sizes), models, world, device_bytes))
         rows.append(("Layout", layout.describe(recipe.parallel, world)))
         rows.append(("", f"assuming that a GPU has {_format_gib(device_bytes)}"))
     needs = Needs(recipe=recipe, data=data, models=models, world=world, machine=machine, previews=preview_sizes)
