@@ -1,6 +1,5 @@
 """Lets a run that fine-tunes a worldreel model inherit its networks, and the options that their weights need."""
 
-from collections.abc import Collection
 from pathlib import Path
 
 from ...shared import config
@@ -48,7 +47,7 @@ def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = 
         return recipe
     folder, base = trained_base
     if recipe.model.model_fields_set.issuperset(_ONLY_PRINTED_TOGETHER):
-        recipe = unset_defaults(recipe, INHERITED)
+        recipe = _unset_defaults(recipe)
 
     model = recipe.model
     has_decoder = (folder / "decoder").is_dir() and base.geometry_latent == model.geometry_latent
@@ -100,8 +99,8 @@ def _trains_branch_alone(recipe: TrainRecipe) -> bool:
     return any(isinstance(phase.stage, Decoder) and phase.stage.trains != "all" for phase in recipe.phases)
 
 
-def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
-    """Treats the model options in `names` as not set by the user if they have their default values.
+def _unset_defaults(recipe: TrainRecipe) -> TrainRecipe:
+    """Treats the `INHERITED` options as not set by the user if they have their default values.
 
     When fine-tuning, they can then be taken from the pretrained model.
     """
@@ -110,7 +109,7 @@ def unset_defaults(recipe: TrainRecipe, names: Collection[str]) -> TrainRecipe:
 
     def stays_set(path: str) -> bool:
         is_changed = any(other.startswith(f"{path}.") or path.startswith(other) for other in changed_paths)
-        return is_changed or path.partition(".")[0] not in names
+        return is_changed or path.partition(".")[0] not in INHERITED
 
     chosen = set(filter(stays_set, precedence.list_explicit_paths(recipe.model)))
     return recipe.changed(model=precedence.with_explicit_paths(recipe.model, chosen))

@@ -41,7 +41,7 @@ class Command(BaseModel):
 
     outs: list[str]
     places: list[str] = []
-    """The dataset folders as absolute paths without links. Release 0.2.1253 stored none."""
+    """The dataset folders as absolute paths without links."""
     recipe: str
     """The name of a built-in recipe, or a hash of the options in a file or in a Python object."""
     options: list[str] = []
@@ -92,9 +92,7 @@ class Command(BaseModel):
 
         Equal spellings count too, because a job may be requeued on a machine that mounts the folders elsewhere.
         """
-        if self.outs == earlier.outs:
-            return True
-        return self.places == earlier.places if earlier.places else upgrade.are_same_folders(self.places, earlier.outs)
+        return self.outs == earlier.outs or self.places == earlier.places
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -132,7 +130,7 @@ class Request:
         """The user's command line, or an equivalent one if `train` was called from Python."""
         options = self.recipe.model_dump(mode="json")
         if self.recipe.parallel.gradient_precision == "float32":
-            del options["parallel"]["gradient_precision"]  # the hash stays that of the releases without this option
+            del options["parallel"]["gradient_precision"]  # WENT_BACK stores the hash, so its form is fixed
         return self.typed or Command(
             outs=_normalize_folders(self.outs),
             places=_resolve_folders(self.outs),
@@ -188,7 +186,6 @@ class Request:
                 selection=self.selection,
                 exclusions=self.exclusions,
                 pins=pins.read(self.run),
-                base_replaces_defaults=False,
                 has_published_precision=upgrade.has_published_precision(self.run),
             )
             return StartingPoint(checkpoint=None, record=new_history, goes_back=goes_back)
@@ -204,7 +201,6 @@ class Request:
             "recipe": self.resolve_recipe(history),
             "selection": self.selection,
             "exclusions": self.exclusions,
-            "back_to": None,
         }
         if "the selection" in amendments:  # a clip that was labeled again is worth another try
             updates |= {"damaged": {}}
@@ -256,7 +252,7 @@ class Request:
 
     def _read_last_rewind(self) -> Command | None:
         path = self.run / WENT_BACK
-        return Command.model_validate_json(path.read_bytes()) if path.exists() else None
+        return Command.model_validate(upgrade.add_places(tables.read_json(str(path)))) if path.exists() else None
 
     def _should_rewind(self) -> bool:
         """Decides whether to rewind the run to the step given by `--back-to`.
@@ -265,16 +261,8 @@ class Request:
         """
         if self.back_to is None:
             return False
-        if last_rewind := self._read_last_rewind():
-            return not self.command.repeats(last_rewind)
-
-        # Release 0.2.1098 recorded only the step, in its checkpoints.
-        saved_checkpoints = checkpoints.list_committed(self.run / "checkpoints")
-        if saved_checkpoints:
-            with suppress(InputError):
-                history = record.of_checkpoint(saved_checkpoints[-1])
-                return history.back_to != self.back_to or bool(self._find_changes(history).keys() - {"the selection"})
-        return True
+        last_rewind = self._read_last_rewind()
+        return last_rewind is None or not self.command.repeats(last_rewind)
 
     def _rewind_arguments(self, step: int, options: Sequence[str]) -> list[str]:
         """Returns the arguments that rewind the run to `step`, even if a command with these options already has."""
@@ -309,8 +297,6 @@ class Request:
         if recipe.model == history.recipe.model:
             return recipe
 
-        if history.base_replaces_defaults:
-            recipe = upgrade.unset_default_options(recipe, self.command.options)
         return origin.inherit(recipe, self._base, self._with_later_changes(history.recipe.model))
 
     def _with_later_changes(self, model: ModelConfig) -> ModelConfig:

@@ -18,7 +18,7 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ..config import DecoderConfig, TrainRecipe
-from ..models import origin, pose
+from ..models import pose
 from ..models.integrity import TRAINING
 from ..models.upgrade import (
     CAMERA_OUTPUT_LAYER,
@@ -85,23 +85,9 @@ def add_training_history(state: dict[str, Any], run_folder: AnyPath) -> dict[str
     return state | {"spans": spans, "healthy_step": state["step"]}
 
 
-def unset_default_options(recipe: TrainRecipe, typed_options: Sequence[str]) -> TrainRecipe:
-    """Unsets the model options that have their default value, because earlier releases inherited those from the base.
-
-    Options for sampling and warping stay if they are among `typed_options`, the values of `--set`.
-    """
-    typed_names = {option.partition("=")[0].removeprefix("model.") for option in typed_options}
-    recipe = origin.unset_defaults(recipe, {*origin.SAMPLING, *origin.WARPING}.difference(typed_names))
-    return origin.unset_defaults(recipe, origin.INHERITED)
-
-
-def are_same_folders(absolute_folders: list[str], stored_folders: list[str]) -> bool:
-    """Compares sorted dataset folders with those of a command that was stored without its working directory."""
-    if absolute_folders == sorted(map(paths.canonical, stored_folders)):
-        return True
-    if len(absolute_folders) != len(stored_folders):
-        return False
-    return all(any(folder.endswith(f"/{stored}") for folder in absolute_folders) for stored in stored_folders)
+def add_places(command: dict[str, Any]) -> dict[str, Any]:
+    """Adds the absolute paths of a stored command's dataset folders, which release 0.2.1253 did not record."""
+    return {"places": sorted(map(paths.canonical, command["outs"]))} | command
 
 
 def find_users_files(model: Path, metadata: dict[str, Any], names: Sequence[str]) -> list[str]:

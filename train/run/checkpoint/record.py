@@ -118,10 +118,6 @@ class TrainingHistory(BaseModel):
     """The version of the targets of the last step; see `train.data.targets.VERSION`."""
     outputs: list[str] = []
     """How the decoder of a finished run compares with trivial predictions, in words."""
-    back_to: int | None = None
-    """The step that a run of release 0.2.1098 last went back to. Later releases record the whole request."""
-    base_replaces_defaults: bool = True
-    """True for a run of a release up to 0.2.1475, whose base model replaced options that were set to their default."""
     has_published_precision: bool = False
     """False for a run that an earlier release started; see `Base.set_published_precision`."""
 
