@@ -132,8 +132,8 @@ class Base(ABC):
         transformer.schedule = snapshot.read_json(folder, snapshot.SCHEDULER)  # see `schedule_of`
         return vae, transformer
 
-    def set_published_precision(self, network: nn.Module) -> None:
-        """Keeps those parts of the VAE or the transformer in float32 that the base's makers keep there, in place.
+    def set_published_precision(self, transformer: Any) -> None:
+        """Keeps those parts of the transformer in float32 that the base's makers keep there, in place.
 
         Afterwards, `is_float32` is true for these parts, and they ignore autocast. By default there are none.
         """
@@ -230,7 +230,7 @@ class Base(ABC):
 
 
 def is_float32(module: nn.Module) -> bool:
-    """Returns whether a module must not be cast to half precision; see `Base.set_published_precision`."""
+    """Returns whether a module must not be cast to half precision, because the base's makers keep it in float32."""
     return getattr(module, "computes_in_float32", False)
 
 

@@ -20,7 +20,7 @@ from diffusers.models.modeling_outputs import AutoencoderKLOutput
 from diffusers.models.transformers.transformer_wan import WanTimeTextImageEmbedding, WanTransformer3DModel
 from diffusers.schedulers.scheduling_unipc_multistep import UniPCMultistepScheduler
 from jaxtyping import Float, Float64, Int64
-from torch import Tensor, nn
+from torch import Tensor
 from torch.nn import functional as F
 
 from ...shared.errors import InputError
@@ -59,20 +59,11 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
 
     is_sharded_whole = True
     """Its blocks pass on their state in lists. FSDP2 would give each sharded block a copy, and lose its changes."""
-
-    @property
-    def computes_in_float32(self) -> bool:
-        """Whether the VAE ignores mixed precision. It is False for the runs and models of earlier releases."""
-        config: Any = self.config
-        return config.get("_computes_in_float32", False)
-
-    def keep_in_float32(self) -> None:
-        """Makes the VAE ignore mixed precision. Its config records that, so its copies and saved models do so too."""
-        # Diffusers keeps an unknown key without a warning if it begins with an underscore.
-        self.register_to_config(_computes_in_float32=True)
+    computes_in_float32 = True
+    """It ignores mixed precision, as in Wan's own code."""
 
     def encode(self, x: Tensor, return_dict: bool = True) -> Any:
-        with self._precision(x.device):
+        with _without_autocast(x.device):
             encoded: Any = super().encode(x)
         raw = encoded.latent_dist
         mean, std = self._latent_mean_and_std(x)
@@ -81,11 +72,8 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
 
     def decode(self, z: Tensor, return_dict: bool = True) -> Any:
         mean, std = self._latent_mean_and_std(z)
-        with self._precision(z.device):
+        with _without_autocast(z.device):
             return super().decode(z * std + mean, return_dict=return_dict)
-
-    def _precision(self, device: torch.device) -> AbstractContextManager[Any]:
-        return _without_autocast(device) if self.computes_in_float32 else nullcontext()
 
     def _latent_mean_and_std(self, like: Tensor) -> tuple[Tensor, Tensor]:
         config: Any = self.config
@@ -185,12 +173,9 @@ class Wan(Base):
         classes = (UniPCMultistepScheduler.__name__, "FlowMatchEulerDiscreteScheduler")
         check_schedule(transformer, allowed | {"_class_name": classes, "num_train_timesteps": (NUM_TIMESTEPS,)})
 
-    def set_published_precision(self, network: nn.Module) -> None:
-        """Keeps the whole VAE, or the transformer's time embedding, in float32."""
-        if isinstance(network, AutoencoderKLWan):
-            network.keep_in_float32()
-        elif isinstance(network, WanTransformer3DModel):
-            Float32TimeEmbedding.convert(network.condition_embedder)
+    def set_published_precision(self, transformer: Any) -> None:
+        """Keeps the time embedding in float32."""
+        Float32TimeEmbedding.convert(transformer.condition_embedder)
 
     def negative_prompt(self) -> str:
         from .pipeline import wan_negative_prompt  # imported late: it loads the pipelines of diffusers

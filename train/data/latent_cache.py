@@ -236,9 +236,6 @@ def identity(vae: nn.Module, config: str, pixel_filter: str) -> str:
     flow (`config`), and the pixel filter.
     """
     digest = hashlib.blake2b(f"{targets.VERSION}/{config}/{pixel_filter}".encode(), digest_size=16)
-    # The dtypes below do not tell, because a VAE that is being trained has float32 weights in any precision.
-    if getattr(vae, "computes_in_float32", False):
-        digest.update(b"/computes in float32/")
     for name, value in sorted(vae.state_dict().items()):
         digest.update(f"{name}/{value.dtype}/{tuple(value.shape)}".encode())
         unsharded = value.full_tensor() if isinstance(value, DTensor) else value

@@ -22,7 +22,7 @@ from ...shared import files
 from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
-from ..bases.base import Base, is_float32, pretrained
+from ..bases.base import Base, pretrained
 from ..config import Conditions, DecoderConfig, ModelConfig
 from ..data.latent_cache import LatentWriter
 from ..data.sample import FPS, Batch, Predicted, check_size, copy_to_device
@@ -95,16 +95,6 @@ class Models:
             return self.swaps_on
         weight = next(self.dit.parameters())
         return torch.device(weight.device_mesh.device_type) if isinstance(weight, DTensor) else weight.device
-
-    @property
-    def has_published_precision(self) -> bool:
-        """Whether parts of the base stay in float32 under mixed precision. A saved model records that in its VAE."""
-        return is_float32(self.vae)
-
-    def set_published_precision(self) -> None:
-        """Keeps those parts of the VAE and the transformer in float32 that the base's makers keep there, if any."""
-        self.base.set_published_precision(self.vae)
-        self.base.set_published_precision(self.dit)
 
     @property
     def fps(self) -> float:
@@ -274,15 +264,9 @@ RENDERER = Slot[Callable[[ModelConfig, int, int, Path], nn.Module]]("the rendere
 """Builds the renderer from the options, the latent's channels, the side of a latent cell, and its weight file."""
 
 
-def build(config: ModelConfig, *, has_published_precision: bool = True) -> Models:
-    """Builds the model with which training starts: loads the base model's networks, and initializes the others.
-
-    `has_published_precision` is False only for the runs of earlier releases, which cast all parts of the base alike.
-    """
-    models = _build(config, snapshot.without_address(config.base), origin.find(config.base))
-    if has_published_precision or models.has_published_precision:
-        models.set_published_precision()
-    return models
+def build(config: ModelConfig) -> Models:
+    """Builds the model with which training starts: loads the base model's networks, and initializes the others."""
+    return _build(config, snapshot.without_address(config.base), origin.find(config.base))
 
 
 def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelConfig] | None) -> Models:
@@ -339,6 +323,10 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
     with torch.device("cpu"):  # the networks can be on `meta`
         alpha_bar = base.alpha_bar(transformer)
     dtype = getattr(torch, config.dtype)
+    if transformer.dtype != dtype:
+        transformer = transformer.to(dtype)
+    base.set_published_precision(transformer)
+
     is_new = {
         "vae": is_random and not base.loads_vae(config),
         "text_encoder": has_new_text,
@@ -356,7 +344,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         base=base,
         vae=vae.eval().requires_grad_(False),
         text=text,
-        dit=transformer if transformer.dtype == dtype else transformer.to(dtype),
+        dit=transformer,
         dpt=dpt.to(dtype),
         alpha_bar=alpha_bar,
         renderer=renderer,
@@ -398,8 +386,6 @@ def load(folder: Path) -> Models:
     integrity.check(folder)
     config = configs.load(ModelConfig, folder / "model.yaml")
     models = _build(config, folder, (folder, config))
-    if models.has_published_precision:
-        models.set_published_precision()  # for the transformer too
     return models.with_text_encoder()  # releases up to 0.2.1253 saved none
 
 

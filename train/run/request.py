@@ -186,7 +186,6 @@ class Request:
                 selection=self.selection,
                 exclusions=self.exclusions,
                 pins=pins.read(self.run),
-                has_published_precision=upgrade.has_published_precision(self.run),
             )
             return StartingPoint(checkpoint=None, record=new_history, goes_back=goes_back)
 

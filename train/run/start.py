@@ -284,7 +284,6 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
         selection=data.stream.hash,
         request=request.command.model_dump(),
         pins=state.record.pins,
-        has_published_precision=state.record.has_published_precision,
         workers=data.reading.workers,
         loading_advice=waiting.advise(state.record.recipe, data.folders, data.how_to_add_workers),
         message=f"{origin}\ndata: {data.describe()}",

@@ -102,15 +102,6 @@ def find_users_files(model: Path, metadata: dict[str, Any], names: Sequence[str]
     return [name for name in names if not is_listed(name) or (model / name).lstat().st_mtime_ns > written_ns]
 
 
-def has_published_precision(run_folder: AnyPath) -> bool:
-    """Decides `TrainingHistory.has_published_precision` for a run without a checkpoint.
-
-    It is False if an earlier release has started the run, which may have spent hours on filling its latent cache.
-    """
-    starts = [event for event in log.read(run_folder / "events.jsonl") if event["event"] == "start"]
-    return all(event.get("has_published_precision") for event in starts)
-
-
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:
     """Reads a legacy checkpoint, which release 0.1.0 wrote with `torch.distributed.checkpoint`.
 

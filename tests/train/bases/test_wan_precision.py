@@ -1,12 +1,8 @@
-"""Under mixed precision, Wan's VAE and time embedding stay in float32, except in the runs of earlier releases."""
+"""Under mixed precision, Wan's VAE and time embedding stay in float32."""
 
 import copy
-import json
-import shutil
-import threading
 from collections import defaultdict
 from contextlib import contextmanager
-from unittest.mock import patch
 
 import pytest
 import torch
@@ -16,12 +12,10 @@ from diffusers.models.transformers.transformer_wan import WanTimeTextImageEmbedd
 from tests.support.command import worldreel
 from tests.support.gpu.card import needs_gpu
 from tests.support.training import ranks, runs, tiny_bases
-from worldreel.train import loop
+from worldreel.train.bases import wan
 from worldreel.train.config import ModelConfig, Parallel, Size, TextConfig
 from worldreel.train.config.model import SHIPPED
-from worldreel.train.data import latent_cache
 from worldreel.train.models import world_model
-from worldreel.train.run import upgrade
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import activations, memory
 
@@ -31,7 +25,6 @@ HALF = Parallel(precision="bfloat16")
 CPU = torch.device("cpu")
 SIZE = Size(frames=9, height=32, width=32)
 PUBLISHED = {"vae": {torch.float32}, "time": {torch.float32}, "text": {torch.bfloat16}}
-EARLIER = {"vae": {torch.bfloat16}, "time": {torch.bfloat16}, "text": {torch.bfloat16}}
 
 
 @pytest.fixture(scope="module")
@@ -65,20 +58,8 @@ def generate(run_folder):
     worldreel("generate", run_folder, run_folder.with_name("new"), "--image", SHIPPED / "room.png", "--prompt", "ball")
 
 
-def begin_as_an_earlier_release(recipe, dataset_folder, run_folder):
-    """Trains the first step of a run in the precision of the earlier releases, and saves it."""
-    stop = threading.Event()
-    stop.set()
-    with patch.object(upgrade, "has_published_precision", lambda _: False):
-        assert loop.train(recipe, str(dataset_folder), str(run_folder), stop).step == 1
-
-    events = map(json.loads, (run_folder / "events.jsonl").read_text().splitlines())
-    old_events = [{name: event[name] for name in event if name != "has_published_precision"} for event in events]
-    (run_folder / "events.jsonl").write_text("".join(f"{json.dumps(event)}\n" for event in old_events))
-
-
 @needs_gpu
-def test_new_run_uses_float32_in_its_steps_validation_previews_and_generated_clips(model, root, tmp_path):
+def test_run_uses_float32_in_its_steps_validation_previews_and_generated_clips(model, root, tmp_path):
     logging = ranks.BASE.logging.changed(validate_every=2, num_validation=1, sample_every=2)
 
     with recorded_dtypes() as in_training:
@@ -101,51 +82,17 @@ def test_vae_that_is_being_trained_uses_float32(model, small, tmp_path):
     assert dtypes == PUBLISHED
 
 
-@needs_gpu
-@pytest.mark.parametrize("has_checkpoint", [True, False])
-def test_run_of_an_earlier_release_keeps_its_precision_and_its_cache(model, small, tmp_path, has_checkpoint):
-    run_folder = tmp_path / "run"
-    begin_as_an_earlier_release(two_steps(model), small, run_folder)
-    if not has_checkpoint:
-        shutil.rmtree(run_folder / "checkpoints")
-
-    with recorded_dtypes() as dtypes:
-        assert runs.train(two_steps(model), small, run_folder).finished
-        generate(run_folder)
-
-    assert dtypes == EARLIER
-    assert len(list((run_folder / "latents").iterdir())) == 1
-
-
-@pytest.mark.parametrize("is_earlier_release", [False, True])
-def test_run_that_starts_again_without_a_checkpoint_keeps_its_precision(small, tmp_path, is_earlier_release):
-    recipe = ranks.quick(("generator", 2))
-    if is_earlier_release:
-        begin_as_an_earlier_release(recipe, small, tmp_path)
-    else:
-        with runs.only_steps():
-            runs.train(recipe, small, tmp_path)
-    shutil.rmtree(tmp_path / "checkpoints")
-
-    with runs.only_steps():
-        runs.train(recipe, small, tmp_path)
-
-    *_, restart = runs.events(tmp_path, "start")
-    assert restart["step"] == 0
-    assert restart["has_published_precision"] != is_earlier_release
-
-
 @pytest.mark.parametrize("mode", ["frozen", "sharded"])
 @pytest.mark.parametrize("name", tiny_bases.WAN_SIZES)
 def test_time_embedding_under_autocast_equals_that_of_diffusers_in_float32(name, mode, tmp_path, monkeypatch):
     """The weights are drawn anew, because those of the file would survive a cast to bfloat16."""
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     config = ModelConfig(base=str(tiny_bases.write(name, tmp_path)), text=TextConfig(dtype="float32"))
-    models = world_model.build(config, has_published_precision=False)
+    models = world_model.build(config)
     for weight in models.dit.condition_embedder.parameters():
         torch.nn.init.normal_(weight, std=0.1)
     plain = copy.deepcopy(models.dit.condition_embedder)
-    models.set_published_precision()
+    plain.__class__ = WanTimeTextImageEmbedding
     calls = []
     models.dit.condition_embedder.register_forward_hook(lambda _, *call: calls.append(call), with_kwargs=True)
 
@@ -166,23 +113,21 @@ def test_time_embedding_under_autocast_equals_that_of_diffusers_in_float32(name,
     assert torch.equal(modulation, expected_modulation)
 
 
-def test_caches_of_the_two_precisions_differ_even_for_equal_weights(model):
-    """A VAE that an earlier release trains has float32 weights too, but computes in bfloat16."""
-    vaes = [world_model.build(model, has_published_precision=is_published).vae for is_published in (False, True)]
-
-    runs.assert_equal(*(vae.state_dict() for vae in vaes))
-    assert len({latent_cache.identity(vae, "options", "filter") for vae in vaes}) == 2
-
-
-def test_memory_forecasts_count_the_float32_parts(model):
+def test_memory_forecasts_count_the_float32_parts(model, monkeypatch):
     recipe = two_steps(model, parallel=HALF)
     world = parallel.World(rank=0, size=1, device=CPU, group=None)
-    earlier, new = (world_model.build(model, has_published_precision=is_published) for is_published in (False, True))
     workload = activations.Workload(Size(frames=9, height=256, width=256), 1, HALF, CPU)
 
-    extra_weights = memory.frozen_bytes(recipe, new, CPU) - memory.frozen_bytes(recipe, earlier, CPU)
-    extra_in_preview = memory.of_video(recipe, new, world) - memory.of_video(recipe, earlier, world)
+    def forecast():
+        models = world_model.build(model)
+        weights = memory.frozen_bytes(recipe, models, CPU)
+        return weights, memory.of_video(recipe, models, world), activations.of_transformer(models, workload).stored
 
-    assert extra_weights == 2 * sum(weight.numel() for weight in new.vae.parameters())
+    published = forecast()
+    monkeypatch.setattr(wan.AutoencoderKLWan, "computes_in_float32", False)
+    monkeypatch.setattr(wan.Wan, "set_published_precision", lambda *_: None)
+    extra_weights, extra_in_preview, extra_activations = (more - less for more, less in zip(published, forecast()))
+
+    assert extra_weights == 2 * sum(weight.numel() for weight in world_model.build(model).vae.parameters())
     assert extra_in_preview > extra_weights
-    assert activations.of_transformer(new, workload).stored > activations.of_transformer(earlier, workload).stored
+    assert extra_activations > 0

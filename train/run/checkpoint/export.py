@@ -149,7 +149,7 @@ def _build_from_verified_base(run_folder: AnyPath, training: TrainingHistory) ->
 def build(run_folder: AnyPath, training: TrainingHistory) -> Models:
     """Builds the model with which the run started, from the base that it pinned."""
     config = pins.locate(training.recipe, run_folder, training.pins).model.changed(fps=training.fps)
-    models = world_model.build(config, has_published_precision=training.has_published_precision)
+    models = world_model.build(config)
     return replace(models, config=training.recipe.model.changed(fps=training.fps))
 
 

@@ -118,8 +118,6 @@ class TrainingHistory(BaseModel):
     """The version of the targets of the last step; see `train.data.targets.VERSION`."""
     outputs: list[str] = []
     """How the decoder of a finished run compares with trivial predictions, in words."""
-    has_published_precision: bool = False
-    """False for a run that an earlier release started; see `Base.set_published_precision`."""
 
     def begin_span(self, phase: Phase, data: str, changes: str) -> None:
         """Starts a new range of steps in the history. `data` and `changes` describe its datasets and new options."""

@@ -98,8 +98,7 @@ def report(
     preview_sizes = _list_preview_sizes(recipe, data)
     checks.check_sizes(recipe)
     with torch.device("meta"):
-        has_published_precision = history is None or history.has_published_precision
-        models = world_model.build(recipe.model, has_published_precision=has_published_precision)
+        models = world_model.build(recipe.model)
 
     rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
     counts = supervision.count_pixels(recipe, dataset_folders[0], data.selection) if has_shards else {}

@@ -14,6 +14,7 @@ from functools import cache, partial
 import torch
 
 from ....shared import files
+from ...bases.base import is_float32
 from ...config import Autoencoder, Decoder, Generator, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
 from ...data import timing
 from ...data.stream import Stream
@@ -118,7 +119,7 @@ class Forecaster:
     @property
     def _vae_rate(self) -> float:
         """The assumed FLOP/s of the VAE."""
-        return ENCODER_FLOPS / TF32_SLOWDOWN if self.models.has_published_precision else ENCODER_FLOPS
+        return ENCODER_FLOPS / TF32_SLOWDOWN if is_float32(self.models.vae) else ENCODER_FLOPS
 
     def _time_gpu(self, phase: ScheduledPhase, use: CacheUse) -> dict[str, float]:
         """Estimates the GPU seconds that one sample takes in each network of a training phase, from their FLOPs."""

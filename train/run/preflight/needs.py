@@ -140,4 +140,4 @@ def build_shapes(models: Models, **options: object) -> Models:
     """Builds the networks again without weights, with these changes to the model's options."""
     with torch.device("meta"):
         config = (models.built_from or models.config).changed(**options)
-        return world_model.build(config, has_published_precision=models.has_published_precision)
+        return world_model.build(config)

@@ -128,8 +128,7 @@ def _build_transformer(models: Models, num_layers: int) -> Any:
     # A private entry lists the options that once had their defaults, and would undo the widening.
     options = {name: value for name, value in models.dit.config.items() if not name.startswith("_")}
     transformer = type(models.dit).from_config(options, num_layers=num_layers)
-    if models.has_published_precision:
-        models.base.set_published_precision(transformer)
+    models.base.set_published_precision(transformer)
     return transformer
 
 
