@@ -64,16 +64,13 @@ def generate(
 
         with world.together():
             clip_generator = ClipGenerator(run, sampler, step=step, **options)
-            if isinstance(inputs, ImageList):
-                items = resuming.read_items(inputs, output_folder, clip_generator)
-            else:
-                items = inputs
+            items = inputs.items() if isinstance(inputs, ImageList) else inputs
 
         with world.together():
             if world.is_first:
                 planned = _plan_clips(clip_generator, items)
                 target = stack.enter_context(output.write(output_folder, kinds.GENERATION))
-                missing = resuming.find_missing(target, planned, clip_generator, redo=redo)
+                missing = resuming.find_missing(target, planned, redo=redo)
         ids, missing = world.gather(([clip.id for clip in planned], missing))[0]
 
         bar = stack.enter_context(messages.ProgressBar())

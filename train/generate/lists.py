@@ -4,7 +4,7 @@ import logging
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import Any
@@ -86,13 +86,13 @@ class ImageList:
         """Whether the column `camera` holds paths, rather than the user's own notes."""
         return requests.has_camera_paths(self._rows, self._uri)
 
-    def items(self, unusable_columns: Collection[str] = ()) -> list[GenerationInput]:
+    def items(self, *, ignores_scale: bool = False) -> list[GenerationInput]:
         """Returns the image, prompt and conditions of each row of the table, and skips duplicate rows.
 
-        Rows that would share a video name get a hash appended to it. The columns in `unusable_columns`, such as a
-        condition that the model lacks, are ignored with a warning.
+        Rows that would share a video name get a hash appended to it. `ignores_scale` leaves out the column
+        `camera_scale` with a warning, for a table without camera paths.
         """
-        unread = self._find_unread_columns(unusable_columns)
+        unread = self._find_unread_columns(ignores_scale)
         by_cells: dict[tuple[str, ...], GenerationInput] = {}
         for row, name in zip(self._rows, self._names):
             item = self._read_row(row, name, unread)
@@ -116,11 +116,11 @@ class ImageList:
             for cells, item in by_cells.items()
         ]
 
-    def _find_unread_columns(self, unusable_columns: Collection[str]) -> tuple[str, ...]:
+    def _find_unread_columns(self, ignores_scale: bool) -> tuple[str, ...]:
         """Returns the columns of the input table that generation ignores, and warns about them.
 
-        A column is ignored if its name is unknown, if it is one of `unusable_columns`, or if its cells do not fit its
-        name, as when `camera` holds notes instead of file names.
+        A column is ignored if its name is unknown, or if its cells do not fit its name, as when `camera` holds notes
+        instead of file names.
         """
         present = {column for row in self._rows for column in row.cells if _text(row, column)}
         unknown = present - set(self._known_columns)
@@ -128,12 +128,8 @@ class ImageList:
             _warn(f"{self._uri}: these columns are not read: {', '.join(sorted(unknown))}")
 
         reasons = {}
-        for column in present - unknown - set(_BASIC_COLUMNS):
-            if tables.column_name(column) in map(tables.column_name, unusable_columns):
-                reasons[column] = (
-                    "no row has a camera path" if column == CAMERA_SCALE else "the model lacks that condition"
-                )
-
+        if CAMERA_SCALE in present and ignores_scale:
+            reasons[CAMERA_SCALE] = "no row has a camera path"
         if "camera" in present and not self.has_camera_paths:
             reasons["camera"] = "none of its cells names a camera path (an .npz or .txt file)"
         has_numbers = any(re.fullmatch(r"[-+\d.,eE]+", _text(row, CAMERA_SCALE)) for row in self._rows)
@@ -146,7 +142,7 @@ class ImageList:
 
     def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> GenerationInput:
         """Parses a table row into the inputs for generating one clip, ignoring the columns in `unread`."""
-        refusal = self._explain_lost_condition(row, unread)
+        refusal = _explain_lost_path(row) if "camera" in unread else ""
         row = replace(row, cells={column: cell for column, cell in row.cells.items() if column not in unread})
         conditions = requests.texts_of_row(row.cells, self._uri)
 
@@ -166,27 +162,16 @@ class ImageList:
             refusal=refusal,
         )
 
-    def _explain_lost_condition(self, row: tables.Row, unread: Collection[str]) -> str:
-        """Returns an error message if a row of the user's table has a conditioning input that cannot be used, else "".
 
-        An example is a camera path for a model that was trained without them. `unread` names the columns that
-        generation ignores.
-        """
-        for column in registered_conditions():
-            cell = _text(row, column)
-            if not cell or column not in unread:
-                continue
-            if column != "camera" or self.has_camera_paths:
-                return (
-                    f"{row.where}: the model was trained without the condition `{column}`, so it cannot use {cell!r}. "
-                    "Empty the cell, or rename the column if it holds your own notes."
-                )
-            if _FILE_SUFFIX.search(cell):
-                return (
-                    f"{row.where}: the column `camera` has {cell!r}, but there is no such file. Give a pose file or an "
-                    "npz file, relative to the list, or rename the column if it holds your own notes."
-                )
+def _explain_lost_path(row: tables.Row) -> str:
+    """Returns an error message if a cell of the ignored column `camera` looks like a file name, and otherwise ""."""
+    cell = _text(row, "camera")
+    if not _FILE_SUFFIX.search(cell):
         return ""
+    return (
+        f"{row.where}: the column `camera` has {cell!r}, but there is no such file. Give a pose file or an "
+        "npz file, relative to the list, or rename the column if it holds your own notes."
+    )
 
 
 def without_hash(name: str) -> str:

@@ -57,18 +57,13 @@ def _record_as_earlier_release(out):
     path.write_text(json.dumps(record))
 
 
-@pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize(
     ("first", "second"),
     [(["--camera=left.npz"], ["--camera=right.npz"]), (["--camera=left.npz"], []), ([], ["--camera=left.npz"])],
 )
-def test_resumed_generate_rejects_a_different_camera_path_but_accepts_an_edited_prompt(
-    model, tmp_path, first, second, is_old
-):
+def test_resumed_generate_rejects_a_different_camera_path_but_accepts_an_edited_prompt(model, tmp_path, first, second):
     command = ("generate", model, "out", "--list", "list.csv")
     worldreel(*command, *first)
-    if is_old:
-        _record_as_earlier_release(tmp_path / "out")
     before = _clips()
 
     assert "camera" in refusal(*command, *second).rpartition("a.mp4")[2]
@@ -126,30 +121,12 @@ def test_a_mistake_in_a_camera_column_is_refused(model, tmp_path, cells, complai
     assert complaint in refusal("generate", model, "out", "--list", "list.csv")
 
 
-@pytest.fixture
-def old_command(model, tmp_path):
-    """A command that an earlier release has run, with a model that lacks the camera condition."""
-    examples.built(sampling_steps=1, guidance=1.0).save(tmp_path / "old")
-    shutil.copy(model / "recipe.yaml", "old")
-    command = ("generate", "old", "out", "--list=list.csv")
-    worldreel(*command)
-    _record_as_earlier_release(tmp_path / "out")
-    return command
-
-
-def test_resumed_generate_still_ignores_camera_columns_that_an_earlier_release_ignored(old_command, tmp_path):
-    before = _clips()
-    (tmp_path / "list.csv").write_text("image,prompt,camera,camera_scale\na.png,one,left.npz,-3\n")
-
-    worldreel(*old_command)
-
-    assert _clips() == before
-
-
-def test_a_new_row_is_refused_if_the_model_cannot_follow_its_path(old_command, tmp_path):
+def test_a_row_is_refused_if_the_model_cannot_follow_its_path(model, tmp_path):
+    examples.built(sampling_steps=1, guidance=1.0).save(tmp_path / "plain")
+    shutil.copy(model / "recipe.yaml", "plain")
     (tmp_path / "list.csv").write_text("image,name,camera\na.png,new,left.npz\n")
 
-    assert "trained without the condition `camera`" in refusal(*old_command)
+    assert "without the condition `camera`" in refusal("generate", "plain", "out", "--list=list.csv")
 
 
 @pytest.mark.parametrize("first_cells", ["pan left,", "left.npz,wide"])
@@ -165,25 +142,16 @@ def test_regenerating_after_fixing_the_camera_columns_gives_the_same_clips_as_a_
     assert _clips() == _clips("fresh")
 
 
-def test_new_camera_scale_column_requires_redo_for_a_clip_generated_by_an_earlier_release(model, tmp_path):
+def test_clip_of_an_earlier_release_is_kept_and_replaced_only_with_redo(model, tmp_path):
     command = ("generate", model, "out", "--list=list.csv", "--camera=left.npz")
     worldreel(*command)
     _record_as_earlier_release(tmp_path / "out")
-    (tmp_path / "list.csv").write_text("image,prompt,camera_scale\na.png,one,0.2\n")
+    assert "Skipping 1 clip" in terminal_output(*command)
+    (tmp_path / "list.csv").write_text("image,prompt\na.png,two\n")
 
-    assert "did not read the column `camera_scale`" in refusal(*command)
-    assert "moves by 0.02 " in terminal_output(*command, "--redo")
-
-
-def test_new_input_image_regenerates_a_camera_conditioned_clip_of_an_earlier_release(model, tmp_path):
-    api.generate("list.csv", "out", run=model, camera="left.npz")
-    _record_as_earlier_release(tmp_path / "out")
-    Image.new("RGB", (32, 16), "blue").save("a.png")
-
-    api.generate("list.csv", "out", run=model, camera="left.npz")
-
-    (clip,) = shards.read_clips("out")
-    assert clip.input_image[0, 0].tolist() == [0, 0, 255]
+    assert "add --redo" in refusal(*command)
+    worldreel(*command, "--redo")
+    assert list(_clips().values()) == ["two"]
 
 
 def test_redo_with_other_options_gives_the_clips_of_a_new_folder(model):
@@ -227,12 +195,3 @@ def test_resumed_generate_fails_if_a_camera_file_without_an_extension_was_delete
     worldreel(*command)
     path.unlink()
     assert "the column `camera`" in refusal(*command)
-
-
-def test_a_changed_image_does_not_hide_a_dropped_camera_option_of_an_earlier_release(model, tmp_path):
-    api.generate("list.csv", "out", run=model, camera="left.npz")
-    _record_as_earlier_release(tmp_path / "out")
-    Image.new("RGB", (32, 16), "blue").save("a.png")
-
-    with pytest.raises(InputError, match="the option camera"):
-        api.generate("list.csv", "out", run=model)

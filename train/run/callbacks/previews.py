@@ -200,10 +200,10 @@ def _read_table(table: str, sizes: Sequence[Size], data: Data) -> list[PreviewIn
     conditions = data.model.conditions
     image_list = ImageList(table)
     has_paths = requests.takes_camera_paths(conditions) and image_list.has_camera_paths
-    unusable_columns = () if has_paths or CAMERA_SCALE in conditions.active else (CAMERA_SCALE,)
+    ignores_scale = not has_paths and CAMERA_SCALE not in conditions.active
 
     examples = []
-    for number, item in enumerate(image_list.items(unusable_columns)):
+    for number, item in enumerate(image_list.items(ignores_scale=ignores_scale)):
         image = item.read_image()
         size = size_for(image.shape, sizes)
         values = {
