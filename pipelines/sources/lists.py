@@ -18,7 +18,7 @@ from ...shared import files, tables
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.process.terminal import number
-from . import origins, own_output, ranges, row_parts, rows, times_of_day
+from . import origins, own_output, ranges, row_parts, rows
 from .columns import MEANINGS, TIMES, meaning_of
 from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
@@ -58,7 +58,6 @@ class VideoList:
 
         expected = f"a column that names the video: {_VIDEO_COLUMNS}"
         self._table = tables.Table(uri, lambda column: meaning_of(column) != "", expected)
-        self._holds_times_of_day: dict[str, bool] = {}
         locate_label_file = functools.partial(_locate_path, _folder_of(uri))
         self._pose_columns = PoseColumns(uri, copy.deepcopy(self._table).with_bad_rows, locate_label_file)
 
@@ -80,7 +79,6 @@ class VideoList:
             # A row still corrects the clips of a video that was deleted after it was labeled.
             (video,) = videos
             is_wanted = not is_absent or self._is_recorded(video.rpartition("/")[2])
-            row = self._without_times_of_day(row) if is_wanted else row
             entries = self._read_row(row, video, left_out) if is_wanted else []
             entries = [entry for entry in entries if not is_absent or self._is_recorded(entry.key)]
             if entries and import_labels:
@@ -107,23 +105,6 @@ class VideoList:
         if import_labels:
             other_columns = itertools.filterfalse(self._pose_columns.was_read, other_columns)
         left_out.unread_columns = [name for name in other_columns if meaning_of(name) in unread_meanings]
-
-    def _without_times_of_day(self, row: tables.Row) -> tables.Row:
-        """Removes the cells that say when a row's video was recorded, so that they are not taken for a time range."""
-        column = times_of_day.find_start_column(row)
-        if column is None:
-            return row
-
-        if column not in self._holds_times_of_day:
-            present_rows = (
-                (other, videos[0])
-                for other, videos, is_absent in self._look_for_videos()
-                if isinstance(other, tables.Row) and not is_absent
-            )
-            self._holds_times_of_day[column] = times_of_day.holds_times_of_day(column, present_rows)
-        if not self._holds_times_of_day[column]:
-            return row
-        return self._without_times_of_day(times_of_day.without_column(row, column))
 
     def _add_label_file(self, row: tables.Row, entries: list[Entry], left_out: LeftOut) -> list[Entry]:
         """Attaches the camera pose file that a table row names to the row's video entries.

@@ -2,7 +2,6 @@
 
 import datetime
 import re
-from collections.abc import Mapping
 from typing import Any, TypedDict
 
 from ...shared import tables
@@ -86,18 +85,13 @@ def _has_other_content(column: str, cell: Any) -> bool:
     return isinstance(cell, dict | bytes) or _OTHER_CONTENT.search(str(cell)) is not None
 
 
-def select_recording_columns(columns: Mapping[str, str]) -> dict[str, str]:
-    """Keeps the columns whose names also suit the time at which a video was recorded, such as `time_start`."""
-    return {
-        meaning: name
-        for meaning, name in columns.items()
-        if meaning in ("start_s", "end_s", "time_pairs") and "time" in name.lower()
-    }
-
-
 def _find_dates(row: tables.Row, columns: dict[str, str]) -> list[str]:
     """Returns the standard names of the columns that should hold seconds, but hold a date or a time of day."""
-    cells = {meaning: str(row.cells[name]) for meaning, name in select_recording_columns(columns).items()}
+    cells = {
+        meaning: str(row.cells[name])
+        for meaning, name in columns.items()
+        if meaning in ("start_s", "end_s", "time_pairs") and "time" in name.lower()  # such as `time_start`
+    }
     dates = [meaning for meaning, cell in cells.items() if _WRITTEN_TIME.search(cell)]
     compact_dates = [meaning for meaning, cell in cells.items() if _COMPACT_DATE.match(cell) and meaning not in dates]
 
@@ -209,14 +203,14 @@ def _read_seconds(row: tables.Row, column: str) -> float | None:
     if isinstance(value, datetime.timedelta):
         return value.total_seconds()
     if _CLOCK.fullmatch(str(value).strip()):
-        return parse_clock(str(value))
+        return _parse_clock(str(value))
     try:
         return read_number(row, column, "s|sec")
     except InputError as error:
         raise InputError(str(error).replace("expected a number", "expected seconds or h:mm:ss")) from None
 
 
-def parse_clock(text: str) -> float:
+def _parse_clock(text: str) -> float:
     """Converts a valid time of the form m:ss or h:mm:ss to seconds."""
     hours, minutes, seconds = f"0:{text}".split(":")[-3:]
     return round(int(hours) * 3600 + int(minutes) * 60 + float(seconds.replace(",", ".")), 6)

@@ -1,4 +1,4 @@
-"""A column that says when a video was recorded selects no part of it."""
+"""A column that says when a video was recorded selects no part of it, or is refused with advice."""
 
 import json
 from pathlib import Path
@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support import living
+from tests.support.workers.threads import run_annotate
 from worldreel.pipelines import sources
 from worldreel.shared import video
 from worldreel.shared.errors import InputError
@@ -23,11 +24,6 @@ def list_rows(folder: Path, *rows: dict[str, Any]) -> sources.Listing:
 @pytest.mark.parametrize(
     "cells",
     [
-        {"time_start": "14:30:05"},
-        {"time_start": "9:30:00", "duration": 1},
-        {"time_start": "23:59:58", "time_end": "00:00:03"},
-        {"timestamp": "14:30:00-14:45:00"},
-        {"timestamps": ["14:30:05", "14:30:09"]},
         {"timestamp": "240501-120000"},
         {"timestamp": "20240501-1200"},
         {"time_range": "20240501-20240502"},
@@ -49,39 +45,17 @@ def test_video_with_a_time_of_recording_is_listed_whole(tmp_path: Path, cells: d
     assert listing.left_out.unread_columns == list(cells)
 
 
-def test_column_with_times_of_day_is_ignored_just_after_midnight_too(tmp_path: Path) -> None:
-    listing = list_rows(tmp_path, {"time_start": "00:10:00"}, {"time_start": "14:30:05"})
+@pytest.mark.slow
+def test_labeled_video_keeps_its_clips_if_a_time_of_day_is_taken_for_its_range(tmp_path: Path) -> None:
+    source = list_rows(tmp_path, {"recorded": "14:30:05"}).source
+    run_annotate(source, tmp_path / "out")
+    ids = living.ids_in_tars(tmp_path / "out")
+    assert ids
 
-    assert [entry.tag for entry in listing] == ["", ""]
+    (tmp_path / "list.jsonl").write_text(json.dumps({"video": "0.mp4", "time_start": "14:30:05"}))
+    assert run_annotate(source, tmp_path / "out").failed == 1
 
-
-def test_range_below_many_times_of_day_is_used(tmp_path: Path) -> None:
-    recordings = [{"time_start": "14:30:05", "time_end": "14:30:09"}] * 20
-
-    listing = list_rows(tmp_path, *recordings, {"time_start": "0:00", "time_end": "0:00.7"})
-
-    assert [entry.end for entry in listing] == [None] * 20 + [0.7]
-
-
-def test_end_in_seconds_beside_a_time_of_recording_is_used(tmp_path: Path) -> None:
-    (entry,) = list_rows(tmp_path, {"time_start": "14:30:05", "end_sec": 1})
-
-    assert entry.end == 1
-
-
-def test_range_beside_a_time_of_recording_is_used(tmp_path: Path) -> None:
-    (entry,) = list_rows(tmp_path, {"time_start": "14:30:05", "start_frame": 2, "end_frame": 8})
-
-    assert (entry.start_frame, entry.end_frame) == (2, 8)
-
-
-@pytest.mark.parametrize(
-    "other_row", [{"time_start": "00:00:01"}, {"time_start": 99}, {"time_start": "15:00:00", "video": "0.mp4"}], ids=str
-)
-def test_one_late_start_does_not_switch_off_a_column_of_ranges(tmp_path: Path, other_row: dict[str, Any]) -> None:
-    listing = list_rows(tmp_path, {"time_start": "14:30:05"}, other_row)
-
-    assert [entry.start > 0 for entry in listing] == [True, True]
+    assert living.ids_in_tars(tmp_path / "out") == ids
 
 
 @pytest.mark.parametrize("cells", [{"frame_range": "100101-120000"}, {"start_ms": 20240501}], ids=str)
@@ -95,6 +69,9 @@ def test_frames_and_milliseconds_are_not_taken_for_dates(tmp_path: Path, cells: 
     "cells",
     [
         {"start_time": "14:30:05"},
+        {"time_start": "14:30:05"},
+        {"timestamp": "14:30:00-14:45:00"},
+        {"timestamps": ["14:30:05", "14:30:09"]},
         {"time_start": "00:10:00"},
         {"time_start": 143005},
         {"time_start": "noon"},
