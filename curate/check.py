@@ -104,13 +104,6 @@ class RegionThresholds(Thresholds):
 
     always_shown: ClassVar = ("exclude_above",)
 
-    def follow(self, flag: float | None) -> float | None:
-        """Returns the `exclude_above` that applies if a user sets only `flag_above`, which once had that effect too.
-
-        Call it on a score's default thresholds. The result is at least their value, or None if `flag` is None.
-        """
-        return None if flag is None or self.exclude_above is None else max(flag, self.exclude_above)
-
 
 class NoteThresholds(Thresholds):
     """The thresholds of a score that is worth reporting, but that need not change how often a clip is sampled."""
@@ -153,52 +146,18 @@ class Check(Config):
 
     @model_validator(mode="before")
     @classmethod
-    def _complete_scores(cls, options: Any) -> Any:
-        """Keeps a quality check's related thresholds consistent when a config file sets only some of them.
-
-        For example, if the file raises the threshold for flagging a clip (`flag_above`), the one for excluding its
-        faulty labels (`exclude_above`) may rise too. `implied_by` does the same for the command line.
-        """
+    def _switch_off_variants(cls, options: Any) -> Any:
+        """Switches off the variant of each score that `options` set, because it would reject at its own threshold."""
         if not isinstance(options, dict):
             return options
-
-        completed = {exception: None for score, exception in cls.exceptions.items() if score in options} | options
-        for score, thresholds in options.items():
-            default = cls._with_exclusion(score)
-            values = thresholds.model_dump(exclude_defaults=True) if type(thresholds) is Thresholds else thresholds
-            if default and isinstance(values, dict) and _sets_flag_alone(values):
-                completed[score] = {"exclude_above": default.follow(values["flag_above"])} | values
-        return completed
+        return {variant: None for score, variant in cls.exceptions.items() if score in options} | options
 
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
-        """Returns the related thresholds that must change too when the user overrides one with `--set path=value`.
-
-        For example, raising the threshold for flagging a clip may also raise the one for excluding its faulty labels,
-        unless the user has chosen that one.
-        """
+        """Switches off the variant of a score whose `fail_above` the user overrides with `--set path=value`."""
         score, _, threshold = path.partition(".")
-
-        # Switch off the variant of this score, which would still reject clips at its own threshold.
         if score in self.exceptions and threshold in ("", "fail_above"):
             return {self.exceptions[score]: None}
-
-        default = self._with_exclusion(score)
-        current = dict(self).get(score)
-        if threshold == "flag_above" and current == NoteThresholds(note_above=0):  # as earlier releases stored it
-            return {f"{score}.note_above": value}
-        if threshold != "flag_above" or not default or not current or not isinstance(value, int | float | None):
-            return {}
-
-        exclude_above = current.exclude_above
-        is_set_by_user = exclude_above not in (default.exclude_above, default.follow(current.flag_above))
-        is_unchanged = value is not None and value == current.flag_above
-        return {f"{score}.exclude_above": exclude_above if is_set_by_user or is_unchanged else default.follow(value)}
-
-    @classmethod
-    def _with_exclusion(cls, score: str) -> RegionThresholds | None:
-        """Returns a score's default thresholds if they set `exclude_above`, and otherwise None."""
-        default = getattr(cls.model_fields.get(score), "default", None)
-        return default if isinstance(default, RegionThresholds) and default.exclude_above is not None else None
+        return {}
 
     @staticmethod
     def measure(view: "View") -> Mapping[str, float | None]:
@@ -208,11 +167,6 @@ class Check(Config):
         annotator provides its scores.
         """
         return {}
-
-
-def _sets_flag_alone(values: dict[str, Any]) -> bool:
-    """Returns whether `values` sets `flag_above` but omits other thresholds, which stored recipes never do."""
-    return isinstance(values.get("flag_above"), int | float) and not values.keys() >= Thresholds.model_fields.keys()
 
 
 def is_beyond(scores: Float[np.ndarray, " N"], side: Side, threshold: float) -> Bool[np.ndarray, " N"]:
@@ -287,10 +241,7 @@ def describe_thresholds(check: Check, score: str, *, all_fail: bool) -> list[str
         labels, _ = describe_failure(check, score, "above" if side == "above" else "below")
         thresholds_by_effect[_describe_effect(check, "fail" if all_fail else effect, labels)].append(name)
 
-    lines = [f"{', '.join(names)}: {effect}." for effect, names in thresholds_by_effect.items()]
-    if isinstance(thresholds, RegionThresholds):
-        lines.append("If you raise only flag_above, exclude_above rises with it.")
-    return lines
+    return [f"{', '.join(names)}: {effect}." for effect, names in thresholds_by_effect.items()]
 
 
 def _describe_effect(check: Check, effect: str, labels: tuple[str, ...]) -> str:

@@ -4,7 +4,7 @@ import difflib
 import re
 from collections.abc import Iterable
 from itertools import chain
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator, model_validator
 
@@ -12,8 +12,6 @@ from ..shared.config import Config, load
 from ..shared.errors import InputError
 from ..shared.labels.motion_words import AXES
 from ..shared.labels.pixel_filter import PixelFilter
-from ..shared.old_names import OldOptions
-from . import upgrade
 from .check import describe_thresholds
 from .checks import Checks
 
@@ -129,11 +127,6 @@ class Report(Config):
 class CurateRecipe(Config):
     """The options of `curate`, which selects the clips to train on from all annotated ones."""
 
-    old_options: ClassVar[OldOptions] = {
-        "report.pictures": "report.previews",
-        "checks.network_depth.depth_agreement": "",
-    }
-
     checks: Checks = Checks()
     per_source: tuple[PerSource, ...] = ()
     """Different thresholds for some videos or datasets, such as `[{source: "*/drone/*", set:
@@ -183,11 +176,6 @@ class CurateRecipe(Config):
     """The number of validation clips in each of two evaluation sets, which `report/summary.json` lists. The set
     `general` is chosen at random, and `complex` has the clips with the most motion."""
     report: Report = Report()
-
-    @model_validator(mode="before")
-    @classmethod
-    def _upgrade_old_recipe(cls, options: Any) -> Any:
-        return upgrade.convert_recipe(options)
 
     @model_validator(mode="after")
     def _validate_per_source(self) -> "CurateRecipe":

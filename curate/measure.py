@@ -5,7 +5,6 @@ from collections.abc import Collection
 
 from ..shared.clip import AnnotatedClip
 from .checks import Checks
-from .upgrade import former_scores
 
 
 def scores(clip: AnnotatedClip, checks: Collection[str] | None = None) -> dict[str, float]:
@@ -20,5 +19,4 @@ def scores(clip: AnnotatedClip, checks: Collection[str] | None = None) -> dict[s
     for name, check in Checks():
         if checks is None or name in checks:
             measured.update(check.measure(view))
-    measured |= former_scores(measured)
     return {name: score for name, score in measured.items() if score is not None and math.isfinite(score)}

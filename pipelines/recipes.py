@@ -4,7 +4,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, TypeVar
+from typing import Annotated, Any, TypeVar
 
 from pydantic import model_validator
 
@@ -28,17 +28,18 @@ from ..annotate.text.base import Off
 from ..annotate.text.embedding import Embedding
 from ..annotate.text.server import ServerCaptioner
 from ..annotate.text.transformers import TransformersCaptioner
+from ..curate import choices
 from ..curate.config import CurateRecipe
 from ..shared import config
 from ..shared.config import Config, load, precedence
 from ..shared.config.store import Store
 from ..shared.errors import InputError, NotFound
 from ..shared.files import paths
-from ..shared.old_names import OldOptions
 from ..shared.plugins import Kinds, with_installed
 from ..train.config import TrainRecipe
 from ..train.config.model import NEW_BASES
 from ..train.config.recipes import PAPER, WAN_2_1, WAN_2_2
+from ..train.config.upgrade import load_train_recipe
 from ..train.experiments.recipes import (
     DECODER,
     MEDIUM,
@@ -99,8 +100,6 @@ class AnnotateRecipe(Config):
     duplicates. `embedding.kind` is `none` or `transformers`."""
     store: Store = Store()
     fleet: Fleet = Fleet()
-
-    old_options: ClassVar[OldOptions] = upgrade.ANNOTATE_OPTIONS
 
     @property
     def annotators(self) -> tuple[Annotator, ...]:
@@ -308,9 +307,8 @@ def annotate_recipe(
     base = _resolve_recipe(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     if isinstance(name_or_file, str) and isinstance(base, AnnotateRecipe):
         base = precedence.with_explicit_paths(base, _METHODS)
-    recipe = load(AnnotateRecipe, base, [*kind_override, *overrides], advise=isinstance(name_or_file, str))
-    if not isinstance(base, AnnotateRecipe | dict):
-        recipe = precedence.fill(recipe, upgrade.RECIPE_FILE_DEFAULTS)
+    all_overrides = [*kind_override, *overrides]
+    recipe = upgrade.load_recipe(AnnotateRecipe, base, all_overrides, advise=isinstance(name_or_file, str))
 
     path_options.check(recipe)
     return recipe
@@ -326,7 +324,7 @@ def with_saved_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateR
     if not saved:
         return recipe
 
-    saved_values = dict(load(AnnotateRecipe, saved))
+    saved_values = dict(upgrade.load_dataset_recipe(AnnotateRecipe, saved))
     del saved_values["fleet"]
     filled = precedence.fill(recipe, saved_values)
 
@@ -384,7 +382,9 @@ CURATE = {"default": CurateRecipe()}
 
 def curate_recipe(name_or_file: str, overrides: Sequence[str]) -> CurateRecipe:
     """Loads the options of `worldreel curate` from a built-in recipe or a YAML file, and applies `--set`."""
-    return load(CurateRecipe, _resolve_recipe(name_or_file, CURATE), overrides, advise=True)
+    base = _resolve_recipe(name_or_file, CURATE)
+    recipe = base if isinstance(base, CurateRecipe) else choices.read_recipe(str(base), advise=True)
+    return load(CurateRecipe, recipe, overrides)
 
 
 TRAIN = {
@@ -404,14 +404,13 @@ TRAIN = {
     "rooms-renderer": ROOMS_RENDERER,
     "rooms-arms": ROOMS_ARMS,
 }
-TRAIN |= {old: TRAIN[new] for old, new in upgrade.TRAIN_RECIPES.items()}
 FINETUNE = "finetune"
 """The name of the training recipe that is derived from its base."""
 
 
 def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """Loads the options of `worldreel train` from a built-in recipe or a YAML file, and applies `--set`."""
-    recipe = load(TrainRecipe, _resolve_train_recipe(name_or_file, overrides), overrides, advise=True)
+    recipe = load_train_recipe(_resolve_train_recipe(name_or_file, overrides), overrides, advise=True)
     path_options.check(recipe)
     return recipe
 
@@ -423,11 +422,11 @@ def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) 
     `overrides` can change them, but a preset is ignored.
     """
     if name_or_file in (*TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
-        base = precedence.as_defaults(load(TrainRecipe, saved_path))
+        base = precedence.as_defaults(load_train_recipe(saved_path))
         saved_options.log_on_first_rank(f"Using the options that are saved in {saved_path}. Change them with `--set`.")
     else:
         base = _resolve_train_recipe(name_or_file, overrides)
-    recipe = saved_options.fill(load(TrainRecipe, base, overrides), run_folder)
+    recipe = saved_options.fill(load_train_recipe(base, overrides), run_folder)
 
     previous_recipe = saved_options.read_recipe(run_folder)
     path_options.check(recipe, previous_recipe)

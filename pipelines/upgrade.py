@@ -1,21 +1,25 @@
-"""What exists only for earlier releases: their names of options and recipes, and their dataset folders.
+"""Converts what earlier releases stored when they annotated: their recipes and their dataset folders.
 
 The first release called the manifest `plan`, the artifacts `spool`, and a batch a block. It stored no progress.
 """
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
-from typing import Any, get_args
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from os import PathLike
+from typing import Any, TypeVar, get_args
 
 from ..annotate.ingest.options import Cut
 from ..shared import files, shards
-from ..shared.old_names import OldOptions
+from ..shared.config import Config, load
+from ..shared.config.old_options import OldOptions
 from ..shared.shards.clip_formats import ClipFormats
 from .dataset import journal, shard_statistics, source_time
 from .dataset.progress import Progress
 
-ANNOTATE_OPTIONS: OldOptions = {
+R = TypeVar("R", bound=Config)
+
+_OLD_OPTIONS: OldOptions = {
     "cameras.second_opinion": "",
     "cameras.second_opinion_timeout_s": "",
     "depth.kind=moge": "depth.kind=moge2 depth.variant=L depth.num_tokens=2500",
@@ -31,9 +35,6 @@ ANNOTATE_OPTIONS: OldOptions = {
     "fleet.spool": "fleet.scratch",
     "fleet.spool_gib": "fleet.scratch_gib",
 }
-RECIPE_FILE_DEFAULTS = {"cut": {"whole_shots": False, "soft_bars": False, "bridge_drops": False, "keep_fps": False}}
-"""The defaults for recipe files of `annotate`. A file that predates these options must still give the same clips."""
-TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 
 def finished_batches(names: Collection[str]) -> set[str]:
@@ -44,17 +45,29 @@ def finished_batches(names: Collection[str]) -> set[str]:
     return started - {name.removesuffix(".open") for name in names}
 
 
-def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Migrates the labeling options that an earlier release saved with a dataset to the current format.
+def load_recipe(
+    model: type[R], stored: R | PathLike[str] | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False
+) -> R:
+    """Loads a recipe of `annotate` that any release may have written, and applies `--set`; see `config.load`."""
+    return load(model, stored, overrides, old_options=_OLD_OPTIONS, advise=advise)
 
-    Newer features for cutting videos into clips are turned off. The obsolete option `after`, which set the order of
-    camera and depth estimation, is removed.
+
+def load_dataset_recipe(model: type[R], options: Mapping[str, Any]) -> R:
+    """Loads the labeling options that any release saved with a dataset, in its recipe.yaml or its manifest."""
+    return load_recipe(model, upgrade_options(options))
+
+
+def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Converts the labeling options that an earlier release saved with a dataset.
+
+    The cutting rules that the dataset predates are off, because the IDs of its clips depend on them. The obsolete
+    option `after`, which set the order of camera and depth estimation, is removed.
     """
     methods = {
         section: {name: value for name, value in options[section].items() if name != "after"}
-        for section in ("cameras", "depth")
+        for section in options.keys() & {"cameras", "depth"}
     }
-    return {**options, **methods, "cut": options["cut"] | cut_options(options)}
+    return {**options, **methods, "cut": options.get("cut", {}) | cut_options(options)}
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,7 +8,7 @@ import math
 from typing import TYPE_CHECKING, ClassVar
 
 from ..check import DEPTH, RegionThresholds, Thresholds
-from ..upgrade import FormerHeldOut
+from ..retired_scores import FormerHeldOut
 
 if TYPE_CHECKING:
     from ..label_grid import View

@@ -7,7 +7,7 @@ import numpy as np
 from ...shared.labels.occlusion import SAME_SURFACE
 from ..check import MASKS, Check, Thresholds
 from ..frame_ranges import reduce_by_frame_range
-from ..upgrade import FormerMask
+from ..retired_scores import FormerMask
 
 if TYPE_CHECKING:
     from torch import Tensor

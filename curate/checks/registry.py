@@ -12,7 +12,7 @@ from ...shared.config import Config
 from ...shared.errors import InputError
 from ...shared.plugins import load_installed, with_installed
 from ..check import Check
-from ..upgrade import Sampson, rename_checks
+from ..retired_scores import Sampson
 
 _FIRST = (
     "one_shot",
@@ -95,8 +95,8 @@ class Checks(Config):
 
     @model_validator(mode="before")
     @classmethod
-    def _resolve_names(cls, options: Any) -> Any:
+    def _yield_to_plug_ins(cls, options: Any) -> Any:
         if not isinstance(options, dict):
             return options
         checks = {name: type(field.default) for name, field in cls.model_fields.items()}
-        return _disable_replaced_thresholds(checks, rename_checks(options))
+        return _disable_replaced_thresholds(checks, options)

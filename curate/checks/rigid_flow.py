@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from ..check import FAST_PX, GEOMETRY, Thresholds, error_above
 from ..frame_ranges import reduce_by_frame_range
-from ..upgrade import FormerRigidFlow
+from ..retired_scores import FormerRigidFlow
 
 if TYPE_CHECKING:
     from jaxtyping import Bool

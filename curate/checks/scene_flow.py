@@ -24,7 +24,7 @@ from ..check import (
     Thresholds,
     error_above,
 )
-from ..upgrade import FormerBodySize
+from ..retired_scores import FormerBodySize
 from .motion import MIN_MASK
 
 if TYPE_CHECKING:

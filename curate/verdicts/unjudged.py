@@ -11,7 +11,6 @@ from ..check import thresholds_of
 from ..checks import Checks
 from ..checks.image import is_supplied_score
 from ..config import CurateRecipe, suggest_word
-from ..upgrade import FORMER_DEFAULTS
 from . import rules
 from .rules import JudgedTable
 
@@ -42,7 +41,7 @@ def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:
     for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
         for name, check in checks:
             for score, thresholds in thresholds_of(check).items():
-                is_default = thresholds in (thresholds_of(defaults[name]).get(score), FORMER_DEFAULTS.get(score))
+                is_default = thresholds == thresholds_of(defaults[name]).get(score)
                 if thresholds.active() and not is_default:
                     lacks = annotated & np.isnan(rules.column(judged.table, score))
                     counts[f"{name}.{score}"] += int(lacks[rows].sum())

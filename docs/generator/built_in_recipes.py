@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from worldreel.pipelines import recipes, upgrade
+from worldreel.pipelines import recipes
 from worldreel.train.config import TrainRecipe
 from worldreel.train.config import recipes as published
 from worldreel.train.experiments import recipes as experimental
@@ -26,8 +26,9 @@ def blocks() -> Iterator[str]:
         "There is also the recipe `finetune`, which\n"
         "takes its settings from the worldreel model that you continue to train. [Train](../train.md) helps you choose."
     )
-    current = {name: recipe for name, recipe in recipes.TRAIN.items() if name not in upgrade.TRAIN_RECIPES}
-    rows = ((f"`{name}`", _find_docstring(recipe), *_describe_schedule(recipe)) for name, recipe in current.items())
+    rows = (
+        (f"`{name}`", _find_docstring(recipe), *_describe_schedule(recipe)) for name, recipe in recipes.TRAIN.items()
+    )
     yield table(("Recipe", "Purpose", "Frames x height x width", "Steps"), rows)
 
 

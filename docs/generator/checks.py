@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from worldreel.curate import upgrade
+from worldreel.curate import retired_scores
 from worldreel.curate.check import Check, Thresholds, describe_thresholds
 from worldreel.curate.checks import Checks
 
@@ -52,7 +52,9 @@ def blocks() -> Iterator[str]:
 
 def _is_retired(check: Check, score: str) -> bool:
     """Tells whether a score is declared among the code for earlier releases."""
-    return any(base.__module__ == upgrade.__name__ and score in base.__annotations__ for base in type(check).__mro__)
+    return any(
+        base.__module__ == retired_scores.__name__ and score in base.__annotations__ for base in type(check).__mro__
+    )
 
 
 def _list_effects(check: Check, score: str) -> str:

@@ -28,8 +28,7 @@ def find_changed_options(dataset_folder: str, recipe: AnnotateRecipe) -> dict[st
     saved = manifest.saved_recipe(dataset_folder)
     if not saved:
         return {}
-    options = config.load(type(recipe), saved).model_dump(mode="json")
-    options["cut"] |= upgrade.cut_options(saved)
+    options = upgrade.load_dataset_recipe(type(recipe), saved).model_dump(mode="json")
     return find_conflicts(options, recipe)
 
 

@@ -15,7 +15,8 @@ def curate(
         str | None,
         typer.Option(
             metavar="NAME|FILE",
-            help="Replace the options of the previous run with `default` or with a YAML file. Reviews are kept.",
+            help="Replace the options of the previous run with `default` or with a YAML file. "
+            "Your filters, splits and reviews are kept.",
         ),
     ] = None,
     set_: SetCurate = [],  # noqa: B006
@@ -31,8 +32,9 @@ def curate(
             help="Apply the reviews that you saved in the report. They override the checks, also in later runs.",
         ),
     ] = None,
-    fresh: Annotated[bool, typer.Option("--fresh", help="Forget the options and reviews of previous runs.")] = False,
-    materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # a released option; now `publish`
+    fresh: Annotated[
+        bool, typer.Option("--fresh", help="Forget all options, filters and reviews of previous runs.")
+    ] = False,
 ) -> None:
     """Check the labels, and select the clips to train on.
 
@@ -46,13 +48,7 @@ def curate(
         out, settings.recipe, marks=settings.marks, dry_run=dry_run, explain=explain, notes=settings.notes
     )
 
-    if materialize and summary and not dry_run:
-        from .export import publish
-
-        command = messages.command("publish", out, materialize, "--kept")
-        messages.note(f"--materialize is now a command of its own: {command}")
-        publish(out, materialize, kept=True)
-    elif summary and dry_run:
+    if summary and dry_run:
         messages.next_step("repeat the command without `--dry-run` to save this selection.")
     elif summary:
         run.suggest_next_step(out, summary)

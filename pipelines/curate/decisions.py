@@ -5,14 +5,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import yaml
-
-from ...curate import upgrade
-from ...curate.check import RegionThresholds, thresholds_of
+from ...curate import choices, upgrade
 from ...curate.config import CurateRecipe
 from ...curate.verdicts import clip_lists, reviews
 from ...shared import files
-from ...shared.config import differences, load, precedence
+from ...shared.config import differences, load
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
@@ -45,7 +42,7 @@ def resolve(
 
     Args:
         dataset_folder: The dataset to curate.
-        recipe_name: `--recipe`, which replaces the previous options.
+        recipe_name: `--recipe`, which replaces the previous options, except for those that drop or hold out clips.
         overrides: The values of `--set`.
         reviews_file: `--reviews`, which is merged into the previous reviews.
         fresh: Whether to ignore the previous options and reviews.
@@ -66,21 +63,10 @@ def resolve(
             )
         messages.warning(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
 
-    if saved is not None and recipe_name is None:
-        recipe = _with_absolute_files(load(CurateRecipe, saved, overrides, advise=True))
-        if options := _format_changed_options(CurateRecipe(), recipe, only_from=saved):
-            notes.append(
-                f"Using the options of the previous run ({options}). To return to the defaults, add `--recipe default`."
-            )
-    else:
-        recipe = _with_absolute_files(recipes.curate_recipe(recipe_name or "default", overrides))
-        if saved is not None and saved.splits.given is True:  # else videos that were trained on would be held out
-            recipe = precedence.fill(recipe, {"splits": {"given": True}})
-        if saved is not None and (dropped := _format_changed_options(recipe, saved)):
-            notes.append(f"`--recipe` replaces the options of the previous run ({dropped}).")
-
+    recipe = _with_absolute_files(load(CurateRecipe, _choose_base(saved, recipe_name), overrides))
+    if saved is not None:
+        notes += _describe_previous_options(saved, recipe, is_replaced=recipe_name is not None)
     _check_list_urls(recipe)
-    notes += _describe_implied_exclusions(recipe)
 
     # Reviews are stored with the dataset, so the file that they came from may be gone by now.
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
@@ -91,24 +77,34 @@ def resolve(
     if num_reused := sum(marks.get(clip) == mark for clip, mark in earlier_marks.items()):
         clips = number(num_reused, "clip")
         notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
-    return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
+    return Decisions(recipe=recipe.changed(reviews=file) if file else recipe, marks=marks, notes=notes)
 
 
-def _describe_implied_exclusions(recipe: CurateRecipe) -> Iterator[str]:
-    """Yields a note for each score on which the user may expect only a flag, but that also removes training labels.
+def _choose_base(saved: CurateRecipe | None, recipe_name: str | None) -> CurateRecipe:
+    """Returns the recipe to which `--set` applies, given the previous options and the value of `--recipe`."""
+    if saved is not None and recipe_name is None:
+        return saved
+    named = recipes.curate_recipe(recipe_name or "default", ())
+    return named if saved is None else choices.replace_recipe(saved, named)
 
-    This happens if they set the threshold `flag_above` alone, which leaves `exclude_above` active.
-    """
-    for name, check in recipe.checks:
-        for score, thresholds in thresholds_of(check).items():
-            if not isinstance(thresholds, RegionThresholds) or thresholds.exclude_above is None:
-                continue
-            if thresholds.model_fields_set & {"flag_above", "exclude_above"} == {"flag_above"}:
-                yield (
-                    f"You set only flag_above for {score}, but exclude_above={thresholds.exclude_above:g} applies too, "
-                    "and excludes the affected labels from training. "
-                    f"To only flag clips, add `--set checks.{name}.{score}.exclude_above=null`."
-                )
+
+def _describe_previous_options(saved: CurateRecipe, recipe: CurateRecipe, *, is_replaced: bool) -> Iterator[str]:
+    """Yields notes on which options of the previous run still apply, and which of them `--recipe` has replaced."""
+    lasting, replaced = {}, {}
+    changed_now = _differences(saved, recipe)
+    for path, (_, value) in _differences(CurateRecipe(), saved).items():
+        is_changed = any(f"{other}.".startswith(f"{path}.") or path.startswith(f"{other}.") for other in changed_now)
+        (replaced if is_changed else lasting)[path] = value
+
+    if is_replaced and replaced:
+        yield f"`--recipe` replaces these options of the previous run: {_format_options(replaced)}."
+    if is_replaced and lasting:
+        yield f"`--recipe` keeps your filters and splits. These options still apply: {_format_options(lasting)}."
+    elif lasting:
+        yield (
+            f"Using the options of the previous run ({_format_options(lasting)}). "
+            "To return to the defaults, except for your filters and splits, add `--recipe default`."
+        )
 
 
 def _check_list_urls(recipe: CurateRecipe) -> None:
@@ -140,7 +136,7 @@ def _with_absolute_files(recipe: CurateRecipe) -> CurateRecipe:
 
 
 def read_options(dataset_folder: str) -> CurateRecipe | None:
-    """Reads the options that the dataset was last curated with, or returns None if there are none.
+    """Returns today's defaults with the options that the user chose for a dataset, or None if it is not curated.
 
     Raises InputError if their file is invalid.
     """
@@ -148,14 +144,10 @@ def read_options(dataset_folder: str) -> CurateRecipe | None:
     if not files.exists(uri):
         return None
 
-    text = files.read_bytes(uri)
     try:
-        options = yaml.safe_load(text)
-        if not isinstance(options, dict):
-            raise InputError("the file does not contain a YAML mapping of options")
-        return _with_absolute_files(load(CurateRecipe, options, advise=True))
-    except (InputError, yaml.YAMLError) as error:
-        cause = " ".join(str(error).removeprefix("recipe: ").split())
+        return _with_absolute_files(choices.read_recipe(uri, advise=True))
+    except InputError as error:
+        cause = str(error).removeprefix(f"{uri}: ")
         raise InputError(
             f"{uri}: the saved options cannot be read ({cause}). Repair the file, or add `--fresh` to use the defaults."
         ) from None
@@ -187,19 +179,10 @@ def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[An
     return differences(before, now)
 
 
-def _format_changed_options(base: CurateRecipe, recipe: CurateRecipe, only_from: CurateRecipe | None = None) -> str:
-    """Formats the first few options in which `recipe` differs from `base`, as `name=value`. Thresholds come last.
-
-    Pass the previous run's recipe as `only_from` to list only the values that were carried over from that run.
-    """
-    changes = _differences(base, recipe)
-    if only_from is not None:
-        changes = {
-            path: values for path, values in _differences(base, only_from).items() if changes.get(path) == values
-        }
-
-    paths = sorted(changes, key=lambda path: path.startswith("checks."))
-    values = {path: changes[path][1] for path in paths[:MAX_NAMED_OPTIONS]}
+def _format_options(options: dict[str, Any]) -> str:
+    """Formats the first few of these values by their dotted paths, as `path=value`. Thresholds come last."""
+    paths = sorted(options, key=lambda path: path.startswith("checks."))
+    values = {path: options[path] for path in paths[:MAX_NAMED_OPTIONS]}
     assignments = [
         path if isinstance(value, dict) else f"{path}={json.dumps(value, ensure_ascii=False)}"
         for path, value in values.items()

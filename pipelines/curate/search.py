@@ -12,7 +12,6 @@ import numpy as np
 import pyarrow as pa
 
 from ...curate.find import find_row
-from ...curate.upgrade import FORMER_COMPLAINTS
 from ...curate.verdicts.explain import FLAGGED, KEPT, list_reasons, plain_reasons, verdict_of
 from ...shared import shards
 from ...shared.errors import InputError
@@ -187,14 +186,10 @@ def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = 
 def _has_reason(reasons: list[str], text: str) -> bool:
     """Returns whether the search text occurs in the reasons why a clip was flagged or rejected.
 
-    It may match their stored wording, their printed wording, or that of an earlier release.
+    It may match their stored wording, or how they are printed to a terminal or a pipe.
     """
     piped_wording = "; ".join(_format_reasons(reasons, as_stored=True))
-    former_wording = piped_wording
-    for complaint, former_complaint in FORMER_COMPLAINTS.items():
-        former_wording = former_wording.replace(complaint, former_complaint)
-
-    wordings = ("; ".join(reasons), "; ".join(_format_reasons(reasons)), piped_wording, former_wording)
+    wordings = ("; ".join(reasons), "; ".join(_format_reasons(reasons)), piped_wording)
     return any(text in wording for wording in wordings)
 
 

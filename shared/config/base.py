@@ -9,7 +9,6 @@ from typing import Any, ClassVar, TypeVar
 from pydantic import BaseModel, ConfigDict, field_validator
 
 from ..files import paths, url_secrets
-from ..old_names import OldOptions
 
 R = TypeVar("R", bound="Config")
 
@@ -31,8 +30,6 @@ class Config(BaseModel):
     """The base class of all configs. It is frozen, rejects unknown options, and expands a leading `~` in paths."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
-    old_options: ClassVar[OldOptions] = {}
-    """The deprecated options that `load` replaces. It reads them only from the top-level config, not from groups."""
     fits_one_line: ClassVar[bool] = False
     """Whether `worldreel config` prints this group on one line, without a comment for each of its options."""
     always_shown: ClassVar[tuple[str, ...]] = ()
@@ -83,6 +80,13 @@ def differences(before: Any, now: Any, path: str = "") -> dict[str, tuple[Any, A
     for name, (old, new) in pairs.items():
         changes |= differences(old, new, f"{path}.{name}".lstrip("."))
     return changes
+
+
+def look_up(options: Any, *path: str) -> Any:
+    """Returns the value at `path` in nested dictionaries, or None if a group on the way is missing or switched off."""
+    for name in path:
+        options = options.get(name) if isinstance(options, dict) else None
+    return options
 
 
 def without_secrets(options: Any) -> Any:

@@ -1,49 +1,65 @@
 """Makes a validated recipe from a file, a mapping or a model, and from the overrides of `--set`."""
 
-import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from copy import deepcopy
 from os import PathLike
 from typing import Any
 
 from pydantic import ValidationError
 
 from ..errors import InputError
-from ..old_names import replace_old
 from . import precedence, yaml_text
-from .base import Config, R, differences
+from .base import Config, R
+from .old_options import OldOptions, replace_old, warn_of_old_options
 from .refusals import explain
 from .yaml_text import parse_yaml
 
-log = logging.getLogger(__name__)
-
 
 def load(
-    model: type[R], base: R | PathLike[str] | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False
+    model: type[R],
+    base: R | PathLike[str] | dict[str, Any],
+    overrides: Sequence[str] = (),
+    *,
+    old_options: OldOptions | None = None,
+    advise: bool = False,
+    name: str = "recipe",
 ) -> R:
     """Loads a config, applies command-line overrides to it, and validates the result.
 
-    Options of earlier releases are replaced by the current ones. The result remembers which options were set
-    explicitly; see `precedence`.
+    The result remembers which options were set explicitly; see `precedence`.
 
     Args:
         model: The config class.
         base: An instance of that class, the path of a YAML file, or a dictionary.
         overrides: Assignments such as `phases.1.steps=500`. A number in the path is a list index, and the index
             after the last appends an entry. Changing a `kind` resets its group to the new kind's defaults.
-        advise: Whether to log what to write instead of the options of earlier releases.
+        old_options: The options of earlier releases that `base` may have. They are not accepted in `overrides`.
+        advise: Whether to log what to write instead of those options.
+        name: What messages call a `base` that is no file.
 
     Raises:
         InputError: If an option is invalid. The message names it, its value, and what was expected.
     """
-    name, text, tree = _read_tree(base)
+    if isinstance(base, Config):
+        tree = base.model_dump(mode="json")
+    elif isinstance(base, dict):
+        tree = yaml_text.copy(base)
+    else:
+        name = str(base)
+        tree = yaml_text.read_mapping(name)
+
+    old_options = old_options or getattr(model, "old_options", None)
+    # A valid recipe is never converted, because some old values are valid today too, with another meaning.
+    if old_options and not _is_valid(model, tree):
+        advice = replace_old(tree, old_options)
+        if advice and advise:
+            warn_of_old_options(name, advice)
     set_paths = precedence.list_explicit_paths(base if isinstance(base, Config) else tree)
 
     # Options that an override implies come first, so that explicit overrides win.
     if overrides:
         with suppress(ValidationError):  # an override may add what is missing
-            before = _validate(model, name, tree, set_paths, advise)
+            before = model.model_validate(tree)
             tree = before.model_dump(mode="json")  # so that `depth.window=8` finds the default kind of `depth`
             for override in overrides:
                 for implied in _find_implied_overrides(before, override):
@@ -61,30 +77,17 @@ def load(
                     _apply_override(tree, earlier)
 
     try:
-        return precedence.with_explicit_paths(_validate(model, name, tree, set_paths, advise), set_paths)
+        return precedence.with_explicit_paths(model.model_validate(tree), set_paths)
     except ValidationError as error:
-        hint = next(filter(None, map(yaml_text.describe_odd_space, (text, *overrides))), "")
-        raise InputError(f"{name}: {explain(model, tree, error)}{hint}") from None
+        raise InputError(f"{name}: {explain(model, tree, error)}") from None
 
 
-def _validate(model: type[R], name: str, tree: dict[str, Any], set_paths: set[str], advise: bool) -> R:
-    """Validates a dictionary of options. If that fails, it upgrades deprecated options and tries again.
-
-    An upgrade changes `tree` in place, and adds the new names to `set_paths`, the paths of the explicitly set options.
-    """
+def _is_valid(model: type[Config], tree: dict[str, Any]) -> bool:
     try:
-        return model.model_validate(tree)
+        model.model_validate(tree)
     except ValidationError:
-        original_tree = deepcopy(tree)
-        advice = replace_old(tree, model.old_options)
-        if not advice:
-            raise
-
-    for path, (_, value) in differences(original_tree, tree).items():
-        set_paths.update(_with_path_set(set(), path, value))
-    if advise:
-        log.warning("%s: this recipe has options of an earlier release: %s", name, advice)
-    return model.model_validate(tree)
+        return False
+    return True
 
 
 def _with_path_set(set_paths: set[str], path: str, value: Any) -> set[str]:
@@ -98,8 +101,8 @@ def _with_path_set(set_paths: set[str], path: str, value: Any) -> set[str]:
 def _find_implied_overrides(recipe: Config, override: str) -> Iterator[str]:
     """Yields `path=value` overrides for the config options that must change along with one that the user overrides.
 
-    For example, raising a score's `flag_above` threshold can also raise its `exclude_above`. Config classes
-    declare such dependencies in `implied_by`.
+    For example, setting a score's `fail_above` switches off its variant for some clips. Config classes declare such
+    dependencies in `implied_by`.
     """
     path, value = _parse_override(override)
     parts = path.split(".")
@@ -110,24 +113,6 @@ def _find_implied_overrides(recipe: Config, override: str) -> Iterator[str]:
         for option, implied in group.implied_by(".".join(parts[depth:]), value).items():
             yield f"{'.'.join([*parts[:depth], option])}={yaml_text.to_inline_yaml(implied)}"
         group = dict(group).get(name)
-
-
-def _read_tree(base: Config | PathLike[str] | dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
-    """Converts a config object, a dictionary or a YAML file to nested dictionaries and lists.
-
-    Returns a name for error messages, the text of the file ("" if there is none), and the nested options.
-    """
-    if isinstance(base, Config):
-        return "recipe", "", base.model_dump(mode="json")
-    if isinstance(base, dict):
-        return "recipe", "", yaml_text.copy(base)
-
-    text = yaml_text.read_text(str(base))
-    tree = parse_yaml(text, str(base))
-    if not isinstance(tree, dict):
-        hint = yaml_text.describe_odd_space(text)
-        raise InputError(f"{base}: holds {type(tree).__name__}, expected a mapping of options{hint}")
-    return str(base), text, tree
 
 
 def _parse_override(override: str) -> tuple[str, Any]:

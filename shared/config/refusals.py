@@ -46,24 +46,13 @@ def _option_path(tree: Any, loc: tuple[int | str, ...]) -> str:
 def _find_similar(path: str, options: list[str]) -> str | None:
     """Suggests the existing option that a mistyped dotted `path` probably means, or returns None if none is close.
 
-    The last parts of the paths are compared, and the whole paths break ties. A name must look like a typo, or differ
-    only by added or missing words. The threshold of 0.75 misses one typo in fifty; a lower one would suggest `decoder`
-    for `device`.
+    The last parts of the paths are compared, and the whole paths break ties. The default cutoff of 0.6 would suggest
+    `decoder` for `device`.
     """
-    name = path.rpartition(".")[2]
-    candidates = {}
-    for option in options:
-        other = option.rpartition(".")[2]
-        words = set(name.split("_"))
-        other_words = set(other.split("_"))
-        similarity = _similarity(name, other)
-        if similarity >= 0.75 or words <= other_words or other_words <= words:
-            candidates[option] = similarity, _similarity(path, option)
-    return max(candidates, key=lambda option: candidates[option], default=None)
-
-
-def _similarity(name: str, other: str) -> float:
-    return difflib.SequenceMatcher(None, name, other).ratio()
+    names = {option: option.rpartition(".")[2] for option in options}
+    closest = difflib.get_close_matches(path.rpartition(".")[2], names.values(), n=1, cutoff=0.7)
+    candidates = [option for option, name in names.items() if name in closest]
+    return next(iter(difflib.get_close_matches(path, candidates, n=1, cutoff=0)), None)
 
 
 def _list_options(schema: dict[str, Any]) -> list[str]:

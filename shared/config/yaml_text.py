@@ -1,7 +1,5 @@
 """Reads and writes the YAML of recipes."""
 
-import re
-import unicodedata
 from typing import Any
 
 import yaml
@@ -17,9 +15,6 @@ MAX_DEPTH = 20
 """Maximum nesting depth of options."""
 MAX_VALUES = 20_000
 """Maximum number of values in a recipe, with its aliases expanded."""
-_SPACES = "([\u00a0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000])"
-_ODD_SPACE = re.compile(rf"(?:^|[-:,=\[{{ ]){_SPACES}|{_SPACES}(?:$|[:,#\]}}])")
-"""Matches an unusual Unicode space, such as a no-break space, before or after a YAML key or value."""
 _LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 """PyYAML's safe classes, in C where it has them: those are about ten times as fast."""
 
@@ -32,6 +27,14 @@ def is_file_name(name: str) -> bool:
 def read_yaml(uri: str) -> Any:
     """Reads the YAML file of a config. Raises InputError if it is missing, invalid, or too large for a config."""
     return parse_yaml(read_text(uri), uri)
+
+
+def read_mapping(uri: str) -> dict[str, Any]:
+    """Reads a YAML file of options. Raises InputError if it holds anything else."""
+    options = read_yaml(uri)
+    if not isinstance(options, dict):
+        raise InputError(f"{uri}: holds {type(options).__name__}, expected a mapping of options")
+    return options
 
 
 def read_text(uri: str) -> str:
@@ -56,8 +59,7 @@ def parse_yaml(text: str, where: str) -> Any:
         if "nesting" in problem:
             raise InputError(too_deep) from None
         location = f" in line {mark.line + 1}" if mark is not None else ""
-        hint = _describe_tab(text, mark.line if mark is not None else 0) or describe_odd_space(text)
-        raise InputError(f"{where}: not YAML ({problem}{location}){hint}") from None
+        raise InputError(f"{where}: not YAML ({problem}{location})") from None
 
     # Aliases can make a short text expand without bound, so the limits apply to the parsed tree.
     nodes = [(tree, 0)]
@@ -73,26 +75,6 @@ def parse_yaml(text: str, where: str) -> Any:
             children = node.values() if isinstance(node, dict) else node
             nodes += [(child, depth + 1) for child in children]
     return tree
-
-
-def _describe_tab(text: str, index: int) -> str:
-    """Returns a hint for an error message if the line at `index` contains a tab, and otherwise ""."""
-    lines = text.splitlines()[index : index + 1]
-    return f"; line {index + 1} has a tab, expected spaces" if any("\t" in line for line in lines) else ""
-
-
-def describe_odd_space(text: str) -> str:
-    """Returns a hint for an error message if YAML text has an unusual Unicode space, and otherwise "".
-
-    Text that was pasted from a web page may have a no-break space, for example, where YAML expects a plain one.
-    """
-    for number, line in enumerate(text.splitlines(), 1):
-        if match := _ODD_SPACE.search(re.split(r"(?:^| )#", line)[0].rstrip(" ")):
-            character = match[1] or match[2]
-            name = f"{unicodedata.name(character).lower()} (U+{ord(character):04X})"
-            place = f"line {number}" if "\n" in text else "what was given"
-            return f"; {place} has an invisible character, the {name}: replace it by a plain space"
-    return ""
 
 
 def copy(tree: dict[str, Any]) -> dict[str, Any]:

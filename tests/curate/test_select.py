@@ -10,7 +10,7 @@ import pytest
 
 from tests.support import living
 from tests.support.curation import ALL, curate_recipe, printed, row, selected, write
-from worldreel.curate import find, select
+from worldreel.curate import choices, find, select
 from worldreel.curate.checks import Checks
 from worldreel.curate.corpus import sorted_rows
 from worldreel.curate.report.terminal_summary import result_lines
@@ -435,7 +435,7 @@ def test_curate_writes_the_selection_schema_and_a_reloadable_recipe(tmp_path: Pa
     out = write(tmp_path, [row("a")])
     select.curate(out, curate_recipe(ALL, ["checks.sampson=null"]))
     assert read_selection(out).schema.equals(SELECTION)
-    again = curate_recipe(tmp_path / "selection.yaml", [])
+    again = choices.read_recipe(str(tmp_path / "selection.yaml"))
     assert again.checks == Checks(sampson=None)
     json.dumps(select.curate(out, again).to_dict())
 
@@ -453,14 +453,6 @@ def test_pixel_filters_are_stored_in_the_selections_metadata(tmp_path: Path) -> 
     assert selection is not None
     assert PixelFilter.of(selection.schema.metadata) == PixelFilter(edge_px=6, uncertainty=1.5)
     assert selection.schema.remove_metadata().equals(SELECTION)
-
-
-def test_former_default_flags_still_apply_where_they_are_stored_and_raise_no_warning(tmp_path: Path) -> None:
-    out = write(tmp_path, [row("a", score_fb_ok=0.6), row("b", score_motion_mask_stability=0.4)])
-    former = ["checks.flow_cycle.fb_ok.flag_below=0.7", "checks.mask.motion_mask_stability.flag_below=0.6"]
-    for options, weight in ((former, 0.5), ([], 1.0)):
-        assert not select.curate(out, curate_recipe(ALL, options)).not_judged_by
-        assert [clip["weight"] for clip in selected(out).values()] == [weight, weight]
 
 
 def test_a_truncated_selection_is_reported_with_a_remedy(tmp_path: Path) -> None:

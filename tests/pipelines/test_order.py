@@ -7,15 +7,10 @@ from typing import Any
 
 import pytest
 import yaml
-from pyarrow import parquet
 
 from tests.support.command import refusal, worldreel
-from tests.support.curation import row, selected, write
-from worldreel.curate.check import Thresholds
-from worldreel.curate.config import CurateRecipe
 from worldreel.pipelines import recipes
 from worldreel.pipelines.curate import decisions
-from worldreel.pipelines.evaluate.experiments.sweep_points import sweep_recipe
 from worldreel.shared import config
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Decoder, ModelConfig, Phase, TrainRecipe
@@ -123,58 +118,6 @@ def test_existing_dataset_keeps_its_saved_options_when_recipe_defaults_change(an
 
     assert recipes.with_saved_options(current_recipe, str(out)).model_dump() == saved_recipe.model_dump()
     assert recipes.with_saved_options(current_recipe, str(tmp_path / "new")).motion.every == 4
-
-
-FOLLOWERS = {
-    "unseen_motion.unseen_share": "exclude_above",
-    "body_size.size_error": "exclude_above",
-    "coverage.doubted_cover": "exclude_above",
-    "held_out.depth_held_out": "exclude_above",
-}
-
-
-@pytest.mark.parametrize("gate", FOLLOWERS)
-@pytest.mark.parametrize("flag", [0.9, 0.01, None])
-def test_loosening_a_flag_threshold_also_loosens_the_dependent_threshold(gate: str, flag: float | None) -> None:
-    """For example, raising `flag_above` raises the default `exclude_above`, whether by `--set`, a dict or Python."""
-    check, score = gate.split(".")
-    option = f"checks.{gate}.flag_above={json.dumps(flag)}"
-    loaded_recipes = [
-        recipes.curate_recipe("default", [option]),
-        sweep_recipe("default", [f"curate.{option}"]).curate,
-        config.load(CurateRecipe, {"checks": {check: {score: {"flag_above": flag}}}}),
-        CurateRecipe(checks={check: {score: Thresholds(flag_above=flag)}}),
-    ]
-
-    default, *thresholds = (
-        recipe.model_dump()["checks"][check][score][FOLLOWERS[gate]] for recipe in (CurateRecipe(), *loaded_recipes)
-    )
-    assert thresholds == [None if flag is None else max(flag, default)] * len(loaded_recipes)
-
-
-@pytest.mark.slow
-def test_loosening_a_flag_threshold_restores_excluded_labels_unless_exclusion_was_set_explicitly(
-    tmp_path: Path,
-) -> None:
-    annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
-    out = write(tmp_path, [row("a", annotators=annotators, score_unseen_share=0.7, score_is_focal_weak=1.0)])
-
-    def has_scene_flow(*thresholds: str) -> bool:
-        options = [f"--set=checks.unseen_motion.unseen_share.{threshold}" for threshold in thresholds]
-        worldreel("curate", out, "--set=report.previews=0", *options)
-        return "scene_flow" in parquet.read_table(tmp_path / "selection.parquet")["trusted"][0].as_py()
-
-    assert not has_scene_flow()
-    assert has_scene_flow("flag_above=0.9")
-    assert not has_scene_flow("flag_above=0.6")
-
-    # An explicit exclusion threshold holds, also in the next run.
-    assert not has_scene_flow("exclude_above=0.3", "flag_above=0.9")
-    assert not has_scene_flow("flag_above=0.95")
-
-    loosened = "unseen_motion=null", "degenerate.is_focal_weak.flag_above=null"
-    worldreel("curate", out, "--set=keep=pass", *(f"--set=checks.{option}" for option in loosened))
-    assert selected(out)["a"]["keep"]
 
 
 def test_printed_curation_config_explains_each_threshold_and_loads_back(tmp_path: Path) -> None:

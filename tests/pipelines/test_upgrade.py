@@ -10,6 +10,8 @@ import yaml
 from tests.annotate.ingest.test_layout import CUT, spans_of
 from tests.support.disturbances import panning
 from worldreel.pipelines import recipes
+from worldreel.pipelines.annotate.options import resolve_recipe
+from worldreel.shared.errors import InputError
 
 BEFORE_EDITS = Path(__file__).parents[1] / "released" / "27e8fa2.tar.xz"
 """The last release that did not look for split screens within a video."""
@@ -40,20 +42,44 @@ def test_only_a_new_dataset_keeps_the_frame_rate_of_a_short_shot(tmp_path: Path)
 
     (tmp_path / "my.yaml").write_text("cut: {keep_rest: true}")
     assert required_frames("embedded") == 17
-    assert required_frames(str(tmp_path / "my.yaml")) == 49
+    assert required_frames(str(tmp_path / "my.yaml")) == 17
 
     (tmp_path / "recipe.yaml").write_text("cut: {keep_rest: null, whole_shots: null}")
-    assert required_frames("embedded") == 49
+    assert required_frames("embedded") == required_frames(str(tmp_path / "my.yaml")) == 49
     assert required_frames("embedded", "cut.keep_fps=true") == 17
 
 
-def test_old_recipe_file_keeps_its_original_way_of_cutting_shots(tmp_path: Path) -> None:
+def test_a_recipe_file_cuts_a_new_dataset_as_the_same_overrides_do(tmp_path: Path) -> None:
     (tmp_path / "my.yaml").write_text("cut: {frames: 33}")
 
-    cut = recipes.annotate_recipe(str(tmp_path / "my.yaml"), ["cut.fps=12"]).cut
+    by_file = recipes.annotate_recipe(str(tmp_path / "my.yaml"), [])
 
-    assert (cut.keeps_shots_whole, cut.soft_bars, cut.rest_mode) == (False, False, False)
-    assert not cut.bridges_drops
+    assert by_file.cut == recipes.annotate_recipe("embedded", ["cut.frames=33"]).cut
+
+
+@pytest.mark.parametrize("redo", [False, True])
+def test_a_recipe_file_leaves_an_old_dataset_its_cutting_rules(redo: bool, tmp_path: Path) -> None:
+    with tarfile.open(BEFORE_EDITS) as tar:
+        tar.extractall(tmp_path, filter="data")
+    out = tmp_path / "27e8fa2" / "out"
+    (tmp_path / "my.yaml").write_text("cut: {frames: 9}")
+
+    for file in (tmp_path / "my.yaml", out / "recipe.yaml"):
+        cut = resolve_recipe(str(file), [], str(tmp_path / "27e8fa2" / "videos"), str(out), redo=redo).cut
+        assert (cut.whole_shots, cut.soft_bars, cut.bridge_drops, cut.keep_fps) == (False,) * 4
+
+
+def test_an_old_option_is_accepted_in_a_file_but_not_as_an_override(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "my.yaml").write_text("fleet: {block_videos: 7, spool_gib: 3}")
+
+    fleet = recipes.annotate_recipe(str(tmp_path / "my.yaml"), ["fleet.scratch_gib=5"]).fleet
+
+    assert (fleet.videos_per_shard, fleet.scratch_gib) == (7, 5)
+    assert "fleet.block_videos is now fleet.videos_per_shard" in caplog.text
+    with pytest.raises(InputError, match=r"unknown option fleet\.block_videos"):
+        recipes.annotate_recipe("embedded", ["fleet.block_videos=7"])
 
 
 @pytest.mark.slow

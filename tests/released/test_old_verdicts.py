@@ -1,8 +1,7 @@
 """Released thresholds, recipes and selections keep their meaning."""
 
-import re
+import json
 import tarfile
-from copy import deepcopy
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -12,13 +11,14 @@ import pytest
 import yaml
 from pyarrow import parquet
 
-from tests.support.curation import curate_recipe, printed, row, selected, write
-from worldreel.curate import select
+from tests.support.curation import curate_recipe, printed, row, write
+from worldreel.curate import choices, select
+from worldreel.curate.config import CurateRecipe, checks_for
 from worldreel.pipelines import recipes
-from worldreel.pipelines.curate import decisions
 from worldreel.shared.labels.exclusions import ACROSS, LABELS, Frames
 from worldreel.shared.shards import exclusion_columns, kept
 
+RELEASES = sorted(path.name[:7] for path in Path(__file__).parent.glob("???????.tar.xz"))
 CLIPS = {
     "small": {"score_size_error": 3.0, "score_dyn_ratio": 0.01},
     "large": {"score_size_error": 3.0, "score_dyn_ratio": 0.2},
@@ -34,6 +34,12 @@ CLIPS = {
 def stored_recipe(release: str) -> dict[str, Any]:
     with tarfile.open(Path(__file__).parent / f"{release}.tar.xz") as tar:
         return yaml.load(tar.extractfile(f"{release}/recipes.yaml"), yaml.CSafeLoader)["curate"]["default"]
+
+
+def read_as_file(options: dict[str, Any], folder: Path) -> CurateRecipe:
+    """Reads options from a recipe file that names no release, so that all its values count."""
+    (folder / "mine.yaml").write_text(yaml.safe_dump(options))
+    return recipes.curate_recipe(str(folder / "mine.yaml"), [])
 
 
 def verdicts(folder: Path, recipe: Any) -> dict[str, tuple[float, bool]]:
@@ -71,7 +77,7 @@ def test_threshold_options_of_earlier_releases_still_drop_or_down_weight_clips(
 def test_curation_config_saved_by_an_earlier_release_gives_the_same_clip_weights(
     release: str, weights: tuple, tmp_path: Path
 ) -> None:
-    recipe = curate_recipe(stored_recipe(release))
+    recipe = read_as_file(stored_recipe(release), tmp_path)
     assert curate_recipe(recipe) == recipe
     actual = verdicts(tmp_path, recipe)
     assert actual == {name: (weight, name in ("mild", "steady", "guess")) for name, weight in zip(CLIPS, weights)}
@@ -82,16 +88,15 @@ def test_curation_config_saved_by_an_earlier_release_gives_the_same_clip_weights
     [
         ([], {"weak", "fair", "good"}),
         (["checks.network_depth.network_agreement.fail_below=0.4"], {"fair", "good"}),
-        (["checks.network_depth.depth_agreement={fail_below: 0.5}"], {"weak", "fair", "good"}),
         (None, {"good"}),
     ],
-    ids=["default", "option", "former option", "stored recipe"],
+    ids=["default", "option", "stored recipe"],
 )
 def test_weak_depth_agreement_excludes_depth_and_cameras_only_under_stricter_thresholds(
     options: list[str] | None, trusted: set[str], tmp_path: Path
 ) -> None:
     """By default, only the clip with negative agreement loses them. An option or an old saved config is stricter."""
-    recipe = curate_recipe(stored_recipe("0aa322a")) if options is None else recipes.curate_recipe("default", options)
+    recipe = read_as_file(stored_recipe("0aa322a"), tmp_path) if options is None else curate_recipe({}, options)
     annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
     agreements = {"reversed": -0.6, "weak": 0.32, "fair": 0.45, "good": 0.9}
     clips = [row(name, annotators=annotators, score_network_agreement=value) for name, value in agreements.items()]
@@ -131,36 +136,70 @@ def test_curation_row_of_an_earlier_release_gives_the_same_excluded_frames_and_f
     assert text == "scene_flow{'scene_flow': [{'first': 0, 'last': 8}]}1,2"
 
 
+def read_stored_selection(release: str, folder: Path, *edits: tuple[str, str]) -> choices.Choices:
+    """Returns what counts as chosen in a release's selection.yaml, had `curate` run with its defaults and `edits`."""
+    with tarfile.open(Path(__file__).parent / f"{release}.tar.xz") as tar:
+        stored = tar.extractfile(f"{release}/out/selection.yaml").read().decode()
+    if "\nextends:" in stored:
+        pytest.skip("this release stored only the choices")
+    header = stored.partition("checks:")[0]
+    defaults = stored_recipe(release)
+    checks = {name: defaults["checks"][name] for name in yaml.safe_load(stored)["checks"]}  # in the release's order
+    options = {"checks": checks} | {name: value for name, value in defaults.items() if name != "checks"}
+
+    text = header + yaml.safe_dump(options, sort_keys=False, default_flow_style=None, width=1000)
+    for old, new in edits:
+        assert old in text
+        text = text.replace(old, new, 1)
+    (folder / "selection.yaml").write_text(text)
+    return choices.list_choices(choices.read_recipe(str(folder / "selection.yaml")))
+
+
 @pytest.mark.slow
-def test_curating_again_keeps_the_saved_thresholds_unless_the_defaults_are_requested(tmp_path: Path) -> None:
-    """One clip lies just beyond each saved threshold, so any new default that leaks in changes a result."""
-    stored = deepcopy(stored_recipe("27e8fa2"))
-    stored["checks"]["image"]["upscale"]["flag_above"] = 1.5
-    clips = []
-    expected = {}
-    for check, scores in stored["checks"].items():
-        for score in scores.keys() - {"large_size_error", "depth_held_out_alone"}:  # these two are derived
-            for name, threshold in (scores[score] or {}).items():
-                if threshold is not None:
-                    side = name.partition("_")[2]
-                    value = threshold + (0.0001 if side == "above" else -0.0001)
-                    clips.append(row(f"{score}-{name}", **{f"score_{score}": value}))
-                    expected[f"{score}-{name}"] = rf"{check}: {score} is \S+, {side} {threshold:g}"
+@pytest.mark.parametrize("release", RELEASES)
+def test_no_default_of_an_earlier_release_counts_as_chosen(release: str, tmp_path: Path) -> None:
+    """If this fails after you changed a default, enter its old value in `curate/upgrade.py`."""
+    kept_splits = {("splits", "given"): True} if release == "27e8fa2" else {}
+    assert read_stored_selection(release, tmp_path) == kept_splits
 
-    dataset_folder = write(tmp_path, clips)
-    select.curate(dataset_folder, curate_recipe({}))
-    (tmp_path / "selection.yaml").write_text(yaml.safe_dump(stored))
 
-    def curate(recipe: str | None, *options: str) -> dict[str, dict[str, Any]]:
-        select.curate(dataset_folder, decisions.resolve(dataset_folder, recipe, options, None).recipe)
-        return selected(dataset_folder)
+def test_a_value_that_differs_from_its_releases_default_is_chosen_even_if_it_is_todays(tmp_path: Path) -> None:
+    edits = ("flag_above: 100.0", "flag_above: 115.0"), ("drop_list: null", "drop_list: /drop.txt")
+    assert read_stored_selection("53de6f2", tmp_path, *edits) == {
+        ("checks", "focal", "fov_deg", "flag_above"): 115,
+        ("drop_list",): "/drop.txt",
+    }
 
-    for options in ([], ["min_frames=5"], []):
-        for clip_id, clip in curate(None, *options).items():
-            assert any(re.fullmatch(expected[clip_id], reason) for reason in clip["reasons"]), clip_id
-            assert clip["weight"] <= (0 if "-fail" in clip_id else 0.5 if "-flag" in clip_id else 1), clip_id
-        saved = yaml.safe_load((tmp_path / "selection.yaml").read_text())["checks"]
-        for check, scores in stored["checks"].items():
-            assert {score: saved[check][score] for score in scores} == scores
 
-    assert curate("default")["upscale-flag_above"]["weight"] == 1
+def test_all_values_of_an_unknown_release_count_as_chosen(tmp_path: Path) -> None:
+    chosen = read_stored_selection("53de6f2", tmp_path, ("g53de6f2", "g0000000"))
+    assert chosen["checks", "focal", "fov_deg", "flag_above"] == 100
+
+
+def test_old_names_in_a_recipe_file_mean_their_new_names(tmp_path: Path) -> None:
+    old = {
+        "checks": {"picture": {"blur": {"fail_below": 5}}, "things": None},
+        "per_source": [{"set": {"things.num_movers.fail_above": 1}}],
+        "report": {"pictures": 3},
+    }
+    new = [
+        "checks.image.blur.fail_below=5",
+        "checks.instances=null",
+        "per_source=[{set: {instances.num_dynamic_instances.fail_above: 1}}]",
+        "report.previews=3",
+    ]
+    assert read_as_file(old, tmp_path) == curate_recipe({}, new)
+
+
+@pytest.mark.parametrize(("flag", "exclusion"), [(0.9, 0.9), (0.01, 0.5), (None, None)])
+def test_a_flag_threshold_moves_the_exclusion_only_in_a_recipe_file(
+    flag: float | None, exclusion: float | None, tmp_path: Path
+) -> None:
+    path = "unseen_motion.unseen_share.flag_above"
+    for_all = read_as_file({"checks": {"unseen_motion": {"unseen_share": {"flag_above": flag}}}}, tmp_path)
+    for_some = read_as_file({"per_source": [{"set": {path: flag}}]}, tmp_path)
+    overridden = recipes.curate_recipe("default", [f"checks.{path}={json.dumps(flag)}"])
+
+    assert for_all.checks.unseen_motion.unseen_share.exclude_above == exclusion
+    assert checks_for(for_some.checks, *for_some.per_source).unseen_motion.unseen_share.exclude_above == exclusion
+    assert overridden.checks.unseen_motion.unseen_share.exclude_above == 0.5

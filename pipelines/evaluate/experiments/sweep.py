@@ -22,7 +22,7 @@ from ....curate import select
 from ....curate.config import CurateRecipe
 from ....curate.verdicts import clip_lists, reviews
 from ....shared import files, output, shards
-from ....shared.config import dump, load, precedence
+from ....shared.config import dump, precedence
 from ....shared.errors import InputError, StorageError
 from ....shared.files import url_secrets
 from ....shared.geometry import metrics
@@ -40,7 +40,7 @@ from .. import tables
 from ..model import decoder
 from .filmed import TRACK_ERROR, RealWindows
 from .seeds import Measures, format_mean, plot
-from .sweep_points import NO_CHECKS, SweepPoint, SweepRecipe, curate_recipe, list_points
+from .sweep_points import NO_CHECKS, SweepPoint, SweepRecipe, curate_recipe, list_points, load_sweep_recipe
 
 MEASURES = {
     "depth log-RMSE scaled": "↓",
@@ -130,7 +130,7 @@ def _with_saved_options(sweep_folder: Path, recipe: SweepRecipe) -> SweepRecipe:
     path = sweep_folder / "sweep.json"
     if not path.exists():
         return recipe
-    filled = precedence.fill(recipe, load(SweepRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"])))
+    filled = precedence.fill(recipe, load_sweep_recipe(yaml.safe_load(json.loads(path.read_text())["recipe"])))
     if note := precedence.describe_kept(str(sweep_folder), recipe, filled):
         messages.note(note)
     return filled
@@ -150,7 +150,7 @@ def _check_definition(sweep_folder: Path, dataset_folder: str, recipe: SweepReci
     path = sweep_folder / "sweep.json"
     saved = json.loads(path.read_text()) if path.exists() else dict(definition)
     # Loading and dumping the recipe adds the options that an earlier release did not write.
-    saved["recipe"] = dump(load(SweepRecipe, yaml.safe_load(saved["recipe"])))
+    saved["recipe"] = dump(load_sweep_recipe(yaml.safe_load(saved["recipe"])))
 
     descriptions = {"recipe": "another recipe", "indexes": "other clips", "held_out_indexes": "other clips held out"}
     for name, description in descriptions.items():

@@ -2,18 +2,20 @@
 
 import itertools
 from collections.abc import Sequence
-from typing import Annotated, ClassVar
+from typing import Annotated, Any
 
 from pydantic import Field, model_validator
 
 from ....curate.checks import Checks
 from ....curate.config import CurateRecipe, Report, Splits
-from ....shared.config import Config, load
+from ....curate.upgrade import convert_recipe
+from ....shared.config import Config, load, yaml_text
+from ....shared.config.old_options import nest_old_options
 from ....shared.errors import InputError
 from ....shared.files import paths
 from ....shared.labels.pixel_filter import PixelFilter
-from ....shared.old_names import OldOptions, nest_old_options
 from ....train.config import Decoder, Logging, Phase, TrainRecipe
+from ....train.config.upgrade import OLD_RECIPE_OPTIONS
 from ....train.experiments.recipes import TINY
 from ..thresholds.strictness import tighten
 
@@ -62,11 +64,6 @@ class SweepRecipe(Config):
     train: TrainRecipe = DECODER_ONLY
     """The training recipe of every model. By default, only a tiny decoder is trained."""
 
-    old_options: ClassVar[OldOptions] = {
-        **nest_old_options("train", TrainRecipe.old_options),
-        **nest_old_options("curate", CurateRecipe.old_options),
-    }
-
     @model_validator(mode="after")
     def _check_options(self) -> "SweepRecipe":
         """Rejects options that contradict each other, and entries of `vary` that `curate` would not accept."""
@@ -97,9 +94,17 @@ class SweepRecipe(Config):
 
 def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
     """Loads the sweep's options from a YAML file, or the defaults for `default`, and applies `--set` overrides."""
-    return load(
-        SweepRecipe, SweepRecipe() if name_or_file == "default" else paths.of(name_or_file), overrides, advise=True
-    )
+    if name_or_file == "default":
+        return load(SweepRecipe, SweepRecipe(), overrides)
+    return load_sweep_recipe(yaml_text.read_mapping(name_or_file), overrides, file=name_or_file)
+
+
+def load_sweep_recipe(stored: dict[str, Any], overrides: Sequence[str] = (), *, file: str | None = None) -> SweepRecipe:
+    """Loads the options of a sweep that any release may have written. Messages name the user's `file`."""
+    if isinstance(stored.get("curate"), dict):
+        stored = stored | {"curate": convert_recipe(stored["curate"], file)}
+    old_options = nest_old_options("train", OLD_RECIPE_OPTIONS)
+    return load(SweepRecipe, stored, overrides, old_options=old_options, advise=bool(file), name=file or "recipe")
 
 
 class SweepPoint(Config):

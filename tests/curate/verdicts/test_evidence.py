@@ -70,12 +70,10 @@ def test_summary_explanation_and_report_name_the_untested_labels(tmp_path: Path)
     assert [card.untested_labels for card in cards] == ["", "depth, focal length"]
 
 
-def test_a_stored_note_on_the_focal_length_follows_its_flag_and_costs_no_more_quality(tmp_path: Path) -> None:
-    """Earlier releases stored `note_above=0` with every selection."""
+def test_a_note_on_the_focal_length_costs_no_more_quality(tmp_path: Path) -> None:
     stored = curate_recipe({"checks": {"degenerate": {"is_focal_weak": {"note_above": 0}}}})
     folder = write(tmp_path, [row("guessed", score_is_focal_weak=1.0)])
 
     select.curate(folder, stored)
 
     assert parquet.read_table(tmp_path / "selection.parquet")["quality"][0].as_py() == pytest.approx(0.6)
-    assert stored.checks.degenerate.implied_by("is_focal_weak.flag_above", None) == {"is_focal_weak.note_above": None}

@@ -12,7 +12,6 @@ from tests.support import living
 from tests.support.curation import ALL, curate_recipe, printed, write
 from tests.support.curation import row as bare_row
 from worldreel.curate import select
-from worldreel.curate.config import PerSource, checks_for
 from worldreel.curate.verdicts.explain import explain, plain_reasons
 from worldreel.pipelines.curate.search import list_clips, show
 from worldreel.shared.shards.selection import LABELS, SELECTION
@@ -129,17 +128,7 @@ def test_explain_and_clip_listing_read_an_older_selection_without_the_newer_colu
     assert [clip["verdict"] for clip in list_clips(out)] == ["kept"]
 
 
-def test_old_names_of_checks_and_options_are_equivalent_to_their_new_names() -> None:
-    old = ["checks.picture.luminance.fail_below=5", "checks.things=null", "report.pictures=3"]
-    new = ["checks.image.luminance.fail_below=5", "checks.instances=null", "report.previews=3"]
-    assert curate_recipe(ALL, old) == curate_recipe(ALL, new) != ALL
-
-    of_source = PerSource(set={"things.num_movers.fail_above": 1})
-    assert (
-        checks_for(ALL.checks, of_source)
-        == curate_recipe(ALL, ["checks.instances.num_dynamic_instances.fail_above=1"]).checks
-    )
-
+def test_a_stored_reason_with_the_old_name_of_a_check_is_explained() -> None:
     assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["It may contain a cut"]
 
 

@@ -36,17 +36,18 @@ def review(**marks: str | None) -> str:
     return "--reviews=reviews.json"
 
 
-def test_curate_reuses_the_previous_options_until_a_recipe_replaces_them(out: str) -> None:
+def test_curate_reuses_the_previous_options_until_the_user_revokes_them(out: str) -> None:
     assert curate_and_list_kept(out, "--set=licences.commercial_ok=true") == {"a", "b"}
     worldreel("curate", out, "--dry-run", "--fresh")
     assert curate_and_list_kept(out) == {"a", "b"}
     (note,) = decisions.resolve(out, None, [], None).notes
     assert "Using the options of the previous run (licences.commercial_ok=true" in note
 
-    (note,) = decisions.resolve(out, "default", [], None).notes
-    assert "replaces the options" in note
-    assert "licences.commercial_ok=true" in note
-    assert curate_and_list_kept(out, "--recipe=default") == {"a", "b", "private"}
+    replaced, lasting = decisions.resolve(out, "default", [], None).notes
+    assert replaced.endswith("replaces these options of the previous run: report.clips=0.")
+    assert lasting.endswith("still apply: licences.commercial_ok=true.")
+    assert curate_and_list_kept(out, "--recipe=default") == {"a", "b"}
+    assert curate_and_list_kept(out, "--fresh") == {"a", "b", "private"}
 
 
 def test_manual_reviews_persist_after_their_file_is_deleted_or_the_recipe_changes(
@@ -122,19 +123,9 @@ def test_curate_does_not_store_the_signatures_of_signed_urls(out: str, monkeypat
     web.open_file.cache_clear()
 
 
-@pytest.mark.parametrize(
-    ("stored", "overrides"),
-    [
-        ("{}", ["checks.network_depth.depth_agreement.fail_below=0.6"]),
-        ("checks: {network_depth: {depth_agreement: {fail_below: 0.6}}}", []),
-    ],
-    ids=["option", "stored"],
-)
-def test_curate_warns_about_an_obsolete_threshold(
-    stored: str, overrides: list[str], out: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    Path(out, "selection.yaml").write_text(stored)
-    decisions.resolve(out, None, overrides, None)
+def test_curate_warns_about_an_obsolete_threshold(out: str, caplog: pytest.LogCaptureFixture) -> None:
+    Path(out, "selection.yaml").write_text("checks: {network_depth: {depth_agreement: {fail_below: 0.6}}}")
+    decisions.resolve(out, None, [], None)
     assert "without effect since: checks.network_depth.depth_agreement" in caplog.text
 
 
@@ -155,19 +146,3 @@ def test_drop_list_may_name_clips_that_were_since_removed_from_the_dataset(
     assert curate_and_list_kept(str(folder)) == before
     drop_list.write_text("misspelled.mp4")
     assert "misspelled.mp4" in refusal("curate", folder)
-
-
-@pytest.mark.parametrize(
-    ("thresholds", "is_announced"),
-    [("{flag_above: 0.3}", True), ("{flag_above: 0.3, exclude_above: 0.5}", False), ("{fail_above: 2}", False)],
-)
-@pytest.mark.parametrize("in_file", [True, False])
-def test_curate_notes_that_exclude_above_still_applies_if_only_flag_above_is_set(
-    out: str, thresholds: str, is_announced: bool, in_file: bool
-) -> None:
-    Path("mine.yaml").write_text(f"checks: {{body_size: {{size_error: {thresholds}}}}}")
-    option = "--recipe=mine.yaml" if in_file else f"--set=checks.body_size.size_error={thresholds}"
-
-    output = terminal_output("curate", out, "--dry-run", option)
-
-    assert ("--set checks.body_size.size_error.exclude_above=null" in output) == is_announced

@@ -8,12 +8,10 @@ import pytest
 
 from tests.support import scene, shot
 from tests.support.command import worldreel
-from tests.support.wrong_labels import write_run
 from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.verdicts import explain
 from worldreel.pipelines.curate import search
-from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
 
 
@@ -50,16 +48,3 @@ def test_clips_command_filters_rejection_reasons_by_score_name_or_plain_wording(
     words = f"{explain.complaint('degenerate')} (depth ambiguous)"
     assert words in worldreel("clips", out, "--reason", "is_depth_ambiguous")
     assert words in worldreel("clips", out, "--reason", "depth ambiguous")
-
-
-@pytest.mark.parametrize(
-    ("score", "former_words"),
-    [("mask_error", "dynamic masks"), ("doubted_cover", "doubtful depth"), ("is_scale_guessed", "guessed its meters")],
-)
-def test_clips_reason_filter_accepts_the_wording_of_earlier_releases(
-    score: str, former_words: str, tmp_path: Path
-) -> None:
-    out = write_run(tmp_path / "out", replace(scene.tiny(), id="faulty", scores={score: 1.0}))
-    select.curate(out, load(CurateRecipe, {}, ["checks.meters.is_scale_guessed.fail_above=0"]))
-
-    assert worldreel("clips", out, "--reason", former_words).startswith("faulty")

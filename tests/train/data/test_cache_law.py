@@ -7,14 +7,14 @@ import pytest
 import yaml
 
 from tests.support.training import reimported, runs
-from worldreel.pipelines import recipes, upgrade
+from worldreel.pipelines import recipes
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]  # the first test trains for all
 
 ROOT = Path(__file__).parents[3]
 REDUNDANT = ("tiny", "rooms", "rooms-decoder")
 """With tiny networks, `small` has the stages, base and reader of the first, and `rooms-arms` those of the others."""
-RECIPES = [name for name in (*recipes.TRAIN, recipes.FINETUNE) if name not in (*upgrade.TRAIN_RECIPES, *REDUNDANT)]
+RECIPES = [name for name in (*recipes.TRAIN, recipes.FINETUNE) if name not in REDUNDANT]
 CASES = [*(f"{name}+camera+key_activity" for name in RECIPES), "paper+activity", "paper+camera"]
 """Each case names a recipe, and the conditions that it inherits from its base model."""
 PLUGIN = """

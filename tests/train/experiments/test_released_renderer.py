@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+import yaml
 from safetensors.torch import load_file, save_file
 
 from tests.support import scene
@@ -84,8 +85,14 @@ def test_checkpoint_with_old_renderer_parameter_names_is_restored(model, tmp_pat
     assert torch.equal(renderer.geometry_head.pose_out.weight, released["surveyor.path.weight"])
 
 
-def test_old_names_of_renderer_options_are_accepted():
+def test_old_names_of_renderer_options_are_accepted_in_a_file(tmp_path):
     stage = "{kind: painter, ways_weight: 0.5, outline_weight: 3}"
-    recipe = recipes.train_recipe("tiny", ["model.painter=true", f"phases.2.stage={stage}"])
+    options = recipes.TRAIN["tiny"].model_dump(mode="json")
+    options["model"]["painter"] = True
+    options["phases"][2]["stage"] = yaml.safe_load(stage)
+    (tmp_path / "old.yaml").write_text(yaml.safe_dump(options))
+
+    recipe = recipes.train_recipe(str(tmp_path / "old.yaml"), [])
+
     assert recipe.model.renderer
     assert recipe.phases[2].stage == Rendering(track_weight=0.5, mask_weight=3)

@@ -1,0 +1,137 @@
+"""A curated folder remembers what the user chose, and no change of the recipe brings back what they dropped."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+from pyarrow import parquet
+
+from tests.support.curation import row, selected, write
+from worldreel.curate import choices, select
+from worldreel.curate.check import Thresholds
+from worldreel.curate.checks import Checks
+from worldreel.curate.checks.image import Image
+from worldreel.curate.config import CurateRecipe
+from worldreel.pipelines import recipes
+from worldreel.pipelines.curate import decisions
+from worldreel.shared.errors import InputError
+from worldreel.shared.shards import selection
+
+
+@pytest.fixture
+def out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.chdir(tmp_path)
+    Path("good.txt").write_text("good\n")
+    Path("other.txt").write_text("other\n")
+    good = row("good", score_nsfw=0.1, score_luminance=90.0, score_rigid_flow_px=0.1)
+    scores = {"score_nsfw": 0.9, "score_luminance": 10.0, "score_rigid_flow_px": 0.8}
+    other = row("other", licence="CC-BY-NC-4.0", dataset="web", num_frames=9, fps=30.0, **scores)
+    return write(tmp_path / "out", [good, other])
+
+
+def curate(out: str, *overrides: str, recipe: str | None = None) -> CurateRecipe:
+    options = decisions.resolve(out, recipe, overrides, None).recipe
+    select.curate(out, options)
+    return options
+
+
+def list_kept(out: str) -> set[str]:
+    return {name for name, clip in selected(out).items() if clip["keep"]}
+
+
+def test_a_folder_stores_only_the_choices_even_those_that_equal_a_default(out: str) -> None:
+    curate(out, "checks.rigid_flow.rigid_flow_px.fail_above=1", "splits.test=0.01")
+    curate(out, "checks.ground=null")
+    recipe = curate(out)
+
+    assert yaml.safe_load(Path(out, "selection.yaml").read_text()) == {
+        "extends": "default",
+        "checks": {"ground": None, "rigid_flow": {"rigid_flow_px": {"fail_above": 1}}},
+        "splits": {"test": 0.01},
+    }
+    assert recipe.checks.rigid_flow.rigid_flow_px == Thresholds(flag_above=1.3, fail_above=1)
+
+
+@pytest.mark.parametrize(
+    "recipe",
+    [
+        CurateRecipe(),
+        CurateRecipe(mixture={"v1.2": 1, "web": 3}, duplicates=None, camera_motion=("static",)),
+        CurateRecipe(checks=Checks(image=Image(luminance=Thresholds(fail_below=5), **{"vlm.v2": {"fail_above": 1}}))),
+        recipes.curate_recipe("default", ["checks.body_size.size_error.fail_above=5", "balance.max_clips.source=2"]),
+        recipes.curate_recipe("default", ["checks.held_out.depth_held_out.flag_above=0.15"]),
+        recipes.curate_recipe("default", ["per_source=[{set: {unseen_motion.unseen_share.flag_above: 0.9}}]"]),
+    ],
+)
+def test_the_stored_choices_are_a_recipe_file_that_gives_the_same_options(recipe: CurateRecipe, tmp_path: Path) -> None:
+    (tmp_path / "selection.yaml").write_bytes(choices.save(recipe))
+
+    again = recipes.curate_recipe(str(tmp_path / "selection.yaml"), [])
+
+    assert again.model_dump() == recipe.model_dump()
+    assert choices.list_choices(again) == choices.list_choices(recipe)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "option",
+    [
+        "drop_list=other.txt",
+        "keep_list=good.txt",
+        "licences.commercial_ok=true",
+        "licences.allowed=[cc0*]",
+        "min_frames=17",
+        "fps=8",
+        "keep=pass",
+        "best.clips=1",
+        "mixture={video: 1}",
+        "checks.image.nsfw.fail_above=0.5",
+        "checks.image.luminance.fail_below=15",
+        "checks.rigid_flow.rigid_flow_px.fail_above=0.5",
+        "per_source=[{dataset: web, set: {image.nsfw.fail_above: 0.5}}]",
+    ],
+)
+def test_another_recipe_never_brings_back_a_dropped_clip(option: str, out: str) -> None:
+    Path("mine.yaml").write_text("checks: {image: {upscale: null}}")
+    curate(out)
+    assert list_kept(out) == {"good", "other"}
+
+    curate(out, option)
+    for recipe in ("default", "mine.yaml", f"{out}/selection.yaml", None):
+        curate(out, recipe=recipe)
+        assert list_kept(out) == {"good"}
+
+
+def test_the_default_recipe_resets_what_drops_no_clip_and_keeps_the_splits(out: str) -> None:
+    loosened = "checks.ground=null", "checks.focal.fov_deg.fail_above=150", "duplicates=null", "flagged_weight=1"
+    curate(out, *loosened, "checks.mask.mask_error.fail_above=0.15", "splits.test=0.3", "partial_weight=0")
+
+    recipe = curate(out, recipe="default")
+
+    assert choices.list_choices(recipe) == {("splits", "test"): 0.3, ("partial_weight",): 0}
+
+
+def test_a_recipe_file_revokes_the_filters_that_it_names(out: str) -> None:
+    curate(out, "drop_list=other.txt", "checks.image.nsfw.fail_above=0.5", "mixture={video: 1}")
+    Path("mine.yaml").write_text("{drop_list: null, checks: {image: null}, mixture: {web: 1}}")
+
+    curate(out, recipe="mine.yaml")
+
+    assert list_kept(out) == {"other"}
+
+
+def test_a_selection_that_lost_its_metadata_counts_as_edited(out: str) -> None:
+    curate(out)
+    file = Path(out, "selection.parquet")
+    parquet.write_table(parquet.read_table(file).replace_schema_metadata(), file, compression="zstd")
+    assert selection.is_edited(out)
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [("extends: paper", "expected `default`"), ("{extends: default, kep: 1}", "unknown option kep")],
+)
+def test_a_wrong_file_of_choices_is_refused_by_its_name(text: str, problem: str, tmp_path: Path) -> None:
+    (tmp_path / "mine.yaml").write_text(text)
+    with pytest.raises(InputError, match=rf"mine\.yaml: .*{problem}"):
+        recipes.curate_recipe(str(tmp_path / "mine.yaml"), [])
