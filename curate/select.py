@@ -19,14 +19,13 @@ from jaxtyping import Bool, Float32, UInt64
 
 from ..shared import files, scale, shards
 from ..shared.clip import KEY_STRIDE
-from ..shared.config import save
 from ..shared.errors import InputError
 from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
 from ..shared.shards import exclusion_columns, selection
 from ..shared.shards.index import INDEX, SCORE, VERSION, distinct_texts
 from ..shared.shards.kept import breaks_at
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
-from . import frame_ranges
+from . import choices, frame_ranges
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets
@@ -158,7 +157,7 @@ def _select(
         else:
             # Reviews and options are written first: if the command is killed in between, the next one applies them.
             reviews.store(target, marks)
-            files.write_whole(files.join(target, OPTIONS), save(recipe))
+            files.write_whole(files.join(target, OPTIONS), choices.save(recipe))
             schema = CURATED.with_metadata(recipe.pixels.metadata() | selection.mixture_metadata(recipe.mixture))
             write_selection(target, decided, schema, row_group=ROW_GROUP)
     summary.sample = sample.rows

@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow.compute as pc
 from jaxtyping import Float32, UInt8
 
+from ...curate import choices
 from ...curate.config import CurateRecipe
 from ...curate.find import find_row
 from ...curate.report import clip_page
@@ -18,7 +19,6 @@ from ...curate.report.scene import build_scene
 from ...curate.verdicts.explain import lacks_object_motion
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
-from ...shared.config import load, read_yaml
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.output import kinds
@@ -207,7 +207,7 @@ def _as_clip(dataset_folder: str, shot: shots.Shot) -> WeightedClip:
 
 def _read_recipe(dataset_folder: str) -> CurateRecipe:
     uri = files.join(dataset_folder, "selection.yaml")
-    return load(CurateRecipe, read_yaml(uri)) if files.exists(uri) else CurateRecipe()
+    return choices.read_recipe(uri) if files.exists(uri) else CurateRecipe()
 
 
 def _link_to(piece: shots.Shot, file: str) -> clip_page.PieceLink:

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from ...annotate.annotator import Annotator
-from ...shared.config import load, without_secrets
+from ...shared.config import without_secrets
 from .. import upgrade
 from ..sources.imports.options import VideosWithPoses, VipeFolder
 
@@ -26,4 +26,4 @@ def stored_options(options: dict[str, Any]) -> dict[str, Any]:
     """Upgrades a dataset's stored options to this release, so that they can be compared with `label_options`."""
     from ..recipes import AnnotateRecipe  # not at the top: `remove` needs no annotator
 
-    return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))
+    return label_options(upgrade.load_dataset_recipe(AnnotateRecipe, options))

@@ -53,8 +53,8 @@ _CHECKSUM = b"worldreel.crc32"
 """The footer key with the length and CRC-32 of the data before the footer. It reveals edits that keep the metadata."""
 _MIXTURE = b"worldreel.mixture"
 """The metadata key with the share of the training samples that each dataset is meant to get."""
-_OPTION_OF_MARKED = "keep_list"
-"""An option that was released together with `_WRITER`. If selection.yaml has it, `curate` has written that key."""
+_OPTIONS_OF_MARKED = (b"\nkeep_list:", b"\nextends:")
+"""Lines that selection.yaml has only since `curate` writes the key `_WRITER`. It has had one of them ever since."""
 DUPLICATE_OF = "duplicates: looks like "
 DUPLICATE_OF_REMOVED = "removed: looks like "
 """The beginnings of the reasons that end with the ID of a clip's original."""
@@ -145,7 +145,8 @@ def is_edited(dataset_folder: str | Path, *, is_quick: bool = False) -> bool:
     if not is_zstd or not footer.created_by.startswith("parquet-cpp") or b"pandas" in metadata:
         return True
     if _WRITER not in metadata:
-        is_marked = f"\n{_OPTION_OF_MARKED}:".encode() in files.read_bytes(options_uri)
+        options = files.read_bytes(options_uri)
+        is_marked = any(line in options for line in _OPTIONS_OF_MARKED)
         return is_marked or _lacks_pixel_filter(str(dataset_folder))
     if metadata[_WRITER] != b"worldreel":
         return True

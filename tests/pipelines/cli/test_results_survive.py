@@ -114,7 +114,7 @@ CASES = {
     "curate": Case(
         "curate out --set=report.previews=1",
         f"shot.mp4 {SHARDS}",
-        {"--set": "keep=pass", "--explain": "clip0", "--reviews": "absent.json", "--materialize": "copy"},
+        {"--set": "keep=pass", "--explain": "clip0", "--reviews": "absent.json"},
         reports="out/report/* out/selection.yaml",
         follows_inputs=True,
     ),
