@@ -53,12 +53,7 @@ def load_recipe(
 
 
 def load_dataset_recipe(model: type[R], options: Mapping[str, Any]) -> R:
-    """Loads the labeling options that any release saved with a dataset, in its recipe.yaml or its manifest."""
-    return load_recipe(model, upgrade_options(options))
-
-
-def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Converts the labeling options that an earlier release saved with a dataset.
+    """Loads the labeling options that any release saved with a dataset, in its recipe.yaml or its manifest.
 
     The cutting rules that the dataset predates are off, because the IDs of its clips depend on them. The obsolete
     option `after`, which set the order of camera and depth estimation, is removed.
@@ -67,7 +62,7 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
         section: {name: value for name, value in options[section].items() if name != "after"}
         for section in options.keys() & {"cameras", "depth"}
     }
-    return {**options, **methods, "cut": options.get("cut", {}) | cut_options(options)}
+    return load_recipe(model, {**options, **methods, "cut": options.get("cut", {}) | cut_options(options)})
 
 
 def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -29,6 +29,7 @@ from ....shared.process import device, messages, spawning
 from ....shared.shards.selection import check_current
 from ....train import loop
 from ....train.config import ARMS, TrainRecipe
+from ....train.config.upgrade import load_train_recipe
 from ....train.data.sample import Batch
 from ....train.data.stream import Stream
 from ....train.models import origin, world_model
@@ -321,7 +322,7 @@ def _check_earlier_result(path: Path, recipe: TrainRecipe, settings: dict[str, A
 
 
 def _read_result_recipe(path: Path) -> TrainRecipe:
-    return load(TrainRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"]))
+    return load_train_recipe(yaml.safe_load(json.loads(path.read_text())["recipe"]))
 
 
 def _copy_shared_stages(run_folder: Path, recipe: TrainRecipe) -> None:

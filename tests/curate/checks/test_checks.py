@@ -20,7 +20,6 @@ from worldreel.curate.checks import Checks, camera_path
 from worldreel.pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
 from worldreel.shared.clip import AnnotatedClip, Cameras
 from worldreel.shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
-from worldreel.shared.old_names import FORMER_SCORES
 
 CHECKS = Checks()
 SIZE = {"frames": 17, "height": 96, "width": 128, "focal": 120.0}
@@ -318,7 +317,7 @@ def test_every_measured_score_belongs_to_exactly_one_check() -> None:
     names = [score for _, check in Checks() for score in type(check).model_fields]
     assert len(names) == len(set(names))
     described = {"dist_level"}
-    assert {re.split("[@#]", name)[0] for name in scores} <= {*names, *described, *FORMER_SCORES}
+    assert {re.split("[@#]", name)[0] for name in scores} <= {*names, *described}
 
 
 def test_scoring_omits_the_scores_whose_labels_a_clip_lacks() -> None:
