@@ -13,13 +13,14 @@ from jaxtyping import UInt8
 
 from ...shared import files
 from ...shared.clip import AnnotatedClip
-from ...shared.config import digest, load
+from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.process import device, messages
 from ...train.bases import snapshot
 from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.config.model import SHIPPED
+from ...train.config.upgrade import load_train_recipe
 from ...train.data import stream
 from ...train.experiments import windows
 from ...train.generate import input_warnings, placement, requests, sampling, trained
@@ -258,5 +259,5 @@ def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:
 def read_recipe(root: AnyPath, model: Path) -> TrainRecipe:
     """Reads the recipe of what `locate` has found, with only those sizes that were trained."""
     path = root / "recipe.yaml"
-    recipe = load(TrainRecipe, path) if path.exists() else record.read_model(root).recipe
+    recipe = load_train_recipe(path) if path.exists() else record.read_model(root).recipe
     return trained.with_trained_sizes(recipe, snapshot.read_json(model, record.TRAINING))

@@ -7,7 +7,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ...shared.config import load
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
@@ -15,6 +14,7 @@ from ...shared.output import is_busy, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...train.config import Generator, Joint, TrainRecipe
+from ...train.config.upgrade import load_train_recipe
 from ...train.run.checkpoint import record
 from ...train.run.checkpoint.checkpoints import list_committed, list_kept_steps, release_command
 from ...train.run.monitoring import baseline, clip_images, log, waiting
@@ -47,7 +47,7 @@ def show(run_folder: str, *, as_json: bool = False) -> None:
     )
     _warn_about_problems(folder, status)
     if status["complete"]:
-        suggest_generating(run_folder, load(TrainRecipe, folder / "recipe.yaml"))
+        suggest_generating(run_folder, load_train_recipe(folder / "recipe.yaml"))
     elif not status["at_work"] and not status["failure"]:
         messages.next_step("repeat the `worldreel train` command to resume.")
 
@@ -72,7 +72,7 @@ def warn_about_decoder(lines: Sequence[str]) -> None:
 def facts(run_folder: AnyPath) -> dict[str, Any]:
     """Reads the step, speed, loss, checkpoints and unusual events of a training run from its folder."""
     # The recipe is written only after the model has been loaded and checked.
-    recipe = load(TrainRecipe, run_folder / "recipe.yaml") if (run_folder / "recipe.yaml").exists() else None
+    recipe = load_train_recipe(run_folder / "recipe.yaml") if (run_folder / "recipe.yaml").exists() else None
     metrics = [line for line in log.read(run_folder / "metrics.jsonl") if "samples_per_second" in line]
     latest = metrics[-1] if metrics else {}
 
@@ -172,7 +172,7 @@ def _count_windows_being_encoded(run_folder: AnyPath) -> int:
 def _warn_if_waiting(run_folder: AnyPath) -> None:
     """Warns if data loading is the bottleneck of a training run's latest steps, and suggests a remedy."""
     metrics = [line for line in log.read(run_folder / "metrics.jsonl") if "samples_per_second" in line]
-    if problem := waiting.describe(metrics, load(TrainRecipe, run_folder / "recipe.yaml")):
+    if problem := waiting.describe(metrics, load_train_recipe(run_folder / "recipe.yaml")):
         # The advice depends on the machines of the run, which earlier releases did not record.
         advice = "To start as many loader workers as the machines allow, add `--set reading.workers=null`."
         for event in log.read(run_folder / "events.jsonl"):

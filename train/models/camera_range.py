@@ -12,12 +12,13 @@ from jaxtyping import Float
 from pydantic import BaseModel, ValidationError
 from torch import Tensor
 
-from ...shared import camera, config
+from ...shared import camera
 from ...shared.errors import InputError
 from ...shared.geometry import metrics
 from .. import bases
 from ..bases import snapshot
-from ..config import Conditions, ModelConfig
+from ..config import Conditions
+from ..config.upgrade import load_model_config
 from ..data.sample import Batch
 from ..inputs.camera import rays
 from ..inputs.camera.condition import Camera
@@ -109,7 +110,7 @@ def _has_unrecorded_range(model: str) -> bool:
     options_file = snapshot.find_file(model, "model.yaml")
     if options_file is None or snapshot.read_json(model, TRAINING).get("camera_range"):
         return False
-    return "camera" in config.load(ModelConfig, options_file).conditions.active
+    return "camera" in load_model_config(options_file).conditions.active
 
 
 def read(model: str | Path) -> Extent | None:

@@ -14,11 +14,11 @@ from typing import Any
 
 from safetensors import SafetensorError, safe_open
 
-from ...shared import config
 from ...shared.errors import InputError
 from ...shared.output import checksums
 from ..bases import snapshot
 from ..config import ModelConfig
+from ..config.upgrade import load_model_config
 from . import origin, upgrade
 
 log = logging.getLogger(__name__)
@@ -83,7 +83,7 @@ def check_base(model: ModelConfig) -> None:
 def _list_required_files(model: Path) -> Iterator[str]:
     """Yields glob patterns of the files that a saved model must have, given the options in its `model.yaml`."""
     yield "model.yaml"
-    options = config.load(ModelConfig, model / "model.yaml")
+    options = load_model_config(model / "model.yaml")
 
     networks = ["vae", "transformer", "decoder"]
     if options.text.kind != "cached":

@@ -8,6 +8,7 @@ from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
 from ..config import Conditions, Decoder, ModelConfig, TrainRecipe
+from ..config.upgrade import load_model_config
 
 INHERITED = ("text", "latent", "conditions", "decoder", "renderer", "detail")
 """The options without which a model's weights would be lost, or would get other inputs than they were trained on."""
@@ -25,7 +26,7 @@ def find(base: str) -> tuple[Path, ModelConfig] | None:
     if not bases.is_published(base) or snapshot.find_file(base, "model.yaml") is None:
         return None
     folder = snapshot.fetch(base, TRAINED_PATTERNS)
-    return folder, config.load(ModelConfig, folder / "model.yaml")
+    return folder, load_model_config(folder / "model.yaml")
 
 
 def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = None) -> TrainRecipe:

@@ -24,6 +24,7 @@ from .. import bases
 from ..bases import snapshot
 from ..bases.base import Base, pretrained
 from ..config import Conditions, DecoderConfig, ModelConfig
+from ..config.upgrade import load_model_config
 from ..data.latent_cache import LatentWriter
 from ..data.sample import FPS, Batch, Predicted, check_size, copy_to_device
 from ..data.window import Window
@@ -384,7 +385,7 @@ def encoder_behind_cache(config: ModelConfig) -> text_encoders.T5 | None:
 def load(folder: Path) -> Models:
     """Loads a model that `Models.save` wrote. Raises InputError if one of its files is missing or damaged."""
     integrity.check(folder)
-    config = configs.load(ModelConfig, folder / "model.yaml")
+    config = load_model_config(folder / "model.yaml")
     models = _build(config, folder, (folder, config))
     return models.with_text_encoder()  # releases up to 0.2.1253 saved none
 

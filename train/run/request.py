@@ -23,6 +23,7 @@ from ...shared.files import paths
 from ...shared.files.paths import AnyPath
 from ...shared.process import terminal
 from ..config import Change, ModelConfig, Phase, ScheduledPhase, TrainRecipe
+from ..config.upgrade import load_train_recipe
 from ..models import origin
 from ..step.parallel import World
 from . import saved_options, upgrade
@@ -429,7 +430,7 @@ class Request:
 
         # The advised command starts from the options of the run's last start, which may be newer than the checkpoint.
         recipe_file = self.run / "recipe.yaml"
-        saved = config.load(TrainRecipe, recipe_file) if recipe_file.exists() else history.recipe
+        saved = load_train_recipe(recipe_file) if recipe_file.exists() else history.recipe
         options = self._to_set_arguments(history, saved)
         append = ["--set", f"phases.{len(saved.phases)}={to_inline_yaml(phase)}"]
         if self._changes_data(history):

@@ -3,7 +3,7 @@
 import logging
 from contextlib import suppress
 
-from ...shared import config, output
+from ...shared import output
 from ...shared.config import precedence
 from ...shared.errors import InputError
 from ...shared.files import paths
@@ -11,6 +11,7 @@ from ...shared.files.paths import AnyPath
 from ...shared.output import kinds
 from ...shared.process import messages
 from ..config import TrainRecipe
+from ..config.upgrade import load_train_recipe
 
 log = logging.getLogger(__name__)
 
@@ -25,7 +26,7 @@ def read_recipe(run_folder: str | AnyPath) -> TrainRecipe | None:
     """Loads the run's saved recipe. Returns None if it is missing or damaged, so that another file can replace it."""
     if path := find_recipe(run_folder):
         with suppress(InputError):
-            return config.load(TrainRecipe, path)
+            return load_train_recipe(path)
     return None
 
 

@@ -13,11 +13,11 @@ import torch.distributed.checkpoint as dcp
 from torch import Tensor
 from torch.distributed.checkpoint.metadata import StorageMeta, TensorStorageMetadata
 
-from ...shared.config import load
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.files.paths import AnyPath
-from ..config import DecoderConfig, TrainRecipe
+from ..config import DecoderConfig
+from ..config.upgrade import load_train_recipe
 from ..models import pose
 from ..models.integrity import TRAINING
 from ..models.upgrade import (
@@ -111,7 +111,7 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
         return None
 
     state = json.loads((path / "state.json").read_text())
-    state["recipe"] = load(TrainRecipe, state["recipe"]).model_dump(mode="json")
+    state["recipe"] = load_train_recipe(state["recipe"]).model_dump(mode="json")
     state["selection"] = None  # that release hashed selections differently
 
     reader = _SafeCheckpointReader(path)
@@ -126,7 +126,7 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
     tensors = {
         _rename_old_tensor(name): value if value.ndim else value.view(1) for name, value in stored_tensors.items()
     }
-    _upgrade_decoder_in(tensors, load(TrainRecipe, state["recipe"]).model.decoder_config)
+    _upgrade_decoder_in(tensors, load_train_recipe(state["recipe"]).model.decoder_config)
     return tensors, state
 
 

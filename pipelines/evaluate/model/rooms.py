@@ -19,12 +19,13 @@ from PIL import Image
 from ....annotate.datasets.synthetic import rooms
 from ....shared import output
 from ....shared.clip import KEY_STRIDE, AnnotatedClip
-from ....shared.config import digest, load
+from ....shared.config import digest
 from ....shared.geometry import metrics
 from ....shared.labels import visualize
 from ....shared.output import RecordEntry, kinds
 from ....shared.shards import codecs
-from ....train.config import Size, TrainRecipe
+from ....train.config import Size
+from ....train.config.upgrade import load_train_recipe
 from ....train.run.monitoring import motion
 from ...generate.generator import ClipGenerator, locate
 from ...generate.run import generator, size_of
@@ -229,7 +230,7 @@ def score_other_motion(run: str | None, count: int) -> dict[str, float]:
     or has memorized it. The latents are encoded from the true clips.
     """
     run_folder, model_folder = locate(run)
-    recipe = load(TrainRecipe, run_folder / "recipe.yaml")
+    recipe = load_train_recipe(run_folder / "recipe.yaml")
     size = recipe.sizes[0]
 
     errors = []

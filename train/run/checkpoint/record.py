@@ -5,10 +5,11 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from ....shared import config, tables
+from ....shared import tables
 from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
 from ...config import Phase, Size, TrainRecipe
+from ...config.upgrade import load_train_recipe
 from ...generate import trained
 from ...models.camera_range import CameraRange
 from ...models.integrity import TRAINING
@@ -166,7 +167,7 @@ def is_abandoned(model: AnyPath) -> bool:
 
 
 def _parse(state: dict[str, Any], run_folder: AnyPath) -> TrainingHistory:
-    state["recipe"] = config.load(TrainRecipe, state["recipe"])
+    state["recipe"] = load_train_recipe(state["recipe"])
     if "spans" not in state:
         state = upgrade.add_training_history(state, run_folder)
     return TrainingHistory.model_validate(state)
