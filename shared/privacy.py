@@ -14,10 +14,13 @@ from .files import url_secrets
 
 _VERBATIM = {
     *("caption", "prompt", "negative_prompt", "then"),
-    *("licence", "licences", "annotator_licences"),
+    *("licence", "annotator_licences", "allowed"),
     *("clip_id", "embedding", "parts"),
 }
-"""The fields that stay unchanged, even if they look like paths. `then` has a generated clip's later prompts."""
+"""The fields that stay unchanged, even if they look like paths.
+
+`then` has the later prompts of a generated clip, and `allowed` the licences that `curate` accepts.
+"""
 _LICENCE = re.compile(r"^licences: | \(licence: ")
 """Matches where a reason or the name of a model goes on to quote a licence, which may be an address."""
 
@@ -51,7 +54,7 @@ def anonymize(value: Any, known: Collection[str] = ()) -> Any:
     if isinstance(value, dict):
         known = (*known, source) if isinstance(source := value.get("source"), str) else known
         items = {
-            anonymize(name, known): item if name in _VERBATIM else anonymize(item, known)
+            anonymize(name, known): item if _is_verbatim(name, item) else anonymize(item, known)
             for name, item in value.items()
         }
         return Counter(items) if isinstance(value, Counter) else items
@@ -77,6 +80,10 @@ def public_name(location: str) -> str:
     if is_link and "." not in name:  # a link that does not end with a file's name often ends with its key
         name = ""
     return f"{digest(address, 8)}/{name}".rstrip("/")
+
+
+def _is_verbatim(name: object, value: object) -> bool:
+    return name in _VERBATIM and not isinstance(value, dict)  # the options of the stage `caption` are no caption
 
 
 def _hash_folder(path: str) -> str:

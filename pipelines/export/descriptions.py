@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, Field
 
-from ...shared import config, files, scale
+from ...shared import config, files, privacy, scale
 from ...shared.errors import InputError, NotFound
 from ...shared.shards.row_types import IndexRow
 
@@ -44,7 +44,7 @@ def key_of(clip_id: str) -> str:
 
 
 def encode(description: Description) -> bytes:
-    return json.dumps(description, indent=1).encode()
+    return json.dumps(privacy.anonymize(description), indent=1).encode()
 
 
 def read(uri: str) -> Description:
@@ -101,10 +101,10 @@ def refresh_metadata(description: Description, rows: list[IndexRow], *, with_cap
     """Returns a copy of an export's metadata with the current sources, splits, licences and captions.
 
     The values come from the dataset's index `rows`. A sequence of several clips gets the source, split and caption of
-    its first clip.
+    its first clip. The copy is anonymized.
     """
     rows_by_id = {row["clip_id"]: row for row in rows}
-    corrected = copy.deepcopy(description)
+    corrected = privacy.anonymize(copy.deepcopy(description))
     for clip in list_clips(corrected):
         if row := rows_by_id.get(clip["clip_id"]):
             clip["licence"] = row["licence"]
@@ -114,7 +114,7 @@ def refresh_metadata(description: Description, rows: list[IndexRow], *, with_cap
         first_row = rows_by_id.get(sequence["clips"][0]["clip_id"])
         if first_row is None:
             continue
-        sequence["source"] = first_row["source"]
+        sequence["source"] = privacy.public_name(first_row["source"])
         sequence["split"] = first_row["split"]
         sequence.setdefault("scale_source", _find_scale_source(sequence, rows))
         if with_captions and first_row["caption"] is not None:
@@ -148,7 +148,12 @@ def restore_rows(description: Description, rows: list[IndexRow]) -> list[IndexRo
         shared_values = {name: sequence.get(name) for name in ("source", "split", "caption")}
         for clip in sequence["clips"]:
             exported_values[clip["clip_id"]] = shared_values | {"licence": clip["licence"]}
-    return [row | exported_values.get(row["clip_id"], {}) for row in rows]
+
+    restored_rows = [row | exported_values.get(row["clip_id"], {}) for row in rows]
+    for restored, row in zip(restored_rows, rows):
+        if restored["source"] == privacy.public_name(row["source"]):  # the video has not moved
+            restored["source"] = row["source"]
+    return restored_rows
 
 
 def with_licences(description: Description, licences: Mapping[str, str | None]) -> Description:

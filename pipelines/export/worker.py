@@ -8,7 +8,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, TypedDict, cast
 
-from ...shared import files, output
+from ...shared import files, output, privacy
 from ...shared.process import heartbeat
 from ...shared.shards.kept import read_kept
 from ...shared.shards.row_types import IndexRow
@@ -172,7 +172,7 @@ class Exporter:
             description["seconds"] = shot.seconds.round(6).tolist()
         if len(shot.world.rows) > 1:
             description["world"] = _describe_world(sequence)
-        return description
+        return privacy.anonymize(description, known=[row["source"] for row in shot.rows])
 
 
 def _describe_world(sequence: ExportSequence) -> dict[str, Any]:

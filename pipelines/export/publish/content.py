@@ -6,7 +6,7 @@ Most clips are copied. A clip must be converted if `--kept` excludes a part of i
 import json
 from typing import Literal, NamedTuple, cast
 
-from ....shared import files, scale, shards
+from ....shared import files, privacy, scale, shards
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.labels.weights import NO_EXCLUSIONS
@@ -15,7 +15,6 @@ from ....shared.shards.kept import apply_kept, kept_exclusions, longest_kept_ran
 from ....shared.shards.members import PUBLISHED_FACTS, find_unchanged, seal, unseal, verify_members
 from ....shared.shards.row_types import ColumnValues, IndexRow
 from ....shared.shards.scores import with_index_scores
-from ..local_paths import without_paths
 
 CORRECTABLE = ("source", "caption", "caption_source", "licence")
 """The facts of a clip that may have been corrected in the index since its tar was written."""
@@ -62,7 +61,7 @@ def assemble(folder: str, row: IndexRow, conversion: Conversion | None) -> Shard
     """Builds a clip's entry in a published shard, and returns its ID, its tar members and its index row.
 
     The stored members are copied, except for those that `conversion` has re-encoded. The JSON metadata gets the current
-    source, caption and licence from `row`.
+    source, caption and licence from `row`, which must be anonymized already.
     """
     members = _read_verified(folder, row) if conversion is None else _complete_members(folder, row, conversion)
     if conversion is not None and conversion.columns:
@@ -70,7 +69,7 @@ def assemble(folder: str, row: IndexRow, conversion: Conversion | None) -> Shard
         row = cast(IndexRow, {**stored_columns, **conversion.columns})
 
     corrected = {name: row[name] or "" for name in CORRECTABLE}
-    members["json"] = seal(without_paths(unseal(members["json"]) | corrected))
+    members["json"] = seal(privacy.anonymize(unseal(members["json"])) | corrected)
 
     facts = {name: row[name] for name in ("clip_id", "dataset", "fps", "num_frames", "height", "width")}
     facts |= {"annotator_licences": list(row["annotator_licences"] or ()), "split": row["split"] or "train"}

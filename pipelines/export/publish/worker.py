@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, TypedDict, cast
 
-from ....shared import files, shards
+from ....shared import files, privacy, shards
 from ....shared.errors import InputError
 from ....shared.process import heartbeat
 from ....shared.shards.members import PUBLISHED_NAMES
@@ -108,7 +108,7 @@ class Publisher:
         """
         index = shards.read_stored_index(tar)
         position = index["clip_id"].to_pylist().index(row["clip_id"])
-        (published_row,) = index.slice(position, 1).to_pylist()
+        (published_row,) = privacy.anonymize(index.slice(position, 1).to_pylist())
 
         # `--kept` appends its exclusions to the key of the labels.
         labels_key = str(row["work_key"]).partition(":")[0]

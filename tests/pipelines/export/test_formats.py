@@ -139,11 +139,10 @@ def test_npz_export_has_consistent_frames_cameras_and_depth_at_any_size(
 
 
 @pytest.mark.slow
-def test_npz_export_has_the_exact_frames_of_the_source_video(export: Export) -> None:
-    root = export("npz")
-    (record,) = json.loads((root / "exported" / "clip0.json").read_text())["sequences"]
-    with np.load(root / f"{NAME}.npz") as file:
-        assert (file["video"] == video.read(video.probe(record["source"]), np.arange(shot.FRAMES))).all()
+def test_npz_export_has_the_exact_frames_of_the_source_video(export: Export, tmp_path: Path) -> None:
+    source = shot.clips(tmp_path / "video.mp4")[0].source
+    with np.load(export("npz") / f"{NAME}.npz") as file:
+        assert (file["video"] == video.read(video.probe(source), np.arange(shot.FRAMES))).all()
 
 
 @pytest.mark.slow

@@ -230,7 +230,7 @@ def test_outdated_curation_is_an_error_with_the_kept_option_and_a_warning_withou
 
 
 @pytest.mark.slow
-def test_publish_strips_local_paths_but_keeps_urls_and_captions(tmp_path: Path) -> None:
+def test_publish_strips_paths_and_addresses_but_keeps_captions(tmp_path: Path) -> None:
     clip = scene.tiny("orbit")
     home = "/home/somebody"
     clip = clip.with_(
@@ -239,7 +239,7 @@ def test_publish_strips_local_paths_but_keeps_urls_and_captions(tmp_path: Path) 
         caption="either/or /this/too",
     )
     sources = [f"{home}/a/v.mp4", f"{home}/b (old)/v.mp4", f"file://{home}/v.mp4", f"sintel:{home}/alley"]
-    sources += ["https://example.org/get?id=/a/v.mp4", "s3://bucket/a/v.mp4"]
+    sources += ["https://somebody.org/get?id=/a/v.mp4", "s3://somebody/a/v.mp4"]
     clips = [clip.with_(id=f"c{number}", source=source) for number, source in enumerate(sources)]
     items = [(variant.id, shards.encode(variant, shards.Store()), shards.index_row(variant)) for variant in clips]
     shards.write_shard(tmp_path / "out" / "shards", "a-00", items)
@@ -251,7 +251,6 @@ def test_publish_strips_local_paths_but_keeps_urls_and_captions(tmp_path: Path) 
     assert not [text[:50] for text in texts if b"somebody" in text or bytes(tmp_path) in text]
     copies = list(shards.read_clips(dest))
     assert len({variant.source for variant in copies}) == len(sources)
-    assert [variant.source for variant in copies[-2:]] == sources[-2:]
     assert copies[0].caption == clip.caption
 
 

@@ -16,7 +16,7 @@ from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
 from worldreel.pipelines.export.run import export_all
 from worldreel.pipelines.maintain.remove import remove
-from worldreel.shared import files, shards, video
+from worldreel.shared import files, privacy, shards, video
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import buckets, stamps
 from worldreel.shared.shards import selection
@@ -169,7 +169,9 @@ def test_export_warns_about_moved_source_videos_until_annotate_records_their_new
     annotate_expecting_no_labeling(source.rename(elsewhere), out)
     assert "no such file" not in export()
     records = [json.loads(path.read_text())["sequences"][0] for path in (tmp_path / "x" / "exported").iterdir()]
-    assert {(Path(record["source"]).parent, *record["notes"]) for record in records} == {(elsewhere,)}
+    assert {(record["source"], *record["notes"]) for record in records} == {
+        (privacy.public_name(str(path)),) for path in elsewhere.glob("*.mp4")
+    }
 
 
 @pytest.mark.parametrize("rows", [None, "a.mp4\n", "a.mp4\nb.mp4\n"], ids=["folder", "row deleted", "row left"])
