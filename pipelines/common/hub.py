@@ -10,6 +10,8 @@ from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.output import kinds, record
+from ...shared.process import messages
+from ...shared.process.terminal import number
 from . import upgrade
 
 Kind = Literal["dataset", "model"]
@@ -19,6 +21,8 @@ _NAME = re.compile(r"(?!.*(--|\.\.))\w[\w.-]*/\w[\w.-]*", re.ASCII)
 PREVIEWS = "previews.jpg"
 """The image on the card of a published dataset."""
 CARD = "README.md"
+LOCAL_FILES = (f"{record.FOLDER}/*", ".cache/*", "*__pycache__/*")
+"""Patterns of what is never published: a folder's record, and the caches of the Hub's client and of Python."""
 _SEAL = "\n<!-- worldreel replaces this card only while it has the checksum "
 
 
@@ -35,10 +39,12 @@ def parse_repository(dest: str, kind: Kind) -> str | None:
     return name
 
 
-def create(name: str, kind: Kind, *, private: bool) -> None:
+def create(name: str, kind: Kind, *, private: bool | None = None) -> None:
     """Creates a repository on the Hugging Face Hub unless it exists. Call it first, to fail before any long work.
 
-    Raises InputError if the Hub cannot be used, if a repository that should be private is public, or if it has a
+    A new repository is private unless `private` is False. An existing one keeps its visibility.
+
+    Raises InputError if the Hub cannot be used, if `private` is True and the repository is public, or if it has a
     README.md that the user wrote or edited.
     """
     from huggingface_hub import HfApi, constants, get_token
@@ -49,12 +55,15 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
         )
 
     with _explain_errors(name):
-        HfApi().create_repo(name, repo_type=kind, private=private or None, exist_ok=True)
-        if private and not HfApi().repo_info(name, repo_type=kind).private:
+        HfApi().create_repo(name, repo_type=kind, private=private is not False, exist_ok=True)
+        is_private = HfApi().repo_info(name, repo_type=kind).private
+        if private and not is_private:
             raise InputError(
                 f"{name}: exists on the hub and is public, but --private was given: make it private in its settings "
                 "there, or choose another name"
             )
+        if is_private and not private:
+            messages.note(f"{name} is private. You can make it public in its settings on the Hub.")
 
         if HfApi().file_exists(name, CARD, repo_type=kind):
             card = Path(HfApi().hf_hub_download(name, CARD, repo_type=kind)).read_bytes()
@@ -73,7 +82,8 @@ def append_checksum(card: str) -> bytes:
 def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes] = {}) -> None:
     """Uploads a folder to a Hugging Face repository, and deletes the shards there that the folder no longer has.
 
-    `extra` holds further files by their paths. An interrupted upload continues when it is repeated.
+    `extra` holds files by their paths, which are sent in place of the folder's own. An interrupted upload continues
+    when it is repeated.
     """
     from huggingface_hub import HfApi
 
@@ -82,13 +92,25 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
     # Newer versions of huggingface_hub have only `upload_folder`, which resumes too.
     send = getattr(api, "upload_large_folder", api.upload_folder)
     with _explain_errors(name, "run the same command again: what has arrived is not sent again"):
-        send(repo_id=name, folder_path=folder, repo_type=kind, ignore_patterns=[f"{record.FOLDER}/*"])
+        send(repo_id=name, folder_path=folder, repo_type=kind, ignore_patterns=[*LOCAL_FILES, *extra])
         for path, content in extra.items():
             api.upload_file(path_or_fileobj=content, path_in_repo=path, repo_id=name, repo_type=kind)
 
-        stale_shards = [path for path in _list_shard_files(name, kind) if not Path(folder, path).exists()]
-        if stale_shards:
-            api.delete_files(name, stale_shards, repo_type=kind)
+        stale_files = [path for path in _list_shard_files(name, kind) if not Path(folder, path).exists()]
+        if stale_files:
+            if not Path(folder, PREVIEWS).exists():  # the earlier image may show a clip of those shards
+                stale_files.append(PREVIEWS)
+            api.delete_files(name, stale_files, repo_type=kind)
+
+
+def warn_about_history(name: str, num_withdrawn: int) -> None:
+    """Says that a dataset repository's earlier commits still hold withdrawn clips, and how its owner erases them."""
+    squash = f"import huggingface_hub; huggingface_hub.super_squash_history('{name}', repo_type='dataset')"
+    messages.warning(
+        f"The history of {name} on the Hub still holds {number(num_withdrawn, 'withdrawn clip')}, for everyone who "
+        "can read the repository. This command erases its whole history, and cannot be undone:",
+        f'`python -c "{squash}"`',
+    )
 
 
 def fetch_indexes(name: str, uploaded_folder: str) -> Iterator[str]:
@@ -126,12 +148,13 @@ def model_folder(run: str) -> paths.AnyPath:
 
 
 def was_downloaded(model: str) -> bool:
-    """Returns whether a model of this name is in the Hugging Face cache. If not, the name may be that of a folder."""
+    """Returns whether `NAME` or `NAME@REVISION` is in the Hugging Face cache. If not, it may be a folder's path."""
     from huggingface_hub import try_to_load_from_cache
 
-    if _NAME.fullmatch(model) is None:
+    name, _, revision = model.partition("@")
+    if _NAME.fullmatch(name) is None:
         return False
-    return isinstance(try_to_load_from_cache(model, "transformer/config.json"), str)
+    return isinstance(try_to_load_from_cache(name, "transformer/config.json", revision=revision or None), str)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ import shutil
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,10 +17,9 @@ import yaml
 from ....curate.config import Licences
 from ....curate.verdicts.licences import refusal
 from ....shared import output
-from ....shared.config import digest, load, save
+from ....shared.config import digest, load
 from ....shared.files import paths
-from ....shared.output import kinds
-from ....shared.output.record import FOLDER
+from ....shared.output import checksums, kinds
 from ....shared.video import photo
 from ....train import bases
 from ....train.bases import snapshot
@@ -30,9 +30,9 @@ from ....train.generate import trained
 from ....train.models import integrity, upgrade, world_model
 from ....train.run.checkpoint import export, lineage, record
 from ....train.run.checkpoint.lineage import LicenceCounts
-from ....train.run.checkpoint.record import Ancestry, EarlierRun, TrainingHistory
+from ....train.run.checkpoint.record import EarlierRun, TrainingHistory
 from ...common import hub
-from . import model_licence
+from . import model_files, model_licence
 from .data_card import as_markdown, table
 from .model_licence import Licence
 
@@ -45,14 +45,14 @@ _CHECKED = (*integrity.LOADED, "model_index.json", "pipeline.py")
 _PROMPT = "a red ball rolls to the left, the camera pans right"
 
 
-def publish(run: str, dest: str, step: int | None = None, *, private: bool = False, dry_run: bool = False) -> str:
+def publish(run: str, dest: str, step: int | None = None, *, private: bool | None = None, dry_run: bool = False) -> str:
     """Publishes a trained model with its recipe and a model card, and returns the card.
 
     Args:
         run: A run folder, or the folder of a model.
         dest: A folder, or `hf://USER/NAME` for the Hugging Face Hub.
         step: The checkpoint to publish. The default is the finished model, or else the newest checkpoint.
-        private: Whether the repository on the Hub must be private.
+        private: The visibility of the repository on the Hub; see `hub.create`.
         dry_run: Whether to only return the card, and write nothing to `dest`.
 
     Raises:
@@ -73,18 +73,24 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     with _open_in_current_layout(folder) as model:
         ancestry, clips = lineage.find_licences(history, run_folder)
         licence = model_licence.find_inherited_licence(model, ancestry)
-        card = _render_model_card(model, history, clips, ancestry, licence, Path(dest).name, repository)
+        public = model_files.anonymize_history(history, ancestry)
+        card = _render_model_card(model, public, clips, licence, Path(dest).name, repository)
         for sentence in _describe_untrained(model):
             log.warning(f"{sentence} The model card says so. {trained.REMEDY}")
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
+        if (text := load(ModelConfig, model / "model.yaml").text).kind == "cached":
+            log.warning(
+                f"The model has no text encoder, and its cache {text.folder} is not published. "
+                "Whoever uses it must set `text.folder` in its model.yaml to a copy of that cache."
+            )
 
         pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
         extra_files = {
             **licence.texts,
             **({pipeline.name: pipeline.read_bytes()} if (model / pipeline.name).exists() else {}),
             _IMAGE: (SHIPPED / "room.png").read_bytes(),
-            "recipe.yaml": save(history.recipe),
+            **model_files.rewrite_files(model, history, public),
             hub.CARD: hub.append_checksum(card) if repository else card.encode(),
         }
 
@@ -94,15 +100,16 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
             hub.upload(model, repository, "model", extra_files)
             return card
         contents = {name: partial(_copy, model / name) for name in _list_published(model)} | extra_files
+        fingerprint = digest({name: checksums.of_bytes(content) for name, content in extra_files.items()})
         with output.write(dest, kinds.MODEL) as target:
-            target.put("model", digest([(model / record.TRAINING).read_text(), card]), contents)
+            target.put("model", fingerprint, contents)
     return card
 
 
 def _list_published(model: Path) -> list[str]:
-    """Lists the files of a model, without Python caches and the folder record of an earlier `publish`."""
+    """Lists the files of a model, without caches and the folder record of an earlier `publish`."""
     names = (name for name in integrity.list_files(model) if (model / name).is_file())
-    return [name for name in names if "__pycache__" not in name and not name.startswith(f"{FOLDER}/")]
+    return [name for name in names if not any(fnmatchcase(name, pattern) for pattern in hub.LOCAL_FILES)]
 
 
 def _copy(path: Path, to: BinaryIO) -> None:
@@ -114,12 +121,12 @@ def _render_model_card(
     model: Path,
     history: TrainingHistory,
     clips: LicenceCounts,
-    ancestry: Ancestry,
     licence: Licence,
     folder: str,
     repository: str | None,
 ) -> str:
     """Renders the README.md of a published model, with usage examples, its training history and its licence."""
+    ancestry = lineage.ancestry_of(history)
     recipe = trained.with_trained_sizes(history.recipe, snapshot.read_json(model, record.TRAINING))
     base = recipe.model.base
     index = model / "model_index.json"
@@ -132,8 +139,8 @@ def _render_model_card(
     }
     if index.exists():  # diffusers can load it as a whole
         metadata["library_name"] = "diffusers"
-    if hub.was_downloaded(base):
-        metadata["base_model"] = base
+    if model_files.is_on_hub(base, history):
+        metadata["base_model"] = base.partition("@")[0]
 
     size = stream.size_for(photo.read(str(SHIPPED / "room.png")).shape, recipe.sizes)  # as `generate` chooses it
     return f"""---

@@ -215,6 +215,41 @@ def test_creating_a_private_hub_repository_fails_if_it_already_exists_as_public(
         create("me/open", kind, private=True)
 
 
+@pytest.mark.parametrize("kind", ["dataset", "model"])
+def test_a_new_repository_is_private_by_default_and_an_existing_one_keeps_its_visibility(
+    hub: hub_server.Hub, kind: Any
+) -> None:
+    create("me/new", kind)
+    create("me/open", kind, private=False)
+    create("me/open", kind)
+    assert hub.private == {"me/new"}
+
+
+@pytest.mark.slow
+def test_no_commit_of_a_published_model_names_a_folder(
+    hub: hub_server.Hub, trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The repository's history would keep a file that a later commit replaces."""
+    model = shutil.copytree(trained / "run" / "model", tmp_path / "model")
+    options = (model / "model.yaml").read_text()
+    (model / "model.yaml").write_text(options.replace("base: tiny", "base: /home/MARKER/base"))
+    (model / "__pycache__").mkdir(exist_ok=True)
+    (model / "__pycache__" / "pipeline.pyc").write_text("/home/MARKER/pipeline.py")
+
+    leaks = set()
+    commit = hub_server._Request.commit
+
+    def commit_and_search(request: Any, repository: Path, lines: list[dict[str, Any]]) -> None:
+        commit(request, repository, lines)
+        leaks.update(living.files_with("MARKER", repository))
+
+    monkeypatch.setattr(hub_server._Request, "commit", commit_and_search)
+    worldreel("publish", model, "hf://me/world")
+
+    assert "base: private:base" in (hub.folder / "models/me/world/model.yaml").read_text()
+    assert leaks == set()
+
+
 def test_another_dataset_replaces_the_clips_on_the_hub_only_with_redo(hub: hub_server.Hub, out: str) -> None:
     repository = hub.folder / "datasets/someone/worlds"
     worldreel("publish", out, "hf://datasets/someone/worlds")
