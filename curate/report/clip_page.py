@@ -10,6 +10,7 @@ import numpy as np
 from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import Markup
 
+from ...shared import privacy
 from ...shared.clip import AnnotatedClip
 from ...shared.process import terminal
 from ...shared.scale import ScaleSource, describe_unit, source_of_row
@@ -91,6 +92,10 @@ def page(
         pieces: Links to the pages of the video's segments, which are shown as a timeline if there are several.
         notes: Lines to show below the title.
     """
+    notes = privacy.anonymize(notes, known=[row["source"]])
+    row = privacy.anonymize(dict(row))
+    selected = privacy.anonymize(selected)
+
     checks = [
         {
             "title": check.name.replace("_", " "),

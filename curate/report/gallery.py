@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import chain, zip_longest
 from typing import cast
 
-from ...shared import shards
+from ...shared import privacy, shards
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, RecordEntry
 from ...shared.shards import codecs, exclusion_columns
@@ -77,7 +77,11 @@ def build_cards(target: Output, recipe: CurateRecipe) -> list[Card]:
     shown = {_FOLDER + name for name in names.values()}
     target.keep_only([key for key in target.results if not key.startswith(_FOLDER) or key.rpartition(".")[0] in shown])
     ordered = sorted(rows, key=lambda row: -(row.get("quality") or 0))
-    return [_build_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
+    damage = privacy.anonymize(damage)
+    return [
+        _build_card(privacy.anonymize(row), names.get(row["clip_id"]), damage.get(row["clip_id"], ""))
+        for row in ordered
+    ]
 
 
 def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:

@@ -1,12 +1,13 @@
 """The page that explains a selection: a gallery to review, the statistics, and every score with its thresholds."""
 
+import copy
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+import yaml
 from markupsafe import Markup
 
-from ...shared import scale
-from ...shared.config import dump
+from ...shared import files, privacy, scale
 from ...shared.process import terminal
 from ..config import CurateRecipe
 from ..verdicts.explain import complaint
@@ -56,12 +57,13 @@ def page(
         cards: The clips of the gallery.
         facts: Further figures for the top of the page, as pairs of value and caption.
     """
+    summary = anonymize_summary(summary)
     annotated = summary.status["annotated"]
     duration, unit = summary.kept_duration
     dropped = ("Why clips are not kept", "A clip can count for several reasons.", _build_reason_bars(summary, "fail"))
     flagged = ("Why clips are flagged", _FLAGGED[recipe.keep], _build_reason_bars(summary, "flag"))
     return pages.get_template("report.html").render(
-        out=out,
+        out=privacy.public_name(files.absolute(out)).rpartition("/")[2],
         facts=[
             (f"{summary.found:,}", "clips found"),
             (f"{annotated:,}", "labeled"),
@@ -91,9 +93,17 @@ def page(
         change=summary.change,
         sample=len(summary.sample) if summary.sample is not None else 0,
         histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
-        recipe=dump(recipe),
+        recipe=yaml.safe_dump(privacy.anonymize(recipe.model_dump(mode="json")), sort_keys=False, allow_unicode=True),
         command=terminal.command,
     )
+
+
+def anonymize_summary(summary: Summary) -> Summary:
+    """Returns a copy of the statistics in which videos have their public names, also where a reason quotes them."""
+    public = copy.copy(summary)
+    known = {group["name"] for group in summary.composition.get("source", ())} | summary.partly_used.keys()
+    vars(public).update(privacy.anonymize(vars(summary), known))
+    return public
 
 
 def _add_percentages(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:

@@ -105,7 +105,7 @@ def look(
         counterpart = find_shot(beside, main_piece.rows[0]["clip_id"], join=shot)
         title, other_title = Path(dataset_folder).name, Path(beside).name
         if title == other_title:
-            title, other_title = dataset_folder, f"{beside} (--beside)"
+            other_title += " (--beside)"
         clips = {title: shown, other_title: _as_clip(beside, counterpart)}
     pages[MAIN_PAGE] = _render_shot_page(dataset_folder, main_piece, clips, links)
     page = write_pages(pages, to)
