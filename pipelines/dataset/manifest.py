@@ -5,14 +5,16 @@ The assignment is stored before labeling begins, so batches stay the same when t
 and the first recipe. The header has the `LabelingSetup` of the current labels.
 
 The source is listed on demand. A resumed `annotate` finishes the recorded videos, and then looks for new ones. An
-existing file changes only through `pipelines/maintain/`. No other file holds the secrets of signed URLs.
+existing file changes only through `pipelines/maintain/`. No other file holds the secrets of signed URLs, and only its
+owner may read a file that does.
 """
 
 import hashlib
 import itertools
 import json
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -153,7 +155,7 @@ class Manifest:
             self.is_listed = len(videos) < FILE_VIDEOS
             if not videos:
                 return False
-            files.write_whole(uri, encode(read_header(first_file) if self._files else self.run, videos))
+            write(uri, read_header(first_file) if self._files else self.run, videos)
         except files.StorageError:
             self._entries = None  # whoever tries again needs the same videos: list from the start
             raise
@@ -247,6 +249,24 @@ def list_files(dataset_folder: str, run: str = "") -> list[str]:
     folder = files.join(dataset_folder, "manifest")
     uris = sorted(files.list_files(folder, (".jsonl",))) if files.exists(folder) else []
     return [uri for uri in uris if uri.rpartition("/")[2].startswith(run)]
+
+
+def write(uri: str, run: LabelingSetup, videos: Sequence[tuple[int, Entry]]) -> str:
+    """Writes one manifest file, and returns its URI. `videos` are pairs of batch number and video."""
+    files.write_whole(uri, encode(run, videos), is_secret=_has_secrets(videos))
+    return uri
+
+
+def protect(dataset_folder: str) -> None:
+    """Makes the files with signed URLs readable only by their owner, which releases up to 0.3.0 did not."""
+    for uri in filter(files.has_path, list_files(dataset_folder)):
+        if os.stat(uri).st_mode & 0o077 and b"://" in files.read_bytes(uri) and _has_secrets(read(uri)):
+            with suppress(PermissionError):  # only its owner can
+                os.chmod(uri, 0o600)
+
+
+def _has_secrets(videos: Iterable[tuple[int, Entry]]) -> bool:
+    return any(entry.signed or entry.signed_label_file for _, entry in videos)
 
 
 def encode(run: LabelingSetup, videos: Iterable[tuple[int, Entry]]) -> bytes:

@@ -233,8 +233,8 @@ class DatasetEdit:
                 if new_entry is not None:
                     by_batch[batch].append(new_entry)
             videos = [(batch, entry) for batch, kept in by_batch.items() for entry in self.batches.get(batch, kept)]
-            content = manifest.encode(self.run or manifest.read_header(uri), videos)
-            self._contents[f"manifest/{uri.rpartition('/')[2]}"] = self._target.stage(content)
+            staged_uri = manifest.write(self._target.staging(), self.run or manifest.read_header(uri), videos)
+            self._contents[f"manifest/{uri.rpartition('/')[2]}"] = staged_uri
 
             # The number of an empty batch may be reused, so the batch must no longer count as finished.
             emptied_batches = {batch for batch, _ in old_videos} - {batch for batch, _ in videos}

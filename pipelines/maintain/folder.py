@@ -31,6 +31,7 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
     with output.write(dataset_folder, kinds.ANNOTATION, working=_WORKING) as target:
         upgrade.upgrade_dataset(target)
         _check_manifest(target)
+        manifest.protect(target.folder)
         if not keep_drafts:
             target.commit(dict.fromkeys(rewriting.list_drafts(target)))
         if moved := target.set_aside_superseded("shards"):

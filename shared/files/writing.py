@@ -26,17 +26,18 @@ _SEND_BYTES = 80 << 20
 """The chunk size of uploads. A chunk is held in memory, and delays a lock's heartbeat while it is sent."""
 
 
-def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
+def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None], *, is_secret: bool = False) -> None:
     """Writes a file atomically: it is complete or absent, even if the writer is killed. Creates folders as needed.
 
     Locally it writes a temporary file beside it, syncs and renames it. In a bucket, the object appears when its upload
-    is complete; if `content` is a function, it writes to a local temporary file first.
+    is complete; if `content` is a function, it writes to a local temporary file first. With `is_secret`, only its
+    owner may read a local file.
     """
     if is_remote(uri):
         _write_remote(uri, content)
     else:
         with explain_errors(uri, "write"):
-            _write_local(split(uri)[1], content)
+            _write_local(split(uri)[1], content, 0o600 if is_secret else 0o666)
 
 
 def upload(path: Uri, to: Uri) -> None:
@@ -150,14 +151,14 @@ def check_writable(folder: Uri) -> None:
         )
 
 
-def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None:
+def _write_local(path: str, content: bytes | Callable[[BinaryIO], None], mode: int) -> None:
     """Writes a local file atomically, by syncing a temporary file and renaming it."""
     folder, name = os.path.split(path)
     os.makedirs(folder, exist_ok=True)
     temporary_path = os.path.join(folder, temporary.name_for(name))
 
     try:
-        with open(temporary_path, "wb") as file:
+        with open(temporary_path, "wb", opener=functools.partial(os.open, mode=mode)) as file:
             if callable(content):
                 content(file)
             else:

@@ -20,7 +20,7 @@ from worldreel.annotate.networks import weights
 from worldreel.pipelines import recipes
 from worldreel.pipelines.export.publish.clips import publish
 from worldreel.pipelines.export.run import export_all
-from worldreel.shared import shards
+from worldreel.shared import privacy, shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import url_secrets, web
 
@@ -172,6 +172,7 @@ def test_url_secrets_stored_by_an_earlier_release_are_hidden_in_exports_and_the_
 
     with pytest.MonkeyPatch.context() as earlier:
         earlier.setattr(url_secrets, "public", lambda uri: uri)
+        earlier.setattr(privacy, "public_name", lambda uri: uri)
         run_annotate(write_signed_list(site, listed, "SECRET1", "a", "gone", form=form), dataset_folder)
         living.as_earlier_release(dataset_folder)
         export_and_publish()
@@ -190,6 +191,27 @@ def test_url_secrets_stored_by_an_earlier_release_are_hidden_in_exports_and_the_
         start_pool=lambda: pytest.fail("labeled again"),
     )
     assert living.ids_in_tars(dataset_folder) == ids
+
+
+def test_only_its_owner_can_read_a_manifest_with_signatures(site: ThreadingHTTPServer, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    listed = tmp_path / "list.txt"
+
+    def list_modes(folder: Path) -> list[int]:
+        return [path.stat().st_mode & 0o777 for path in (folder / "manifest").glob("*.jsonl")]
+
+    run_annotate(write_signed_list(site, listed, "SECRET1", "a"), out)
+    assert list_modes(out) == [0o600]
+    run_annotate(write_signed_list(site, listed, "SECRET2", "a"), out)
+    assert list_modes(out) == [0o600]
+
+    for path in (out / "manifest").glob("*.jsonl"):
+        path.chmod(0o644)  # as earlier releases left it
+    run_annotate(listed, out)
+    assert list_modes(out) == [0o600]
+
+    run_annotate(tmp_path / "site" / "a.mp4", tmp_path / "local")
+    assert list_modes(tmp_path / "local") == [listed.stat().st_mode & 0o777]
 
 
 def test_signed_source_url_keeps_its_secret_out_of_messages_and_all_files_but_the_manifest(
