@@ -25,6 +25,7 @@ from ...shared.output import Output
 from ...shared.process import device, messages
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import IndexRow
+from ..engine import keys
 from ..engine.config import Fleet
 from ..engine.parallel import map_tasks
 from ..engine.tasks import Done, Task, Worker
@@ -32,6 +33,7 @@ from ..engine.workers import calls
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, fit_workers
 from ..recipes import CaptionChoice, EmbeddingChoice
+from . import needed_keys
 
 Label = Literal["caption", "embedding"]
 COMMANDS: dict[Label, str] = {"caption": "caption", "embedding": "embed"}
@@ -172,6 +174,7 @@ def _create_pool(
     if cluster is None:
         return LocalPool(workers), options
     cluster.workers = workers
+    cluster.keys = needed_keys.for_annotators([(label, model)]) | keys.for_storage(dataset_folder)
     return cluster, options
 
 

@@ -11,10 +11,10 @@ from ...shared import files
 from ...shared.errors import InputError
 from ...shared.process import device, messages
 from ...shared.process.terminal import number
-from ..engine import ray_pool
+from ..engine import keys, ray_pool
 from ..engine.cluster import machines
 from ..recipes import AnnotateRecipe
-from . import preflight, weights
+from . import needed_keys, preflight, weights
 
 _PACKAGES = ("av", "numpy", "opencv-python-headless", "pyarrow", "scenedetect-headless", "torch", "transformers")
 """The packages on which labels depend."""
@@ -49,6 +49,7 @@ def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None
             source,
             out,
             marker_file,
+            needed_keys=needed_keys.for_annotators(recipe) | keys.for_storage(source, out, recipe),
         )
     finally:
         if marker_file is not None:

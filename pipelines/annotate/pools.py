@@ -12,10 +12,12 @@ from ...shared.process.terminal import number
 from .. import sources
 from ..dataset.batch import Folders
 from ..dataset.manifest import LabelingSetup
+from ..engine import keys
 from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, count_gpus, fit_workers
 from ..recipes import AnnotateRecipe
+from . import needed_keys
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
@@ -73,6 +75,11 @@ def make_pool_factory(
         from ..engine.ray_pool import RayPool
 
         pool = RayPool(address)
+        pool.keys = (
+            needed_keys.for_annotators(recipe)
+            | needed_keys.for_videos(folders.out, source_uri)
+            | keys.for_storage(source_uri, folders, recipe)
+        )
         pool.workers = workers(recipe, pool.machines(), **arguments)
         return pool
 

@@ -16,6 +16,7 @@ from ...shared.files import buckets
 from ...shared.output import Output
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from . import keys
 from .config import Fleet
 from .parallel import map_tasks
 from .ray_pool import RayPool
@@ -65,7 +66,8 @@ class CpuWorkers:
             workers: The number of workers. The default is one per core, as far as memory allows. With 1 and no
                 cluster, this process does the work.
             address: The address of a Ray cluster. By default, the workers run on this machine.
-            inputs: The files and folders that every machine of the cluster must be able to read.
+            inputs: The files and folders that every machine of the cluster must be able to read. The workers
+                get the keys for a bucket only if it is among these or the `outputs`.
             outputs: The folders to which the workers write.
             max_inline_clips: By default, this process does a job of at most this many clips itself, because a new
                 process takes about a second to start.
@@ -152,7 +154,8 @@ class CpuWorkers:
             memory_bytes=_WORKER_BYTES,
             limits=_LIMITS,
         )
-        self._pool = start_pool(worker, self._num_workers, self._address)
+        needed_keys = keys.for_storage(*self._inputs, *(target.folder for target in self._outputs))
+        self._pool = start_pool(worker, self._num_workers, self._address, needed_keys)
         self._cleanup.callback(self._pool.close)
         return self._pool
 
@@ -187,11 +190,14 @@ class CpuWorkers:
         return required_paths
 
 
-def start_pool(worker: Worker, workers: int | None, address: str | None) -> WorkerPool:
+def start_pool(
+    worker: Worker, workers: int | None, address: str | None, needed_keys: frozenset[str] = keys.NONE
+) -> WorkerPool:
     """Creates a pool of worker processes, locally or on Ray. By default, it has as many as cores and memory allow."""
     if address is None:
         return LocalPool([worker] * (workers or count_default_workers([this_machine(with_gpus=False)], worker)))
     pool = RayPool(address)
+    pool.keys = needed_keys
     pool.workers = [worker] * (workers or count_default_workers(pool.machines(), worker))
     return pool
 

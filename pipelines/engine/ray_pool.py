@@ -22,6 +22,7 @@ from typing import Any
 
 from ...shared import version
 from ...shared.errors import InputError
+from . import keys
 from .tasks import Done, Failure, Outcome, Task, Worker
 from .workers.pool import LocalPool, completed_future, groups
 from .workers.sizing import Machine
@@ -56,9 +57,6 @@ _FOLDERS = (
 )
 _SENT_VARIABLES = (
     *_FOLDERS,
-    "AWS_ACCESS_KEY_ID",
-    "AWS_SECRET_ACCESS_KEY",
-    "AWS_SESSION_TOKEN",
     "AWS_PROFILE",
     "AWS_REGION",
     "AWS_DEFAULT_REGION",
@@ -70,11 +68,12 @@ _SENT_VARIABLES = (
     "STORAGE_EMULATOR_HOST",
     "HF_ENDPOINT",
     "HF_HUB_OFFLINE",
-    "HF_TOKEN",
-    "OPENAI_API_KEY",
     "WORLDREEL_SKIP_PROOFS",
 )
-"""Environment variables of the scheduler that every worker gets: Ray starts workers with those of `ray start`."""
+"""Environment variables of the scheduler that every worker gets: Ray starts workers with those of `ray start`.
+
+None of them is a secret. For those, see `keys`.
+"""
 
 
 @dataclass(eq=False)
@@ -95,6 +94,8 @@ class RayPool:
         self._address = address
         self._ray, self._must_shut_down = connect(address)
         self.workers = workers
+        self.keys = keys.NONE
+        """The secrets that the workers get. Set them before the first worker starts."""
         self._actors: dict[int, _Actor] = {}
         """For each worker, the actor in which it was started last."""
         self._stages: dict[int, tuple[str, Future[Outcome] | None]] = {}
@@ -162,6 +163,7 @@ class RayPool:
             max_concurrency=2 * len(numbers),  # each worker has a task and a request for its stage
             max_restarts=0,
             max_task_retries=0,
+            runtime_env=keys.runtime_env(self.keys),
         )
         return _Actor(remote.remote([self.workers[other] for other in numbers]), numbers)
 
@@ -344,7 +346,7 @@ def _hash_code(root: Path) -> str:
 
 
 def runtime_env() -> dict[str, Any]:
-    """Returns the Ray runtime environment that sends worldreel's code, credentials and settings to the workers.
+    """Returns the Ray runtime environment that sends worldreel's code and settings to the workers.
 
     The machines must already have the dependencies.
     """

@@ -1,9 +1,9 @@
 """Calls a function on every machine of a Ray cluster."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
-from .. import ray_pool
+from .. import keys, ray_pool
 
 _PATIENCE_S = 120.0
 _SHOW_GPUS = {"RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
@@ -16,12 +16,15 @@ class Answer(NamedTuple):
     lines: list[str]
 
 
-def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, Answer]:
+def ask(
+    address: str, question: Callable[..., list[str]], *arguments: Any, needed_keys: Collection[str] = ()
+) -> dict[str, Answer]:
     """Runs the diagnostic function `question(num_cpus, num_gpus, *arguments)` on every machine of a Ray cluster.
 
     Returns, by machine name, its numbers of CPUs and GPUs and the lines of text that the function returned. If the call
-    fails or times out, the lines say so.
+    fails or times out, the lines say so. The function gets the secrets that `needed_keys` names.
     """
+    variables = keys.runtime_env(needed_keys)["env_vars"] | _SHOW_GPUS
     ray, must_shut_down = ray_pool.connect(address)
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
@@ -32,7 +35,7 @@ def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> di
             resources = node["Resources"]
             task = ray.remote(num_cpus=0, max_retries=0)(question).options(
                 scheduling_strategy=NodeAffinitySchedulingStrategy(node["NodeID"], soft=False),
-                runtime_env={"env_vars": _SHOW_GPUS},
+                runtime_env={"env_vars": variables},
             )
             name = f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
             cpus_and_gpus[name] = resources.get("CPU", 0), resources.get("GPU", 0)

@@ -197,11 +197,6 @@ LocalPool([Worker(factory="builtins:dict")] * 5)
     assert "only 60 files may be open at once (`ulimit -Hn`), which is enough for 4 of 5" in process.stderr
 
 
-def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("OPENAI_API_KEY", "not-a-real-key")
-    assert ray_pool.runtime_env()["env_vars"]["OPENAI_API_KEY"] == "not-a-real-key"
-
-
 def test_code_uploaded_to_ray_holds_only_the_package_and_imports_without_installation(tmp_path: Path) -> None:
     (package,) = ray_pool.runtime_env()["py_modules"]
     folders = {path.name for path in Path(package).iterdir() if path.is_dir()} - {"__pycache__"}

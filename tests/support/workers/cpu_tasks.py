@@ -23,3 +23,10 @@ class Probe:
             os.kill(os.getpid(), signal.SIGKILL)
         torch = sys.modules.get("torch")
         return {"pid": os.getpid(), "threads": torch and torch.get_num_threads()}
+
+
+class MarkedVariables:
+    """Answers each task with the names of the worker's environment variables whose value is `MARKER`."""
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        return {"names": sorted(name for name, value in os.environ.items() if value == "MARKER")}
