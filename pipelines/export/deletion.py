@@ -9,13 +9,12 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ...annotate.ingest.video_options import tag_of
-from ...shared import config, shards
+from ...shared import config, privacy, shards
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import ColumnValues
 from ..maintain.removed import Blocklist, Removal
 from .decision import Cause, Footage, LeftOut
-from .local_paths import without_paths
 from .origin import SourceDataset, has_index
 
 COLUMNS = ("clip_id", "source", "source_sha256")
@@ -34,7 +33,7 @@ class VideoHashes(NamedTuple):
     @classmethod
     def of(cls, row: ColumnValues) -> "VideoHashes":
         """Identifies the video of an index row. The published version of the row gives the same result."""
-        public_path = without_paths({"source": row["source"] or ""})["source"]
+        public_path = privacy.public_name(row["source"] or "")
         return cls(config.digest(public_path, 8), (row.get("source_sha256") or "")[:_HASH_DIGITS])
 
 

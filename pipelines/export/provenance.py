@@ -42,6 +42,8 @@ class Provenance:
     has_index: bool = True
     has_source_frames: bool = True
     has_motion: bool = False
+    is_anonymized: bool = True
+    """Marks a description that names no folder or address; see `upgrade.anonymize_descriptions`."""
 
     @classmethod
     def from_rows(

@@ -181,6 +181,7 @@ def export_all(
         has_motion=format_name == "npz" and motion,
         redo=redo,
     )
+    reads_videos_on_cluster = address is not None and not size_choice.is_stored
     report = ExportReport(filtered=Counter())
     try:
         groups = request.choose_groups(dataset_folder, report.filtered, shot=shot)
@@ -201,7 +202,7 @@ def export_all(
                 activity="Exporting",
                 workers=workers if clip_id is None else 1,
                 address=address,
-                inputs=[origin.folder],
+                inputs=[origin.folder, *(filter(files.is_remote, origin.sources) if reads_videos_on_cluster else ())],
                 outputs=[target],
             ) as cpu_workers:
                 update.write(groups, cpu_workers)

@@ -78,6 +78,7 @@ class ExportUpdate:
         self._decide = functools.partial(decide, request=Request(redo=request.redo, collects=True))
         self._sources = SourceReader(origin.out)
 
+        upgrade.anonymize_descriptions(folder.target, folder.list_keys())
         self._existing = upgrade.read_provenances(folder.target, folder.list_keys(), origin, request)
         """The provenance of each previously exported clip or shot, by its key."""
         self._keys_by_clip = defaultdict[str, list[str]](list)

@@ -9,9 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ...shared import config
+from ...shared import config, privacy
 from ...shared.errors import InputError
-from ...shared.output import Output, RecordEntry
+from ...shared.output import Output, PackedFacts, RecordEntry
 from ..common.clip_filter import ClipFilter
 from ..dataset import journal
 from . import descriptions
@@ -19,6 +19,8 @@ from .deletion import VideoHashes
 from .origin import SourceDataset, has_index
 from .provenance import Provenance, Provenances
 from .request import ExportRequest
+
+_DESCRIPTIONS_PER_COMMIT = 1000
 
 
 def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:
@@ -31,6 +33,40 @@ def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: st
     if any(name in target.results and not target.results[name].fingerprint for name in (key, marker)):
         entry = target.results.get(key, RecordEntry())
         target.commit({key: RecordEntry(files=sorted({*entry.files, *names}), facts=entry.facts)})
+
+
+def anonymize_descriptions(target: Output, keys: Iterable[str]) -> None:
+    """Takes the folders and addresses of the videos out of the descriptions that releases up to 0.3.0 wrote.
+
+    This needs no dataset, so it also reaches the clips that the command does not export again.
+    """
+
+    def is_outdated(key: str) -> bool:
+        facts = target.results[key].facts
+        return "dataset" in facts and "is_anonymized" not in facts
+
+    outdated_keys = sorted(filter(is_outdated, keys))
+    for start in range(0, len(outdated_keys), _DESCRIPTIONS_PER_COMMIT):
+        results = {}
+        contents = {}
+        for key in outdated_keys[start : start + _DESCRIPTIONS_PER_COMMIT]:
+            with suppress(InputError):  # a damaged or edited file is reported when its clip is updated
+                description = privacy.anonymize(descriptions.read(target.uri(key)))
+                if description["sequences"]:
+                    target.check_names([key])
+                    results[key] = _as_anonymized(target.results[key], description)
+                    contents[key] = descriptions.encode(description)
+        target.commit(results, contents)
+
+
+def _as_anonymized(result: RecordEntry, description: descriptions.Description) -> RecordEntry:
+    """Returns the record's entry for an anonymized description. The hash of a video's address changes with it."""
+    provenance = Provenance(**dict(result.facts.items()))
+    if provenance.video:
+        path_hash = VideoHashes.of(description["sequences"][0]).path
+        provenance = replace(provenance, video=list(VideoHashes(*provenance.video)._replace(path=path_hash)))
+    provenance = replace(provenance, summary_hash=descriptions.hash_summary(description))
+    return replace(result, facts=PackedFacts(vars(provenance)))
 
 
 def read_provenances(target: Output, keys: set[str], origin: SourceDataset, request: ExportRequest) -> Provenances:
@@ -46,6 +82,7 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
 
     clips_by_choice: dict[str | None, set[str]] = {}
     foreign_choices: set[str | None] = set()
+    video_names = set(map(privacy.public_name, origin.sources))
     for key in old_keys:
         description: descriptions.Description = {"sequences": []}
         with suppress(InputError):  # the file is reported when its clip is updated
@@ -63,7 +100,7 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
         )
         choice = facts[key].get("choice")
         clips_by_choice.setdefault(choice, set()).update(provenances[key].clip_ids)
-        if any(_is_foreign(sequence, origin) for sequence in description["sequences"]):
+        if any(_is_foreign(sequence, origin, video_names) for sequence in description["sequences"]):
             foreign_choices.add(choice)
 
     old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
@@ -86,12 +123,12 @@ def read_video(description_uri: str) -> VideoHashes:
     return VideoHashes()
 
 
-def _is_foreign(sequence: dict[str, Any], origin: SourceDataset) -> bool:
-    """Returns whether the dataset knows neither the video nor the first clip of an exported sequence."""
+def _is_foreign(sequence: dict[str, Any], origin: SourceDataset, video_names: set[str]) -> bool:
+    """Returns whether the dataset, whose videos have these public names, lacks a sequence's video and first clip."""
     clip_id = sequence["clips"][0]["clip_id"]
     if clip_id in origin.clip_ids or clip_id in origin.removed_ids or origin.lacks_shard_of([clip_id]):
         return False
-    return sequence["source"] not in origin.sources
+    return privacy.public_name(sequence["source"]) not in video_names
 
 
 def _recover_filter_hashes(

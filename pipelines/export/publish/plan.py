@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import cast
 
+from ....shared import privacy
 from ....shared.output import Output
 from ....shared.shards import current
 from ....shared.shards.row_types import IndexRow
 from ...common.clip_filter import ClipFilter, describe_left_out
-from ..local_paths import without_paths
 from ..origin import SourceDataset
 from ..request import NoClipPasses
 from .content import Codec
@@ -17,8 +17,8 @@ from .data_card import PublicationSummary
 from .staged_rows import PlannedClip, encode_rows
 
 CLIPS_PER_SHARD = 256
-_VERSION = 2
-"""A part of each shard's fingerprint. Raise it if `facts.json` gains a field, which `datasets` needs in all shards."""
+_VERSION = 3
+"""A part of each shard's fingerprint. Raise it if the same clips give other files, so that all are written again."""
 _PLAIN_BYTES_PER_PIXEL = 45
 """The approximate size of all labels of one pixel of one frame, as plain arrays."""
 
@@ -50,7 +50,7 @@ def group_rows(origin: SourceDataset, which: ClipFilter, published: PublicationS
     unfilled_shards = defaultdict[str, list[IndexRow]](list)
     clip_counts = Counter[str]()
     for stored_row in which.rows(origin.out, published.left_out):
-        row = cast(IndexRow, without_paths(origin.with_split(stored_row)))
+        row = cast(IndexRow, privacy.anonymize(origin.with_split(stored_row)))
         prefix = published.add(row)
         stem = f"{prefix}-{clip_counts[prefix] // CLIPS_PER_SHARD:06d}"
         clip_counts[prefix] += 1
