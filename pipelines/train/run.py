@@ -16,8 +16,10 @@ from ...train.data import clips, prompts, unlabeled
 from ...train.encoding import text_encoders
 from ...train.models import origin, text_cache, world_model
 from ...train.run import cached_prompts
+from ...train.run.checkpoint import pins
 from ...train.run.request import Command
 from ..common import viewer
+from ..engine import keys
 from ..engine.cluster.ranks import run_here, run_on_cluster
 from . import rooms, status
 
@@ -65,7 +67,7 @@ def train(
         typed=typed,
     )
     if address is not None:
-        outcome = run_on_cluster(train_rank, address, ranks)
+        outcome = run_on_cluster(train_rank, address, ranks, _find_needed_keys(recipe, [*dataset_folders, run_folder]))
     elif ranks is not None:
         outcome = run_here(train_rank, ranks)
     else:
@@ -77,6 +79,13 @@ def train(
             status.suggest_generating(run_folder, recipe)
     if not outcome.finished or (outcome.was_asked_to_stop and not is_last_work):
         raise SystemExit(STOPPED_STATUS)
+
+
+def _find_needed_keys(recipe: TrainRecipe, folders: Sequence[str]) -> frozenset[str]:
+    """Returns the secrets that the ranks need for their buckets, and for a base on the Hub."""
+    needed = keys.S3 if recipe.shards_elsewhere else keys.for_storage(recipe, *folders)
+    has_hub_weights = any(not paths.of(name).is_dir() for name in pins.sources(recipe.model).values())
+    return needed | keys.HUB if has_hub_weights else needed
 
 
 def _train_rank(is_verbose: bool, *arguments: Any, **named: Any) -> loop.Outcome:

@@ -12,14 +12,14 @@ import socket
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, TypeVar
 
 from ....shared.errors import InputError, StorageError
 from ....shared.process import messages, signals, spawning, system
 from ....shared.process.terminal import number
-from .. import ray_pool
+from .. import keys, ray_pool
 from . import network
 
 Outcome = TypeVar("Outcome")
@@ -176,22 +176,24 @@ def count_default_ranks(address: str | None) -> int:
     return max(1, int(sum(machine.get("GPU", 0) for machine in ray_pool.list_machines(address))))
 
 
-def run_on_cluster(train: Callable[..., Outcome], address: str, ranks: int | None) -> Outcome:
+def run_on_cluster(
+    train: Callable[..., Outcome], address: str, ranks: int | None, needed_keys: Collection[str] = ()
+) -> Outcome:
     """Runs distributed training on a Ray cluster, by calling `train(stop=event)` in every rank.
 
     By default, there is one rank for each GPU, or a single rank without GPUs. After SIGTERM, SIGHUP or Ctrl-C, the
     ranks write a checkpoint and end. Raises InputError if the cluster has no room, if the recipe or the data are
-    invalid, or if a rank dies.
+    invalid, or if a rank dies. The ranks get the secrets that `needed_keys` names.
     """
     ray, must_shut_down = ray_pool.connect(address, shows_output=True)
     try:
-        return _train_on(ray, train, ranks)
+        return _train_on(ray, train, ranks, needed_keys)
     finally:
         if must_shut_down:
             ray.shutdown()
 
 
-def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Outcome:
+def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None, needed_keys: Collection[str]) -> Outcome:
     """Reserves a Ray placement group, trains with one actor for each rank, and releases the group afterwards."""
     resources = ray.cluster_resources()
     gpus = int(resources.get("GPU", 0))
@@ -207,7 +209,7 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
             raise InputError(
                 f"the cluster has no room for {ranks} ranks now, because other jobs use its {', '.join(per_rank)}s"
             )
-        actors = _start_actors(ray, group, per_rank, ranks)
+        actors = _start_actors(ray, group, per_rank, ranks, needed_keys)
         addresses = ray.get([actor.find_address.remote() for actor in actors])
         # Ray places bundles in any order, but only neighboring ranks share a replica of the model.
         order = sorted(range(ranks), key=lambda index: addresses[index][0])
@@ -240,7 +242,9 @@ def _describe_ranks(addresses: list[tuple[str, int]]) -> list[dict[str, str]]:
     ]
 
 
-def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) -> list[Any]:
+def _start_actors(
+    ray: Any, group: Any, per_rank: dict[str, float], ranks: int, needed_keys: Collection[str]
+) -> list[Any]:
     """Starts one Ray actor for each training rank, each in its own bundle of the placement group."""
     from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
@@ -250,6 +254,7 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
             num_cpus=per_rank["CPU"],
             num_gpus=per_rank.get("GPU", 0),
             max_concurrency=2,  # `stop` is called while `train` runs
+            runtime_env=keys.runtime_env(needed_keys),
             scheduling_strategy=PlacementGroupSchedulingStrategy(group, placement_group_bundle_index=rank),
         ).remote()
         for rank in range(ranks)

@@ -13,12 +13,14 @@ import pytest
 
 from tests.support.servers import ray_cluster
 from tests.support.workers import quick
+from tests.support.workers.cpu_tasks import MarkedVariables
 from tests.support.workers.wild_networks import group, task, wait_for
 from worldreel.pipelines import cli
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import worker
-from worldreel.pipelines.engine import ray_pool
+from worldreel.pipelines.engine import keys, ray_pool
 from worldreel.pipelines.engine.cluster import machines
+from worldreel.pipelines.engine.cpu_workers import CpuWorkers, make_task
 from worldreel.pipelines.engine.ray_pool import RayPool
 from worldreel.pipelines.engine.tasks import Done, Failure
 from worldreel.shared import files, shards
@@ -55,11 +57,10 @@ def test_ray_workers_receive_the_drivers_code_and_only_allowed_environment_varia
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent = {
-        "AWS_ACCESS_KEY_ID": "someone",
         "AWS_ENDPOINT_URL": "http://127.0.0.1:1",
         "WORLDREEL_WEIGHTS": str(tmp_path),
     }
-    for name, value in (sent | {"HF_HOME": "/not/there", "MY_SECRET": "x"}).items():
+    for name, value in (sent | {"HF_HOME": "/not/there", "MY_SECRET": "x", "HF_TOKEN": "x"}).items():
         monkeypatch.setenv(name, value)
     ray, must_shut_down = ray_pool.connect(cluster[0])
     assert must_shut_down
@@ -76,7 +77,7 @@ def test_ray_workers_receive_the_drivers_code_and_only_allowed_environment_varia
 
     assert {name: worker_environment.get(name) for name in sent} == sent
     assert "_ray_pkg_" in worker_environment["code"]  # not the checkout, which this machine has too
-    assert not {"HF_HOME", "MY_SECRET"} & set(worker_environment)
+    assert not {"HF_HOME", "MY_SECRET", "HF_TOKEN"} & set(worker_environment)
 
 
 @pytest.mark.slow
@@ -105,16 +106,30 @@ def test_annotate_works_through_a_remote_ray_client_with_input_and_output_in_a_b
     files.write_whole(f"{bucket}/in/a.mp4", video.read_bytes())
     recipe = quick.recipe()
 
-    summary = annotation.annotate(
-        f"{bucket}/in",
-        f"{bucket}/out",
-        recipe,
-        address=cluster[1],
-        start_pool=lambda: RayPool(cluster[1], [quick.quick_worker(recipe)]),
-    )
+    def start_pool() -> RayPool:
+        pool = RayPool(cluster[1], [quick.quick_worker(recipe)])
+        pool.keys = keys.for_storage(bucket)
+        return pool
+
+    summary = annotation.annotate(f"{bucket}/in", f"{bucket}/out", recipe, address=cluster[1], start_pool=start_pool)
 
     assert summary.annotated == 2
     assert {clip.source for clip in shards.read_clips(f"{bucket}/out")} == {f"{bucket}/in/a.mp4"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("inputs", "expected"), [([], []), (["s3://bucket/out"], ["AWS_SECRET_ACCESS_KEY"])])
+def test_workers_get_only_the_keys_that_their_command_uses(
+    cluster: tuple[str, str], monkeypatch: pytest.MonkeyPatch, inputs: list[str], expected: list[str]
+) -> None:
+    for name in ("AWS_SECRET_ACCESS_KEY", "HF_TOKEN", "OPENAI_API_KEY"):
+        monkeypatch.setenv(name, "MARKER")
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+
+    with CpuWorkers(MarkedVariables, {}, activity="Reading", workers=1, address=cluster[0], inputs=inputs) as workers:
+        ((_, outcome),) = workers.run([make_task("a", {})])
+
+    assert outcome.value["names"] == expected
 
 
 @pytest.mark.slow
