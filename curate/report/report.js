@@ -2,7 +2,9 @@
 const $ = (id) => document.getElementById(id);
 const articles = [...document.querySelectorAll("article")], filters = [...document.querySelectorAll("#filters select")];
 const KEYS = { k: "keep", x: "drop", d: "wrong depth", c: "wrong camera", m: "wrong mask" };
-const place = `worldreel reviews of ${document.body.dataset.out}`;
+// The file does not say where the dataset is, because it may be handed on. Its own address does.
+const folder = decodeURIComponent(new URL("..", location).pathname).slice(0, -1);
+const place = `worldreel reviews of ${folder}`;
 let reviews = {};
 try { reviews = JSON.parse(localStorage.getItem(place)) ?? {}; } catch { /* a browser that keeps nothing still saves the file */ }
 
@@ -62,6 +64,10 @@ const seen = new IntersectionObserver((entries) => {
   for (const { target, isIntersecting } of entries) isIntersecting ? target.play().catch(() => {}) : target.pause();
 });
 for (const video of document.querySelectorAll("#gallery video")) seen.observe(video);
+if (location.protocol === "file:") {
+  const quoted = /^[\w./-]+$/.test(folder) ? folder : `'${folder.replaceAll("'", "'\\''")}'`;
+  for (const span of document.querySelectorAll(".folder")) span.textContent = quoted;
+}
 if (filters.length) filter();
 tell();
 document.body.dataset.ready = "yes";

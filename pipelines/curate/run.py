@@ -91,7 +91,7 @@ def _write_report(target: Output, dataset_folder: str, summary: Summary, recipe:
             f"The report lacks previews of {clips} that could not be read. The first error was: {damaged[0]}"
         )
 
-    numbers = json.dumps(summary.to_dict(), indent=1) + "\n"
+    numbers = json.dumps(page.anonymize_summary(summary).to_dict(), indent=1) + "\n"
     html = page.page(dataset_folder, summary, recipe, scores, cards)
     for name, text in (("summary.json", numbers), ("index.html", html)):
         target.put(f"report/{name}", "", {f"report/{name}": text.encode()})
