@@ -40,7 +40,7 @@ CAPTIONS = ("caption", "text", "prompt")
 
 _SPREADSHEETS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 """First bytes of .xlsx, .ods and .numbers, and of .xls."""
-_JSON_LINES_SUFFIXES = (".jsonl", ".ndjson")
+_JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 _UNDECODED_BYTE = re.compile("[\udc80-\udcff]")
 """Matches what the error handler `surrogateescape` leaves of a byte that is not UTF-8."""
 _ZERO_BYTE = "holds a zero byte, expected a text file without binary data"
@@ -134,15 +134,13 @@ class Table:
             return self._read_parquet_folder()
         if self._name.endswith(".parquet"):
             return self._read_parquet_file(self.uri, {})
-        if self._name.endswith(_JSON_LINES_SUFFIXES):
-            return self._read_json_lines()
-        if self._name.endswith(".json"):  # Hugging Face's `to_json` writes JSON Lines under any name
-            return self._read_json_lines() if self._begins_with_json_row() else self._json_list_rows()
+        if self._name.endswith(_JSON_SUFFIXES):
+            return self._read_json_lines() if self._is_json_lines() else self._json_list_rows()
         return self._read_csv_rows()
 
     def is_plain_text(self) -> bool:
         """Tells whether the table is a file whose suffix is neither that of Parquet nor that of JSON."""
-        is_structured = self._name.endswith((".parquet", ".json", *_JSON_LINES_SUFFIXES))
+        is_structured = self._name.endswith((".parquet", *_JSON_SUFFIXES))
         return not is_structured and not files.is_folder(self.uri)
 
     def has_header(self) -> bool:
@@ -151,9 +149,13 @@ class Table:
         num_known, _, header_index = self._find_header(head)
         return num_known > 0 and "/" not in head[header_index]
 
-    def _begins_with_json_row(self) -> bool:
-        """Tells whether the first line is a JSON object for one row, rather than a list or pandas' whole columns."""
-        line = next(filter(str.strip, _decode_lines(self.uri)), "")
+    def _is_json_lines(self) -> bool:
+        """Tells JSON Lines from one JSON document by the first line. Programs write both under either suffix."""
+        line = next(filter(None, map(str.strip, _decode_lines(self.uri))), "")
+        if not self._name.endswith(".json"):
+            return not line.startswith("[")
+
+        # The line must be an object for one row, and not one for whole columns as pandas writes them.
         try:
             item = parse_json(line, self.uri)
         except InputError:
@@ -517,8 +519,9 @@ def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:
 
 
 def _split_numbers(line: str) -> list[str]:
-    """Splits a line at spaces and semicolons, or at commas if it has neither. This preserves decimal commas."""
-    words = re.split(r"\s*;\s*|,?\s+", line.rstrip(",; \t"))
+    """Splits a line at its semicolons, or else its spaces, or else its commas. This preserves decimal commas."""
+    line = line.rstrip(",; \t")
+    words = re.split(r"\s*;\s*" if ";" in line else r",?\s+", line)
     return words if len(words) > 1 else words[0].split(",")
 
 

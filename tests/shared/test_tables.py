@@ -133,8 +133,9 @@ def test_malformed_json_line_is_rejected_with_its_number(tmp_path: Path, line: s
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("text", ['[{"name": "é"},\n{"name": "b"}]', '\n{"name": "é"}\n{"name": "b"}'])
-def test_json_file_holds_a_list_or_one_row_on_each_line(tmp_path: Path, text: str, encoding: str) -> None:
-    path = tmp_path / "list.json"
+@pytest.mark.parametrize("name", ["list.json", "list.jsonl"])
+def test_json_file_holds_a_list_or_one_row_on_each_line(tmp_path: Path, name: str, text: str, encoding: str) -> None:
+    path = tmp_path / name
     path.write_text(text, encoding)
     assert [row.cells["name"] for row in tables.rows(str(path), ("name",))] == ["é", "b"]
 
@@ -211,7 +212,7 @@ def test_number_with_thousands_separators_is_refused(text: str, decimal_comma: b
         tables.parse_number(text, decimal_comma)
 
 
-@pytest.mark.parametrize("line", ["1;1.012.345", "1;-1,012,345", "#N/A;1"])
+@pytest.mark.parametrize("line", ["1;1.012.345", "1;-1,012,345", "1;1 012,5", "#N/A;1"])
 def test_number_file_rejects_a_cell_that_a_spreadsheet_has_damaged(tmp_path: Path, line: str) -> None:
     path = tmp_path / "poses.txt"
     path.write_text(f"1300000.5;0.9\n100,200\n{line}\n")
