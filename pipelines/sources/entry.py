@@ -178,11 +178,6 @@ class Entry:
         return self.uri.rpartition("/")[2]
 
     @property
-    def key_after_move(self) -> str:
-        """Identifies the entry by what a move leaves unchanged: its file's name and size, and its time range."""
-        return f"{self.file_name}/{stamps.size(self.stamp)}#{self.tag}"
-
-    @property
     def user_metadata(self) -> dict[str, Any]:
         """Returns the metadata that the user gave for this video: caption, licence, dataset name, scores and split.
 
