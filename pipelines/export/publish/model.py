@@ -17,14 +17,15 @@ import yaml
 from ....curate.config import Licences
 from ....curate.verdicts.licences import refusal
 from ....shared import output
-from ....shared.config import digest, load
+from ....shared.config import digest
 from ....shared.files import paths
 from ....shared.output import checksums, kinds
 from ....shared.video import photo
 from ....train import bases
 from ....train.bases import snapshot
-from ....train.config import ModelConfig, Size, TrainRecipe
+from ....train.config import Size, TrainRecipe
 from ....train.config.model import SHIPPED
+from ....train.config.upgrade import load_model_config
 from ....train.data import sample, stream
 from ....train.generate import trained
 from ....train.models import integrity, upgrade, world_model
@@ -79,7 +80,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool | Non
             log.warning(f"{sentence} The model card says so. {trained.REMEDY}")
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
-        if (text := load(ModelConfig, model / "model.yaml").text).kind == "cached":
+        if (text := load_model_config(model / "model.yaml").text).kind == "cached":
             log.warning(
                 f"The model has no text encoder, and its cache {text.folder} is not published. "
                 "Whoever uses it must set `text.folder` in its model.yaml to a copy of that cache."
@@ -171,7 +172,7 @@ This generates the video with all labels, and a page that shows it in 3-D.
 
 
 def _describe_untrained(model: Path) -> list[str]:
-    options = load(ModelConfig, model / "model.yaml")
+    options = load_model_config(model / "model.yaml")
     return trained.describe_untrained(options, snapshot.read_json(model, record.TRAINING))
 
 
@@ -193,7 +194,7 @@ def _render_shell_example(repository: str | None) -> str:
 
 def _render_diffusers_example(index: Path, size: Size, repository: str | None) -> str:
     """Renders the section of the model card that shows how to run the model with diffusers alone."""
-    model = load(ModelConfig, index.with_name("model.yaml"))
+    model = load_model_config(index.with_name("model.yaml"))
     fps = model.fps or sample.FPS
     has_geometry = model.geometry_latent
 

@@ -8,6 +8,7 @@ from ....shared import config, privacy
 from ....shared.output import checksums
 from ....train.bases import snapshot
 from ....train.config import ModelConfig, TrainRecipe
+from ....train.config.upgrade import load_model_config
 from ....train.run.checkpoint.record import TRAINING, Ancestry, TrainingHistory
 from ... import recipes
 from ...common import hub
@@ -50,7 +51,7 @@ def rewrite_files(model: Path, history: TrainingHistory, public: TrainingHistory
     `public` is the result of `anonymize_history`. The checksums in `training.json` are those of the new files.
     """
     contents = {}
-    options = config.load(ModelConfig, model / "model.yaml")
+    options = load_model_config(model / "model.yaml")
     if (public_options := _anonymize_model(options, history)) != options:
         contents["model.yaml"] = config.save(public_options)
 
