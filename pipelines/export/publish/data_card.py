@@ -11,7 +11,7 @@ import yaml
 
 from ....curate.config import Licences
 from ....curate.verdicts.licences import refusal
-from ....shared import files, scale
+from ....shared import files, privacy, scale
 from ....shared.process import terminal
 from ....shared.shards.row_types import IndexRow
 from ...common import hub
@@ -127,6 +127,7 @@ class PublicationSummary:
             if other == name
         }
         units = {f"{name}: {scale.describe_unit(name)}": count for name, count in self.scale_sources.most_common()}
+        left_out = privacy.anonymize(self.left_out)
         return f"""---
 {yaml.safe_dump(metadata, sort_keys=False)}---
 # {as_markdown(title)}
@@ -160,7 +161,7 @@ says where that unit comes from.
 
 {table("label and its annotator", "clips", self.annotators)}
 
-{table("left out because", "clips", self.left_out) if self.left_out else "No annotated clip was left out."}
+{table("left out because", "clips", left_out) if left_out else "No annotated clip was left out."}
 """
 
     def _licence_fields(self) -> dict[str, str]:
