@@ -22,7 +22,6 @@ from ....shared.files import paths
 from ....shared.output import checksums, kinds
 from ....shared.video import photo
 from ....train import bases
-from ....train.bases import snapshot
 from ....train.config import Size, TrainRecipe
 from ....train.config.model import SHIPPED
 from ....train.config.upgrade import load_model_config
@@ -128,7 +127,7 @@ def _render_model_card(
 ) -> str:
     """Renders the README.md of a published model, with usage examples, its training history and its licence."""
     ancestry = lineage.ancestry_of(history)
-    recipe = trained.with_trained_sizes(history.recipe, snapshot.read_json(model, record.TRAINING))
+    recipe = trained.with_trained_sizes(history.recipe, record.read_metadata(model))
     base = recipe.model.base
     index = model / "model_index.json"
     restricted = _describe_restrictions([*clips, *(group for earlier in ancestry.runs for group in earlier.clips)])
@@ -173,7 +172,7 @@ This generates the video with all labels, and a page that shows it in 3-D.
 
 def _describe_untrained(model: Path) -> list[str]:
     options = load_model_config(model / "model.yaml")
-    return trained.describe_untrained(options, snapshot.read_json(model, record.TRAINING))
+    return trained.describe_untrained(options, record.read_metadata(model))
 
 
 def _render_summary(recipe: TrainRecipe, untrained: list[str]) -> str:
