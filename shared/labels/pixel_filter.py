@@ -6,9 +6,9 @@ an image whose longer side is 720, whatever the size of the labels.
 """
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import Annotated
 
 import numpy as np
 from jaxtyping import Bool, Float32
@@ -45,11 +45,6 @@ class PixelFilter(Config):
     soft_weights: bool = True
     """Whether training down-weights uncertain depth, flow and focal lengths gradually. If false, each pixel is
     either used fully or ignored."""
-
-    def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
-        """Omits newer options that have their default, because checkpoints and latent caches hash the `repr`."""
-        omitted_defaults = (("min_confidence", 0.0), ("soft_weights", True))
-        return (option for option in super().__repr_args__() if option not in omitted_defaults)
 
     @property
     def parts(self) -> frozenset[str]:

@@ -17,11 +17,12 @@ from jaxtyping import Bool, Float32, Int32, Int64
 from ...shared import files
 from ...shared.errors import InputError, StorageError
 from ...shared.files import stamps
+from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
 from ...shared.shards import current, removals
 from ...shared.shards import selection as selections
 from ...shared.shards.distinct_rows import map_rows
-from ...shared.shards.exclusion_columns import fingerprints, map_unusable_labels
+from ...shared.shards.exclusion_columns import fingerprints, further_fingerprints, map_unusable_labels
 from ...shared.shards.index import check_paths, distinct_texts
 from ...shared.shards.kept import (
     EXCLUSION_COLUMNS,
@@ -45,7 +46,8 @@ MAX_ROWS_IN_MEMORY = 100_000
 MIN_SHARED_ROWS = 5_000
 """A smaller selection is not worth sharing, so each process has its own copy."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
-"""The columns that determine the training samples, and that are therefore hashed into `Clips.digest`."""
+"""The columns that determine the training samples, and that are therefore hashed into `Clips.hash`."""
+_ALWAYS_HASHED_FILTERS = ("edge_px", "residual_px", "cycle_px", "uncertainty")
 JUMP_REMEDY = "To train across jumps in time, curate with `--set split_at_jumps=false`."
 SUMMARY = (*HASHED, "split", "fps", "jumps", *EXCLUSION_COLUMNS)
 """Columns that are read for every clip."""
@@ -277,8 +279,10 @@ class Clips:
     datasets: tuple[str, ...]
     shapes: tuple[tuple[int, int, int], ...]
     """Frames, height and width. The frames are those of a clip's longest usable frame range; 0 if it has none."""
-    digest: bytes
-    """A hash of the clips, their weights and their labels. It does not depend on the selection's row groups."""
+    hash: str
+    """A hash of the clips, their weights, their labels and the pixel filter. It names the data in a run's history."""
+    exclusions_hash: str
+    """A hash of what else `curate` has excluded from these clips. Neither hash depends on the row groups."""
     num_partial: int
     """The number of clips that give samples only with `partial_clips`, whether it is set or not."""
     short_partial: str
@@ -308,7 +312,9 @@ def load_clips(
     Raises:
         InputError: If there is no such clip.
     """
+    pixel_filter = PixelFilter.of(selection.metadata)
     digest = hashlib.blake2b(digest_size=16)
+    exclusions_digest = hashlib.blake2b(digest_size=16)
     datasets = dict[str, int]()
     shapes = dict[int, int]()
     columns: list[tuple[np.ndarray, ...]] = []
@@ -334,6 +340,8 @@ def load_clips(
         chosen_rows = np.flatnonzero((weight > 0) & in_splits)
         clips = batch.take(pa.array(chosen_rows))
         digest.update(_serialize_for_hash(clips, weight[chosen_rows]))
+        exclusions = further_fingerprints(clips, soft_weights=pixel_filter.soft_weights, partial_clips=partial_clips)
+        exclusions_digest.update("".join(f"{text}\n" for text in exclusions).encode())
 
         # Store datasets and shapes as small integer codes. A shape is first packed into one integer.
         names = clips["dataset"].dictionary_encode()
@@ -375,7 +383,8 @@ def load_clips(
         fps=fps,
         datasets=tuple(datasets),
         shapes=tuple((packed >> 40, packed >> 20 & 0xFFFFF, packed & 0xFFFFF) for packed in shapes),
-        digest=digest.digest(),
+        hash=hashlib.blake2b(digest.digest() + _serialize_filter(pixel_filter), digest_size=16).hexdigest(),
+        exclusions_hash=exclusions_digest.hexdigest(),
         num_partial=num_partial,
         short_partial=short_partial if num_short else "",
         partial_ids=tuple(partial_ids),
@@ -399,6 +408,13 @@ def _usable_lengths(
     partial_rows = np.flatnonzero(~clips["keep"].to_numpy(zero_copy_only=False))
     lengths[partial_rows] = map_rows(clips.take(partial_rows), RANGE_COLUMNS, longest_range)
     return lengths
+
+
+def _serialize_filter(pixel_filter: PixelFilter) -> bytes:
+    """Serializes a pixel filter for `Clips.hash`. Checkpoints store that hash, so this form must not change."""
+    changed = pixel_filter.model_dump(exclude_defaults=True)
+    options = (f"{name}={value!r}" for name, value in pixel_filter if name in (*_ALWAYS_HASHED_FILTERS, *changed))
+    return f"PixelFilter({', '.join(options)})".encode() if changed else b""
 
 
 def _serialize_for_hash(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes:

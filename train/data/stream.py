@@ -7,7 +7,6 @@ number of ranks or workers.
 """
 
 import copy
-import hashlib
 import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -27,7 +26,6 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
 from ...shared.shards.exclusion_columns import (
     excludes_behind_scene,
-    further_fingerprints,
     name_behind_scene,
     unusable_labels,
 )
@@ -112,7 +110,6 @@ class Stream:
         clips = load_clips(self._selection, splits, partial_clips, self._min_frames)
         self._by_needs: dict[Needs, Stream | None] = {}
         self._lacks_labels = clips.lacks_labels
-        self._usable_rows = clips.row
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
 
         self.seed = seed
@@ -138,23 +135,8 @@ class Stream:
         self.enlarged = _count_resized(clips, {source: sources[source] for source in self._rows}, self._sizes)
         self.fps = _most_sampled_fps(clips, mixture, sources)
         """The frame rate that is sampled most often."""
-        filter_key = repr(self.pixel_filter).encode() if self.pixel_filter != PixelFilter() else b""
-        self.hash = hashlib.blake2b(clips.digest + filter_key, digest_size=16).hexdigest()
-        """A hash of the clips, their weights, their labels and the pixel filter."""
-
-    def hash_exclusions(self) -> str:
-        """Hashes the exclusions that `hash` leaves out. That one cannot cover them, because checkpoints store it."""
-        digest = hashlib.blake2b(digest_size=16)
-        first_row = 0
-        for batch in self._selection.batches():
-            start, stop = np.searchsorted(self._usable_rows, (first_row, first_row + len(batch)))
-            clips = batch.take(self._usable_rows[start:stop] - first_row)
-            texts = further_fingerprints(
-                clips, soft_weights=self.pixel_filter.soft_weights, partial_clips=self._partial_clips
-            )
-            digest.update("".join(f"{text}\n" for text in texts).encode())
-            first_row += len(batch)
-        return digest.hexdigest()
+        self.hash = clips.hash
+        self.exclusions_hash = clips.exclusions_hash
 
     def _rescale_weights(self, clips: Clips, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]]) -> Clips:
         """Makes the mixture that the dataset was curated with hold over the clips that are sampled."""

@@ -105,7 +105,7 @@ class Loader:
         """
         if self.cache_folder is not None and self.latents is None:
             options = self.data.model.latent.model_dump_json()
-            identity = latent_cache.identity(vae, options, repr(self.data.stream.pixel_filter))
+            identity = latent_cache.identity(vae, options, self.data.stream.pixel_filter.model_dump_json())
             cache = latent_cache.LatentCache(folder=self.cache_folder, identity=identity)
             self.latents = latent_cache.LatentWriter(
                 cache, self.cache_gb, reserved_bytes=self.cache_reserved_bytes, num_writers=self.num_cache_writers

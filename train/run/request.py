@@ -120,7 +120,7 @@ class Request:
     selection: str
     """The hash of the data in `outs`."""
     exclusions: str | None = None
-    """The hash of that data's further exclusions; see `Stream.hash_exclusions`."""
+    """The hash of that data's further exclusions; see `Clips.exclusions_hash`."""
     run: AnyPath
     back_to: int | None = None
     typed: Command | None = None

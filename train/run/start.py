@@ -93,7 +93,7 @@ def start_run(
                 recipe=recipe,
                 outs=dataset_folders,
                 selection=data.stream.hash,
-                exclusions=data.stream.hash_exclusions(),
+                exclusions=data.stream.exclusions_hash,
                 run=run_folder,
                 back_to=back_to,
                 typed=typed,

@@ -118,8 +118,3 @@ def test_pixel_filter_removes_depth_below_the_confidence_threshold(clip: Annotat
     assert not filtered.valid[:, :10].any()
     assert np.array_equal(filtered.valid[:, 10:], clip.depth.valid[:, 10:])
     assert np.array_equal(pixel_filter.apply(clip, options).depth.valid, clip.depth.valid)
-
-
-def test_pixel_filter_repr_stays_stable_for_the_hashes_in_old_checkpoints() -> None:
-    released = "PixelFilter(edge_px=2.0, residual_px=None, cycle_px=None, uncertainty=None)"
-    assert repr(PixelFilter(edge_px=2.0)) == released != repr(PixelFilter(edge_px=2.0, min_confidence=0.5))

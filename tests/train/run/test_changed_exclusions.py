@@ -76,7 +76,7 @@ def test_run_of_an_earlier_release_needs_no_hash_of_its_exclusions(folder: Path)
 
 def hash_exclusions(dataset: Path, **columns: Any) -> str:
     set_columns(dataset, soft_weights=True, **columns)
-    return Stream(dataset).hash_exclusions()
+    return Stream(dataset).exclusions_hash
 
 
 def test_unsure_depth_does_not_count_with_soft_weights(folder: Path) -> None:
@@ -100,4 +100,4 @@ def test_hash_of_exclusions_does_not_depend_on_the_batches_of_the_selection(tmp_
     whole = pa.Table.from_pylist(rows, schema=table.schema)
     in_batches = pa.Table.from_batches(whole.to_batches(max_chunksize=2))
 
-    assert Stream(in_batches).hash_exclusions() == Stream(whole).hash_exclusions()
+    assert Stream(in_batches).exclusions_hash == Stream(whole).exclusions_hash

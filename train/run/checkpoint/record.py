@@ -90,7 +90,7 @@ class TrainingHistory(BaseModel):
     selection: str | None = None
     """The hash of the data of the last step; None if it is not known."""
     exclusions: str | None = None
-    """The hash of that data's further exclusions (see `Stream.hash_exclusions`); None if it is not known."""
+    """The hash of that data's further exclusions (see `Clips.exclusions_hash`); None if it is not known."""
     fps: float | None = None
     used_sizes: list[Size] = []
     """The sizes of the recipe for which the data has had clips. It is empty if an earlier release started the run."""

@@ -86,7 +86,7 @@ def report(
             recipe=recipe,
             outs=dataset_folders,
             selection=data.stream.hash,
-            exclusions=data.stream.hash_exclusions(),
+            exclusions=data.stream.exclusions_hash,
             run=paths.of(run),
             back_to=back_to,
             typed=typed,
