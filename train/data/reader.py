@@ -473,8 +473,6 @@ def _decode_clip(stream: Stream, sampled: SampledWindow, fetched: SampleBytes, f
     # Any frame may show the hidden background, or that an object starts to move.
     decoded_frames = None if excludes_behind_scene(row) else frames
     clip = mark_behind_scene(shards.decode(sampled.clip_id, fetched.members, decoded_frames), row)
-    if clip.source_map and not row.get("seconds"):  # a run on an earlier release's selection keeps its prompts
-        clip = clip.with_(source_map=replace(clip.source_map, seconds=None))
 
     # The selection's caption may have been corrected since the tar was written.
     caption = row["caption"]

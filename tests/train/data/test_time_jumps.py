@@ -143,15 +143,6 @@ def test_a_jump_is_found_where_repeated_frames_were_left_out(tmp_path):
     assert sample_prompts(write_curated(tmp_path, clip)).keys() == {0, 12, 16}
 
 
-def test_the_selection_of_an_earlier_release_keeps_its_samples_and_prompts(tmp_path):
-    folder = write_curated(tmp_path, timed_clip(BURST), "split_at_jumps=false")
-    table = pq.read_table(tmp_path / "selection.parquet")
-    earlier_columns = [name for name in table.column_names if name not in ("seconds", "jumps")]
-    pq.write_table(table.select(earlier_columns), tmp_path / "selection.parquet")
-
-    assert sample_prompts(folder) == dict.fromkeys(range(0, 17, 4), "A box. (9 frames a second)")
-
-
 def test_no_kept_range_is_shorter_than_five_frames(tmp_path):
     write_curated(tmp_path, timed_clip([3, 1, 1, 1] * 4 + [1] * 8))
     assert pq.read_table(tmp_path / "selection.parquet")["kept_frames"].to_pylist() == [[{"first": 16, "last": 24}]]
