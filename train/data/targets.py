@@ -21,8 +21,8 @@ from ..inputs.augmentation import Variant
 from . import holes
 from .sample import FPS, Sample, check_size, prompt, resize_rgb
 
-VERSION = 2
-"""Increase it when a clip's targets change. That invalidates cached latents, and a resumed run reports the change."""
+VERSION = 3
+"""Increase it when a clip's targets change. That invalidates cached latents."""
 GRAY = 128
 """The color that replaces an overlay: the middle of the VAE's range."""
 _KEYS = slice(None, None, KEY_STRIDE)
@@ -66,7 +66,7 @@ def from_clip(
     weights = LabelWeights(clip, exclusions)
     clip = weights.clip
 
-    crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
+    crop = Resize.covering(clip.shape[1:], (height, width))
     is_cached = first_frame is not None
     has_geometry = clip.depth is not None and clip.flow is not None and not is_cached
     scene = _build_scene_targets(weights, crop)

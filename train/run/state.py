@@ -10,6 +10,7 @@ from ..config import ScheduledPhase
 from ..data import targets
 from ..step.parallel import World
 from ..step.step import Step
+from . import upgrade
 from .checkpoint import checkpoints, export, history, pins
 from .monitoring import preview
 from .monitoring.log import Log
@@ -70,8 +71,8 @@ class RunState:
 
         if newest_step > self.step:
             self._warn_of_missing_checkpoint(newest_step)
-        if self.step and self.record.targets < targets.VERSION:
-            self._begin_corrected_targets()
+        if self.step and (correction := upgrade.describe_corrected_targets(self.record.targets)):
+            self._begin_corrected_targets(correction)
         self.record.targets = targets.VERSION
 
     @property
@@ -145,16 +146,11 @@ class RunState:
         )
         self.log.warn("checkpoint_missing", sentence, step=self.step)
 
-    def _begin_corrected_targets(self) -> None:
-        """Warns that losses may jump, when resuming a run from an older release that computed targets differently.
+    def _begin_corrected_targets(self, correction: str) -> None:
+        """Warns that losses may jump, because the steps so far had other targets.
 
         It also resets the baseline loss, so that the jump is not mistaken for divergence.
         """
         kind = self.phase_of_last_step.stage.kind
         self.record.health = self.record.health.for_other_loss(kind, kind)
-        sentence = (
-            f"{self.folder} was started by an earlier release, and resumes with corrected targets, so its losses "
-            "may jump. Missing depth is no longer treated as sky, unreliable labels are down-weighted, and the decoder "
-            "learns a sky mask."
-        )
-        self.log.warn("targets_corrected", sentence, step=self.step)
+        self.log.warn("targets_corrected", f"{self.folder} {correction}", step=self.step)

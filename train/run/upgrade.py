@@ -85,6 +85,16 @@ def add_training_history(state: dict[str, Any], run_folder: AnyPath) -> dict[str
     return state | {"spans": spans, "healthy_step": state["step"]}
 
 
+def describe_corrected_targets(version: int) -> str:
+    """Says how the targets have changed since this version of them. Returns "" if the losses stay comparable."""
+    if version >= 2:
+        return ""
+    return (
+        "was started by an earlier release, and resumes with corrected targets, so its losses may jump. Missing depth "
+        "is no longer treated as sky, unreliable labels are down-weighted, and the decoder learns a sky mask."
+    )
+
+
 def add_places(command: dict[str, Any]) -> dict[str, Any]:
     """Adds the absolute paths of a stored command's dataset folders, which release 0.2.1253 did not record."""
     return {"places": sorted(map(paths.canonical, command["outs"]))} | command
