@@ -17,7 +17,6 @@ from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.process import device, messages
-from ...train.bases import snapshot
 from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.config.model import SHIPPED
 from ...train.config.upgrade import load_train_recipe
@@ -82,7 +81,7 @@ class ClipGenerator:
         models = world_model.load(folder)
         if run is not None and messages.is_first_rank():
             export.announce_step(root, folder, step)
-        training_metadata = snapshot.read_json(folder, record.TRAINING)
+        training_metadata = record.read_metadata(folder)
         self._recipe = read_recipe(root, folder)
         self._untrained = trained.describe_untrained(models.config, training_metadata)
         self.is_shipped = folder.resolve().is_relative_to(SHIPPED.resolve())
@@ -260,4 +259,4 @@ def read_recipe(root: AnyPath, model: Path) -> TrainRecipe:
     """Reads the recipe of what `locate` has found, with only those sizes that were trained."""
     path = root / "recipe.yaml"
     recipe = load_train_recipe(path) if path.exists() else record.read_model(root).recipe
-    return trained.with_trained_sizes(recipe, snapshot.read_json(model, record.TRAINING))
+    return trained.with_trained_sizes(recipe, record.read_metadata(model))

@@ -422,7 +422,7 @@ class SceneFlowHead(DenseHead):
 def build_sky_head(config: DecoderConfig) -> DenseHead:
     """Builds an untrained sky segmentation head, which marks no pixel as sky.
 
-    It uses its own random seed, so it can be added to a model of an earlier release.
+    It uses its own random seed, so it does not change the other initial weights.
     """
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(0)

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 TRAINING = "training.json"
 """The file that records how a model was trained, and the checksums of its other files."""
-LOADED = ("model.yaml", *snapshot.PARTS, "scheduler", "decoder", "renderer", "painter")
+LOADED = ("model.yaml", *snapshot.PARTS, "scheduler", "decoder", *upgrade.RENDERER_FOLDERS)
 """The files and subfolders that decide what a model generates."""
 _ADVICE = "restore it, or copy the model again"
 
@@ -74,7 +74,7 @@ def check_base(model: ModelConfig) -> None:
         return
 
     folder = snapshot.fetch(model.base, (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, TRAINING))
-    optional = {"decoder", "renderer", "painter"}
+    optional = {"decoder", *upgrade.RENDERER_FOLDERS}
     if model.text.kind == "cached":
         optional |= {"text_encoder", "tokenizer"}
     check(folder, [entry for entry in LOADED if entry not in optional or (folder / entry).exists()])

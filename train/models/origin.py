@@ -9,6 +9,7 @@ from .. import bases
 from ..bases import snapshot
 from ..config import Conditions, Decoder, ModelConfig, TrainRecipe
 from ..config.upgrade import load_model_config
+from .upgrade import RENDERER_FOLDERS
 
 INHERITED = ("text", "latent", "conditions", "decoder", "renderer", "detail")
 """The options without which a model's weights would be lost, or would get other inputs than they were trained on."""
@@ -17,7 +18,7 @@ WARPING = ("warp", "upscale", "object_paths")
 """Without these and `SAMPLING`, the same weights would generate other clips."""
 _ONLY_PRINTED_TOGETHER = ("text", "latent", "decoder", "geometry_rows", "dtype", "seed")
 """A recipe that sets all of these is a full dump, so its default values must not override those of the base model."""
-TRAINED_PATTERNS = ("model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*")
+TRAINED_PATTERNS = ("model.yaml", "text_encoder/*", "decoder/*", *(f"{name}/*" for name in RENDERER_FOLDERS))
 """The files that are read only from a base that worldreel trained."""
 
 

@@ -8,7 +8,7 @@ from ...shared.errors import InputError
 from ..config import ModelConfig
 from ..config.model import TextConfig
 from ..encoding.text_encoders import T5, CachedText, is_same_embedding
-from . import upgrade
+from . import origin, upgrade
 
 _ENCODER = "encoder.yaml"
 
@@ -58,7 +58,7 @@ def without_cache(model: ModelConfig) -> ModelConfig:
     if model.text.kind != "cached":
         return model
     recorded = _read(Path(model.text.folder))
-    text = recorded.text if recorded else upgrade.infer_text_options(model)
+    text = recorded.text if recorded else upgrade.infer_text_options(model, origin.find(model.base))
     return model.changed(text=text.changed(**model.text.model_dump(exclude={"kind", "folder"}, exclude_defaults=True)))
 
 

@@ -10,13 +10,15 @@ from .. import bases
 from ..config import DecoderConfig, ModelConfig
 from ..config.model import TextConfig
 from ..encoding.text_encoders import CachedText
-from . import origin, pose
+from . import pose
 from .dpt import TemporalDPT, build_sky_head
 
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
 SKY_HEAD = "heads.tasks.sky."
 PLAIN_SCENE_FLOW_HEAD = {"heads.tasks.scene_flow.leak": 0.0, "heads.tasks.scene_flow.unit": 1.0}
 """The buffer values with which `SceneFlowHead` equals the plain head of the releases up to 0.2.1363."""
+RENDERER_FOLDERS = ("renderer", "painter")
+"""The names that the folder of a model's renderer may have."""
 _RENDERER_NAMES = {
     "join.": "blend.",
     "surveyor.picture.": "geometry_head.image_encoder.",
@@ -76,10 +78,12 @@ def has_old_layout(folder: Path) -> bool:
     return "learned_positions" in options or "kind: cached" in options
 
 
-def infer_text_options(model: ModelConfig) -> TextConfig:
-    """Infers which text encoder wrote an embedding cache. Releases up to 0.2.1253 did not record that."""
+def infer_text_options(model: ModelConfig, trained: tuple[Path, ModelConfig] | None) -> TextConfig:
+    """Infers which text encoder wrote an embedding cache. Releases up to 0.2.1253 did not record that.
+
+    `trained` is the folder and the options of the model's base if worldreel trained it.
+    """
     embedding = CachedText(Path(model.text.folder))([""])[0]
-    trained = origin.find(model.base)
     if trained and trained[1].text.kind != "cached":
         text = trained[1].text
     elif bases.is_published(model.base):

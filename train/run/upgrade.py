@@ -3,8 +3,9 @@
 import json
 import os
 import pickle
+import re
 import warnings
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +48,14 @@ _ALLOWED_GLOBALS = {
     ("torch.serialization", "_get_layout"),
 }
 """The only globals that an old checkpoint's pickled metadata may name. None can run code or touch a file."""
+_STAGES_OF_NETWORKS = {
+    "transformer": {"generator", "joint", "renderer"},
+    "decoder": {"decoder", "joint", "self_supervised"},
+    "renderer": {"renderer"},
+}
+"""The kinds of stages that can train each network. Earlier releases recorded only the kind of a stage."""
+_DESCRIBED_STAGE = re.compile(r"steps \d+ to \d+(?: \(\d+ skipped\))?: (\w+) at ")
+"""Finds the kind of stage in a line of text, which is all that earlier releases recorded of a base model's steps."""
 
 
 def rename_checkpoint_tensor(stored: str) -> str:
@@ -83,6 +92,35 @@ def add_training_history(state: dict[str, Any], run_folder: AnyPath) -> dict[str
             facts = {"stage": phase.stage.kind, "learning_rate": phase.options.learning_rate, "data": data}
             spans.append(counts | facts)
     return state | {"spans": spans, "healthy_step": state["step"]}
+
+
+def add_trained_networks(state: dict[str, Any]) -> None:
+    """Fills in which networks each span of a history, and each run behind its base model, has trained."""
+    for span in state.get("spans", ()):
+        if span.get("networks") is None:
+            span["networks"] = _list_networks_of_stages([span["stage"]])
+
+    for run in (state.get("ancestry") or {}).get("runs", ()):
+        stages = [match[1] for line in run["steps"] if (match := _DESCRIBED_STAGE.match(line))]
+        if run.get("networks") is None:
+            run["networks"] = _list_networks_of_stages(stages) if stages else None
+
+
+def _list_networks_of_stages(kinds: Collection[str]) -> list[str]:
+    return [network for network, stages in _STAGES_OF_NETWORKS.items() if not stages.isdisjoint(kinds)]
+
+
+def drop_bfloat16_checksums(state: dict[str, Any]) -> None:
+    """Empties the checksums that releases up to 0.2.2611 took of Wan's time embedding while it was in bfloat16."""
+    is_of_those_releases = "back_to" in state and not state.get("has_published_precision")
+    if is_of_those_releases and state["recipe"].model.dtype == "bfloat16":
+        checksums = state.get("frozen_weights", {})
+        checksums |= {name: "" for name in checksums if ".condition_embedder.time_" in name}
+
+
+def list_dataset_folders(start_event: Mapping[str, Any]) -> list[str]:
+    """Returns the dataset folders that a run has logged at a start. Early releases logged only one, or none."""
+    return start_event.get("outs") or [start_event.get("data") or ""]
 
 
 def describe_corrected_targets(version: int) -> str:

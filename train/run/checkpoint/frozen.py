@@ -47,7 +47,7 @@ def check_base(models: Models, history: TrainingHistory, checkpoint: AnyPath) ->
     changed = [
         name
         for name, checksum in history.frozen_weights.items()
-        if name not in weights or _compute_checksum(name, weights[name], models) != checksum
+        if name not in weights or checksum not in ("", _compute_checksum(name, weights[name], models))
     ]
     if not changed:
         return

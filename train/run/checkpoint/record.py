@@ -1,6 +1,7 @@
 """The training history of a run. A checkpoint stores it as `state.json`, and an exported model as `training.json`."""
 
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from pydantic import BaseModel
@@ -8,6 +9,7 @@ from pydantic import BaseModel
 from ....shared import tables
 from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
+from ...bases import snapshot
 from ...config import Phase, Size, TrainRecipe
 from ...config.upgrade import load_train_recipe
 from ...generate import trained
@@ -28,8 +30,8 @@ class Span(BaseModel):
     skipped: int = 0
     """The number of steps that changed no weight: spikes, and steps without a readable sample."""
     stage: str
-    networks: list[str] | None = None
-    """The networks that the stage trains, see `train.generate.trained`. Earlier releases did not record them."""
+    networks: list[str]
+    """The networks that the stage trains, see `train.generate.trained`."""
     learning_rate: float
     data: str
     """The span's datasets and their shares, in words."""
@@ -108,7 +110,10 @@ class TrainingHistory(BaseModel):
     pins: dict[str, str] = {}
     """The fingerprint or the revision of the base, see `train.run.checkpoint.pins`."""
     frozen_weights: dict[str, str] = {}
-    """The checksums of the weights that a checkpoint leaves to the base, see `train.run.checkpoint.frozen`."""
+    """The checksums of the weights that a checkpoint leaves to the base, see `train.run.checkpoint.frozen`.
+
+    An empty one is not known.
+    """
     ancestry: Ancestry | None = None
     """See `train.run.checkpoint.lineage`. Records of the releases up to 0.2.1253 have neither this nor `licences`."""
     licences: dict[str, list[LicensedClips]] = {}
@@ -161,6 +166,13 @@ def read_model(folder: AnyPath) -> TrainingHistory:
     return _parse(state, run_folder)
 
 
+def read_metadata(model: Path) -> dict[str, Any]:
+    """Reads a model's training.json as a mapping, which may lack any entry. It is empty if there is no such file."""
+    metadata = snapshot.read_json(model, TRAINING)
+    upgrade.add_trained_networks(metadata)
+    return metadata
+
+
 def is_abandoned(model: AnyPath) -> bool:
     """Checks whether this is a run's `model` whose steps were later discarded. Renamed copies never count."""
     return model.name == "model" and bool(history.find_abandoned(model.parent, TRAINING, [model]))
@@ -170,4 +182,6 @@ def _parse(state: dict[str, Any], run_folder: AnyPath) -> TrainingHistory:
     state["recipe"] = load_train_recipe(state["recipe"])
     if "spans" not in state:
         state = upgrade.add_training_history(state, run_folder)
+    upgrade.add_trained_networks(state)
+    upgrade.drop_bfloat16_checksums(state)
     return TrainingHistory.model_validate(state)

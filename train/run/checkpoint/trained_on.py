@@ -21,6 +21,7 @@ from ....shared.shards.selection import has_selection, iter_row_groups
 from ...data.clips import Selection
 from ...data.combined import CombinedSelection
 from ...data.stream import Stream
+from .. import upgrade
 from ..monitoring import log
 from .record import TrainingHistory
 
@@ -83,10 +84,10 @@ def list_sampled(
 
 
 def find_dataset_folders(run_folder: AnyPath) -> dict[str | None, list[str]]:
-    """Maps each data hash in a run's event log to its latest dataset folders. Early releases logged only one."""
+    """Maps each data hash in a run's event log to its latest dataset folders."""
     events: list[Any] = log.read(run_folder / "events.jsonl")
     starts = (event for event in events if event["event"] == "start")
-    return {event["selection"]: event.get("outs") or [event.get("data") or ""] for event in starts}
+    return {event["selection"]: upgrade.list_dataset_folders(event) for event in starts}
 
 
 def is_unchanged(selection: str, dataset_folders: Sequence[str], history: TrainingHistory) -> bool:
