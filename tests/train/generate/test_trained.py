@@ -19,6 +19,7 @@ from worldreel.shared import shards
 from worldreel.train import loop
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Phase, Rendering, SelfSupervised, Size
 from worldreel.train.generate import trained
+from worldreel.train.run import upgrade
 from worldreel.train.run.checkpoint.record import Span, TrainingHistory
 
 UNTRAINED_DECODER = "The decoder has not been trained"
@@ -123,14 +124,18 @@ def test_previews_warn_about_an_edited_table_and_earlier_videos_keep_their_promp
 
 
 def spans(*stages, skipped=0):
-    return [Span(first=0, steps=2, skipped=skipped, stage=stage, learning_rate=1, data="out") for stage in stages]
+    """Returns spans whose networks were not recorded."""
+    facts = {"first": 0, "steps": 2, "skipped": skipped, "learning_rate": 1, "data": "out", "networks": None}
+    return [Span.model_construct(stage=stage, **facts) for stage in stages]
 
 
 def history(own, earlier=(), base="published", **more):
     """Returns the content of a training.json. `earlier` has the spans of each run that trained the base."""
     runs = [{"steps": list(map(str, run))} for run in earlier]
-    stored = {"spans": [span.model_dump() for span in own], "ancestry": {"first_base": base, "runs": runs}}
-    return json.loads(json.dumps(stored | more))
+    stored = {"spans": [dict(span) for span in own], "ancestry": {"first_base": base, "runs": runs}}
+    stored = json.loads(json.dumps(stored | more))
+    upgrade.add_trained_networks(stored)
+    return stored
 
 
 @pytest.mark.parametrize(

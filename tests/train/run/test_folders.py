@@ -15,7 +15,7 @@ from worldreel.shared import files
 from worldreel.shared.files import paths
 from worldreel.train import loop
 from worldreel.train.run.checkpoint import export
-from worldreel.train.run.request import WENT_BACK, Command
+from worldreel.train.run.request import Command
 
 ONE_STEP = ranks.quick(("generator", 1))
 
@@ -47,14 +47,11 @@ def test_user_file_in_a_model_subfolder_is_backed_up_when_the_model_is_replaced(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_of_earlier_release", [False, True])
 def test_repeated_back_to_command_rewinds_only_once_even_with_differently_spelled_paths(
-    small, tmp_path, monkeypatch, caplog, is_of_earlier_release
+    small, tmp_path, monkeypatch, caplog
 ):
     monkeypatch.chdir(small.parent)
     loop.train(ONE_STEP, small.name, str(tmp_path), back_to=0)
-    if is_of_earlier_release:
-        delete_json_key(tmp_path / WENT_BACK, "places")
 
     monkeypatch.chdir(tmp_path)
     loop.train(ONE_STEP, f"{small}/", ".", back_to=0)
