@@ -60,7 +60,7 @@ class Shot:
     scale_source: ScaleSource
     """Where the unit comes from: `"measured"`, `"checked"`, `"network"` or `"arbitrary"`."""
     world: str
-    """The name of the coordinate system. With `kept=True`, several shots can share one."""
+    """The name of the coordinate system. Several shots share one if `curate` dropped frames between them."""
     notes: list[str]
     """Why the shot was not joined with the one before it, where tracking was lost, and why clips were only chained."""
 
@@ -121,20 +121,22 @@ class Shot:
                 )
 
 
-def read_shots(dataset: str | os.PathLike[str], *, kept: bool = False) -> Iterator[Shot]:
+def read_shots(dataset: str | os.PathLike[str], *, kept: bool | None = None) -> Iterator[Shot]:
     """Joins the consecutive clips of each video, and yields one `Shot` for each camera path.
 
     * `dataset` is a dataset folder, a published dataset or one tar file, on a disk or in a bucket.
-    * `kept=True` yields only the frames that `worldreel curate` kept. The cameras are still solved from all clips, so
-      the frames before and after a gap become two shots in the same world.
+    * Once the dataset is curated, you get only the frames that `worldreel curate` kept. The cameras are still solved
+      from all clips, so the frames before and after a gap become two shots in the same world.
+    * `kept=False` adds the clips and frames whose labels failed a check, but not those that a filter or a review
+      dropped. `kept=True` refuses a dataset that is not curated.
 
     Each shot is solved when the iteration reaches it, which takes a few seconds for each of its clips. If two clips
     cannot be joined, the function warns and starts a new shot. It raises InputError if the dataset has no clips, or if
-    you pass `kept=True` before running `worldreel curate`.
+    they have changed since `worldreel curate` ran.
     """
     dataset = os.fspath(dataset)
     left_out = Counter[str]()
-    groups = shots.choose_groups(dataset, ClipFilter(kept=kept), left_out)
+    groups = shots.choose_groups(dataset, ClipFilter.of(dataset, kept=kept), left_out)
     first_group = next(groups, None)
     if first_group is None:
         raise InputError(f"{dataset}: no shot can be read ({describe_left_out(left_out)})")

@@ -7,8 +7,17 @@ import typer
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from .common import RESULTS, Address, Kept, Out, Workers, app
+from .common import RESULTS, Address, Out, Workers, app
 
+KeptOrAll = Annotated[
+    bool | None,
+    typer.Option(
+        "--kept/--all",
+        help="Once a folder is curated, the default is the clips and frames that `worldreel curate` kept. "
+        "--all adds those whose labels failed a check, but never what a filter, a review or the search for duplicates "
+        "dropped. --kept refuses a folder that is not curated.",
+    ),
+]
 Commercial = Annotated[
     bool,
     typer.Option(
@@ -23,14 +32,14 @@ Shot = Annotated[
 ]
 
 
-@app.command(rich_help_panel=RESULTS, example="export out --format colmap --kept --to scenes")
+@app.command(rich_help_panel=RESULTS, example="export out --format colmap --to scenes")
 def export(
     out: Out,
     clip: Annotated[
         str | None,
         typer.Argument(
-            help="Export only the clip with this ID. By default, --format exports all clips. "
-            "Without --format, the default is the most reliable clip."
+            help="Export only the clip with this ID, even if `curate` did not keep it. By default, --format exports "
+            "the whole dataset. Without --format, the default is the most reliable clip."
         ),
     ] = None,
     to: Annotated[
@@ -50,7 +59,7 @@ def export(
             "undistorted frames, for Gaussian splatting), or nerfstudio.",
         ),
     ] = None,
-    kept: Kept = False,
+    kept: KeptOrAll = None,
     commercial: Commercial = False,
     shot: Shot = False,
     size: Annotated[
@@ -104,7 +113,7 @@ def export(
         )
 
 
-@app.command(rich_help_panel=RESULTS, example="publish out hf://datasets/USER/NAME --kept")
+@app.command(rich_help_panel=RESULTS, example="publish out hf://datasets/USER/NAME")
 def publish(
     out: Annotated[str, typer.Argument(help="What to publish: a dataset folder, a run folder, or a model's folder.")],
     dest: Annotated[
@@ -114,7 +123,7 @@ def publish(
             "Write hf://datasets/USER/NAME for a dataset, and hf://USER/NAME for a model."
         ),
     ],
-    kept: Kept = False,
+    kept: KeptOrAll = None,
     commercial: Commercial = False,
     codec: Annotated[
         Literal["compact", "plain"],
@@ -126,8 +135,13 @@ def publish(
         int | None, typer.Option(min=1, help="For a training run, publish the checkpoint of this step.")
     ] = None,
     private: Annotated[
-        bool, typer.Option("--private", help="Make a private repository on the Hugging Face Hub.")
-    ] = False,
+        bool | None,
+        typer.Option(
+            "--private/--public",
+            help="A new repository on the Hugging Face Hub is private unless you add --public. "
+            "An existing one stays as it is, and --private refuses it if it is public.",
+        ),
+    ] = None,
     redo: Annotated[
         bool,
         typer.Option(
@@ -151,7 +165,13 @@ def publish(
     if output.kind_of(out) is kinds.TRAINING or kinds.holds_model(out):
         if address is not None:
             raise InputError(f"{out}: holds a model, which is published from this machine; leave out --address")
-        dataset_options = {"--kept": kept, "--commercial": commercial, "--codec": codec != "compact", "--redo": redo}
+        dataset_options = {
+            "--kept": kept is True,
+            "--all": kept is False,
+            "--commercial": commercial,
+            "--codec": codec != "compact",
+            "--redo": redo,
+        }
         for option, is_given in dataset_options.items():
             if is_given:
                 messages.warning(f"{option} is ignored, because it applies only to datasets, and {out} holds a model.")
@@ -163,7 +183,7 @@ def publish(
     else:
         if step is not None:
             messages.warning("--step is ignored, because it applies only to training runs.")
-        clip_filter = ClipFilter(kept=kept, commercial=commercial)
+        clip_filter = ClipFilter.of(out, kept=kept, commercial=commercial)
         if dry_run:
             publication = clips.describe(out, dest, clip_filter, codec)
         else:

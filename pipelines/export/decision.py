@@ -1,8 +1,8 @@
 """Decides what an update does with each clip of a copy of a dataset: an export, a publication or a repaired dataset.
 
-The copy may be the last one. So a clip goes only if the user has removed it, if the dataset has it and a filter rejects
-it, or if the dataset has sound clips of the same video in its place. That the dataset merely lacks the clip proves
-nothing. A shard may be lost, labeling may have failed, or another dataset may now lie at the same path.
+The copy may be the last one. So a clip goes only if the user has removed it, if a filter rejects it and the dataset has
+it intact, or if the dataset has sound clips of the same video in its place. That the dataset merely lacks the clip
+proves nothing. A shard may be lost, labeling may have failed, or another dataset may now lie at the same path.
 
 Nothing here reads or writes. `deletion.py` and `provenance.py` gather the facts, and the commands act on the decisions.
 """
@@ -19,7 +19,7 @@ NO_REPLACEMENT = "a clip would be deleted, although its replacement has failed o
 UNKNOWN_VIDEO = "a clip would be deleted that may come from a video outside this dataset; choose another folder"
 OTHER_VIDEO = "the folder holds other clips, which do not come from this dataset; choose another folder"
 OTHER_DATASET = "the folder has different labels from another dataset; choose another folder"
-OTHER_FILTERS = "the folder was exported with other filters, which kept more frames; use the same options again"
+LAST_COPY = "a filter leaves out a clip that is damaged in the dataset; restore or remove that clip"
 LOSES_MOTION = "the folder was exported without --no-motion; use the same options again"
 NOT_REQUESTED = "the folder holds clips that this command does not cover, and they would be deleted"
 
@@ -88,6 +88,10 @@ class LeftOut:
     """The facts about a clip that the copy holds, and that the update does not write."""
 
     cause: Cause
+    is_damaged: bool = False
+    """Whether the dataset's own files of a filtered clip are damaged."""
+    lacks_source: bool = False
+    """Whether a new filter rejects a clip whose frames came from a source video that cannot be read any more."""
     by_content: Footage = Footage.UNKNOWN
     by_path: Footage = Footage.UNKNOWN
     has_content_hash: bool = True
@@ -121,8 +125,6 @@ class Offered:
     lacks_source: bool = False
     """Likewise, from the frames of a source video."""
     lacks_motion: bool = False
-    lacks_frames: bool = False
-    """Whether other filters than the copy's leave fewer frames."""
     former_clips: tuple[LeftOut, ...] = ()
     """The clips that share its files in the copy, and that a shot no longer has."""
 
@@ -144,7 +146,6 @@ def _decide_offered(clip: Offered) -> Decision:
         (clip.lacks_source, ABSENT_SOURCE),
         *((action is Action.REFUSE, reason) for action, reason in former_clips),
         (clip.lacks_motion, LOSES_MOTION),
-        (clip.lacks_frames, OTHER_FILTERS),
     )
     for is_loss, reason in losses:
         if is_loss:
@@ -174,6 +175,10 @@ def _decide_left_out(clip: LeftOut, collects: bool) -> Decision:
             return Decision(Action.DELETE, "the audit rejects it")
         case Cause.UNREADABLE:
             return Decision(Action.KEEP, "it is damaged in the dataset")
+        case Cause.FILTERED if clip.is_damaged:
+            return Decision(Action.REFUSE, LAST_COPY)
+        case Cause.FILTERED if clip.lacks_source:
+            return Decision(Action.REFUSE, ABSENT_SOURCE)
         case Cause.FILTERED:
             return Decision(Action.DELETE, "a filter leaves it out, and the dataset still has it")
         case Cause.FAILED:

@@ -4,18 +4,22 @@
 """
 
 import functools
+import sys
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ...annotate.ingest.video_options import tag_of
-from ...shared import config, privacy, shards
+from ...shared import config, files, privacy, shards
+from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ...shared.shards.row_types import ColumnValues
+from ...shared.shards.members import verify_members
+from ...shared.shards.row_types import ColumnValues, IndexRow
 from ..maintain.removed import Blocklist, Removal
 from .decision import Cause, Footage, LeftOut
 from .origin import SourceDataset, has_index
+from .source import SourceReader
 
 COLUMNS = ("clip_id", "source", "source_sha256")
 """The index columns that `VideoHashes.of` reads."""
@@ -43,6 +47,10 @@ class _Inventory:
 
     sound_clips: dict[str, VideoHashes] = field(default_factory=dict)
     """The clips that have an index and have not failed, so that only a filter can have left them out."""
+    tars: dict[str, str] = field(default_factory=dict)
+    """The tar of each of those clips."""
+    is_damaged: dict[str, bool] = field(default_factory=dict)
+    """Whether a clip's files are damaged, for the clips that have been read to find out."""
     videos: set[str] = field(default_factory=set)
     labeled_ranges: set[tuple[str, str]] = field(default_factory=set)
     """The videos that have labeled clips, each with the tag of the time range that the user's list gave, if any."""
@@ -61,7 +69,7 @@ def _read_inventory(origin: SourceDataset) -> _Inventory:
             video = VideoHashes.of({"source": removal.video, "source_sha256": removal.sha256})
             inventory.rejected_ranges.add((video.content or video.path, tag_of(removal.clip)))
 
-    tables = shards.iter_index(origin.shards, [*COLUMNS, "status", "unused", "annotator_licences"])
+    tables = shards.iter_index(origin.shards, [*COLUMNS, "shard", "status", "unused", "annotator_licences"])
     for row in (row for table in tables for row in table.to_pylist()):
         video = VideoHashes.of(row)
         tag = tag_of(row["clip_id"])
@@ -78,6 +86,7 @@ def _read_inventory(origin: SourceDataset) -> _Inventory:
             inventory.failed_ranges |= ranges
         elif has_index(row):
             inventory.sound_clips[row["clip_id"]] = video
+            inventory.tars[row["clip_id"]] = sys.intern(row["shard"])
     return inventory
 
 
@@ -109,7 +118,7 @@ class Evidence:
         if self.is_removed(clip_id, video):
             return LeftOut(cause=Cause.REMOVED)
         if clip_id in _read_inventory(origin).sound_clips and clip_id not in self._failed_ids:
-            return LeftOut(cause=Cause.FILTERED)
+            return LeftOut(cause=Cause.FILTERED, is_damaged=self._is_damaged(clip_id))
         if clip_id in origin.clip_ids:
             return LeftOut(cause=Cause.FAILED, is_dataset_partial=origin.is_partial)
 
@@ -124,6 +133,32 @@ class Evidence:
             has_journal=bool(origin.first_event),
             has_lasting_history=bool(origin.lasting_history),
         )
+
+    def lacks_source(self, clip_id: str, sources: SourceReader) -> bool:
+        """Tells whether the frames of a filtered clip can no longer be read from its source video."""
+        row = self._read_row(clip_id)
+        try:
+            sources.find_map(shards.read_clip(self.origin.shards, row, ["rgb"]))
+        except InputError:
+            return True
+        return False
+
+    def _is_damaged(self, clip_id: str) -> bool:
+        """Verifies the checksums of all files that the dataset has of a clip."""
+        is_damaged = _read_inventory(self.origin).is_damaged
+        if clip_id not in is_damaged:
+            try:
+                verify_members(clip_id, shards.read_members(self.origin.shards, self._read_row(clip_id)))
+                is_damaged[clip_id] = False
+            except InputError:
+                is_damaged[clip_id] = True
+        return is_damaged[clip_id]
+
+    def _read_row(self, clip_id: str) -> IndexRow:
+        """Reads the columns of the index that locate a sound clip's files."""
+        tar = files.join(self.origin.shards, _read_inventory(self.origin).tars[clip_id])
+        index = shards.read_stored_index(tar, ["clip_id", "shard", "parts"])
+        return index.slice(index["clip_id"].index(clip_id).as_py(), 1).to_pylist()[0]
 
     def _find_by_content(self, video: VideoHashes, tag: str) -> Footage:
         """Looks for a video with this content. It counts even if the user has removed each of its clips."""

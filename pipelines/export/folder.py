@@ -7,13 +7,14 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any, BinaryIO
 
 from ...shared import config, files
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, PackedFacts, RecordEntry, StagedFile
 from ...shared.process import messages
+from ..common import clip_filter
 from . import descriptions, upgrade
 from .commit_queue import CommitQueue
 from .descriptions import Description
@@ -40,6 +41,8 @@ class ExportFolder:
         self.has_other_settings = False
         """Whether the user has asked to replace an export that has other settings."""
         self._is_claimed = False
+        self._new_captions: dict[str, str] = {}
+        """The captions that this command has written or confirmed, by the names of their sequences."""
 
     def claim(self, *, redo: bool = False) -> None:
         """Prepares the folder for new clips and lists, and saves the export's settings in it if it is new.
@@ -57,7 +60,7 @@ class ExportFolder:
 
         target.check_names([SPLITS])
         upgrade.adopt_exported(target, _LISTS, self.format.lists, marker=SETTINGS)
-        target.check_names(self.format.lists)
+        target.check_names(self._list_names)
         self.has_other_settings = other_settings is not None
         if not self.has_other_settings:
             self._commit_settings()
@@ -70,11 +73,6 @@ class ExportFolder:
     def read_description(self, key: str) -> Description:
         """Reads the JSON metadata of an exported clip or shot. An unknown key gives an empty list of sequences."""
         return descriptions.read(self.target.uri(key)) if key in self.target.results else {"sequences": []}
-
-    @cached_property
-    def listed_captions(self) -> dict[str, str]:
-        """The caption of each sequence that the folder's lists named before this command."""
-        return realestate10k.read_captions(self.target.folder) if self.format.lists and self._is_claimed else {}
 
     def knows_files(self, key: str) -> bool:
         """Returns whether the files of an exported clip or shot were recorded. The first releases recorded none."""
@@ -149,6 +147,7 @@ class ExportFolder:
 
         facts = PackedFacts(_to_facts(provenance, description))
         self.queue.add(key, RecordEntry(fingerprint=fingerprint, files=names, facts=facts), staged_files)
+        self._note_captions(description)
 
     def amend(self, key: str, description: Description, provenance: Provenance) -> None:
         """Updates the JSON metadata of an exported clip or shot at once, and keeps its fingerprint and other files."""
@@ -156,41 +155,97 @@ class ExportFolder:
         is_unchanged = self.target.has_written(key, content) or description == self.read_description(key)
         amended = replace(self.target.results[key], facts=PackedFacts(_to_facts(provenance, description)))
         self.target.commit({key: amended}, {} if is_unchanged else {key: content})
+        self._note_captions(description)
 
-    def commit_lists(self, captions: Mapping[str, str], dropped: set[str], *, is_complete: bool) -> None:
+    def commit_lists(self, dropped: set[str], unlisted: Mapping[str, list[str]], *, is_complete: bool) -> None:
         """Writes the export's JSON lists of videos and splits, and deletes the `dropped` clips, in one atomic update.
 
+        The lists name what the folder's record holds, whichever command or dataset it came from.
+
         Args:
-            captions: The caption of each video to list, by its name.
             dropped: The clips or shots to delete, each given by the path of its JSON metadata.
+            unlisted: For clips or shots that stay, the sequences that no list may name until they are exported again.
             is_complete: Whether no clip has failed. Changed export settings are saved only then, so that a folder
                 with a mix of old and new files still needs `--redo`.
         """
+        target = self.target
+        changes: dict[str, RecordEntry | None] = dict.fromkeys(dropped)
+        for key, names in unlisted.items():
+            facts = dict(target.results[key].facts.items())
+            facts["unlisted"] = sorted({*facts.get("unlisted", ()), *names})
+            changes[key] = replace(target.results[key], facts=PackedFacts(facts))
+
         if not self._is_claimed:
-            self.target.commit(dict.fromkeys(dropped))
-            if dropped and self.target.results.get(_LISTS, RecordEntry()).files:
-                messages.warning(
-                    f"{self.target.folder}: its JSON lists name the deleted clips until an export succeeds."
-                )
+            target.commit(changes)
+            if dropped and target.results.get(_LISTS, RecordEntry()).files:
+                messages.warning(f"{target.folder}: its JSON lists name the deleted clips until an export succeeds.")
             return
 
-        kept_results = (result for key, result in self.target.results.items() if key not in dropped)
-        all_splits = (pair for result in kept_results for pair in result.facts.get("splits", {}).items())
-        splits = dict(sorted((name, split) for name, split in all_splits if split))
-        contents: dict[str, Content] = {**splits_file(splits)}
-
-        def list_entries(make_entry: Callable[[str, str], dict[str, Any]]) -> Iterator[dict[str, Any]]:
-            for name in sorted(captions):
-                yield make_entry(name, captions[name]) | ({"split": splits[name]} if name in splits else {})
-
-        for file, make_entry in self.format.lists.items():
-            contents[file] = self.target.stage(partial(_write_json_list, list_entries(make_entry)))
+        results = {key: changes.get(key) or target.results[key] for key in self.list_keys() - dropped}
+        splits = dict(sorted(pair for result in results.values() for pair in _list_sequences(result).items()))
+        captions = self._collect_captions(results) if self.format.lists else {}
+        contents: dict[str, Content] = {**splits_file({name: split for name, split in splits.items() if split})}
+        contents |= self._stage_lists(captions, splits)
 
         caption_hashes = sorted(config.digest(pair, 8) for pair in captions.items())
         lists = RecordEntry(fingerprint=config.digest([caption_hashes, splits]), files=sorted(contents))
-        self.target.commit({**dict.fromkeys(dropped), _LISTS: lists}, contents)
+        target.commit({**changes, _LISTS: lists}, contents)
         if self.has_other_settings and is_complete:
             self._commit_settings()
+
+    def _stage_lists(self, captions: Mapping[str, str], splits: Mapping[str, str | None]) -> dict[str, Content]:
+        """Writes the format's lists for `train` and each other split that has clips. No split counts as `train`."""
+
+        def list_entries(
+            names: list[str], make_entry: Callable[[str, str], dict[str, Any]]
+        ) -> Iterator[dict[str, Any]]:
+            for name in names:
+                yield make_entry(name, captions[name]) | ({"split": splits[name]} if splits[name] else {})
+
+        contents: dict[str, Content] = {}
+        for split in clip_filter.SPLITS:
+            names = sorted(name for name in captions if (splits[name] or "train") == split)
+            if names or split == "train":
+                for file, make_entry in self.format.lists.items():
+                    write = partial(_write_json_list, list_entries(names, make_entry))
+                    contents[_name_list(file, split)] = self.target.stage(write)
+        return contents
+
+    def _collect_captions(self, results: Mapping[str, RecordEntry]) -> dict[str, str]:
+        """Returns the caption of each sequence to list. Sequences whose files the user has deleted are left out."""
+        list_folder = cache(lambda folder: files.sizes(self.target.uri(folder)))
+        captions = {}
+        for key, result in results.items():
+            paths = (name.rpartition("/") for name in result.files if name != key)
+            if all(name in list_folder(folder) for folder, _, name in paths):
+                found = ((name, self._find_caption(key, name)) for name in _list_sequences(result))
+                captions |= {name: caption for name, caption in found if caption is not None}
+        return captions
+
+    def _find_caption(self, key: str, sequence_name: str) -> str | None:
+        """Looks up a sequence's caption, or warns and returns None if its description is needed but unreadable."""
+        if sequence_name in self._new_captions:
+            return self._new_captions[sequence_name]
+        if sequence_name in self._listed_captions:  # this spares a request for each clip of the other datasets
+            return self._listed_captions[sequence_name]
+        try:
+            return descriptions.captions(self.read_description(key))[sequence_name] or ""
+        except (InputError, KeyError):
+            messages.warning(f"{self.target.uri(key)}: is missing or damaged, so no list names {sequence_name}.")
+            return None
+
+    def _note_captions(self, description: Description) -> None:
+        if self.format.lists:
+            self._new_captions |= descriptions.captions(description)
+
+    @cached_property
+    def _listed_captions(self) -> dict[str, str]:
+        """The caption of each sequence that the folder's lists named before this command."""
+        return realestate10k.read_captions(map(self.target.uri, self._list_names))
+
+    @property
+    def _list_names(self) -> list[str]:
+        return [_name_list(file, split) for file in self.format.lists for split in clip_filter.SPLITS]
 
     def _commit_settings(self) -> None:
         self.target.put(SETTINGS, config.digest(self.settings), {SETTINGS: json.dumps(self.settings).encode()})
@@ -214,6 +269,17 @@ class ExportFolder:
 def splits_file(splits: Mapping[str, str | None]) -> dict[str, bytes]:
     """Encodes `splits.json` as `{file name: content}`. The result is empty if no clip has a split."""
     return {SPLITS: json.dumps(splits, indent=1).encode()} if any(splits.values()) else {}
+
+
+def _name_list(file: str, split: str) -> str:
+    """Returns the file name of a split's list. Only `train` has the name that training code reads by default."""
+    return file if split == "train" else f"{file.removesuffix('.json')}_{split}.json"
+
+
+def _list_sequences(result: RecordEntry) -> dict[str, str | None]:
+    """Returns the split of each sequence of an exported clip or shot that the lists may name."""
+    facts = dict(result.facts.items())
+    return {name: split for name, split in facts["splits"].items() if name not in facts.get("unlisted", ())}
 
 
 def _is_file_of(sequence_name: str, file_name: str) -> bool:

@@ -2,17 +2,16 @@
 
 import functools
 import os
-import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
 from ...shared import config, files, shards
 from ...shared.errors import InputError
-from ...shared.output import kinds, record
 from ...shared.shards import absent, current, lone_tars, removals, selection
 from ...shared.shards.members import unseal
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
+from ..common import clip_filter
 from ..dataset import journal
 from ..dataset.progress import Progress
 from . import lineage
@@ -34,18 +33,19 @@ class SourceDataset:
         self.shards = shards.folder_of(out)
         self.folder = current.locate(self.shards)[0]
         self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
+        self._splits = clip_filter.Splits(out)
 
     def with_split(self, row: IndexRow) -> IndexRow:
-        """Returns the index row with the split that `curate` gave the clip or its video, or else its stored split.
+        """Returns the index row with the clip's present split."""
+        return with_columns(row, {"split": self._splits.of_row(row)})
 
-        A stored split that holds the clip out overrules an outdated selection, because it may be the newer decision.
-        """
-        split = self._splits.get(row["clip_id"]) or self._splits.get(row["source"]) or row.get("split")
-        if self._is_selection_outdated and row.get("split") in ("validation", "test"):
-            split = row["split"]
-        if split not in ("train", "validation", "test"):  # the split becomes a part of file names
-            split = None
-        return with_columns(row, {"split": split})
+    def is_dropped(self, clip_id: str) -> bool:
+        """Returns whether `curate` has judged a clip, and a person, a filter or a split has dropped it."""
+        return not self.allowed.get(clip_id, True)
+
+    def has_left_split(self, clip_id: str, split: str | None) -> bool:
+        """Returns whether `curate` has moved a clip out of this split. No split counts as `train`."""
+        return clip_id in self.allowed and (self._splits.curated.get(clip_id) or "train") != (split or "train")
 
     def fingerprint(self, rows: Iterable[IndexRow], *options: Any) -> str:
         """Hashes the options, these index rows, and the content of the tars that hold their labels."""
@@ -149,7 +149,14 @@ class SourceDataset:
     @functools.cached_property
     def lacks_selection(self) -> bool:
         """Whether the dataset was curated, but its selection is missing."""
-        return files.exists(record.place(self.folder, kinds.CURATION)) and not selection.has_selection(self.folder)
+        return clip_filter.was_curated(self.out) and not selection.has_selection(self.folder)
+
+    @functools.cached_property
+    def allowed(self) -> dict[str, bool]:
+        """Whether `curate` has allowed each clip that it has judged, by its ID."""
+        with suppress(InputError):  # choosing the clips reports this, and removals must still reach the copies
+            return clip_filter.read_allowed(self.out)
+        return {}
 
     @functools.cached_property
     def is_partial(self) -> bool:
@@ -160,18 +167,3 @@ class SourceDataset:
     def is_unfinished(self) -> bool:
         """Whether `annotate` is still at work on the dataset, or was interrupted."""
         return files.exists(files.join(self.folder, "progress.json")) and not Progress.read(self.folder).complete
-
-    @functools.cached_property
-    def _is_selection_outdated(self) -> bool:
-        return selection.has_selection(self.folder) and not selection.is_current(self.folder, warn=True)
-
-    @functools.cached_property
-    def _splits(self) -> dict[str, str]:
-        """Maps each clip ID and each source video to the train, validation or test split that `curate` assigned.
-
-        New labels do not change the splits, so an outdated selection is used too, with a warning.
-        """
-        if not selection.has_selection(self.folder):
-            return {}
-        rows = (row for rows in selection.iter_selection(self.folder, ["clip_id", "source", "split"]) for row in rows)
-        return {row[column]: sys.intern(row["split"] or "") for row in rows for column in ("clip_id", "source")}

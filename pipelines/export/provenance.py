@@ -29,11 +29,13 @@ class Provenance:
 
     It includes the clips of a shot that are not exported, because they affect its cameras."""
     options_hash: str = ""
-    """A hash of the format, its options, and the frames and pixels that `--kept` excluded."""
+    """A hash of the format, its options, and the frames and pixels that `curate` excluded."""
     request: str = ""
     """A hash of the filters that chose the clips."""
     splits: dict[str, str | None] = field(default_factory=dict)
     """The split of each sequence, by its name."""
+    unlisted: list[str] = field(default_factory=list)
+    """The sequences that no list may name, because they show a dropped clip or have an outdated split."""
     summary_hash: str = ""
     """See `descriptions.hash_summary`. It lets a repeated export skip reading most descriptions."""
     cropping: list[int] = field(default_factory=list)
@@ -96,7 +98,6 @@ def compare(evidence: Evidence, existing: Provenance, new: Provenance) -> Offere
     has_same_labels = existing.label_hashes and existing.label_hashes.items() <= new.label_hashes.items()
     input_ids = existing.clip_ids | existing.label_hashes.keys()
     loses_splits = any(existing.splits.values()) and not any(new.splits.values())
-    loses_frames = new.num_frames < existing.num_frames and not existing.clip_ids & origin.removed_ids
     has_same_history = origin.has_history(existing.dataset)
     return Offered(
         has_other_origin=not origin.has_identity(existing.dataset) and not has_same_labels,
@@ -104,7 +105,6 @@ def compare(evidence: Evidence, existing: Provenance, new: Provenance) -> Offere
         lacks_selection=loses_splits and origin.lacks_selection,
         lacks_source=existing.has_source_frames and not new.has_source_frames,
         lacks_motion=existing.has_motion and not new.has_motion,
-        lacks_frames=loses_frames and existing.request not in ("", new.request),
         former_clips=tuple(
             evidence.describe(clip_id, VideoHashes(*new.video), has_same_history=has_same_history)
             for clip_id in sorted(existing.clip_ids - new.clip_ids)

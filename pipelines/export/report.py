@@ -1,18 +1,19 @@
 """Counts what became of the clips of an export, and tells the user."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ...shared import files, scale
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from . import descriptions
+from ..common.clip_filter import NOT_KEPT
 from .deletion import show_deleted
 from .descriptions import DESCRIPTIONS, Description
 from .folder import SPLITS
 from .framing import Cropping, SizeChoice, show_cropping
+from .request import ALL_ADVICE
 from .sequence import Format
 
 REDO_ADVICE = "or add --redo to replace the existing files"
@@ -25,9 +26,8 @@ class ExportReport:
     """Counts the clips that an export has written, reused, left out or failed on, and prints the summary."""
 
     filtered: Counter[str]
-    """The clips that `--kept` or `--commercial` left out, by reason."""
-    captions: dict[str, str] = field(default_factory=dict)
-    """The caption of each sequence that the format's lists name."""
+    """The clips that the filters left out, by reason."""
+    num_sequences: int = 0
     new: int = 0
     old: int = 0
     held_out: int = 0
@@ -48,24 +48,17 @@ class ExportReport:
     """The files that still show a removed or filtered clip, because they are shared, edited or unrecorded."""
     edited_files: list[str] = field(default_factory=list)
     """The obsolete files that were not deleted, because the user has edited them."""
-    unselected: dict[str, str] = field(default_factory=dict)
-    """Why each clip of this dataset stays in the folder although the command does not select it, by its ID."""
     unsuitable: dict[str, str] = field(default_factory=dict)
     """Why each clip that lacks labels was left out, by its ID."""
     failures: dict[str, str] = field(default_factory=dict)
     """Why each clip failed, by its ID."""
 
-    def unlist(self, names: Iterable[str]) -> None:
-        """Leaves these sequences out of the JSON files that list all exported videos."""
-        for name in names:
-            self.captions.pop(name, None)
-
     def add(self, description: Description, cropping: Cropping, *, is_new: bool) -> None:
-        """Counts an exported clip or shot, and collects the captions and warnings from its JSON metadata.
+        """Counts an exported clip or shot, and collects the warnings from its JSON metadata.
 
         `is_new` is False if the files were already up to date.
         """
-        self.captions |= descriptions.captions(description)
+        self.num_sequences += len(description["sequences"])
         self.unsuitable |= description.get("left_out", {})
 
         for sequence in description["sequences"]:
@@ -90,8 +83,8 @@ class ExportReport:
         """Prints the summary and the warnings of an export. Raises InputError if the export is incomplete or empty."""
         existing = f"; {self.old:,} already there" if self.old else ""
         messages.result(f"Exported {number(self.new, 'clip')} to {to}{existing}.")
-        if len(self.captions) < self.new + self.old:
-            messages.result(f"The clips are joined into {number(len(self.captions), 'shot')}.")
+        if self.num_sequences < self.new + self.old:
+            messages.result(f"The clips are joined into {number(self.num_sequences, 'shot')}.")
         show_filtered(self.filtered)
         if self.remaining:
             messages.result(f"The folder also holds {number(self.remaining, 'clip')} from earlier exports.")
@@ -107,9 +100,8 @@ class ExportReport:
             messages.note(*_format_reasons(self.method_notes))
         show_units(self.scale_sources)
         if self.held_out:
-            messages.warning(
-                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or "
-                "testing. Do not train on those clips."
+            messages.note(
+                f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out for validation or testing."
             )
 
         self._raise_if_incomplete(to)
@@ -141,7 +133,7 @@ class ExportReport:
 
         if self.unwanted_files:
             raise InputError(
-                f"{to}: still shows removed clips, for example in {self.unwanted_files[0]}. "
+                f"{to}: still shows removed or dropped clips, for example in {self.unwanted_files[0]}. "
                 "Delete those files, or repeat the command that exported them."
             )
 
@@ -149,7 +141,7 @@ class ExportReport:
             raise InputError(f"{to}: no clip could be exported, because all lack labels that this format needs")
 
     def _show_warnings(self, to: str) -> None:
-        """Prints the warnings of the exported clips, and lists the outdated, unselected, skipped and failed clips."""
+        """Prints the warnings of the exported clips, and lists the outdated, skipped and failed clips."""
         for note in self.notes[:_MAX_SHOWN]:
             messages.warning(note)
         if len(self.notes) > _MAX_SHOWN:
@@ -159,11 +151,6 @@ class ExportReport:
 
         if self.outdated:
             messages.warning("The frames and labels of these clips were not updated:", *_format_reasons(self.outdated))
-        if self.unselected:
-            messages.warning(
-                "This command does not select these clips, but their files stay. To delete them, add --redo.",
-                *_format_reasons(self.unselected),
-            )
         if self.unsuitable:
             count = number(len(self.unsuitable), "clip")
             messages.warning(
@@ -174,8 +161,10 @@ class ExportReport:
 
 
 def show_filtered(reasons: Counter[str]) -> None:
-    """Prints how many clips the user's filters left out, for each reason."""
+    """Prints how many clips the filters left out, for each reason."""
     messages.result(*(f"Left out {number(count, 'clip')}: {reason}." for reason, count in reasons.most_common()))
+    if reasons[NOT_KEPT]:
+        messages.note(ALL_ADVICE)
 
 
 def show_distortion(num_clips: int) -> None:

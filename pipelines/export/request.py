@@ -8,12 +8,20 @@ from dataclasses import dataclass
 from ...curate.find import find_row
 from ...shared import config
 from ...shared.errors import InputError
-from ..common.clip_filter import ClipFilter, describe_left_out
+from ..common.clip_filter import NOT_KEPT, ClipFilter, describe_left_out
 from . import shots
+
+ALL_ADVICE = "To include the clips whose labels failed a check, add --all."
 
 
 class NoClipPasses(InputError):
-    """The filters of an export or a publication leave out every clip."""
+    """The filters of an export, a publication or a repair leave out every clip."""
+
+    @classmethod
+    def of(cls, dataset_folder: str, participle: str, left_out: Counter[str]) -> "NoClipPasses":
+        """Says why no clip can be "exported", for example. `left_out` counts the clips by reason."""
+        advice = f". {ALL_ADVICE}" if left_out[NOT_KEPT] else ""
+        return cls(f"{dataset_folder}: no clip can be {participle} ({describe_left_out(left_out)}){advice}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,7 +44,15 @@ class ExportRequest:
 
     def hash_filters(self) -> str:
         """Returns a hash of the options that choose the clips."""
-        return config.digest([self.clip_id, self.shard, self.filters.kept, self.filters.commercial], 8)
+        return self._hash(self.filters.kept, self.filters.commercial)
+
+    def covers(self, filters_hash: str) -> bool:
+        """Returns whether this call is about all clips of an earlier one, whatever their filters were."""
+        combinations = itertools.product((False, True), repeat=2)
+        return self.is_for_whole_dataset or filters_hash in itertools.starmap(self._hash, combinations)
+
+    def _hash(self, kept: bool, commercial: bool) -> str:
+        return config.digest([self.clip_id, self.shard, kept, commercial], 8)
 
     def choose_groups(self, dataset_folder: str, left_out: Counter[str], *, shot: bool) -> Iterator[shots.ClipGroup]:
         """Returns a lazy iterator over the clips to export, in groups that are exported together.
@@ -54,7 +70,7 @@ class ExportRequest:
         if self.clip_id is None:
             first_group = next(groups, None)
             if first_group is None:
-                raise NoClipPasses(f"{dataset_folder}: no clip can be exported ({describe_left_out(left_out)})")
+                raise NoClipPasses.of(dataset_folder, "exported", left_out)
             return itertools.chain([first_group], groups)
 
         reason = find_row(dataset_folder, self.clip_id)["reason"] or "by --kept or --commercial"

@@ -5,8 +5,6 @@ command resumes an interrupted export.
 """
 
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,7 +12,7 @@ from ...curate.find import resolve_id
 from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.output import Output, kinds
-from ...shared.process import messages
+from ...shared.process import messages, terminal
 from ...shared.shards import current
 from ..common.clip_filter import ClipFilter
 from ..dataset import journal
@@ -51,10 +49,8 @@ def export(
     size_choice = parse_size(size, allows_whole=False)
     origin = SourceDataset(dataset_folder)
     options_hash = config.digest([size, shot])
-    with (
-        output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target,
-        _delete_export_of_removed_clips(target, origin),
-    ):
+    with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target:
+        _delete_export_of_removed_clips(target, origin)
         joined = look.find_shot(dataset_folder, clip_id, join=shot)
         sequence = ExportSequence(joined, size_choice, SourceReader(dataset_folder), even=False, undistort=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
@@ -74,6 +70,8 @@ def export(
 
     messages.result_path(to, f"Exported {sequence.name} with all its labels to {to}.")
     show_deleted({clip_id for export in earlier for clip_id in export.clip_ids} - provenance.clip_ids, "this export")
+    if clip_id is not None:
+        _warn_if_dropped(origin, resolve_id(dataset_folder, clip_id))
     for note in sequence.notes:
         messages.warning(f"{sequence.name}: {note}")
     show_cropping({sequence.cropping: len(rows)}, size_choice, allows_whole=False)
@@ -83,33 +81,23 @@ def export(
     return Path(to)
 
 
-@contextmanager
-def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> Iterator[None]:
-    """Deletes an earlier export on entry, if the user has since removed all its clips from the dataset.
-
-    If only some were removed, the `with` block is expected to overwrite the export. If the block raises InputError, a
-    warning names the removed clips that are still in the files.
-    """
+def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> None:
+    """Deletes an earlier export if the user has since removed one of its clips, whatever becomes of the new one."""
     evidence = Evidence(origin)
-    shown_removed_ids = set()
     for key, result in list(target.results.items()):
         existing = upgrade.read_single_provenance(key, result, origin)
-        removed_ids = {clip for clip in existing.clip_ids if evidence.is_removed(clip, VideoHashes(*existing.video))}
-        if removed_ids == existing.clip_ids:
+        if any(evidence.is_removed(clip_id, VideoHashes(*existing.video)) for clip_id in existing.clip_ids):
             target.commit({key: None})
-            messages.status(f"Deleted the files of the removed clip {key} from {target.folder}.")
-        else:
-            shown_removed_ids |= removed_ids
+            show_deleted(existing.clip_ids, "this export")
     if target.spared_files:
         edited_uris = map(target.uri, sorted(target.spared_files))
         messages.warning("These files of a removed clip were not deleted, because they have been edited:", *edited_uris)
 
-    try:
-        yield
-    except InputError:
-        for clip_id in sorted(shown_removed_ids):
-            messages.warning(f"The files in {target.folder} still show the removed clip {clip_id}.")
-        raise
+
+def _warn_if_dropped(origin: SourceDataset, clip_id: str) -> None:
+    if origin.is_dropped(clip_id):
+        command = terminal.command("worldreel", "curate", origin.folder, "--explain", clip_id)
+        messages.warning(f"{clip_id}: is exported by its ID, although `curate` has dropped it. `{command}` says why.")
 
 
 def _check_replacement(target: Output, origin: SourceDataset, options_hash: str, new: Provenance) -> None:
@@ -138,7 +126,7 @@ def export_all(
     format_name: str,
     *,
     clip_id: str | None = None,
-    kept: bool = False,
+    kept: bool | None = None,
     commercial: bool = False,
     shot: bool = False,
     size: str = "source",
@@ -154,7 +142,7 @@ def export_all(
         to: The folder or bucket of the export.
         format_name: The name of a module in `formats`, with hyphens for underscores.
         clip_id: The only clip to export. By default, all clips that pass the filters are exported.
-        kept: Whether to export only the clips and frames that `curate` kept.
+        kept: Whether to export only what `curate` kept, or also clips with failed labels; see `ClipFilter.of`.
         commercial: Whether to export only clips whose licences allow commercial use.
         shot: Whether to join consecutive clips.
         size: `source`, `stored`, `whole`, WIDTHxHEIGHT, or whole:WIDTHxHEIGHT.
@@ -174,10 +162,15 @@ def export_all(
 
     origin = SourceDataset(dataset_folder)
     settings = {"format": format_name, "size": size, "shot": shot}
+    if clip_id is None:
+        filters = ClipFilter.of(dataset_folder, kept=kept, commercial=commercial)
+    else:
+        clip_id = resolve_id(dataset_folder, clip_id)
+        filters = ClipFilter.for_clip(dataset_folder, clip_id, kept=kept, commercial=commercial)
     request = ExportRequest(
-        clip_id=clip_id and resolve_id(dataset_folder, clip_id),
+        clip_id=clip_id,
         shard=current.split_uri(dataset_folder)[1],
-        filters=ClipFilter(kept=kept, commercial=commercial),
+        filters=filters,
         has_motion=format_name == "npz" and motion,
         redo=redo,
     )
@@ -214,6 +207,8 @@ def export_all(
             with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
                 _withdraw_clips(origin, ExportFolder(target, settings, format_), request, is_all_filtered)
         raise
+    if clip_id is not None:
+        _warn_if_dropped(origin, clip_id)
     report.show(to, format_, size_choice)
 
 

@@ -216,7 +216,7 @@ class Format:
     version: int = 2
     """A part of every sequence's fingerprint. Raise it if the same labels and options give other files than before."""
     lists: Mapping[str, Callable[[str, str], dict[str, Any]]] = field(default_factory=dict)
-    """JSON files that list all sequences: by file name, a function that makes an entry from a name and a caption."""
+    """The JSON lists for training: by file name, a function that makes an entry from a name and a caption."""
     recaption: Callable[[str, str, str, Path], None] | None = None
     """For a format whose files hold the caption: writes those files again, without the source video.
 

@@ -8,7 +8,7 @@ import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Any, cast
@@ -19,6 +19,7 @@ from ...shared.output import StagedFile
 from ...shared.shards.exclusion_columns import excludes_behind_scene, name_behind_scene
 from ...shared.shards.index import INDEX, SCORE
 from ...shared.shards.row_types import IndexRow
+from ..common import clip_filter
 from ..engine.cpu_workers import CpuWorkers, make_task
 from ..engine.tasks import Done, Task
 from . import commit_queue, descriptions, shots, upgrade
@@ -121,18 +122,16 @@ class ExportUpdate:
         queue.commit_batch()  # only results without new files can be left
 
     def finish(self, *, knows_clips: bool = True) -> None:
-        """Ends an export: deletes obsolete clips of earlier exports, and writes the JSON lists of the exported videos.
+        """Ends an export: deletes obsolete clips of earlier exports, and writes the JSON lists of the folder.
 
         Pass `knows_clips=False` if the filters could not be evaluated. Only removed clips are deleted then.
         """
         report = self._report
-        if not self._requested_ids:  # a refused command keeps the lists, apart from the clips that must leave them
-            report.captions = dict(self._folder.listed_captions)
-
         exported_ids = self._requested_ids - self._failed_ids
         for_stored_frames = Evidence(self._origin, set(self._failed_ids))
         for_source_frames = Evidence(self._origin, self._failed_ids | self._ids_without_source)
         dropped_keys = set()
+        unlisted = {}
         files_of_removed_clips = set()
         for key in sorted(self._existing.keys):
             existing = self._existing[key]
@@ -142,28 +141,25 @@ class ExportUpdate:
 
             evidence = for_source_frames if existing.has_source_frames else for_stored_frames
             left_out = self._describe_left_out(key, evidence, knows_clips=knows_clips)
-            if any(clip.cause is Cause.REMOVED for clip in left_out.values()):
+            removed_ids = {clip_id for clip_id, clip in left_out.items() if clip.cause is Cause.REMOVED}
+            if removed_ids:
                 files_of_removed_clips.update(self._folder.target.results[key].files)
-
-            unwanted_ids = set()
-            for clip_id, clip in left_out.items():
-                action, reason = self._decide(clip)
-                if action is Action.DELETE:
-                    unwanted_ids.add(clip_id)
-                elif action is Action.REFUSE:
-                    self._refuse([clip_id], reason)
+            unwanted_ids = self._find_unwanted(left_out)
 
             has_failed = not self._failed_ids.isdisjoint(existing.clip_ids)
             if unwanted_ids == left_out.keys() and not has_failed and self._folder.knows_files(key):
                 dropped_keys.add(key)
                 report.deleted_ids |= unwanted_ids | (existing.clip_ids & report.unsuitable.keys())
-                if not self._requested_ids:
-                    report.unlist(existing.splits)
+            elif not self._update_leftover(key, unwanted_ids, removed_ids):
+                dropped_keys.add(key)
+                report.deleted_ids |= existing.clip_ids - exported_ids
             else:
-                with self._failing_alone(key, unwanted_ids):
-                    self._update_leftover(key, unwanted_ids, has_failed=has_failed)
+                report.remaining += 0 if has_failed or unwanted_ids else len(existing.clip_ids)
+                filtered_ids = {clip_id for clip_id, clip in left_out.items() if clip.cause is Cause.FILTERED}
+                if names := self._find_unlistable(key, unwanted_ids | filtered_ids):
+                    unlisted[key] = names
 
-        self._folder.commit_lists(report.captions, dropped_keys, is_complete=not report.failures)
+        self._folder.commit_lists(dropped_keys, unlisted, is_complete=not report.failures)
         target = self._folder.target
         report.unwanted_files += map(target.uri, sorted(files_of_removed_clips & target.spared_files))
         report.edited_files += map(target.uri, sorted(target.spared_files))
@@ -330,7 +326,11 @@ class ExportUpdate:
                 self._folder.queue_result(
                     key,
                     description,
-                    replace(plan.provenance, has_source_frames=descriptions.has_source_frames(description)),
+                    replace(
+                        plan.provenance,
+                        has_source_frames=descriptions.has_source_frames(description),
+                        unlisted=[] if self._may_list(plan) else list(descriptions.splits(description)),
+                    ),
                     fingerprint=plan.fingerprint,
                     staged_files=staged_files,
                     keeps_other_files=plan.is_reusable,
@@ -342,6 +342,12 @@ class ExportUpdate:
         if not descriptions.has_source_frames(description):
             self._ids_without_source |= plan.provenance.clip_ids
         self._report.add(description, Cropping(*plan.provenance.cropping), is_new=bool(staged_files))
+
+    def _may_list(self, plan: _ExportPlan) -> bool:
+        """Returns False if a clip has passed only because the user named it, and `curate` has not allowed it."""
+        if self._request.clip_id is None or not clip_filter.was_curated(self._origin.out):
+            return True
+        return all(self._origin.allowed.get(clip_id) for clip_id in plan.provenance.clip_ids)
 
     def _fail(self, plan: _ExportPlan, reason: str) -> None:
         """Reports the clips of a group as failed. Their existing files stay."""
@@ -360,7 +366,7 @@ class ExportUpdate:
         """
         rows = group.rows
 
-        # `--kept` states its exclusions in columns that the index does not have.
+        # The filter states its exclusions in columns that the index does not have.
         exclusions = [{name: row[name] for name in _without_ignored(row).keys() - _INDEX_COLUMNS} for row in rows]
         return replace(
             Provenance.from_rows(self._origin, rows, label_hashes={}),
@@ -397,7 +403,7 @@ class ExportUpdate:
             self._refuse([row["clip_id"] for row in rows], reason)
             if not new.has_source_frames and key not in self._current_keys:
                 # Splits need no video. Neither does a caption that only the description and the lists hold.
-                with self._failing_alone(key, unwanted_ids=set()):
+                with self._failing_alone(key):
                     description = self._folder.read_description(key)
                     corrected = descriptions.refresh_metadata(
                         description, rows, with_captions=not self._folder.format.recaption
@@ -411,79 +417,114 @@ class ExportUpdate:
         request = self._request
         existing = self._existing[key]
         is_given_up = self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids)
-        has_same_filters = existing.request == request.hash_filters() or (request.redo and request.is_for_whole_dataset)
-        is_covered = has_same_filters and self._origin.has_identity(existing.dataset)
+        is_ours = self._origin.has_identity(existing.dataset)
+        has_new_filter = existing.request != request.hash_filters()
+        needs_source = has_new_filter and existing.has_source_frames and self._folder.settings["size"] != "stored"
 
         def describe(clip_id: str) -> LeftOut:
             if evidence.is_removed(clip_id, VideoHashes(*existing.video)):
                 return LeftOut(cause=Cause.REMOVED)
             if knows_clips and is_given_up:
                 return LeftOut(cause=Cause.GIVEN_UP)
-            if not knows_clips or not is_covered:
+            if not (knows_clips and is_ours and request.covers(existing.request)):
                 return LeftOut(cause=Cause.NOT_COVERED)
+            if has_new_filter and not self._requested_ids and not self._origin.is_dropped(clip_id):
+                return LeftOut(cause=Cause.NOT_COVERED)  # a filter that passes nothing is refused, and not applied
+
             video = VideoHashes(*existing.video) if existing.video else upgrade.read_video(self._folder.target.uri(key))
-            return evidence.describe(clip_id, video, has_same_history=self._origin.has_history(existing.dataset))
+            clip = evidence.describe(clip_id, video, has_same_history=self._origin.has_history(existing.dataset))
+            if clip.cause is Cause.FILTERED and needs_source:
+                return replace(clip, lacks_source=evidence.lacks_source(clip_id, self._sources))
+            return clip
 
         return {clip_id: describe(clip_id) for clip_id in sorted(existing.clip_ids - self._requested_ids)}
 
-    @contextmanager
-    def _failing_alone(self, key: str, unwanted_ids: set[str]) -> Iterator[None]:
-        """Turns an edited or damaged description of an exported clip or shot into a failure of only its own clips.
+    def _find_unwanted(self, left_out: dict[str, LeftOut]) -> set[str]:
+        """Returns the IDs of the clips to delete, and reports those whose deletion is refused."""
+        unwanted_ids = set()
+        for clip_id, clip in left_out.items():
+            action, reason = self._decide(clip)
+            if action is Action.DELETE:
+                unwanted_ids.add(clip_id)
+            elif action is Action.REFUSE:
+                self._refuse([clip_id], reason)
+        return unwanted_ids
 
-        Their videos stay in the export's lists, unless they may show one of the clips `unwanted_ids`.
-        """
+    @contextmanager
+    def _failing_alone(self, key: str) -> Iterator[None]:
+        """Turns an edited or damaged description of an exported clip or shot into a failure of only its own clips."""
         try:
             yield
         except InputError as error:
-            existing = self._existing[key]
-            self._report.failures |= dict.fromkeys(sorted(existing.clip_ids), str(error))
-            self._failed_ids |= existing.clip_ids
-            for name in existing.splits:
-                if unwanted_ids:
-                    self._report.unlist([name])
-                    self._report.unwanted_files += self._folder.find_files(key, name)
-                elif name in self._folder.listed_captions:
-                    self._report.captions.setdefault(name, self._folder.listed_captions[name])
+            clip_ids = self._existing[key].clip_ids
+            self._report.failures |= dict.fromkeys(sorted(clip_ids), str(error))
+            self._failed_ids |= clip_ids
 
-    def _update_leftover(self, key: str, unwanted_ids: set[str], *, has_failed: bool) -> None:
-        """Applies licence changes and clip removals to files of an earlier export that this run has not rewritten.
+    def _update_leftover(self, key: str, unwanted_ids: set[str], removed_ids: set[str]) -> bool:
+        """Applies licence changes and deletions to files of an earlier export that this run has not rewritten.
 
-        `unwanted_ids` are the clips that have since been removed or filtered out. An exported video that contains one
-        is taken off the export's JSON lists of videos. It is deleted if all its clips are unwanted and its file names
-        were recorded. Otherwise, its files are reported to the user.
+        `unwanted_ids` are the clips to delete, which include the `removed_ids`. Returns False if all files must go,
+        because those of a removed clip cannot be deleted on their own.
         """
         existing = self._existing[key]
         licences = {clip_id: self._origin.licences.get(clip_id, old) for clip_id, old in existing.licences.items()}
-        if licences != existing.licences and self._origin.has_identity(existing.dataset):
-            description = descriptions.with_licences(self._folder.read_description(key), licences)
-            existing = replace(existing, licences=licences)
-            self._folder.amend(key, description, existing)
+        with self._failing_alone(key):
+            if licences != existing.licences and self._origin.has_identity(existing.dataset):
+                description = descriptions.with_licences(self._folder.read_description(key), licences)
+                existing = replace(existing, licences=licences)
+                self._folder.amend(key, description, existing)
+            if not unwanted_ids or self._delete_sequences(key, existing, unwanted_ids, removed_ids):
+                return True
 
-        if not has_failed and not unwanted_ids:
-            self._report.remaining += len(existing.clip_ids)
-            if (
-                self._requested_ids
-                and self._request.is_for_whole_dataset
-                and self._origin.has_identity(existing.dataset)
-            ):
-                unselected_ids = existing.clip_ids - self._requested_ids
-                if not self._origin.has_history(existing.dataset):
-                    unselected_ids &= self._origin.clip_ids  # the others came from another dataset at this path
-                self._report.unselected |= dict.fromkeys(sorted(unselected_ids), "an earlier command exported it")
-            return
+        if removed_ids and self._folder.knows_files(key):
+            return False
+        if unwanted_ids:
+            self._report.unwanted_files += (
+                uri for name in existing.splits for uri in self._folder.find_files(key, name)
+            )
+        return True
 
-        for sequence in self._folder.read_description(key)["sequences"]:
-            name = sequence["name"]
+    def _delete_sequences(self, key: str, existing: Provenance, unwanted_ids: set[str], removed_ids: set[str]) -> bool:
+        """Deletes the sequences of a shot that show a removed clip or only unwanted ones, and reports other unwanted.
+
+        A removal outranks the other clips of its sequence, even if this is their last copy. Returns False if the
+        description is missing, so that the sequences are not known.
+        """
+        sequences = self._folder.read_description(key)["sequences"]
+        for sequence in sequences:
             clip_ids = {clip["clip_id"] for clip in sequence["clips"]}
-            if clip_ids <= unwanted_ids and self._folder.knows_files(key):
-                self._report.unlist([name])
-                self._folder.delete_sequence(key, name, existing)
+            if (clip_ids <= unwanted_ids or clip_ids & removed_ids) and self._folder.knows_files(key):
+                self._folder.delete_sequence(key, sequence["name"], existing)
                 self._report.deleted_ids |= clip_ids
             elif clip_ids & unwanted_ids:
-                self._report.unlist([name])
-                self._report.unwanted_files += self._folder.find_files(key, name)
-            elif has_failed and not self._folder.has_other_settings:
-                self._report.captions.setdefault(name, sequence["caption"])
+                self._report.unwanted_files += self._folder.find_files(key, sequence["name"])
+        return bool(sequences)
+
+    def _find_unlistable(self, key: str, rejected_ids: set[str]) -> list[str]:
+        """Returns the sequences of an earlier export that stay in the folder, but must leave its lists.
+
+        They have other settings than the folder, or show a clip that this command rejects, that `curate` has dropped,
+        or that has moved to another split.
+        """
+        existing = self._existing[key]
+        splits = self._folder.target.results[key].facts["splits"]
+        if self._folder.has_other_settings:
+            return list(splits)
+
+        def is_barred(clip_id: str, split: str | None) -> bool:
+            is_outdated = self._origin.is_dropped(clip_id) or self._origin.has_left_split(clip_id, split)
+            return clip_id in rejected_ids or (is_outdated and self._origin.has_identity(existing.dataset))
+
+        names = [name for name, split in splits.items() if any(is_barred(clip, split) for clip in existing.clip_ids)]
+        if names and len(splits) > 1:
+            with suppress(InputError):  # only the description tells which sequence shows which clip
+                for sequence in self._folder.read_description(key)["sequences"]:
+                    name = sequence["name"]
+                    if name in names and not any(
+                        is_barred(clip["clip_id"], splits[name]) for clip in sequence["clips"]
+                    ):
+                        names.remove(name)
+        return names
 
 
 def _without_ignored(row: IndexRow, needed: tuple[str, ...] = ()) -> IndexRow:

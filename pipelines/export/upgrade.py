@@ -2,11 +2,9 @@
 
 import itertools
 import os
-import shutil
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 from ...shared import config, privacy
@@ -103,6 +101,15 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
         if any(_is_foreign(sequence, origin, video_names) for sequence in description["sequences"]):
             foreign_choices.add(choice)
 
+    # The lists are built from the record, in which the first releases did not name the sequences.
+    target.commit(
+        {
+            key: replace(target.results[key], facts={**facts[key], "splits": provenances[key].splits})
+            for key in old_keys
+            if "splits" not in facts[key]
+        }
+    )
+
     old_events = (event for event in journal.read(origin.folder, "exported") if "format" not in event)
     folder_names = {os.path.basename(event["to"].rstrip("/")) for event in old_events}
     was_exported_here = os.path.basename(target.folder) in folder_names
@@ -182,9 +189,3 @@ def read_single_provenance(clip_id: str, result: RecordEntry, origin: SourceData
         has_index="shard index" in inputs,
         has_source_frames="source video" in inputs,
     )
-
-
-def copy_old_folders(export: Path) -> None:
-    """Gives the folders of an exported clip their former names too."""
-    if (export / "instances").exists():
-        shutil.copytree(export / "instances", export / "things")

@@ -15,6 +15,7 @@ from ...shared.shards.row_types import IndexRow
 from ..common.hub import CARD, PREVIEWS
 from ..maintain.publications import discard_unfinished
 from . import deletion, lineage
+from .decision import Action, Request, decide
 from .deletion import Evidence, VideoHashes, show_deleted
 from .origin import SourceDataset
 from .request import NoClipPasses
@@ -23,13 +24,14 @@ from .request import NoClipPasses
 class _Holdings:
     """The clips in the shards of a copy, and which of them the dataset has since removed or relicensed."""
 
-    def __init__(self, origin: SourceDataset, copy_folder: str) -> None:
+    def __init__(self, origin: SourceDataset, copy_folder: str, *, with_dropped: bool) -> None:
+        """Reads the copy's indexes. `with_dropped` treats a clip that `curate` has dropped like a removed one."""
         self.ids_by_shard: dict[str, set[str]] = {}
         self.unreadable_shards: list[str] = []
         self.removed_ids: set[str] = set()
         self.relicensed_ids: set[str] = set()
         self.suspect_ids: set[str] = set()
-        """The clips that seem to come from a removed video, on evidence that is too weak to delete them."""
+        """The clips that seem to come from a removed video, on too weak evidence, or are dropped last copies."""
 
         record = output.read(copy_folder)
         results = record.results.values() if record else ()
@@ -54,6 +56,9 @@ class _Holdings:
                 is_removed = evidence.is_removed(clip_id, video)
                 if clip_id in origin.removed_ids or (is_removed and self.is_ours):
                     self.removed_ids.add(clip_id)
+                elif with_dropped and self.is_ours and origin.is_dropped(clip_id):
+                    action, _ = decide(evidence.describe(clip_id, video, has_same_history=True), Request())
+                    (self.removed_ids if action is Action.DELETE else self.suspect_ids).add(clip_id)
                 elif is_removed or evidence.may_be_removed(video):
                     self.suspect_ids.add(clip_id)
                 elif origin.licences.get(clip_id, row["licence"]) != row["licence"]:
@@ -105,9 +110,9 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
     """Deletes the removed clips from a copy of a dataset, and warns about the tars that remain outdated.
 
     `no_clip_passes` means that the filters now reject every clip, so no later update could replace the copy. It is
-    emptied if it came from `origin`, and if each of its clips was removed or has another licence by now.
+    emptied if it came from `origin`, and if each of its clips was removed, dropped or relicensed by now.
     """
-    holdings = _Holdings(origin, copy_folder)
+    holdings = _Holdings(origin, copy_folder, with_dropped=no_clip_passes)
 
     # The removals and licences of one dataset are no reason to delete the clips of another.
     unwanted_ids = set() if holdings.is_foreign else holdings.removed_ids
@@ -119,14 +124,14 @@ def _withdraw(origin: SourceDataset, copy_folder: str, kind: Kind, *, no_clip_pa
             target.keep_only(())
             lineage.inherit_removals(target.folder, origin.folder)
         show_deleted(unwanted_ids, copy_folder)
-        messages.result("No clip is left there, because all were removed or their licences have changed.")
+        messages.result("No clip is left there, because all were removed or dropped, or their licences have changed.")
         return
 
     if holdings.removed_ids and not holdings.is_foreign:
         with contextlib.suppress(InputError), output.write(copy_folder, kind, inputs=[origin.folder]) as target:
             _delete_removed_clips(target, kind, holdings)
             lineage.inherit_removals(target.folder, origin.folder)
-        holdings = _Holdings(origin, copy_folder)
+        holdings = _Holdings(origin, copy_folder, with_dropped=no_clip_passes)
 
     outdated_shards = holdings.find_shards(holdings.removed_ids | holdings.suspect_ids | holdings.relicensed_ids)
     if origin.removed_ids:

@@ -2,6 +2,7 @@
 
 import hashlib
 import itertools
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,7 +23,10 @@ from ....shared.shards import current
 from ....shared.shards.row_types import IndexRow
 from ....shared.shards.scores import with_index_scores
 from ... import sources
+from ...common.clip_filter import ClipFilter
 from ...export.origin import SourceDataset
+from ...export.report import show_filtered
+from ...export.request import NoClipPasses
 from ...sources import datasets, lists
 
 VERSION = 11
@@ -122,7 +126,7 @@ def divide_into_parts(source: str, sample: int | None, *, for_repair: bool = Fal
             for uri in uris
         ]
     else:
-        rows = list(_list_clips(SourceDataset(source), for_repair))
+        rows = _list_clips_to_repair(source) if for_repair else list(_list_clips(source))
         names = [clip for _, clip, _ in rows]
         noun = "clips"
         parts = list(_group_clips_by_shard(source, [rows[index] for index in _sample_indices(names, sample)]))
@@ -139,12 +143,27 @@ def _sample_indices(names: Sequence[str], sample: int | None) -> list[int]:
     return sorted(np.argsort(hash_texts(pa.array(names, pa.string())))[:sample].tolist()) if names else []
 
 
-def _list_clips(dataset: SourceDataset, for_repair: bool) -> Iterator[tuple[str, str, str | None]]:
-    """Yields the tar name, the ID and the split of each labeled clip. Only a repair needs the splits of `curate`."""
-    for table in shards.iter_index(dataset.out, ["shard", "clip_id", "source", "status", "split"]):
+def _list_clips(source: str) -> Iterator[tuple[str, str, str | None]]:
+    """Yields the tar name, the ID and the stored split of each labeled clip."""
+    for table in shards.iter_index(source, ["shard", "clip_id", "status", "split"]):
         for row in table.to_pylist():
             if row["status"] == "annotated":
-                yield row["shard"], row["clip_id"], (dataset.with_split(row) if for_repair else row)["split"]
+                yield row["shard"], row["clip_id"], row["split"]
+
+
+def _list_clips_to_repair(source: str) -> list[tuple[str, str, str | None]]:
+    """Works like `_list_clips`, but with the splits of `curate`, and without the clips that it does not allow.
+
+    Clips whose labels failed a check are included, because those are the ones that need a repair.
+    """
+    dataset = SourceDataset(source)
+    left_out = Counter[str]()
+    rows = map(dataset.with_split, ClipFilter.of(source, kept=False).rows(source, left_out))
+    listed = [(row["shard"], row["clip_id"], row["split"]) for row in rows]
+    if left_out and not listed:
+        raise NoClipPasses.of(source, "repaired", left_out)
+    show_filtered(left_out)
+    return listed
 
 
 def _group_clips_by_shard(source: str, rows: Sequence[tuple[str, str, str | None]]) -> Iterator[AuditPart]:

@@ -35,7 +35,7 @@ def check_plan(
     """Raises InputError rather than overwrite a dataset of repaired clips with a less complete one.
 
     That could happen when `audit --repair` runs again into the same folder, but on only a sample of the clips, or after
-    a shard, an index or the selection with the splits has gone missing.
+    a shard or an index has gone missing.
     """
     _check_indexes(repair_output)
 
@@ -48,14 +48,14 @@ def check_plan(
     replaced_tars = [repair_output.uri(f"{key}.tar") for key in complete_keys if key not in unchanged_keys]
 
     if replaced_tars and origin is not None:
-        action, reason = decide(
-            Offered(lacks_shard=origin.is_partial, lacks_selection=origin.lacks_selection), Request()
-        )
+        action, reason = decide(Offered(lacks_shard=origin.is_partial), Request())
         if action is Action.REFUSE:
             raise InputError(f"{repair_output.folder}: was not updated, because {reason}, {_OTHER_FOLDER}.")
 
     if is_sample:
         sampled = {name for part in planned_parts for name in (part.place, *part.splits)}
+        if origin is not None:  # `sort_out` decides about the dropped clips
+            sampled.update(filter(origin.is_dropped, origin.allowed))
         removed_ids = origin.removed_ids if origin else set()
         rows = (row for tar in replaced_tars for row in shards.read_stored_index(tar).to_pylist())
         for row in (row for row in rows if sampled.isdisjoint((row["clip_id"], row["source"]))):

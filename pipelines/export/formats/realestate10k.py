@@ -5,6 +5,7 @@ microseconds, the intrinsics as shares of the width and height, two zeros, and t
 """
 
 import json
+from collections.abc import Iterable
 from pathlib import Path
 
 import numpy as np
@@ -33,11 +34,10 @@ def write(sequence: ExportSequence, root: Path) -> None:
     writers.new_file(root / POSES.format(sequence.name)).write_text("".join(f"{line}\n" for line in lines), "utf-8")
 
 
-def read_captions(export_folder: str) -> dict[str, str]:
-    """Returns the caption of each sequence that an existing export lists, by its name."""
-    uri = files.join(export_folder, "annotations.json")
-    entries = json.loads(files.read_bytes(uri)) if files.exists(uri) else []
-    return {entry["clip_name"]: entry["caption"] for entry in entries}
+def read_captions(list_uris: Iterable[str]) -> dict[str, str]:
+    """Returns the caption of each sequence that an export's lists for CameraCtrl name. Other files are ignored."""
+    uris = (uri for uri in list_uris if uri.rpartition("/")[2].startswith("annotations") and files.exists(uri))
+    return {entry["clip_name"]: entry["caption"] for uri in uris for entry in json.loads(files.read_bytes(uri))}
 
 
 def _for_cameractrl(name: str, caption: str) -> dict[str, str]:

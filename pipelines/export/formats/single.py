@@ -6,7 +6,6 @@ import cv2
 import numpy as np
 
 from ....shared.video import exr
-from .. import upgrade
 from ..sequence import ExportSequence, Frame
 from . import colmap, nerfstudio, writers
 
@@ -17,7 +16,6 @@ def write(sequence: ExportSequence, folder: Path) -> None:
     if sequence.has("cameras"):
         colmap.write_model(sequence, folder)
         colmap.note_fixed_camera(sequence)
-    upgrade.copy_old_folders(folder)
 
 
 def _write_label_files(frame: Frame, folder: Path) -> Frame:

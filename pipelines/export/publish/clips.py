@@ -21,7 +21,7 @@ from ....shared.shards.kept import read_kept
 from ....shared.shards.read_ahead import map_ahead
 from ....shared.shards.row_types import IndexRow
 from ...common import hub, upgrade
-from ...common.clip_filter import ALL_CLIPS, ClipFilter
+from ...common.clip_filter import ClipFilter
 from ...dataset import journal
 from ..deletion import show_deleted
 from ..origin import SourceDataset
@@ -51,10 +51,10 @@ def describe(dataset_folder: str, dest: str, which: ClipFilter, codec: Codec) ->
 def publish(
     dataset_folder: str,
     dest: str,
-    which: ClipFilter = ALL_CLIPS,
+    which: ClipFilter | None = None,
     *,
     codec: Codec = "compact",
-    private: bool = False,
+    private: bool | None = None,
     redo: bool = False,
     workers: int | None = None,
     address: str | None = None,
@@ -67,9 +67,9 @@ def publish(
     Args:
         dataset_folder: The dataset to publish.
         dest: A folder, a bucket, or `hf://datasets/USER/NAME`.
-        which: The clips to publish.
+        which: The clips to publish. The default is `ClipFilter.of(dataset_folder)`.
         codec: How the labels are stored.
-        private: Whether the repository on the hub must be private.
+        private: Whether the repository on the Hub must be private; see `hub.create`.
         redo: Whether to give up published clips that came from another dataset, or that this one cannot replace.
         workers: The number of worker processes. The default is one per CPU core, as far as memory allows.
         address: The address of a Ray cluster, or None to work on this machine.
@@ -83,7 +83,7 @@ def publish(
     repository = hub.parse_repository(dest, "dataset")
 
     with withdraw_on_refusal(origin, folder, kinds.PUBLICATION), _warn_on_refusal(origin, repository):
-        groups = _start_grouping(origin, which, published)
+        groups = _start_grouping(origin, which or ClipFilter.of(dataset_folder), published)
         if repository:
             hub.create(repository, "dataset", private=private)
 

@@ -106,7 +106,7 @@ def check_same_labels(target: Output, origin: SourceDataset) -> None:
     def identify_labels(rows: Iterable[IndexRow]) -> Iterator[tuple[str, str]]:
         for row in rows:
             if row["clip_id"] not in origin.removed_ids:
-                yield row["clip_id"], (row["work_key"] or "").partition(":")[0]  # `--kept` appends its exclusions
+                yield row["clip_id"], (row["work_key"] or "").partition(":")[0]  # the filter appends its exclusions
 
     columns = ["clip_id", "work_key"]
     published_keys = set(identify_labels(_read_published_rows(target, columns)))
@@ -115,23 +115,11 @@ def check_same_labels(target: Output, origin: SourceDataset) -> None:
 
 
 def check_inputs(target: Output, origin: SourceDataset) -> None:
-    """Raises InputError if publishing again would lose metadata, because the source dataset now lacks its files.
-
-    These are the shards' indexes, which hold corrected captions and licences, and the table in which `curate` assigns
-    clips to splits.
-    """
-    columns = ["clip_id", "source", "split", "annotator_licences"]
-    published_rows = _read_published_rows(target, columns)
-    published = {row["clip_id"]: (has_index(row), bool(row.get("split"))) for row in published_rows}
-    if not published:
-        return
-
-    for row in map(origin.with_split, _read_rows(origin.out, columns)):
-        had_index, had_split = published.get(row["clip_id"], (False, False))
-        lacks_selection = had_split and not row["split"] and origin.lacks_selection
-        _raise_if_refused(
-            target, Offered(lacks_shard=had_index and not has_index(row), lacks_selection=lacks_selection)
-        )
+    """Raises InputError if the dataset has lost a published clip's index, with its corrected caption and licence."""
+    columns = ["clip_id", "annotator_licences"]
+    if published_ids := {row["clip_id"] for row in _read_published_rows(target, columns) if has_index(row)}:
+        rows = (row for row in _read_rows(origin.out, columns) if row["clip_id"] in published_ids)
+        _raise_if_refused(target, Offered(lacks_shard=not all(map(has_index, rows))))
 
 
 def _raise_if_refused(target: Output, clip: Offered) -> None:

@@ -9,7 +9,7 @@ from ....shared import privacy
 from ....shared.output import Output
 from ....shared.shards import current
 from ....shared.shards.row_types import IndexRow
-from ...common.clip_filter import ClipFilter, describe_left_out
+from ...common.clip_filter import ClipFilter
 from ..origin import SourceDataset
 from ..request import NoClipPasses
 from .content import Codec
@@ -60,7 +60,7 @@ def group_rows(origin: SourceDataset, which: ClipFilter, published: PublicationS
             yield stem, unfilled_shards.pop(stem)
 
     if not published.clips:
-        raise NoClipPasses(f"{origin.out}: no clip can be published ({describe_left_out(published.left_out)})")
+        raise NoClipPasses.of(origin.out, "published", published.left_out)
     yield from unfilled_shards.items()
 
 

@@ -47,7 +47,7 @@ class BreakExplainer:
     def explain(self, earlier: IndexRow, later: IndexRow, unfiltered_rows: Sequence[IndexRow]) -> str:
         """Returns the message for two chosen clips of a video that do not continue each other.
 
-        `unfiltered_rows` are both clips and all clips between them, as they were before `--kept` removed frames.
+        `unfiltered_rows` are both clips and all clips between them, as they were before `curate` excluded frames.
         """
         start = f"{later['source']}: a new piece begins at frame {later['first_frame']}, because "
         first, last = earlier["last_frame"] + 1, later["first_frame"] - 1

@@ -18,7 +18,7 @@ class ClipGroup:
     """
 
     rows: list[IndexRow]
-    """The index rows of the chosen clips, with the frames and pixels that `--kept` excludes."""
+    """The index rows of the chosen clips, with the frames and pixels that `curate` excludes."""
     solved_rows: list[IndexRow]
     """The unfiltered rows of all clips from which the shot's cameras are solved."""
     breaks: Mapping[str, str] = field(default_factory=dict)
@@ -52,11 +52,12 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
 
 
 def group_video(dataset_folder: str, clip_row: IndexRow) -> list[ClipGroup]:
-    """Returns all clips of a clip's video, in groups of consecutive ones."""
+    """Returns a clip and those of its video that `curate` has not dropped, in groups of consecutive ones."""
+    dropped_ids = ClipFilter.for_clip(dataset_folder, clip_row["clip_id"], kept=False).dropped_ids
     path_rows = (row for row in ClipFilter().rows(dataset_folder, Counter()) if row["source"] == clip_row["source"])
     video_rows = next((rows for rows in _group_by_video(path_rows) if has_clip(rows, clip_row["clip_id"])), [])
-    rows = {row["clip_id"]: row for row in video_rows}
-    return list(_group_chosen_clips(rows.values(), rows, BreakExplainer(dataset_folder, commercial=False)))
+    chosen_by_id = {row["clip_id"]: row for row in video_rows if row["clip_id"] not in dropped_ids}
+    return list(_group_chosen_clips(video_rows, chosen_by_id, BreakExplainer(dataset_folder, commercial=False)))
 
 
 def _group_chosen_clips(
