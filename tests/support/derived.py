@@ -8,14 +8,23 @@ from tests.support.command import terminal_output
 from worldreel.curate.report import gallery
 from worldreel.pipelines.evaluate.audit import worker
 from worldreel.pipelines.evaluate.audit.diagnose import AuditResult
+from worldreel.shared.shards import selection
+
+
+def curate_again(dataset: str) -> None:
+    """Renews an outdated selection, as the commands that hand out clips demand."""
+    if selection.has_selection(dataset) and not selection.is_current(dataset, warn=False):
+        living.curate(dataset)
 
 
 def publish(dataset: str, to: str) -> None:
+    curate_again(dataset)
     terminal_output("publish", dataset, to, "--workers=1")
 
 
 def repair(dataset: str, to: str) -> None:
     """The audit is made to accept every clip, so that the labels may be placeholders."""
+    curate_again(dataset)
     with (
         patch.object(worker, "examine", lambda _: AuditResult(verdict="sound")),
         patch.object(gallery, "build_cards", lambda *_: []),

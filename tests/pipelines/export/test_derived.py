@@ -316,6 +316,7 @@ def test_videos_that_curate_holds_out_later_stay_held_out(derive) -> None:
 def test_video_that_the_user_holds_out_after_curating_stays_held_out(derive) -> None:
     living.curate("out")
     correct("a", split="test")
+    assert "worldreel curate" in run("publish out derived", code=1)
     derive("out", "derived")
     run(EXPORT)
     splits = json.loads(Path("to/splits.json").read_text())

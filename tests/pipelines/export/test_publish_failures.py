@@ -135,6 +135,7 @@ def test_the_published_copy_of_a_damaged_clip_stays_and_gets_its_new_licence(dat
     worldreel("publish", dataset, dest)
     flip_bit(dataset, "c1")
     living.correct_index(dataset, "a-00", {"c1": {"licence": "MIT"}})
+    published.select(dataset, validation=0)
 
     assert "clip c1" in refusal("publish", dataset, dest)
     assert [clip.licence for clip in shards.read_clips(dest)] == ["CC0", "MIT", "CC0"]
@@ -157,6 +158,7 @@ def test_published_copy_of_a_damaged_clip_stays_if_it_cannot_be_updated(dataset:
     worldreel("publish", dataset, dest, "--kept")
     before = living.contents(dest)
     living.correct_index(dataset, "a-00", {"c1": new_columns})
+    published.select(dataset, validation=0)
     flip_bit(dataset, "c1")
 
     assert "may have earlier labels or filters" in worldreel("publish", dataset, dest, code=1)
@@ -169,6 +171,7 @@ def test_dropping_the_published_copy_of_a_damaged_clip_needs_redo(dataset: Path,
     worldreel("publish", dataset, dest)
     before = visible_files(dest)
     living.correct_index(dataset, "a-00", {"c1": {"work_key": "relabeled", "annotator_licences": ["MIT"]}})
+    published.select(dataset, validation=0)
     flip_bit(dataset, "c1")
 
     assert "--redo" in refusal("publish", dataset, dest)

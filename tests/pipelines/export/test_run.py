@@ -73,9 +73,8 @@ def test_exported_nerfstudio_poses_use_opengl_axes(truth: AnnotatedClip, folder:
     assert ((mask == 0) == truth.motion.dynamic[t]).all()
 
 
-@pytest.mark.parametrize("name", ["instances", "things"])
-def test_exported_instance_masks_keep_their_ids(truth: AnnotatedClip, folder: Path, name: str) -> None:
-    ids = cv2.imread(str(folder / name / "00003.png"), cv2.IMREAD_UNCHANGED)
+def test_exported_instance_masks_keep_their_ids(truth: AnnotatedClip, folder: Path) -> None:
+    ids = cv2.imread(str(folder / "instances" / "00003.png"), cv2.IMREAD_UNCHANGED)
     assert (ids == truth.motion.instances[3]).all()
     assert ids.any()
 
@@ -132,40 +131,39 @@ def listed(to: object) -> dict[str, str]:
 def test_repeated_export_writes_only_missing_or_changed_clips(run: Path, tmp_path: Path) -> None:
     out = shutil.copytree(run, tmp_path / "out")
     to = tmp_path / "to"
-    assert f"Exported 3 clips to {to}." in export(out, to)
+    assert f"Exported 3 clips to {to}." in export(out, to, "--all")
     complete_files = visible_files(to)
 
     (to / "exported" / "clip1.json").unlink()  # as if it had been interrupted
     (to / "pose_files" / "clip1.txt").unlink()
-    assert f"Exported 1 clip to {to}; 2 already there" in export(out, to)
+    assert f"Exported 1 clip to {to}; 2 already there" in export(out, to, "--all")
     assert visible_files(to) == complete_files
 
     living.correct_index(out, "a-00", {"clip2": {"caption": "corrected"}})
     living.curate(out, min_frames=5)
-    printed = export(out, to, "--kept")
+    printed = export(out, to)
     assert "1 already there.\nLeft out 1 clip: not kept" in printed
-    assert "also holds 1 clip from earlier exports" in printed
+    assert "Deleted the files of 1 clip" in printed
     assert listed(to) == {"clip0": "a room, part 0", "clip2": "corrected"}
 
 
 @pytest.mark.slow
-def test_export_deletes_a_deselected_clip_only_if_the_same_filters_exported_it(run: Path, tmp_path: Path) -> None:
+def test_export_deletes_a_deselected_clip_only_if_the_command_covers_it(run: Path, tmp_path: Path) -> None:
     out = shutil.copytree(run, tmp_path / "out")
     to = tmp_path / "to"
-    export(out, to, "clip0")
-    assert "also holds 1 clip from earlier exports" in export(out, to, "clip1")
-    export(out, to, "--kept")
+    export(out, to, "clip1")
+    assert "also holds 1 clip from earlier exports" in export(out, to, "clip2")
+    assert list(listed(to)) == ["clip1", "clip2"]
 
-    # Curation now keeps only clip0. clip2 was exported by `--kept`, but clip1 by its ID.
     living.correct_index(out, "a-00", {"clip0": {"licence": "own"}})
     living.curate(out, min_frames=5, licences=Licences(allowed=("own",)))
-    assert "Deleted the files of 1 clip" in export(out, to, "--kept")
-    assert {path.stem for path in to.rglob("clip*.*")} == {"clip0", "clip1"}
+    assert "Deleted the files of 2 clips" in export(out, to)
+    assert {path.stem for path in to.rglob("clip*.*")} == {"clip0"}
     assert list(listed(to)) == ["clip0"]
 
 
 @pytest.mark.slow
-def test_export_records_the_split_of_each_clip_and_mentions_held_out_clips(tmp_path: Path) -> None:
+def test_export_records_the_split_of_each_clip_and_lists_only_train_for_training(tmp_path: Path) -> None:
     out = held_out_run(tmp_path / "out")
     to = tmp_path / "to"
     for validation in (0.5, 0):
@@ -174,14 +172,19 @@ def test_export_records_the_split_of_each_clip_and_mentions_held_out_clips(tmp_p
 
         expected = {row["clip_id"]: row["split"] for row in selection.read_selection(out).to_pylist()}
         assert json.loads((to / "splits.json").read_text()) == expected
-        assert {
-            entry["clip_name"]: entry["split"] for entry in json.loads((to / "annotations.json").read_text())
-        } == expected
+        for split, suffix in (("train", ""), ("validation", "_validation")):
+            clip_ids = sorted(clip_id for clip_id in expected if expected[clip_id] == split)
+            for path, field in (
+                (to / f"annotations{suffix}.json", "clip_path"),
+                (to / f"metadata{suffix}.json", "file_path"),
+            ):
+                assert path.exists() == bool(clip_ids)
+                assert not clip_ids or [Path(entry[field]).stem for entry in json.loads(path.read_text())] == clip_ids
 
 
 @pytest.mark.slow
 def test_export_resumes_a_folder_of_an_earlier_release_and_keeps_the_users_files(run: Path, tmp_path: Path) -> None:
-    export(run, tmp_path)
+    export(run, tmp_path, "--all")
     complete_files = visible_files(tmp_path)
     shutil.rmtree(tmp_path / ".worldreel")
     for name in ("splits.json", "exported/clip1.json"):  # it was interrupted before the record of this clip
@@ -189,10 +192,10 @@ def test_export_resumes_a_folder_of_an_earlier_release_and_keeps_the_users_files
     (tmp_path / "pose_files" / "clip0.mine.txt").write_text("mine")
 
     export(run, tmp_path, "clip0", "--size=64x48", code=1)
-    export(run, tmp_path)
+    export(run, tmp_path, "--all")
 
     assert visible_files(tmp_path) == complete_files | {"pose_files/clip0.mine.txt": b"mine"}
-    assert "3 already there" in export(run, tmp_path)
+    assert "3 already there" in export(run, tmp_path, "--all")
 
 
 @pytest.mark.slow
@@ -212,7 +215,7 @@ def test_parallel_export_to_a_bucket_gives_the_same_files_as_a_local_export(
 def test_shot_export_keeps_clips_separate_around_one_with_unreliable_cameras(
     run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    exporting.export_all(str(run), str(tmp_path), "realestate10k", shot=True, workers=1)
+    exporting.export_all(str(run), str(tmp_path), "realestate10k", kept=False, shot=True, workers=1)
     assert "clips clip0 and clip1 are not joined at frame 5: the cameras of clip clip1" in capsys.readouterr().err
     assert list(listed(tmp_path)) == ["clip0", "clip1", "clip2"]
 
@@ -232,7 +235,7 @@ def test_export_probes_a_source_video_once_for_all_its_clips(
     probed = []
     probe = video.probe
     monkeypatch.setattr(video, "probe", lambda uri: probed.append(uri) or probe(uri))
-    export(run, tmp_path)
+    export(run, tmp_path, "--all")
     assert len(probed) == 1
 
 

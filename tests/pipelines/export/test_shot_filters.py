@@ -74,10 +74,10 @@ def test_dropping_frames_from_a_shot_does_not_change_the_poses_or_scene_flow_of_
     kept_frames: list[dict], expected: list[range]
 ) -> None:
     keep_of_middle_clip(*kept_frames)
-    (whole,) = read_shots("out")
+    (whole,) = read_shots("out", kept=False)
     whole_clips = {clip.id: clip for clip in whole.clips()}
 
-    parts = list(read_shots("out", kept=True))
+    parts = list(read_shots("out"))
 
     assert [part.source_frames.tolist() for part in parts] == [list(frames) for frames in expected]
     for part in parts:

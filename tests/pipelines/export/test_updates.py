@@ -105,19 +105,30 @@ def test_reexport_drops_a_removed_clip_from_its_shot_even_after_the_dataset_was_
 
 
 @pytest.mark.parametrize("clip_id", ["clip0", "clip1"])
-def test_reexport_of_a_shot_with_a_removed_clip_needs_redo_if_the_source_video_is_gone(
-    clips: Clips, clip_id: str
-) -> None:
-    """Without `--redo`, the command fails and names the exported video that still shows the clip."""
+def test_removed_clip_leaves_the_files_of_its_shot_even_if_the_source_video_is_gone(clips: Clips, clip_id: str) -> None:
+    """The other clips come back with the next command, from the frames in the shards."""
     export(SHOTS)
     remove(clips, clip_id)
     Path("video.mp4").unlink()
 
-    assert "video_clips/clip0-3.mp4" in export(SHOTS, code=1)
+    assert "Deleted the files of 3 clips" in export(SHOTS, code=1)
+    assert not list(Path("to").rglob("clip0-3*"))
     assert listed_names() == []
 
-    export(f"{SHOTS} --redo")
+    export(SHOTS)
     assert exported_files() == fresh_files(SHOTS)
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("edited")], ids=["lost", "edited"])
+def test_removed_clip_leaves_the_files_of_its_shot_whatever_became_of_its_description(clips: Clips, damage) -> None:
+    export(SHOTS)
+    remove(clips, "clip1")
+    Path("video.mp4").unlink()
+    damage(Path("to/exported/clip0.json"))
+
+    export(SHOTS, code=1)
+
+    assert not list(Path("to").rglob("clip0-3*"))
 
 
 def test_reexport_deletes_a_removed_standalone_clip_even_if_the_source_video_is_gone(clips: Clips) -> None:
@@ -141,11 +152,9 @@ def test_reexport_after_removing_a_clip_reuses_the_files_of_the_other_clips(clip
     assert exported_files() == expected
 
 
-@pytest.mark.parametrize(
-    ("requested_id", "code", "listed"), [("clip0", 0, ["clip0"]), ("clip1", 1, ["clip0", "clip2"])]
-)
+@pytest.mark.parametrize(("requested_id", "code"), [("clip0", 0), ("clip1", 1)])
 def test_exporting_one_clip_also_applies_removals_and_licence_changes_to_the_others(
-    clips: Clips, requested_id: str, code: int, listed: list[str]
+    clips: Clips, requested_id: str, code: int
 ) -> None:
     export()
     remove(clips, "clip1")
@@ -155,7 +164,7 @@ def test_exporting_one_clip_also_applies_removals_and_licence_changes_to_the_oth
 
     assert not living.files_with("clip1", Path("to"))
     assert exported_licence("clip2") == NON_COMMERCIAL
-    assert listed_names() == listed
+    assert listed_names() == ["clip0", "clip2"]
 
 
 def test_single_clip_export_is_deleted_after_its_clip_was_removed(clips: Clips) -> None:
@@ -300,13 +309,11 @@ def test_another_dataset_with_the_same_labels_shares_the_folder(clips: Clips) ->
     [
         ("clip0 --format=npz", "clip0 --format=npz --no-motion"),
         (POSES, "clip1 --format=vipe --size=64x48"),
-        (SHOTS, f"{SHOTS} --commercial"),
         ("clip0 --size=source", "clip0"),
         ("clip0", "clip1"),
     ],
 )
 def test_overwriting_an_export_with_different_options_requires_redo(first: str, second: str) -> None:
-    correct("clip0", licence=NON_COMMERCIAL)
     export(first)
     before = exported_files()
 
@@ -444,21 +451,22 @@ def test_reexport_keeps_its_files_if_labeling_has_failed_for_every_clip(clips: C
     assert exported_files() == before
 
 
-def test_reexport_with_a_stricter_filter_warns_that_excluded_clips_remain_in_the_folder() -> None:
-    correct("clip1", licence=NON_COMMERCIAL)
-    export()
+@pytest.mark.parametrize("options", [POSES, SHOTS, f"clip2 {SHOTS}"])
+def test_reexport_applies_a_stricter_filter_at_once(options: str) -> None:
+    correct("clip0", licence=NON_COMMERCIAL)
+    export(options)
 
-    warning = export(f"{POSES} --commercial").partition("warning:")[2]
-
-    assert "clip1" in warning
-    assert "--redo" in warning
+    assert "Deleted the files of 1 clip" in export(f"{options} --commercial")
+    assert exported_files() == fresh_files(f"{options} --commercial")
 
 
-def test_single_shot_export_warns_that_it_still_shows_the_removed_clip(clips: Clips) -> None:
+def test_single_shot_export_is_deleted_if_the_clip_that_named_it_was_removed(clips: Clips) -> None:
     export("clip1 --shot")
     remove(clips, "clip1")
 
-    assert "still show the removed clip clip1" in export("clip1 --shot", code=1)
+    export("clip1 --shot", code=1)
+
+    assert not exported_files()
 
 
 @pytest.mark.parametrize("removed_id", ["clip0", "clip1"])
@@ -473,16 +481,14 @@ def test_reexport_of_a_single_shot_drops_a_clip_that_was_removed_from_the_datase
     assert exported_files() == fresh_files("clip2 --shot")
 
 
-def test_reexport_of_a_single_shot_only_warns_of_a_removed_clip_if_the_video_is_gone(clips: Clips) -> None:
-    """The command fails and keeps the files, because their full-size frames could not be written again."""
+def test_reexport_of_a_single_shot_drops_a_removed_clip_even_if_the_video_is_gone(clips: Clips) -> None:
     options = "clip2 --shot --size=source"
     export(options)
-    before = exported_files()
     remove(clips, "clip0")
     Path("video.mp4").unlink()
 
-    assert "still show the removed clip clip0" in export(options, code=1)
-    assert exported_files() == before
+    assert "its source cannot be read again" in export(options)
+    assert exported_files() == fresh_files(options)
 
 
 def test_reexport_applies_a_changed_pixel_filter_of_the_curation() -> None:
@@ -530,13 +536,10 @@ def test_audit_does_not_overwrite_a_repaired_tar_that_has_lost_its_index() -> No
     assert living.ids_in_tars(Path("to")) == {clip_id}
 
 
-@pytest.mark.parametrize("option", ["", "--redo"])
-def test_shot_that_a_removal_splits_gives_up_its_damaged_second_half_only_with_redo(clips: Clips, option: str) -> None:
+def test_removed_clip_leaves_the_files_of_its_shot_even_if_another_clip_is_damaged(clips: Clips) -> None:
     export(SHOTS)
     remove(clips, "clip1")
     living.flip_bit(Path("out"), "clip2", "rgb.mp4")
 
-    printed = export(f"{SHOTS} {option}", code=1)
-
-    assert Path("to/video_clips/clip0-3.mp4").exists() == (not option)
-    assert ("Deleted the files of 2 clips" if option else "clip0-3.mp4") in printed
+    assert "Deleted the files of 3 clips" in export(SHOTS, code=1)
+    assert not list(Path("to").rglob("clip0-3*"))
