@@ -110,6 +110,8 @@ def publish(
             if repository:
                 hub.upload(folder, repository, "dataset")
     show_deleted(deleted_ids, dest)
+    if repository and deleted_ids:
+        hub.warn_about_history(repository, len(deleted_ids))
     return published
 
 
