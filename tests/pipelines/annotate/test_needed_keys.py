@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 
 from worldreel.pipelines import recipes
-from worldreel.pipelines.annotate import needed_keys
+from worldreel.pipelines.annotate import needed_keys, pools
 from worldreel.pipelines.dataset import manifest
-from worldreel.pipelines.engine import keys
+from worldreel.pipelines.dataset.batch import Folders
+from worldreel.pipelines.engine import keys, ray_pool
 from worldreel.pipelines.sources import Entry
 
 SERVER = "caption={kind: server, url: 'http://127.0.0.1:9/v1', model: m}"
@@ -40,3 +41,16 @@ def test_a_list_needs_the_keys_of_the_buckets_that_it_may_name(
     manifest.write(str(tmp_path / "manifest" / "a-000000.jsonl"), setup, [(0, Entry(uri=uri)) for uri in uris])
 
     assert needed_keys.for_videos(str(tmp_path), source) == expected
+
+
+def test_the_pool_of_a_cluster_gets_the_keys_of_the_recipe_and_of_the_scratch_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ray_pool, "connect", lambda address: (None, False))
+    monkeypatch.setattr(ray_pool.RayPool, "machines", lambda pool: [{"CPU": 2.0}])
+    recipe = recipes.annotate_recipe("embedded", [SERVER])
+
+    for artifacts, storage_keys in ((str(tmp_path), keys.NONE), ("s3://bucket/scratch", keys.S3)):
+        folders = Folders(out=str(tmp_path), artifacts=artifacts)
+        start = pools.make_pool_factory(recipe, str(tmp_path), folders, None, {}, inline=False, address="auto")
+        assert start().keys == {"OPENAI_API_KEY", *storage_keys}
