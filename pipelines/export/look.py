@@ -28,6 +28,7 @@ from ...shared.shards.row_types import IndexRow
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..annotate.summary import find_long_videos
+from ..common.clip_filter import read_allowed
 from ..common.viewer import MAIN_PAGE, render_page, write_pages
 from ..dataset.batch import find_waiting
 from . import shots
@@ -126,7 +127,7 @@ def look(
 def find_clip(dataset_folder: str, clip_id: str | None) -> tuple[IndexRow, AnnotatedClip]:
     """Reads a clip of a dataset by its ID, and returns its index row and the clip.
 
-    The default is the kept clip with the fewest warnings or, if none is kept, the first labeled clip. While `annotate`
+    The default is the kept clip with the fewest warnings or, if none is kept, the first allowed clip. While `annotate`
     is running, finished clips are found even if their shard is not complete yet.
     """
     try:
@@ -176,7 +177,7 @@ def _join_video(dataset_folder: str, row: IndexRow, *, with_other_shots: bool) -
             rows = group.rows
             if len(rows) > 1:
                 bar.update(f"Joining {len(rows)} clips from frame {rows[0]['first_frame']} on", num_done, None)
-            joined_shots += shots.join_clips(rows, read, breaks=group.breaks)
+            joined_shots += shots.join_clips(group.solved_rows, read, rows, group.breaks)
 
     for group in groups[first : first + count + 1]:  # the next group says why the last shown one ends
         for note in group.breaks.values():
@@ -241,11 +242,12 @@ def _default_id_for_shot(dataset_folder: str) -> str | None:
     long_videos = find_long_videos(dataset_folder)
     if not long_videos or find_row(dataset_folder, _choose_default_clip(dataset_folder))["source"] in long_videos:
         return None
-    return next(iter(long_videos.values()))
+    allowed = read_allowed(dataset_folder)
+    return next((clip_id for clip_id in long_videos.values() if allowed.get(clip_id, True)), None)
 
 
 def _choose_default_clip(dataset_folder: str) -> str:
-    """Returns the ID of the kept clip with the fewest warnings or, if none is kept, of the first labeled clip."""
+    """Returns the ID of the kept clip with the fewest warnings or, if none is kept, of the first allowed clip."""
     if (selection := read_selection(dataset_folder, ["clip_id", "keep", "reasons", "shard"])) is not None:
         kept = selection.filter(selection["keep"])
         if is_current(dataset_folder, warn=False):
@@ -254,9 +256,15 @@ def _choose_default_clip(dataset_folder: str) -> str:
             warnings = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
             return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
 
+    allowed = read_allowed(dataset_folder)
     for table in shards.iter_index(dataset_folder, ["clip_id", "status"]):
-        if len(annotated := table.filter(pc.equal(table["status"], "annotated"))):  # pyright: ignore[reportAttributeAccessIssue]
-            return annotated["clip_id"][0].as_py()
+        for row in table.to_pylist():
+            if row["status"] == "annotated" and allowed.get(row["clip_id"], True):
+                return row["clip_id"]
+    if allowed:
+        raise InputError(
+            f"{dataset_folder}: `curate` has dropped every clip. To get one anyway, name a clip by its ID."
+        )
     raise InputError(
         f"{dataset_folder}: holds no annotated clip; `{status.command(dataset_folder)}` shows the progress of labeling"
     )

@@ -1,6 +1,6 @@
 """What is published of one clip: its members and its index row.
 
-Most clips are copied. A clip must be converted if `--kept` excludes a part of it, or if it has another codec.
+Most clips are copied. A clip must be converted if `curate` excludes a part of it, or if it has another codec.
 """
 
 import json
@@ -39,7 +39,7 @@ def needs_conversion(row: IndexRow, codec: Codec) -> bool:
 
 
 def convert(folder: str, row: IndexRow, codec: Codec) -> Conversion:
-    """Re-encodes a stored clip for publishing, in `codec` and without the frames and labels that `--kept` excludes.
+    """Re-encodes a stored clip for publishing, in `codec` and without the frames and labels that `curate` excludes.
 
     Returns only the tar members and index columns that this changes.
     """

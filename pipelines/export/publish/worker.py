@@ -102,7 +102,7 @@ class Publisher:
     def _read_published_copy(self, row: IndexRow, tar: str) -> ShardItem:
         """Recovers a clip that is unusable in the source dataset from the tar in which it was published earlier.
 
-        Its caption, licence and split are updated from its current index row, `row`. So are the exclusions of `--kept`,
+        Its caption, licence and split are updated from its current index row, `row`. So are the exclusions of `curate`,
         if the copy is complete and has the same labels. Raises InputError if the dataset card would misstate the copy's
         kinds of labels or their licences.
         """
@@ -110,7 +110,7 @@ class Publisher:
         position = index["clip_id"].to_pylist().index(row["clip_id"])
         (published_row,) = privacy.anonymize(index.slice(position, 1).to_pylist())
 
-        # `--kept` appends its exclusions to the key of the labels.
+        # The filter appends its exclusions to the key of the labels.
         labels_key = str(row["work_key"]).partition(":")[0]
         published_key, _, published_exclusions = str(published_row["work_key"]).partition(":")
         has_same_licences = published_row["annotator_licences"] == row["annotator_licences"]

@@ -19,6 +19,7 @@ The results are read with `tarfile` and `pyarrow`, and not through the records t
 """
 
 import contextlib
+import functools
 import hashlib
 import inspect
 import io
@@ -118,9 +119,9 @@ CASES = {
         reports="out/report/* out/selection.yaml",
         follows_inputs=True,
     ),
-    "export": Case("export out --to=to --format=npz --workers=1", DATASET, {"--size": "64x48"}, "--redo"),
+    "export": Case("export out --to=to --format=npz --workers=1", DATASET, {"--size": "64x48"}, "--redo --kept"),
     "export shots": Case(
-        "export out --to=to --format=realestate10k --shot --workers=1", DATASET, {"--size": "stored"}, "--redo"
+        "export out --to=to --format=realestate10k --shot --workers=1", DATASET, {"--size": "stored"}, "--redo --kept"
     ),
     "export one clip": Case("export out clip2 --to=to --size=source", DATASET, {"--size": "64x48"}, "--redo"),
     "publish": Case("publish out to", DATASET, replacing="--kept --commercial --codec --redo", reports="to/README.md"),
@@ -525,7 +526,19 @@ class History:
     """Whether earlier results may remain beside the current ones, as in a cache."""
 
 
+def then_curate(change: Callable[[], None]) -> Callable[[], None]:
+    """Renews the selection after a change, because no command hands out clips by an outdated one."""
+
+    @functools.wraps(change)
+    def change_and_curate() -> None:
+        change()
+        succeed("curate out --set=report.previews=0")
+
+    return change_and_curate
+
+
 DATASET_CHANGES = (correct_statements, remove_clip, relabel)
+CURATED_CHANGES = tuple(map(then_curate, DATASET_CHANGES))
 OPTIONAL_INPUTS = "shot.mp4 out/selection.* out/shards/b.tar out/shards/b.parquet"
 HISTORIES = {
     "annotate": History((replace_video,), "to/shards/*", "videos/a.mp4"),
@@ -534,16 +547,16 @@ HISTORIES = {
     "embed": History((remove_clip,), "out/shards/*"),
     "score": History((remove_clip,), "out/shards/*"),
     "curate": History(DATASET_CHANGES, "out/selection.* out/report/summary.json"),
-    "export": History(DATASET_CHANGES, missing="shot.mp4"),
-    "export shots": History(DATASET_CHANGES, missing=OPTIONAL_INPUTS),
+    "export": History(CURATED_CHANGES, missing="shot.mp4"),
+    "export shots": History(CURATED_CHANGES, missing=OPTIONAL_INPUTS),
     "export one clip": History((relabel,), missing=OPTIONAL_INPUTS),
-    "publish": History(DATASET_CHANGES, missing=OPTIONAL_INPUTS),
+    "publish": History(CURATED_CHANGES, missing=OPTIONAL_INPUTS),
     "publish a model": History((retrain,), "to/*.safetensors to/recipe.yaml"),
     "look": History((correct_statements, relabel)),
     "train": History((relabel_and_curate,), "to/model/*.safetensors", may_refuse=True),
     "cache text": History((relabel_and_curate,), only_adds=True),
     "generate": History((replace_image,), "to/videos/*", "first.png"),
-    "audit": History(DATASET_CHANGES, "repaired/* to/selection.*", "out/shards/b.tar out/shards/b.parquet"),
+    "audit": History(CURATED_CHANGES, "repaired/* to/selection.*", "out/shards/b.tar out/shards/b.parquet"),
     "labels": History((remove_clip,), "to.json"),
     "calibrate": History((remove_clip,), "to.md"),
     "model": History((generate_another_video,), "to.json"),
@@ -717,6 +730,8 @@ def test_an_accident_deletes_no_result_and_cancels_no_removal(case: Case, accide
         model = Model(Path("to" if accidents is OF_ANNOTATION else "out"))
         for event in events:
             event(model)
+        if accidents in (OF_COPY, OF_SHARDED_COPY) and events != [kill_removal]:
+            succeed("curate out --set=report.previews=0")
         before = list_results(case)
 
         status, printed = run(shlex.split(case.line))
@@ -820,8 +835,8 @@ def test_removals_and_splits_pass_through_a_chain_of_two_derived_datasets(
             change(decisions)
         first("out", "middle")
         second("middle", "last")
-        succeed("export last --to=to --format=realestate10k --size=stored --workers=1")
         living.curate("last")
+        succeed("export last --to=to --format=realestate10k --size=stored --workers=1")
 
         story = f"after {[change.__name__ for change in batch]}"
         wanted_ids = {row["clip_id"] for row in read_rows("out/shards/*.parquet")}

@@ -250,7 +250,7 @@ def live_through(seed: int, history: History) -> None:
     history.run("clips out")
     history.run("look out")
     if seed % 2:
-        history.run("export out --format nerfstudio --workers 1")
+        history.run("export out --all --format nerfstudio --workers 1")
         next(videos.glob("*_2.mp4")).unlink()
         history.run(annotate)
     else:

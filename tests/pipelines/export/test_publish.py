@@ -211,17 +211,16 @@ def test_train_and_validation_splits_survive_republishing_and_curating_again(run
         assert splits(folder) == expected
 
 
-def test_outdated_curation_is_an_error_with_the_kept_option_and_a_warning_without(
+def test_outdated_curation_is_an_error_for_a_dataset_and_a_warning_for_one_clip(
     run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     living.correct_index(run, "a-00", {"c0": {"licence": "CC-BY-NC-4.0"}})
 
     for command in (("publish", run, tmp_path / "a"), ("export", run, "--format=npz", "--to", tmp_path / "a")):
-        assert "is out of date" in refusal(*command, "--kept")
+        assert "is out of date" in refusal(*command)
         assert not (tmp_path / "a").exists()
 
     for write in (
-        lambda: publishing.publish(str(run), str(tmp_path / "b")),
         lambda: export_all(str(run), str(tmp_path / "c"), "npz", clip_id="c0"),
         lambda: look.look(str(run), "c0", str(tmp_path / "d")),
     ):
