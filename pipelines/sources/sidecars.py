@@ -107,9 +107,9 @@ def apply(
 
 
 def _has_unknown_split(entry: Entry, sidecars: Mapping[str, Future[Entry | None]], left_out: LeftOut) -> bool:
-    """Tells whether one of a video's sidecar files has a split of an unknown name, and reports it as a bad row."""
+    """Tells whether one of a video's sidecar files hides its split, and reports that file as a bad row."""
     for uri, sidecar in sidecars.items():
-        if isinstance(error := sidecar.exception(), splits.UnknownSplitError):
+        if isinstance(error := sidecar.exception(), splits.UnknownSplitError | tables.EncodingError):
             left_out.add_bad_row(uri, str(error), [entry.uri])
             return True
     return False
@@ -138,7 +138,7 @@ def _read_sidecar(uri: str, video: str) -> Entry | None:
     """Reads a caption, camera pose or JSON metadata file that accompanies a video, such as `walk.txt` for `walk.mp4`.
 
     If the file is invalid, it warns and returns None. If the file holds unrelated data, it warns and returns an entry
-    with only the video's URI. Only an UnknownSplitError is passed on.
+    with only the video's URI. Errors that may hide a split are passed on: an unknown name, or JSON that is not UTF-8.
     """
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")
@@ -147,6 +147,8 @@ def _read_sidecar(uri: str, video: str) -> Entry | None:
     except splits.UnknownSplitError:
         raise
     except InputError as error:
+        if is_json and isinstance(error, tables.EncodingError):
+            raise
         purpose = "metadata" if is_json else "captions"
         rows.warn_once(f"{folder} {purpose}", f"{error}; such files are not used as {purpose}")
         return Entry(uri=video) if isinstance(error, _OtherContentError) else None

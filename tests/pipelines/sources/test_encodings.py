@@ -24,3 +24,14 @@ def test_metadata_of_a_folder_must_be_saved_as_utf8(tmp_path: Path, name: str, t
 
     (tmp_path / name).write_text(text, "utf-8")
     assert [(entry.caption, entry.split) for entry in sources.entries(str(tmp_path))] == [("A café", "test")]
+
+
+def test_video_is_left_out_if_the_json_beside_it_is_not_utf8(tmp_path: Path) -> None:
+    for name, encoding in {"a": "cp1252", "b": "utf-8"}.items():
+        (tmp_path / f"{name}.mp4").write_bytes(name.encode())
+        (tmp_path / f"{name}.json").write_text('{"caption": "A café", "split": "test"}', encoding)
+
+    listing = sources.Listing(str(tmp_path))
+
+    assert [(Path(entry.uri).name, entry.split) for entry in listing] == [("b.mp4", "test")]
+    assert "save the file as UTF-8" in listing.left_out_table().decode()
