@@ -66,21 +66,20 @@ class Cut(Config):
     cameras. With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
     whole_shots: bool | None = None
     """Whether the clips of a shot continue each other, with evenly spaced frames and one estimate of a fisheye lens.
-    With null, this is on for a new dataset folder, and an existing folder keeps its setting. It is off in a recipe file
-    that does not mention it."""
+    With null, this is on for a new dataset folder, and an existing folder keeps its setting."""
     soft_bars: bool | None = None
     """Whether to crop two opposite black bars of the same width even if their edges are blurred, as in analog or
     enlarged video, or if the scene beside one of them is dark. With null, this is on for a new dataset folder, and an
-    existing folder keeps its setting. It is off in a recipe file that does not mention it."""
+    existing folder keeps its setting."""
     bridge_drops: bool | None = None
     """Whether clips continue across dropped frames and changes of frame rate, so that only a cut or a pause ends a
     shot. It has no effect if `max_fps` equals `fps`. With null, this is on for a new dataset folder, and an existing
-    folder keeps its setting. It is off in a recipe file that does not mention it."""
+    folder keeps its setting."""
     keep_fps: bool | None = None
     """Whether a shot that is too short for `frames` keeps the usual frame rate, and gives a shorter clip of at least
     `min_frames`. If this is false, the rate is raised to fill a whole clip. That also happens if `keep_rest` is false,
     and for datasets and imported labels. With null, this is on for a new dataset folder, and an existing folder keeps
-    its setting. It is off in a recipe file that does not mention it."""
+    its setting."""
     import_labels: bool | None = None
     """Whether to import the label files that a list names in its column `poses`, and pose files beside videos. With
     null, they are imported, except into a dataset folder that an earlier release began without them."""
