@@ -29,7 +29,7 @@ class LabelResizer(Resize):
 
     @classmethod
     def between(cls, source: Size, size: Size) -> "LabelResizer":
-        return cls(source, covering_size(source, size), size, exact_ties=False)
+        return cls(source, covering_size(source, size), size)
 
     @property
     def _unchanged(self) -> bool:
