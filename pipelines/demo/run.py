@@ -19,6 +19,7 @@ from .. import recipes
 from ..annotate import overview
 from ..annotate.run import annotate
 from ..common import viewer
+from ..curate import decisions
 from ..curate.run import report
 from ..export import look
 from . import footage, training
@@ -124,7 +125,7 @@ def _curate(demo_folder: Path, log: Path, when_selected: Callable[[], None]) -> 
     as soon as the clips are selected, so that training need not wait for these.
     """
     dataset_folder = str(demo_folder / "data")
-    recipe = recipes.curate_recipe("default", [])
+    recipe = decisions.read_options(dataset_folder) or recipes.curate_recipe("default", [])
     _announce("Step 2 of 4, curate: checking which clips and labels are reliable enough for training", log)
     with _redirect_output_to(log):
         summary = select.curate(dataset_folder, recipe)

@@ -214,9 +214,20 @@ def _hold_out_annotated(dataset_folder: str, sweep_folder: Path, recipe: SweepRe
 
 
 def _curate_into(dataset_folder: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
-    """Curates a dataset, writes the selection into `folder`, and returns all rows with their verdicts."""
+    """Curates a dataset, writes the selection into `folder`, and returns its rows with their verdicts.
+
+    A sweep varies only the checks, so the clips that the filters of the dataset's own selection drop are left out.
+    """
     select.curate(dataset_folder, recipe, to=str(folder))
-    return _read_rows(str(folder), dataset_folder, CURATED)
+    rows = _read_rows(str(folder), dataset_folder, CURATED)
+    return rows.filter(~_is_selected_as(dataset_folder, ~pc.field("allowed")))
+
+
+def _is_selected_as(dataset_folder: str, condition: pc.Expression) -> pc.Expression:
+    """Returns a filter for the clips whose row in the dataset's own selection, if it has one, meets the condition."""
+    own = read_selection(dataset_folder, ["clip_id", "allowed", "split"])
+    clip_ids = [] if own is None else own.filter(condition)["clip_id"].to_pylist()
+    return pc.field("clip_id").isin(pa.array(clip_ids, pa.string()))
 
 
 def _read_rows(folder: str, dataset_folder: str, schema: pa.Schema) -> pa.Table:
@@ -253,9 +264,8 @@ def _run_point(
 
     kept = CURATED.empty_table()
     if not point.only_rooms:
-        kept = _select_training_rows(
-            _curate_into(dataset_folder, curation, point_folder / "curated"), held_out, training
-        )
+        rows = _curate_into(dataset_folder, curation, point_folder / "curated")
+        kept = _select_training_rows(rows, dataset_folder, held_out, training)
     if point.control:
         original = point.changed(control=False).label, point.seed
         num_clips = next(row["clips"] for row in done if (row["label"], row["seed"]) == original)
@@ -291,9 +301,15 @@ def _run_point(
     }
 
 
-def _select_training_rows(rows: pa.Table, held_out: _EvaluationSet, recipe: TrainRecipe) -> pa.Table:
-    """Builds the training split from all clips that can be sampled, except held-out videos and their duplicates."""
-    keys = rows.filter(pc.field("source").isin(list(held_out.sources)))["split_key"]
+def _select_training_rows(
+    rows: pa.Table, dataset_folder: str, held_out: _EvaluationSet, recipe: TrainRecipe
+) -> pa.Table:
+    """Builds the training split from all clips that can be sampled, except held-out videos and their duplicates.
+
+    A video is held out if the sweep measures on it, or if the dataset's own selection holds it out.
+    """
+    is_measured_on = pc.field("source").isin(list(held_out.sources))
+    keys = rows.filter(is_measured_on | _is_selected_as(dataset_folder, pc.field("split") != "train"))["split_key"]
     rows = rows.filter(~pc.field("split_key").isin(keys))
     return _with_split(rows.filter(_compute_sampling_weights(rows, recipe) > 0), "train")
 

@@ -15,9 +15,10 @@ import pyarrow as pa
 import pytest
 
 from tests.support import scene
+from tests.support.curation import curate_recipe
 from tests.support.processes import forked
 from tests.support.training.runs import late_signal
-from worldreel.curate import measure
+from worldreel.curate import measure, select
 from worldreel.curate.checks import Checks
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.evaluate.experiments import sweep
@@ -172,6 +173,22 @@ def test_a_sweep_forgets_a_recipe_whose_base_model_cannot_be_downloaded(out: str
 
     assert sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*options, "strictness=[1000000]"]))
     assert "nobody/nothing" not in (tmp_path / "sweep.yaml").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("option", "num_clips"), [("min_frames=1", 2), ("min_frames=17", 0), ("splits.test=0.999999", 0)]
+)
+def test_a_sweep_trains_on_nothing_that_the_datasets_selection_drops_or_holds_out(
+    option: str, num_clips: int, out: str, tmp_path: Path
+) -> None:
+    copy = str(shutil.copytree(out, tmp_path / "out"))
+    select.curate(copy, curate_recipe({}, ["duplicates=null", "splits.validation=0", option]))
+    recipe = sweep_recipe("default", [*FAST, "strictness=[0]", f"held_out={Path(out).parent / 'true'}"])
+
+    (row,) = sweep.sweep(copy, str(tmp_path / "sweep"), recipe)
+
+    assert row["clips"] == num_clips
 
 
 @pytest.mark.slow
