@@ -48,7 +48,6 @@ def load(
         name = str(base)
         tree = yaml_text.read_mapping(name)
 
-    old_options = old_options or getattr(model, "old_options", None)
     # A valid recipe is never converted, because some old values are valid today too, with another meaning.
     if old_options and not _is_valid(model, tree):
         advice = replace_old(tree, old_options)
