@@ -1,14 +1,12 @@
 """The options of the model: sample sizes, base model, latents, text encoder and decoder."""
 
 from pathlib import Path
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field, model_validator
 
 from ...shared.config import Config
 from ...shared.errors import InputError
-from ...shared.old_names import OldOptions
-from .. import OLD_MODEL_OPTIONS
 from .change import FREE
 from .inputs import Conditions
 
@@ -250,8 +248,6 @@ class ModelConfig(Config):
     fps: Annotated[Annotated[float, Field(gt=0)] | None, FREE] = None
     """The frame rate that `generate` uses by default with this model. With null, it is the most common frame rate of
     the training samples."""
-
-    old_options: ClassVar[OldOptions] = OLD_MODEL_OPTIONS
 
     @model_validator(mode="after")
     def _check_combinations(self) -> "ModelConfig":

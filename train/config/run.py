@@ -2,14 +2,12 @@
 
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Literal
 
 from pydantic import Field, model_validator
 
 from ...shared.config import Config
 from ...shared.errors import InputError
-from ...shared.old_names import OldOptions, nest_old_options
-from .. import OLD_RECIPE_OPTIONS
 from .change import DATA, FIXED, FREE, LATER
 from .change import Change as Change
 from .inputs import Augmentations
@@ -286,8 +284,6 @@ class TrainRecipe(Config):
     allow_other_selection: Annotated[bool, FREE] = False
     """Allow a run to resume on other data than it was trained on so far, for example after you have run `curate`
     again or changed `mixture`."""
-
-    old_options: ClassVar[OldOptions] = {**nest_old_options("model", ModelConfig.old_options), **OLD_RECIPE_OPTIONS}
 
     @model_validator(mode="after")
     def _check_combinations(self) -> "TrainRecipe":
