@@ -6,6 +6,7 @@ import socket
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +19,11 @@ from tests.support.workers.wild_networks import group, task, wait_for
 from worldreel.pipelines import cli
 from worldreel.pipelines.annotate import run as annotation
 from worldreel.pipelines.annotate import worker
-from worldreel.pipelines.engine import keys, ray_pool
+from worldreel.pipelines.engine import cpu_workers, keys, ray_pool
 from worldreel.pipelines.engine.cluster import machines
 from worldreel.pipelines.engine.cpu_workers import CpuWorkers, make_task
 from worldreel.pipelines.engine.ray_pool import RayPool
-from worldreel.pipelines.engine.tasks import Done, Failure
+from worldreel.pipelines.engine.tasks import Done, Failure, Worker
 from worldreel.shared import files, shards
 from worldreel.shared.errors import InputError
 
@@ -124,7 +125,8 @@ def test_workers_get_only_the_keys_that_their_command_uses(
 ) -> None:
     for name in ("AWS_SECRET_ACCESS_KEY", "HF_TOKEN", "OPENAI_API_KEY"):
         monkeypatch.setenv(name, "MARKER")
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    project = Path(__file__).parents[3]
+    monkeypatch.setattr(cpu_workers, "Worker", partial(Worker, path=(str(project),)))  # it imports from `tests`
 
     with CpuWorkers(MarkedVariables, {}, activity="Reading", workers=1, address=cluster[0], inputs=inputs) as workers:
         ((_, outcome),) = workers.run([make_task("a", {})])
