@@ -4,7 +4,6 @@ import re
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from ...shared import tables
 from ..config import Licences
 
 COMMERCIAL = (
@@ -117,9 +116,8 @@ def _shorten(name: str) -> str:
 
 
 def _split_licences(licence: str) -> list[str]:
-    """Returns the lower-case names in a text such as `MIT AND CC0-1.0`. Older datasets store them as a Python list."""
-    names = tables.parse_list(licence) or licence.split(" AND ")
-    return [str(name).strip().lower() for name in names]
+    """Returns the lower-case names in a text such as `MIT AND CC0-1.0`."""
+    return [name.strip().lower() for name in licence.split(" AND ")]
 
 
 def _matches(name: str, globs: Iterable[str]) -> bool:

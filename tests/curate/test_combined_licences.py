@@ -14,7 +14,6 @@ from worldreel.curate.verdicts import licences
         ("Pexels terms and conditions", False),
         ("MIT AND CC0-1.0", False),
         ("CC-BY-4.0 AND proprietary", True),
-        (str(["CC-BY-4.0", "CC0-1.0"]), False),
         (str(["CC-BY-4.0", "proprietary"]), True),
     ],
 )
