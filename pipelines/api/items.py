@@ -22,7 +22,6 @@ from torch.utils.data import get_worker_info
 from ...shared import files
 from ...shared.clip import AnnotatedClip, Motion
 from ...shared.errors import InputError
-from ...shared.files import url_secrets
 from ...shared.geometry.resize import Resize
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import LabelWeights
@@ -182,8 +181,13 @@ class ItemReader:
             clip = weights.unfiltered.with_(motion=clip.motion)
         clip = clip.cut(0, self.frames - 1)
 
-        item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps, "split": row["split"]}
-        item["source"] = url_secrets.public(clip.source)  # the selection of an earlier release may have a signed URL
+        item: Item = {
+            "id": clip.id,
+            "caption": clip.caption,
+            "fps": clip.fps,
+            "source": clip.source,
+            "split": row["split"],
+        }
         cameras = clip.cameras if "cameras" in self._labels else None
         depth = clip.depth if "depth" in self._labels else None
         if scaled_label := cameras or depth:

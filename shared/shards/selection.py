@@ -318,7 +318,7 @@ def iter_selection(dataset_folder: str, columns: Sequence[str]) -> Iterator[list
     """Yields the rows of the selection, up to 1000 at a time, with those of these columns that it has."""
     for rows in iter_row_groups(dataset_folder, columns):
         for first in range(0, len(rows), 1000):
-            yield without_secrets(pa.Table.from_batches([rows.slice(first, 1000)])).to_pylist()
+            yield rows.slice(first, 1000).to_pylist()
 
 
 def iter_row_groups(
@@ -344,6 +344,7 @@ def iter_row_groups(
             table = read() if columns is None else _read_columns(read, selection.schema_arrow, columns)
             if removed_ids:
                 table = table.filter(~removals.mark_rows(read(removals.COLUMNS), removed_ids))
+            table = without_secrets(table)
             yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
 
 
