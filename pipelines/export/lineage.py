@@ -48,10 +48,10 @@ def record(derived_folder: str, parent_history: str, dropped_ids: Collection[str
 
 
 def inherit_removals(derived_folder: str, parent_folder: str) -> None:
-    """Copies the parent's log of removals. A publication is shared with others, so its log names no videos."""
+    """Copies the parent's log of removals. A publication is shared with others, so its log names and shows no video."""
     entries = removed.Blocklist(parent_folder).all
     if kinds.recorded_kind(derived_folder) is kinds.PUBLICATION:
-        entries = [replace(removal, video="") for removal in entries]
+        entries = [removal.for_publication() for removal in entries]
 
     uri = removals.inherited_uri(derived_folder)
     if entries or files.exists(uri):

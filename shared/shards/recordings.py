@@ -35,6 +35,8 @@ def read(table: pa.Table) -> pa.Array:
     return pa.array([stored or _derive(dataset, source) for stored, dataset, source in zip(*columns)], pa.string())
 
 
-def _derive(dataset: str, source: str) -> str | None:
-    match = _IN_PATH[dataset].search(source) if dataset in _IN_PATH else None
+def _derive(dataset: str | None, source: str) -> str | None:
+    if dataset not in _IN_PATH:
+        return None
+    match = _IN_PATH[dataset].search(source)
     return identify(dataset, match[1]) if match else None
