@@ -2,7 +2,7 @@
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then
 follows what depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only
-for the duplicate search. A clip takes about 150 bytes of memory, and 1.5 kB more while its thumbnails are searched.
+to compare suspected copies. A clip takes about 200 bytes of memory, and 1.5 kB more while its thumbnails are searched.
 The same clips give the same selection, whatever files and order they come in.
 """
 
@@ -21,7 +21,7 @@ from ..shared import files, scale, shards
 from ..shared.clip import KEY_STRIDE
 from ..shared.errors import InputError
 from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
-from ..shared.shards import exclusion_columns, selection
+from ..shared.shards import exclusion_columns, recordings, selection
 from ..shared.shards.index import INDEX, SCORE, VERSION, distinct_texts
 from ..shared.shards.kept import breaks_at
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
@@ -29,8 +29,9 @@ from . import choices, frame_ranges
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets
+from .corpus.decisions import Corpus
 from .corpus.duplicates import stored
-from .corpus.ranking import Corpus, rank_copies
+from .corpus.ranking import rank_copies
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
 from .report.summary import EvaluationSets, ScoreSample, Summary
@@ -147,9 +148,9 @@ def _select(
         filter_report.warn_of_unknown_clips()
 
         # These decisions depend on all clips.
-        corpus.decide()
-        splitter.decide(corpus.duplicates)
-        summary.failed_by.update(corpus.rejected_by)
+        corpus.decide(splitter)
+        summary.failed_by.update(corpus.rejections.counts)
+        summary.requested_splits = splitter.requested
         decided = _finalize_selection(rows, corpus, splitter, recipe, summary, _read_previous_selection(target))
 
         if dry_run:
@@ -168,13 +169,12 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
     """Reads the dataset's index in batches, and yields each with its verdicts from thresholds, filters and reviews."""
     columns = {
         *_COPIED,
-        "shard",
-        "phash",
-        "source_sha256",
         "unused",
         "caption_source",
         *facets.COLUMNS,
-        *((*stored.COLUMNS, SCORE + "bitrate") if recipe.duplicates else ()),
+        *stored.COLUMNS,
+        *recordings.COLUMNS,
+        SCORE + "bitrate",
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
         *rules.columns(recipe),
         *jitter.COLUMNS,
@@ -256,6 +256,7 @@ def _build_preliminary_rows(
         **_map_distinct_rows(encode_untested, [CURATED.field("untested")], *untested.values()),
         usable=judged.is_chosen,
         allowed=judged.is_allowed,
+        unwanted=judged.is_unwanted,
         lacks_object_motion=judged.regions[Exclusion(ACROSS)],
         scale_source=_scale_sources(judged.table),
         source_hash=source_hashes,
@@ -359,17 +360,18 @@ def _finalize_verdicts(
     level = table["level"].to_numpy().copy()
     reasons = table["reasons"]
     allowed = table["allowed"].to_numpy().copy()
-    usable = table["usable"].to_numpy() & (recipe.best == Best())
+    usable = table["usable"].to_numpy().copy()
 
-    if rejections := list(corpus.rejections(clip_hashes)):
+    if rejections := list(corpus.rejections.find(clip_hashes)):
         texts = reasons.to_pylist()
         for row, reason in rejections:
-            texts[row].insert(len(texts[row]) if level[row] == FAIL else 0, reason)  # the main reason is the first
+            texts[row].insert(0, reason)  # the main reason is the first
             level[row] = FAIL
             usable[row] = allowed[row] = False
         reasons = pa.array(texts, pa.list_(pa.string()))
 
     keep = level <= OUTCOMES.index(recipe.keep)
+    allowed &= keep | (recipe.best == Best())
     weight = table["weight"].to_numpy() * keep
     factors = corpus.factors(clip_hashes, table["dataset"])
     partial_weight = np.float32(recipe.partial_weight) * (usable & ~keep) * factors

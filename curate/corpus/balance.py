@@ -1,9 +1,11 @@
 """Balances a selection: caps drop the clips beyond a number in each group, and weights make groups equally frequent."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 from jaxtyping import Bool, Float64, UInt64
+
+from ...shared.errors import InputError
 
 Groups = UInt64[np.ndarray, " N"]
 """A hash of each clip's group."""
@@ -38,3 +40,21 @@ def compute_balancing_factors(
     for _ in range(ROUNDS):  # what `max_factor` withholds from small groups goes to the others
         factor = np.minimum(factor * total / (weights * factor).sum(), max_factor)
     return factor
+
+
+def compute_mixture_factors(dataset_weights: Mapping[str, float], mixture: Mapping[str, float]) -> dict[str, float]:
+    """Returns a factor for each dataset's sampling weights, so that it gets its share of the training samples.
+
+    `dataset_weights` has the total weight in the split `train` of each dataset with usable clips. One that is wholly
+    held out gets no factor. Raises InputError if the mixture names a dataset that has no usable clip.
+    """
+    for name in mixture:
+        if name not in dataset_weights:
+            available = ", ".join(sorted(dataset_weights)) or "none at all"
+            raise InputError(
+                f"mixture: asks for {name}, but no clip of that dataset is kept. Datasets with kept clips: {available}."
+            )
+
+    shares = {name: share for name, share in mixture.items() if dataset_weights[name]}
+    total = sum(dataset_weights.values())
+    return {name: share / sum(shares.values()) * total / dataset_weights[name] for name, share in shares.items()}

@@ -1,8 +1,8 @@
 """Assigns videos to splits. A video's split follows from its 64-bit key, the seed and the split fractions.
 
 A video keeps the key that it has in the current selection, even if its file changes, so that re-encoded held-out
-footage cannot enter training. A new video takes the key of its duplicates or its group, or else a hash of its
-content. A scene of a dataset has no such hash, and uses the path at which it was first seen.
+footage cannot enter training. A new video takes the key of its duplicates, its group or its recording, or else
+a hash of its content. A scene of a dataset has no such hash, and uses the path at which it was first seen.
 
 A split that comes from a folder name, a list or a publication takes precedence over the key. With `given=auto`, a
 video that was given `train` can still be held out, if no video was given that split or if it was held out before.
@@ -20,25 +20,25 @@ from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import messages
-from ...shared.process.terminal import number, plain
-from ...shared.shards import current
+from ...shared.process.terminal import number
+from ...shared.shards import current, recordings
 from ...shared.shards.index import distinct_texts
-from ...shared.shards.kept import NAMED_CLIPS
 from ...shared.shards.members import PUBLISHED_FACTS
 from ...shared.shards.selection import read_split_keys
 from ..config import Splits
+from .lookup import NONE, MinLookup, label_components, min_of_group
 from .sorted_rows import Hashes, hash_texts
 
 log = logging.getLogger(__name__)
 
 
-_NONE = np.uint64(2**64 - 1)
-"""The key of a video that has none. It is above all others, so a minimum ignores it."""
 _SPLITS = ("test", "validation", "train")
 """The order in which splits win if the duplicates of a video were given several."""
 TEST, VALIDATION, TRAIN = range(len(_SPLITS))
 _TRAIN_UNLESS_SAMPLED = TRAIN + 1
-NOT_GIVEN = _NONE
+NOT_GIVEN = NONE
+_VIDEOS_FOR_VALIDATION = 10
+"""From this number of unrelated videos with kept clips on, at least one is held out for validation."""
 
 
 class Splitter:
@@ -53,6 +53,8 @@ class Splitter:
         self._dataset_folder = dataset_folder
         self._config = config
         self._parts = list[np.ndarray]()
+        self.requested = {"validation": config.validation, "test": config.test}
+        """The fraction that is asked for each held-out split. `decide` empties it if given splits take precedence."""
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
         """An odd factor, derived from the seed. Multiplying by it permutes the keys."""
         previous = read_split_keys(dataset_folder)
@@ -62,12 +64,12 @@ class Splitter:
         """The modular inverse of `_factor`. It turns a source's hash into a key with earlier releases' split."""
         keys = previous["split_key"].to_numpy() if "split_key" in previous.column_names else source * self._inverse
         clip = hash_texts(previous["clip_id"])
-        self._by_clip = _MinLookup(clip, keys)
-        self._by_source = _MinLookup(source, keys)
+        self._by_clip = MinLookup(clip, keys)
+        self._by_source = MinLookup(source, keys)
 
         splits = _to_indices(previous["split"])
         is_held_out = splits < TRAIN
-        self._held_out = _MinLookup(np.r_[clip[is_held_out], source[is_held_out]], np.tile(splits[is_held_out], 2))
+        self._held_out = MinLookup(np.r_[clip[is_held_out], source[is_held_out]], np.tile(splits[is_held_out], 2))
         """The held-out split that a clip or a source has in the present selection."""
         present = current.list_current(shards.folder_of(dataset_folder)) if is_held_out.any() else {}
         self._lone_tars = [f"{name}.tar" for name, shard in present.items() if not shard.has_index]
@@ -113,7 +115,7 @@ class Splitter:
     def add(self, table: pa.Table, clip: Hashes, source: Hashes, given_splits: Hashes) -> None:
         """Registers the videos of a batch of clips, so that `decide` can assign them to train, validation or test.
 
-        It stores each video's content hash, its group under `splits.group`, and its predefined and previous splits.
+        It stores each video's content hash, group under `splits.group`, recording, and predefined and previous splits.
         """
         sha256 = table["source_sha256"]
         content = np.where(sha256.is_valid().to_numpy(), hash_texts(sha256), source * self._inverse)
@@ -125,53 +127,79 @@ class Splitter:
             names = pa.array([match and repr(match.groups() or match[0]) for match in matches], pa.string()).take(index)
             group = np.where(names.is_valid(), hash_texts(names), source)
 
+        names = recordings.read(table)
+        recording = np.where(names.is_valid(), hash_texts(names, salt="recording:"), source)
+
         path = self._hash_paths(table)  # the previous selection has no hashes of the content
         previous = np.minimum(self._held_out(clip), self._held_out(path))
-        columns = source, group, content, self._by_clip(clip), self._by_source(path), given_splits, previous
+        keys = self._by_clip(clip), self._by_source(path)
+        columns = source, group, recording, content, *keys, given_splits, previous
         self._parts.append(np.unique(np.stack(columns, 1), axis=0))
 
-    def decide(self, duplicates: UInt64[np.ndarray, "M 2"]) -> None:
+    def decide(self, duplicates: UInt64[np.ndarray, "M 2"], with_kept_clips: Hashes) -> None:
         """Assigns every video to a split, keeping related videos together and earlier assignments stable.
 
-        `duplicates` has the hashes of pairs of videos that share footage. It warns if such videos still end up in
-        different splits, and raises InputError if `splits.group` matches no video.
+        `duplicates` has the hashes of pairs of videos that mostly show the same footage, and `with_kept_clips` those
+        of the videos that have a clip which passed the checks. Raises InputError if `splits.group` matches no video.
         """
-        from scipy.sparse import coo_array, csgraph
-
-        source, group, content, by_clip, by_source, given_splits, previous = np.concatenate(self._parts).T
+        source, group, recording, content, by_clip, by_source, given_splits, previous = np.concatenate(self._parts).T
         if self._config.group is not None and (group == source).all():
             raise InputError(
                 f"splits.group: {self._config.group} matches no video's path. Correct the regular expression."
             )
 
-        # Videos are related if they share a group, their content or some footage.
-        edges = np.concatenate([np.c_[source, group], np.c_[source, content], duplicates])
-        nodes, ends = np.unique(edges.ravel(), return_inverse=True)
-        graph = coo_array((np.ones(len(edges), bool), (ends[::2], ends[1::2])), shape=(len(nodes),) * 2)
-        related = csgraph.connected_components(graph, directed=False)[1][ends[: 2 * len(source) : 2]].astype(np.uint64)
+        edges = [np.c_[source, other] for other in (group, recording, content)]
+        related = label_components(source, np.concatenate([*edges, duplicates]))
 
         # A key determines the random split. Prefer the keys of the previous selection to the content hash.
-        keys = np.full(len(source), _NONE)
+        keys = np.full(len(source), NONE)
         for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
-            keys = np.where(keys == _NONE, _MinLookup(owner, key)(owner), keys)
-        if (np.minimum(by_clip, by_source) == _NONE).all():
+            keys = np.where(keys == NONE, min_of_group(owner, key), keys)
+        is_new = min_of_group(related, np.minimum(by_clip, by_source)) == NONE
+        if is_new.all():
             keys = self._avoid_empty_training_split(keys)
-        self.keys = _MinLookup(source, keys)
 
-        # A video that came as `train` may fill a missing held-out split, or stay in its previous one.
-        self._of_duplicates = _MinLookup(source, _MinLookup(related, given_splits)(related))
-        sampled = self._random_split(keys)
-        may_be_random = ~np.isin(sampled, given_splits) | (sampled == _MinLookup(related, previous)(related))
-        self._instead_of_train = _MinLookup(source, np.where(may_be_random, sampled, TRAIN))
+        # A video follows the given split of a related one. If it once did, it still has that video's key, and stays.
+        followed = min_of_group(related, given_splits)
+        followed = np.where(min_of_group(keys, given_splits) == previous, np.minimum(followed, previous), followed)
+        self._of_duplicates = MinLookup(source, followed)
+        self._assign_keys(source, keys, given_splits, min_of_group(related, previous))
 
-        splits = self._choose(source, given_splits)
-        self._report_predefined_splits(source, given_splits, splits)
-        if moved := len(set(source[(by_clip != _NONE) & (self._random_split(by_clip) != sampled)])):
+        is_kept = np.isin(source, with_kept_clips)
+        if self._lacks_validation(keys[is_kept], self.choose(source, given_splits)[is_kept]):
+            keys = self._move_one_to_validation(keys, is_kept & is_new & (followed > TRAIN))
+            self._assign_keys(source, keys, given_splits, min_of_group(related, previous))
+
+        if (given_splits <= TRAIN).any():
+            self.requested = {}
+        self._report_predefined_splits(source, given_splits, self.choose(source, given_splits))
+        is_moved = (by_clip != NONE) & (self._random_split(by_clip) != self._random_split(keys))
+        if moved := len(set(source[is_moved])):
             log.warning(
                 f"Moved {number(moved, 'video')} to another split, "
                 "so that videos grouped by `splits.group` stay together."
             )
-        self._report_leaks(source, related, splits, is_given=self._of_duplicates(source) < TRAIN)
+
+    def _assign_keys(self, source: Hashes, keys: Hashes, given_splits: Hashes, previous: Hashes) -> None:
+        """Sets the videos' keys. A video that came as `train` may fill a missing held-out split, or stay in its own."""
+        self.keys = MinLookup(source, keys)
+        sampled = self._random_split(keys)
+        may_be_random = ~np.isin(sampled, given_splits) | (sampled == previous)
+        self._instead_of_train = MinLookup(source, np.where(may_be_random, sampled, TRAIN))
+
+    def _lacks_validation(self, keys: Hashes, splits: Hashes) -> bool:
+        """Whether these videos are enough to spare one for validation, which is asked for, but has none of them."""
+        are_enough = len(np.unique(keys)) >= _VIDEOS_FOR_VALIDATION
+        return are_enough and self._config.validation > 0 and not (splits == VALIDATION).any()
+
+    def _move_one_to_validation(self, keys: Hashes, may_move: Bool[np.ndarray, " N"]) -> Hashes:
+        """Gives a key of the validation split to one training video that `may_move`, and to all with its key."""
+        candidates = keys[may_move & (self._random_split(keys) == TRAIN)]
+        if not len(candidates):
+            return keys
+        chosen = candidates[[(candidates * self._factor).argmin()]]
+        middle = np.array([(self._config.test + self._config.validation / 2) * 2.0**64], np.uint64)
+        return np.where(keys == chosen, middle * self._inverse, keys)
 
     def _avoid_empty_training_split(self, keys: Hashes) -> Hashes:
         """Returns other keys for the videos of a new dataset, if the default fractions would hold them all out.
@@ -187,9 +215,9 @@ class Splitter:
 
     def assign(self, source: Hashes, given_splits: Hashes) -> np.ndarray:
         """Returns `train`, `validation` or `test` for each clip."""
-        return np.take(_SPLITS, self._choose(source, given_splits).astype(np.int64))
+        return np.take(_SPLITS, self.choose(source, given_splits).astype(np.int64))
 
-    def _choose(self, source: Hashes, given_splits: Hashes) -> Hashes:
+    def choose(self, source: Hashes, given_splits: Hashes) -> Hashes:
         """Returns each clip's split index. Its predefined split comes first, then a duplicate's, then a random one."""
         given_splits = np.where(given_splits == NOT_GIVEN, self._of_duplicates(source), given_splits)
         given_splits = np.where(given_splits == _TRAIN_UNLESS_SAMPLED, self._instead_of_train(source), given_splits)
@@ -222,68 +250,13 @@ class Splitter:
                 "To train on all of them, add `--set splits.given=true`."
             )
 
-    def _report_leaks(self, source: Hashes, related: Hashes, splits: Hashes, is_given: Bool[np.ndarray, " N"]) -> None:
-        """Warns about leaks between splits, such as a training video that has a duplicate in the test split.
-
-        `related` is equal for videos that belong in one split. `is_given` marks the groups in which the user held out a
-        video, because they need different advice.
-        """
-        winning = _MinLookup(related, splits)(related)
-        other = _MinLookup(related[splits == winning], source[splits == winning])(related)
-        for applies, message in (
-            (
-                is_given,
-                "Some held-out footage is also in {} of another split ({}). Put these videos in the same split.",
-            ),
-            (
-                ~is_given,
-                "Duplicates of {} are in a different split ({}). To assign all splits again, delete selection.parquet.",
-            ),
-        ):
-            rows = np.flatnonzero(applies & (splits != winning))
-            rows = rows[np.unique(source[rows], return_index=True)[1]]
-            if len(rows):
-                named: list[int] = rows[:NAMED_CLIPS].tolist()
-                names = self._find_names(np.r_[source[named], other[named]])
-                examples = (
-                    f"{names[int(source[row])]} in {_SPLITS[splits[row]]}, "
-                    f"like {names[int(other[row])]} in {_SPLITS[winning[row]]}"
-                    for row in named
-                )
-                log.warning(plain(message.format(number(len(rows), "video"), "; ".join(examples))))
-
-    def _find_names(self, wanted: Hashes) -> dict[int, str]:
-        """Looks up the paths of the videos with these hashes in the dataset's index, and returns them by hash."""
-        names = {}
-        for table in shards.iter_index(self._dataset_folder, ["source", "source_sha256"]):
-            source = self.hash_sources(table)
-            rows = np.flatnonzero(np.isin(source, wanted))
-            names.update(zip(source[rows].tolist(), table["source"].take(rows).to_pylist()))
-        return names
-
 
 def _to_indices(splits: pa.ChunkedArray) -> Hashes:
-    """Converts split names to their indices in `_SPLITS`. A missing or unknown name becomes `_NONE`."""
-    return pc.index_in(splits, pa.array(_SPLITS)).cast(pa.uint64()).fill_null(_NONE).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
+    """Converts split names to their indices in `_SPLITS`. A missing or unknown name becomes `NONE`."""
+    return pc.index_in(splits, pa.array(_SPLITS)).cast(pa.uint64()).fill_null(NONE).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _is_published(table: pa.Table) -> Bool[np.ndarray, " N"]:
     parts = table["parts"].combine_chunks()
     is_mark = pc.equal(parts.flatten().field("name"), PUBLISHED_FACTS)  # pyright: ignore[reportAttributeAccessIssue]
     return np.isin(np.arange(len(table)), parts.value_parent_indices().filter(is_mark).to_numpy())
-
-
-class _MinLookup:
-    """A vectorized mapping from hashes to 64-bit keys.
-
-    A hash that occurs several times maps to its smallest key, and an unknown hash to `_NONE`.
-    """
-
-    def __init__(self, hashes: Hashes, keys: Hashes) -> None:
-        order = np.lexsort((keys, hashes))
-        self._hashes = np.append(hashes[order], _NONE)
-        self._keys = np.append(keys[order], _NONE)
-
-    def __call__(self, hashes: Hashes) -> Hashes:
-        index = np.searchsorted(self._hashes, hashes)
-        return np.where(self._hashes[index] == hashes, self._keys[index], _NONE)

@@ -1,40 +1,41 @@
-"""Tracks the footage that the user withholds from training, by dropping a clip or by holding its video out.
+"""Says whose footage is withheld, and from whom: what a person removed or dropped, and what is held out.
 
-The decision is about the footage, so it can also reject clips of other videos that show some of it. The reasons for
-withholding a clip are the bits of a mask.
+The decision is about the footage, so it also bars other clips that show any of it. The reasons for withholding a clip
+are the bits of a mask.
 """
 
 import numpy as np
-from jaxtyping import UInt8
+from jaxtyping import Bool
 
-from ..verdicts.rules import JudgedTable
+from ...shared.shards.selection import DUPLICATE_OF_REMOVED
+from .footage.search import Masks
 from .sorted_rows import Hashes
-from .splits import NOT_GIVEN, TEST, VALIDATION
+from .splits import TEST, VALIDATION
 
-DROPPED = 1
-IN_TEST = 2
-IN_VALIDATION = 4
-HELD_OUT = IN_TEST | IN_VALIDATION
-UNLICENSED = 8
-"""The clip's licence is not allowed. Its duplicates have their own licences, so they are only reported."""
+REMOVED = 1
+DROPPED = 2
+IN_TEST = 4
+IN_VALIDATION = 8
 
-
-def reasons(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"]:
-    """Returns a bit mask of why each clip must stay out of training: it is dropped, unlicensed or held out."""
-    is_dropped = judged.is_rejected_by("drop_list") | (judged.marks == "drop")
-    mask = DROPPED * is_dropped + UNLICENSED * judged.is_rejected_by("licences")
-    mask += IN_TEST * (given_splits == TEST) + IN_VALIDATION * (given_splits == VALIDATION)
-    return (mask * judged.annotated()).astype(np.uint8)
+REASONS = {
+    REMOVED: DUPLICATE_OF_REMOVED,
+    DROPPED: "dropped: shows footage of ",
+    IN_TEST | IN_VALIDATION: "splits: shows held-out footage of ",
+}
+"""The reasons against a barred clip, which end with the ID of the withheld clip. The first that applies is given."""
 
 
-def find_forbidden_footage(judged: JudgedTable, given_splits: Hashes) -> UInt8[np.ndarray, " N"]:
-    """Determines which clips each clip must not duplicate, so that held-out or rejected footage does not leak.
+def mark_withheld(is_removed: Bool[np.ndarray, " N"], is_unwanted: Bool[np.ndarray, " N"], splits: Hashes) -> Masks:
+    """Returns a bit mask of why each clip's footage is withheld."""
+    mask = DROPPED * is_unwanted + IN_TEST * (splits == TEST) + IN_VALIDATION * (splits == VALIDATION)
+    return np.where(is_removed, REMOVED, mask).astype(np.uint8)
 
-    Returns a bit mask per clip, with bits for test clips, validation clips, and clips that the user dropped. For
-    example, a clip that the user put in `train` must not show test footage. A video without a predefined split may,
-    because it then joins the split of its duplicate.
+
+def mark_forbidden(is_allowed: Bool[np.ndarray, " N"], is_restored: Bool[np.ndarray, " N"], splits: Hashes) -> Masks:
+    """Returns a bit mask of the footage that each clip must not show.
+
+    A training clip must not show held-out footage, nor a validation clip test footage. No clip may show what was
+    dropped or removed, unless it `is_restored` by a review. Clips that no consumer gets may show anything.
     """
-    mask = DROPPED * (judged.marks != "keep")
-    mask += IN_TEST * (given_splits > TEST) * (given_splits != NOT_GIVEN)
-    mask += IN_VALIDATION * (given_splits > VALIDATION) * (given_splits != NOT_GIVEN)
-    return (mask * judged.is_chosen).astype(np.uint8)
+    mask = (REMOVED | DROPPED) * ~is_restored + IN_TEST * (splits > TEST) + IN_VALIDATION * (splits > VALIDATION)
+    return (mask * is_allowed).astype(np.uint8)

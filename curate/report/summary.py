@@ -78,6 +78,10 @@ class Summary:
     """Dataset -> kept clips."""
     split: Counter[str] = field(default_factory=Counter)
     """Split -> kept clips."""
+    partial_split: Counter[str] = field(default_factory=Counter)
+    """Split -> partly usable clips."""
+    requested_splits: dict[str, float] = field(default_factory=dict)
+    """The fraction that was asked for each held-out split; empty if the splits came with the videos."""
     evaluation: dict[str, list[str]] = field(default_factory=dict)
     """The clip IDs of the evaluation sets `general` and `complex`."""
     composition: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
@@ -123,6 +127,7 @@ class Summary:
         self.kept += len(kept)
         is_partial = table["partial_weight"].to_numpy() > 0
         self.partial += int(is_partial.sum())
+        _add_counts(self.partial_split, table["split"].filter(is_partial))
         for reason, number in _count_first_reasons(table.select(["reasons"]).filter(is_partial)).items():
             self.partial_complaints[complaint(reason)] += number
 

@@ -20,10 +20,13 @@ LOW_QUALITY = FAIL_FACTOR
 """A quality score below this counts as low, because a clip that fails a check can reach it."""
 MANY_LOW_SHARE = 0.25
 """The option `best` is suggested if at least this share of the kept clips has a low quality score."""
+TOLERATED_SHARE = 0.1
+TOLERATED_CLIPS = 1000
+"""A split that is off by more than a factor of 2 is reported if it is also off by this share or number of clips."""
 
 
 def show(summary: Summary, out: str) -> None:
-    """Prints the summary of the dataset folder `out`. `--verbose` adds the counts by threshold, split and unit."""
+    """Prints the summary of the dataset folder `out`. `--verbose` adds the counts by threshold and unit."""
     messages.result(*result_lines(summary, verbose=messages.is_verbose()))
     for text in warnings(summary, out):
         messages.warning(text)
@@ -48,6 +51,9 @@ def result_lines(summary: Summary, *, verbose: bool = False) -> Iterator[str]:
     yield from _reason_lines("kept with an exclusion", summary.exclusion_complaints, max_reasons)
     yield from _reason_lines(PARTLY_USABLE, summary.partial_complaints, max_reasons)
     yield from _reason_lines(DROPPED, summary.main_complaints - summary.partial_complaints, max_reasons)
+    if sizes := summary.split + summary.partial_split:
+        counts = ", ".join(f"{sizes[split]} {split}" for split in ("train", "validation", "test"))
+        yield f"Usable clips by split: {counts}."
     yield from _quality_lines(summary.kept_qualities)
     if verbose:
         yield from _detail_lines(summary)
@@ -87,15 +93,13 @@ def _quality_lines(counts: Counter[float]) -> Iterator[str]:
 
 
 def _detail_lines(summary: Summary) -> Iterator[str]:
-    """Yields the extra lines of `curate --verbose`, which count the clips by threshold, split and unit."""
+    """Yields the extra lines of `curate --verbose`, which count the clips by threshold and unit."""
     if summary.failed_by or summary.flagged_by:
         yield "Clips by threshold or filter (a clip can count several times):"
     yield from (f"  {count} rejected by {gate}" for gate, count in summary.failed_by.most_common())
     yield from (f"  {count} flagged by {gate}" for gate, count in summary.flagged_by.most_common())
     if summary.partial:
         yield f"Partly usable clips in which some frames pass every check: {summary.with_kept_frames}"
-    if summary.split:
-        yield "Kept clips by split: " + ", ".join(f"{count} {name}" for name, count in sorted(summary.split.items()))
     for source in scale.SCALE_SOURCES:
         if count := summary.scale_sources[source]:
             yield f"The depth of {some_of(count, summary.kept, 'kept clip')} is in {scale.describe_unit(source)}."
@@ -108,11 +112,14 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
         remedy = "Add their scores to your list of videos." if is_supplied_score(gate) else "They pass the threshold."
         yield f"Your threshold checks.{gate} could not judge {clips}. {remedy}"
 
-    if summary.kept and not summary.split["train"]:
+    sizes = summary.split + summary.partial_split
+    if sizes and not sizes["train"]:
         yield (
             "All kept clips are held out for validation or testing, so none is left for training. "
             "To train on them, add `--set splits.validation=0 --set splits.test=0 --set splits.given=false`."
         )
+    else:
+        yield from _describe_skewed_splits(sizes, summary.requested_splits)
 
     if summary.without_object_motion:
         clips = some_of(summary.without_object_motion, summary.kept, "kept clip")
@@ -138,6 +145,19 @@ def warnings(summary: Summary, out: str) -> Iterator[str]:
             f"Some checks were skipped for {number(summary.outdated, 'clip')} that an earlier release labeled. "
             f"Add the missing scores with {messages.command('tools', 'score', out)}, then curate again."
         )
+
+
+def _describe_skewed_splits(sizes: Counter[str], requested: dict[str, float]) -> Iterator[str]:
+    """Yields a warning for each held-out split that has far more or far fewer clips than were asked for."""
+    total = sizes.total()
+    for split, fraction in requested.items():
+        smaller, larger = sorted((sizes[split], fraction * total))
+        tolerance = min(max(TOLERATED_SHARE * total, 1), TOLERATED_CLIPS)
+        if larger > 2 * smaller and larger - smaller > tolerance:
+            yield (
+                f"The split {split} has {100 * sizes[split] / total:.3g}% of the usable clips, but `splits.{split}` "
+                f"asks for {100 * fraction:.3g}%. Videos are held out whole, with their duplicates and their group."
+            )
 
 
 def notes(summary: Summary, out: str) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """The duplicates of clips that `worldreel remove` took out.
 
-The removed frames are gone, so only the selection remembers them.
+A clip's frames prove more than the fingerprint that outlasts them, and earlier releases logged no fingerprints. So a
+clip that the selection knows as a duplicate of a removed clip stays one.
 """
 
 import pyarrow as pa
@@ -19,14 +20,13 @@ def read(dataset_folder: str) -> dict[str, str]:
     if not has_selection(dataset_folder):
         return {}
 
-    # An interrupted `remove` may not have reworded the reasons of the duplicates.
-    unchanged_reasons = pa.array([DUPLICATE_OF + clip_id for clip_id in removals.clip_ids(dataset_folder)], pa.string())
+    former_reasons = pa.array([DUPLICATE_OF + clip_id for clip_id in removals.clip_ids(dataset_folder)], pa.string())
 
     originals = {}
     for rows in iter_row_groups(dataset_folder, ["clip_id", "reasons"]):
         reasons = rows["reasons"].flatten()
-        is_reworded = pc.starts_with(reasons, DUPLICATE_OF_REMOVED)  # pyright: ignore[reportAttributeAccessIssue]
-        is_duplicate = pc.or_(is_reworded, pc.is_in(reasons, unchanged_reasons))  # pyright: ignore[reportAttributeAccessIssue]
+        is_known = pc.starts_with(reasons, DUPLICATE_OF_REMOVED)  # pyright: ignore[reportAttributeAccessIssue]
+        is_duplicate = pc.or_(is_known, pc.is_in(reasons, former_reasons))  # pyright: ignore[reportAttributeAccessIssue]
         duplicates = rows["clip_id"].take(rows["reasons"].value_parent_indices().filter(is_duplicate))
         for duplicate, reason in zip(duplicates.to_pylist(), reasons.filter(is_duplicate).to_pylist()):
             originals[duplicate] = reason.removeprefix(DUPLICATE_OF_REMOVED).removeprefix(DUPLICATE_OF)

@@ -58,6 +58,7 @@ _OPTIONS_OF_MARKED = (b"\nkeep_list:", b"\nextends:")
 DUPLICATE_OF = "duplicates: looks like "
 DUPLICATE_OF_REMOVED = "removed: looks like "
 """The beginnings of the reasons that end with the ID of a clip's original."""
+_DROPPED_BY_PERSON = ("drop_list: ", "review: a person said drop")
 MAX_VERIFIED_BYTES = 256 << 20
 """Readers skip the checksum of a larger selection, because every rank would have to read the whole file."""
 
@@ -86,6 +87,7 @@ SELECTION = pa.schema(
 USABILITY = pa.schema(
     [
         ("allowed", pa.bool_()),  # false if a person, a filter, a split or another clip drops it, and not just a check
+        ("unwanted", pa.bool_()),  # true if a person rejects its footage, so that no copy of it may be used
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for unreliable labels; otherwise 0
         ("kept_frames", exclusion_columns.FRAMES),  # where it fails no check; none if a filter drops it
         ("quality", pa.float32()),  # from 0 to 1, higher is better
@@ -330,9 +332,9 @@ def iter_row_groups(
 ) -> Iterator[pa.RecordBatch]:
     """Yields the row groups of a dataset's selection.parquet one at a time.
 
-    `groups` and `columns` limit what is read (None: all that are stored). `allowed` and `partial_weight` can always be
-    asked for, and other columns that the file lacks are ignored. `with_removed` includes the rows that `worldreel
-    remove` has yet to delete.
+    `groups` and `columns` limit what is read (None: all that are stored). `allowed`, `unwanted` and `partial_weight`
+    can always be asked for, and other columns that the file lacks are ignored. `with_removed` includes the rows that
+    `worldreel remove` has yet to delete.
     """
     removed_ids = set() if with_removed else removals.clip_ids(dataset_folder)
     with _open_selection(dataset_folder) as selection:
@@ -361,6 +363,10 @@ def _read_columns(read: Callable[[Sequence[str]], pa.Table], stored: pa.Schema, 
         usage = _read_columns(read, stored, ["keep", "partial_weight"])
         is_used = usage["keep"].to_numpy() | (usage["partial_weight"].to_numpy() > 0)
         table = table.append_column("allowed", pa.array(is_used, pa.bool_()))
+    if "unwanted" in lacking:
+        reasons = read(["reasons"])["reasons"].to_pylist()
+        is_unwanted = [any(text.startswith(_DROPPED_BY_PERSON) for text in texts or ()) for texts in reasons]
+        table = table.append_column("unwanted", pa.array(is_unwanted, pa.bool_()))
     return table
 
 
@@ -424,38 +430,31 @@ def write_selection(
     files.write_whole(selection_uri(dataset_folder), write)
 
 
-def drop_clips(dataset_folder: str, clip_ids: Collection[str]) -> None:
-    """Removes clips from a dataset's curation results (selection.parquet), if any, and from its deduplication cache.
+def drop_clips(dataset_folder: str, clip_ids: Collection[str], copies: Mapping[str, str] | None = None) -> None:
+    """Deletes removed clips from a dataset's selection, if it has one, and from the cache of the duplicate search.
 
-    Clips that were rejected as duplicates of a removed clip stay rejected. If a removed clip was itself a duplicate, a
-    warning says that its footage is still in the dataset.
+    `copies` maps the IDs of clips that show their footage to the ID of the removed clip. These clips are rejected.
     """
     import pyarrow.compute as pc
 
     duplicate_search_cache.forget(dataset_folder, clip_ids)
-    is_dropped = pc.field("clip_id").isin(pa.array(list(clip_ids), pa.string()))
-    new_reasons = {DUPLICATE_OF + clip_id: DUPLICATE_OF_REMOVED + clip_id for clip_id in clip_ids}
-    originals = set[str]()
+    is_removed = pc.field("clip_id").isin(pa.array(list(clip_ids), pa.string()))
+    originals = copies or {}
+
+    def reject_copy(row: dict[str, Any]) -> dict[str, Any]:
+        if row["clip_id"] not in originals:
+            return row
+        reasons = dict.fromkeys([DUPLICATE_OF_REMOVED + originals[row["clip_id"]], *(row["reasons"] or ())])
+        unused = {"keep": False, "allowed": False, "weight": 0.0, "partial_weight": 0.0, "kept_frames": []}
+        return row | unused | {"outcome": "fail", "reasons": list(reasons)}
 
     def drop(table: pa.Table) -> pa.Table:
-        for reasons in table.filter(is_dropped)["reasons"].to_pylist():
-            originals.update(
-                reason.removeprefix(DUPLICATE_OF) for reason in reasons or () if reason.startswith(DUPLICATE_OF)
-            )
-        table = table.filter(~is_dropped)
-        updated = [[new_reasons.get(text, text) for text in reasons or ()] for reasons in table["reasons"].to_pylist()]
-        field = table.field("reasons")
-        return table.set_column(table.column_names.index("reasons"), field, pa.array(updated, field.type))
+        table = table.filter(~is_removed)
+        if originals.keys().isdisjoint(table["clip_id"].to_pylist()):
+            return table
+        return pa.Table.from_pylist(list(map(reject_copy, table.to_pylist())), table.schema)
 
     _rewrite(dataset_folder, drop)
-    if remaining := sorted(originals.difference(clip_ids)):
-        problem = f"the removed footage is also in {terminal.number(len(remaining), 'clip')} of other videos"
-        log.warning(
-            terminal.plain(
-                f"{dataset_folder}: {problem}, such as {remaining[0]}. "
-                "To delete the footage completely, remove those clips too."
-            )
-        )
 
 
 def update_clip_locations(dataset_folder: str) -> None:

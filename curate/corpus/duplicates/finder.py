@@ -1,22 +1,26 @@
 """Decides which clips are duplicates.
 
-A clip is a duplicate if better clips show more than half of it. A clip is *barred* if it shows any footage that is
-forbidden for it, such as test footage in a training clip. `curate.corpus.withheld` has those rules.
+A clip is a duplicate if better clips show more than half of it. Candidates are proposed by perceptual hashes, sketches
+and embeddings, and verified on their frames where those are stored.
 """
 
 import itertools
 from collections.abc import Callable
 
 import numpy as np
-from jaxtyping import Bool, Float64, Int64, UInt8
+from jaxtyping import Bool, Float64, Int64
 
+from ..similar import Embeddings
 from . import proposals
+from .hashes import follow_to_roots, group_alike
 from .proposals import Pairs
 from .stored import COMPARISON, StoredClips
 
 Indices = Int64[np.ndarray, " _"]
 
 _MAX_ROUNDS = 8
+_EMBEDDING_CANDIDATES = 3
+"""How many of the best clips with a similar embedding a clip is compared with. There may be thousands of them."""
 _ENLARGED_DETAIL = 0.98
 """A duplicate was enlarged if its source is larger, but it has less than this share of the detail. Real duplicates of
 twice the size have 0.89 to 0.95, and about 0.5 if they were shrunk to a third first."""
@@ -30,84 +34,76 @@ _BLURRED_DETAIL = 0.55
 class DuplicateFinder:
     """Finds clips that show the same footage, and decides which of them to drop as duplicates."""
 
-    def __init__(
-        self,
-        stored: StoredClips,
-        order_by: Callable[[np.ndarray], Indices],
-        source: np.ndarray,
-        fps: np.ndarray,
-        withheld: UInt8[np.ndarray, " N"],
-        barred_by: UInt8[np.ndarray, " N"],
-    ) -> None:
-        """Prepares the search for duplicates. Each array has one entry per clip.
+    def __init__(self, stored: StoredClips, order_by: Callable[[np.ndarray], Indices], source: np.ndarray) -> None:
+        """Prepares the search for duplicates.
 
         Args:
             stored: Reads and compares the clips' frames.
             order_by: Takes the pixel count of each clip's video, and returns the clips to search, the best first.
             source: Usually identifies each clip's video. Clips with the same value are not compared.
-            fps: The frame rates.
-            withheld: A bit mask of why a clip must stay out of training, such as being in the test split.
-            barred_by: A mask of the same bits. A clip is rejected if it shares footage with one that has such a bit.
         """
-        self._withheld = withheld
-        self._barred_by = barred_by
         self._stored = stored
         self._order_by = order_by
         self._source = source
-        self._fps = fps
         self._rank = np.zeros(len(source), np.int32)
         self._set_ranks(stored.source_pixels)
+        self._is_excluded = np.zeros(len(source), bool)
         self._comparisons = np.zeros(0, COMPARISON)
         """The result of comparing each pair in `overlaps`."""
         self.overlaps = np.zeros((0, 2), np.int64)
         """The pairs of clips that share footage."""
         self.original = np.full(len(source), -1, np.int32)
-        """For each duplicate the clip that shows most of it, which is never a duplicate itself, or the clip that bars
-        it; otherwise -1."""
-        self.barred = np.zeros(len(source), np.uint8)
-        """For each clip, the bits for which its `original` bars it."""
+        """For each duplicate the clip that shows most of it, which is never a duplicate itself; otherwise -1."""
 
-    def list_remaining(self, is_chosen: np.ndarray) -> Indices:
-        """Returns the indices of the clips in the mask `is_chosen` that are not known duplicates, the best first.
+    def search(self, max_distance_bits: int, among: Bool[np.ndarray, " N"]) -> None:
+        """Finds the duplicates `among` these clips that have similar perceptual hashes or sketches."""
+        clips = self._list_remaining(among & self._stored.has_phash)
+        groups = group_alike(self._stored.phash[clips], max_distance_bits)
+        self._examine(clips[proposals.pair_with_group_leaders(groups, 1)])
+        self._search_sketches(among & self._stored.has_sketch & self._stored.has_frames)
 
-        Duplicates that the user dropped or held out stay, if a match with them could still get other clips rejected.
-        """
-        may_bar = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
-        return self._ranked[(is_chosen & ((self.original < 0) | may_bar))[self._ranked]]
+    def search_embeddings(self, embeddings: Embeddings, positions: np.ndarray, min_similarity: float) -> None:
+        """Finds the duplicates that have similar embeddings. `positions` has each clip's place in them, or -1."""
+        clips = self._list_remaining(positions >= 0)
+        alike = embeddings.find_originals(positions[clips].astype(np.int64), self._source[clips], min_similarity)
+        parent = np.where(alike >= 0, alike, np.arange(len(clips)))
+        leaders = proposals.pair_with_group_leaders(follow_to_roots(parent), _EMBEDDING_CANDIDATES)
+        self._examine(np.r_[clips[leaders], np.c_[clips, clips[parent]]], may_be_cropped=True)
 
-    def search_sketches(self) -> None:
+    def exclude(self, clips: Indices, max_distance_bits: int) -> None:
+        """Lets no clip be a duplicate of these clips, which are dropped for another reason."""
+        was_duplicate = self.original >= 0
+        self._is_excluded[clips] = True
+        self._mark_duplicates()
+        # The former duplicates of an excluded clip may have been compared with that one alone.
+        self.search(max_distance_bits, was_duplicate)
+
+    def measure_shares(self) -> Float64[np.ndarray, "P 2"]:
+        """Returns for each pair in `overlaps` the share of each clip that the other shows, or 1 if it is edited."""
+        lengths = np.diff(self._comparisons["spans"])[..., 0]
+        return np.where(lengths > 0, lengths, 1.0)
+
+    def _list_remaining(self, among: np.ndarray) -> Indices:
+        """Returns the clips in the mask `among` that are neither known duplicates nor excluded, the best first."""
+        return self._ranked[(among & (self.original < 0) & ~self._is_excluded)[self._ranked]]
+
+    def _search_sketches(self, among: np.ndarray) -> None:
         """Finds duplicate clips in two steps: tiny thumbnails (sketches) suggest pairs, whose frames are then compared.
 
         Each round pairs a clip with only a few others. So it repeats while new duplicates turn up, for at most
         `_MAX_ROUNDS` rounds.
         """
-        clips = self.list_remaining(self._stored.has_sketch)
+        clips = self._list_remaining(among)
         for _ in range(_MAX_ROUNDS):
             if len(np.unique(self._source[clips])) < 2:
                 return
-            self.examine(self._propose(clips))
-            remaining = self.list_remaining(self._stored.has_sketch)
+            self._examine(self._propose(clips))
+            remaining = self._list_remaining(among)
             if np.isin(clips, remaining).all():
                 return
             clips = remaining[np.isin(remaining, self.overlaps)]
 
-    def examine_withheld(self, clips: Indices, group: np.ndarray, *, may_be_cropped: bool = False) -> None:
-        """Searches for clips that would leak footage that the user has dropped, or held out for evaluation.
-
-        `clips` is sorted best first, and `group` has a cluster ID for each, which similar clips share. Only clips of
-        the same cluster are compared.
-        """
-        # For each reason to withhold footage, compare a clip with the best clip of its cluster that has this reason.
-        for bit in 1 << np.arange(8):
-            is_withheld = self._withheld[clips] & bit > 0
-            if not is_withheld.any():
-                continue
-            order = np.argsort(~is_withheld, kind="stable")
-            pairs = clips[order][proposals.pair_with_group_leaders(group[order], 1)]
-            may_bar = self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] & bit > 0
-            self.examine(pairs[may_bar], may_be_cropped=may_be_cropped)
-
-    def examine(self, pairs: Pairs, *, may_be_cropped: bool = False) -> None:
+    def _examine(self, pairs: Pairs, *, may_be_cropped: bool = False) -> None:
         """Compares the frames of candidate pairs of clips, and updates which clips are duplicates."""
         pairs = pairs[self._source[pairs[:, 0]] != self._source[pairs[:, 1]]]
         ranks = np.unique(np.sort(self._rank[pairs]), axis=0)  # pairs with a common clip follow each other
@@ -140,7 +136,7 @@ class DuplicateFinder:
         def sketch_of(index: int) -> np.ndarray:
             return self._stored.sketch_of(int(clips[index]))
 
-        return clips[proposals.propose_by_sketches(sketch_of, self._fps[clips], self._source[clips])]
+        return clips[proposals.propose_by_sketches(sketch_of, self._stored.fps[clips], self._source[clips])]
 
     def _mark_duplicates(self) -> None:
         """Decides which clips to drop as duplicates: those of which over half is also in higher-ranked clips that stay.
@@ -148,7 +144,6 @@ class DuplicateFinder:
         For each duplicate, `original` is set to the clip that overlaps it most.
         """
         self.original[:] = -1
-        self._mark_withheld_footage()  # a match with a dropped or held-out clip takes precedence
 
         is_worse = self._rank[self.overlaps] > self._rank[self.overlaps[:, ::-1]]
         worse = self.overlaps[is_worse]
@@ -158,24 +153,13 @@ class DuplicateFinder:
         # Go from the best clip to the worst, so that all better clips are already decided.
         order = np.lexsort((self._rank[better], self._rank[worse]))
         for clip, indices in itertools.groupby(order, key=lambda index: worse[index]):
-            if self.barred[clip]:
-                continue
-            staying = [index for index in indices if self.original[better[index]] < 0]
+            staying = [index for index in indices if self._stays(better[index])]
             spans = worse_spans[staying]
             if _covered_share(spans) > 0.5:
                 self.original[clip] = better[staying[np.diff(spans).argmax()]]
 
-    def _mark_withheld_footage(self) -> None:
-        """Rejects the clips that would leak footage that the user has dropped, or held out for evaluation.
-
-        For each of them, `original` is set to the highest-ranked clip whose footage it would leak.
-        """
-        pairs = np.concatenate([self.overlaps, self.overlaps[:, ::-1]])
-        pairs = pairs[self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] > 0]
-        pairs = pairs[np.argsort(self._rank[pairs[:, 1]])]
-        clips, first = np.unique(pairs[:, 0], return_index=True)
-        self.original[clips] = pairs[first, 1]
-        self.barred[clips] = self._barred_by[clips] & self._withheld[pairs[first, 1]]
+    def _stays(self, clip: np.integer) -> bool:
+        return bool(self.original[clip] < 0 and not self._is_excluded[clip])
 
 
 def _lacks_detail(details: Float64[np.ndarray, "P 2 3"]) -> Bool[np.ndarray, "P 2"]:

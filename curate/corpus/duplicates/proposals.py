@@ -15,8 +15,8 @@ from .alignment import align_motion
 
 Pairs = Int64[np.ndarray, "_ 2"]
 
-_PROBES = 5
-_NEIGHBORS = _PROBES + 7
+PROBES = 5
+_NEIGHBORS = PROBES + 7
 """The number of probes that a frame finds, among which are those of its own clip."""
 _CLIPS_PER_PROBE = 3
 _PAIRS_PER_CLIP = 4
@@ -51,8 +51,8 @@ def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, sou
     the clip with an index. Clips with the same value in `source`, which usually identifies the video, are not paired.
     """
     hits = _find_similar_frames(sketch_of, source)
-    pairs = np.c_[hits["probe"] // _PROBES, hits["clip"]]
-    nearest = _find_lowest_per_key(pairs[:, 0], hits["distance"], 1)
+    pairs = np.c_[hits["probe"] // PROBES, hits["clip"]]
+    nearest = find_lowest_per_key(pairs[:, 0], hits["distance"], 1)
     nearly_identical = pairs[nearest[hits["distance"][nearest] <= _STILL_DISTANCE]]
 
     def mismatch(pair: list[int]) -> float:
@@ -63,7 +63,7 @@ def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, sou
 
     pairs = np.unique(np.sort(pairs), axis=0)
     mismatches = np.array([mismatch(pair.tolist()) for pair in pairs])
-    best = _find_lowest_per_key(pairs.ravel(), mismatches.repeat(2), _PAIRS_PER_CLIP) // 2
+    best = find_lowest_per_key(pairs.ravel(), mismatches.repeat(2), _PAIRS_PER_CLIP) // 2
     return np.concatenate([nearly_identical, pairs[best[np.isfinite(mismatches[best])]]])
 
 
@@ -76,7 +76,7 @@ def _find_similar_frames(sketch_of: Callable[[int], Sketch], source: np.ndarray)
     from scipy.spatial import KDTree
 
     chunks = np.array_split(np.arange(len(source)), len(source) // _CHUNK + 1)
-    probes = (np.concatenate([_choose_probes(sketch_of(clip)) for clip in clips.tolist()]) for clips in chunks)
+    probes = (np.concatenate([choose_probes(sketch_of(clip)) for clip in clips.tolist()]) for clips in chunks)
     tree = KDTree(np.concatenate([_compute_descriptors(frames) for frames in probes]), leafsize=32)
 
     chunk_hits = []
@@ -91,15 +91,15 @@ def _find_similar_frames(sketch_of: Callable[[int], Sketch], source: np.ndarray)
 
         # Keep only the nearest frame for each probe and clip of another video.
         hits = hits[np.isfinite(hits["distance"])]
-        hits = hits[source[hits["probe"] // _PROBES] != source[hits["clip"]]]
-        chunk_hits.append(hits[_find_lowest_per_key(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
+        hits = hits[source[hits["probe"] // PROBES] != source[hits["clip"]]]
+        chunk_hits.append(hits[find_lowest_per_key(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
 
     hits = np.concatenate(chunk_hits)
-    return hits[_find_lowest_per_key(hits["probe"], hits["distance"], _CLIPS_PER_PROBE)]
+    return hits[find_lowest_per_key(hits["probe"], hits["distance"], _CLIPS_PER_PROBE)]
 
 
-def _choose_probes(sketch: Sketch) -> Sketch:
-    return sketch[np.arange(_PROBES) * (len(sketch) - 1) // (_PROBES - 1)]
+def choose_probes(sketch: Sketch) -> Sketch:
+    return sketch[np.arange(PROBES) * (len(sketch) - 1) // (PROBES - 1)]
 
 
 def _compute_descriptors(frames: Sketch) -> Float32[np.ndarray, "N D"]:
@@ -111,7 +111,7 @@ def _compute_descriptors(frames: Sketch) -> Float32[np.ndarray, "N D"]:
     return low / np.maximum(np.linalg.norm(low, axis=1, keepdims=True), 1)
 
 
-def _find_lowest_per_key(key: np.ndarray, value: np.ndarray, count: int) -> Int64[np.ndarray, " M"]:
+def find_lowest_per_key(key: np.ndarray, value: np.ndarray, count: int) -> Int64[np.ndarray, " M"]:
     """Groups the values by key, and returns the indices of the `count` lowest in each group."""
     order = np.lexsort((value, key))
     return order[np.arange(len(order)) - np.searchsorted(key[order], key[order]) < count]

@@ -41,6 +41,12 @@ _EDGE_SIGMA = 1.0
 _BLUR_SIGMA = 0.8
 _FEATURE_SCALE = 4
 _MIN_INLIERS = 12
+_MIN_AREA = 0.25
+"""The share of a frame that a cropped copy must cover."""
+_ABOVE_SUBTITLES = np.indices(SIZE[::-1])[0] < 0.75 * SIZE[1]
+_UNREFINED_MISMATCH = 0.6
+"""The largest difference in motion between a clip and its copy while the crop is only a guess."""
+_ECC_CRITERIA = (cv2.TERM_CRITERIA_COUNT | cv2.TERM_CRITERIA_EPS, 30, 1e-4)
 _REGION = (3, 3)
 _NEARBY = (5, 5)
 
@@ -108,13 +114,10 @@ def find_overlap(clip: Footage, other: Footage, *, may_be_cropped: bool = False)
     if overlap := _align_and_compare(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
         return overlap
 
-    # Warp the clip onto the other one, and compare the area that both show.
     if not may_be_cropped or (transform := _find_transform(clip.middle, other.middle)) is None:
         return None
-    inside = cv2.warpAffine(np.ones(SIZE[::-1], np.float32), transform, SIZE) > 0.99
-    inside = cv2.erode(inside.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
-    warped = np.stack([cv2.warpAffine(frame, transform, SIZE, borderMode=cv2.BORDER_REPLICATE) for frame in frames])
-    return _align_and_compare(warped, other_frames, step, inside) if inside.mean() > 0.25 else None
+    warped, inside = _warp(frames, transform)
+    return _align_and_compare(warped, other_frames, step, inside) if inside.mean() > _MIN_AREA else None
 
 
 def have_same_motion(clip: Footage, other: Footage) -> bool:
@@ -122,19 +125,72 @@ def have_same_motion(clip: Footage, other: Footage) -> bool:
 
     That does not make one a duplicate: two renderings of one scene may differ only by a small object.
     """
-    slow, fast = sorted((clip, other), key=lambda footage: footage.fps)
-    frames = slow.frames.astype(np.float32)
-    other_frames = fast.frames.astype(np.float32)
-    everywhere = np.ones(SIZE[::-1], bool)
-    step = fast.fps / slow.fps
-    alignment = align_motion(
-        _make_thumbnails(frames, everywhere), _make_thumbnails(other_frames, everywhere), step, _MAX_MISMATCH
-    )
+    frames, other_frames = (footage.frames.astype(np.float32) for footage in (clip, other))
+    return _move_alike(frames, other_frames, other.fps / clip.fps, np.ones(SIZE[::-1], bool))
+
+
+def is_edited_copy(clip: Footage, copy: Footage, clip_from_copy: Float64[np.ndarray, "2 3"]) -> bool:
+    """Returns whether two clips show some of the same recording, even if one is cropped, mirrored or subtitled.
+
+    `clip_from_copy` is a guess of the affine transform between their frames, in fractions of the width and height.
+    """
+    frames, copy_frames = (footage.frames.astype(np.float32) for footage in (clip, copy))
+    step = copy.fps / clip.fps
+    guess = cv2.invertAffineTransform(_to_pixels(clip_from_copy))
+    warped, inside = _warp(frames, _refine_transform(frames, copy_frames, step, guess))
+
+    if inside.mean() > _MIN_AREA:
+        if any(_move_alike(warped, copy_frames, step, mask) for mask in (inside, inside & _ABOVE_SUBTITLES)):
+            return True
+        if _align_and_compare(warped, copy_frames, step, inside):
+            return True
+    return have_same_motion(clip, copy) or find_overlap(clip, copy, may_be_cropped=True) is not None
+
+
+def _to_pixels(transform: Float64[np.ndarray, "2 3"]) -> Float64[np.ndarray, "2 3"]:
+    """Converts a transform between fractions of the width and height into one between pixels of frames of `SIZE`."""
+    pixels_from_fractions = np.array([[SIZE[0], 0, -0.5], [0, SIZE[1], -0.5], [0, 0, 1]])
+    return (pixels_from_fractions @ np.vstack([transform, (0, 0, 1)]) @ np.linalg.inv(pixels_from_fractions))[:2]
+
+
+def _refine_transform(frames: Frames, copy: OtherFrames, step: float, guess: np.ndarray) -> np.ndarray:
+    """Improves the affine transform from a clip to its copy, by aligning two frames that show the same moment."""
+    warped, inside = _warp(frames, guess)
+    inside &= _ABOVE_SUBTITLES
+    thumbnails = (_make_thumbnails(clip, inside) for clip in (warped, copy))
+    alignment = align_motion(*thumbnails, step, _UNREFINED_MISMATCH)
+    middle = len(alignment.own) // 2 if alignment else 0
+    own, matched = (alignment.own[middle], alignment.matched[middle]) if alignment else (0, 0)
+
+    luma, copy_luma = (np.ascontiguousarray(frame[..., 0]) for frame in (frames[own], copy[matched]))
+    mask = _ABOVE_SUBTITLES.astype(np.uint8)
+    try:
+        return cv2.findTransformECC(
+            luma, copy_luma, guess.astype(np.float32), cv2.MOTION_AFFINE, _ECC_CRITERIA, mask, 5
+        )[1]
+    except cv2.error:  # it does not converge on unrelated frames
+        return guess
+
+
+def _warp(frames: Frames, transform: np.ndarray) -> tuple[Frames, Mask]:
+    """Applies an affine transform to frames, and returns them with the mask of the area that they then cover."""
+    inside = cv2.warpAffine(np.ones(SIZE[::-1], np.float32), transform, SIZE) > 0.99
+    inside = cv2.erode(inside.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
+    warped = np.stack([cv2.warpAffine(frame, transform, SIZE, borderMode=cv2.BORDER_REPLICATE) for frame in frames])
+    return warped, inside
+
+
+def _move_alike(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> bool:
+    """Returns whether the moving details of two clips are correlated in the mask `inside`, at some shift in time."""
+    if step < 1:
+        return _move_alike(other, frames, 1 / step, inside)
+
+    alignment = align_motion(_make_thumbnails(frames, inside), _make_thumbnails(other, inside), step, _MAX_MISMATCH)
     if alignment is None:
         return False
 
-    details = _moving_details(frames[alignment.own])
-    other_details = _moving_details(other_frames[alignment.matched])
+    details = _moving_details(frames[alignment.own])[:, inside]
+    other_details = _moving_details(other[alignment.matched])[:, inside]
     deviations = np.sqrt((details.var() + _DETAIL_NOISE) * (other_details.var() + _DETAIL_NOISE))
     return bool((details * other_details).mean() > _MIN_DETAIL_CORRELATION * deviations)
 

@@ -1,34 +1,54 @@
-"""Reads the thumbnails (sketches) and frames of possible duplicates from the shards, and compares them."""
+"""Holds the fingerprints of the clips that are searched for common footage, and reads and compares their frames."""
 
 import logging
 import tempfile
+from collections.abc import Sequence
 from functools import lru_cache
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from jaxtyping import Bool, Int64
 
 from ....shared import shards
 from ....shared.clip import AnnotatedClip
+from ....shared.config import digest
 from ....shared.errors import InputError
 from ....shared.process import limits, system
+from ....shared.process.terminal import number
 from ....shared.shards import sketch
 from ....shared.shards.duplicate_search_cache import Answer, DuplicateSearchCache
+from ....shared.shards.fingerprints import FINGERPRINTS
 from ....shared.shards.row_types import IndexRow
+from ..sorted_rows import Hashes, hash_texts
 from .proposals import Pairs
-from .same_footage import Footage, find_overlap, have_same_motion
+from .same_footage import Footage, find_overlap, have_same_motion, is_edited_copy
 
 log = logging.getLogger(__name__)
 
-COLUMNS = ("clip_id", "shard", "parts", "num_frames", "sketch", "source_pixels")
+COLUMNS = (*FINGERPRINTS.names, "source", "shard", "parts", "source_pixels")
 """The columns of the index that `StoredClips.add` reads."""
 _CACHED_CLIPS = 64
 """The least number of clips whose downscaled frames stay in memory, about 1 MB each."""
 _ANNOUNCED_FROM = 100
 """The number of clips or pairs from which a message explains what takes the time."""
-_FACTS = np.dtype([("row", np.int32), ("frames", np.int32), ("pixels", np.int32), ("sketch", np.int64)])
-"""What is known of each clip: its row among the clips that have frames, its number of frames, the pixel count of its
-source, and the offset of its sketch. -1 means unknown."""
+_FACTS = np.dtype(
+    [
+        ("row", np.int32),  # among the clips that have frames, or -1
+        ("folder", np.int16),  # the number of the folder with its frames
+        ("frames", np.int32),
+        ("pixels", np.int32),  # of a frame of its source, or -1
+        ("sketch", np.int64),  # the offset in the temporary file, or -1
+        ("video", np.uint64),
+        ("first", np.int32),  # frame numbers in the video
+        ("last", np.int32),
+        ("fps", np.float32),
+        ("phash", np.uint64),
+        ("has_phash", bool),
+    ]
+)
+"""What is known of each clip."""
+_LAST_FRAME = np.iinfo(np.int32).max
 COMPARISON = np.dtype([("is_shared", bool), ("spans", np.float64, (2, 2)), ("details", np.float64, (2, 3))])
 """The result for a pair of clips: whether they share footage, the shared span of each, and its sharpness there.
 
@@ -37,52 +57,72 @@ A span is a start and an end, as fractions of the clip. Both are 0 unless the ot
 
 
 class StoredClips:
-    """Verifies suspected duplicate clips by reading their frames from the shards and comparing them.
+    """The clips of a search for common footage. Suspected copies are verified on their frames in the shards.
 
     Clips are numbered in the order of `add`. Call `finish` after the last `add`, and `close` to delete the temporary
     file that holds their thumbnails.
     """
 
-    def __init__(self, dataset_folder: str, *, may_write: bool) -> None:
-        """Prepares to compare a dataset's clips. Cached results are reused, and `may_write` also stores new ones."""
-        self._folder = shards.folder_of(dataset_folder)
+    def __init__(self, cache_folder: str, *, may_write: bool) -> None:
+        """Prepares to compare clips. Results that this dataset folder caches are reused; `may_write` adds more."""
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
-        self._known_sketches = DuplicateSearchCache(dataset_folder, "sketches-1", may_write=may_write)
-        self._known_overlaps = DuplicateSearchCache(dataset_folder, "overlaps-4", may_write=may_write)
+        self._known_sketches = DuplicateSearchCache(cache_folder, "sketches-1", may_write=may_write)
+        self._known_overlaps = DuplicateSearchCache(cache_folder, "overlaps-4", may_write=may_write)
+        self._known_edits = DuplicateSearchCache(cache_folder, "edits-1", may_write=may_write)
+        self._folder_numbers: dict[str, int] = {}
+        self._added_ids: list[pa.Array] = []
         self._added_rows: list[pa.Table] = []
         self._added_facts: list[np.ndarray] = []
+        self._num_with_frames = 0
         self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)
-        self.errors: dict[int, InputError] = {}
+        self._errors: dict[int, InputError] = {}
         """Why each clip that was needed could not be read."""
+
+    def __len__(self) -> int:
+        return len(self._facts)
 
     def close(self) -> None:
         self._sketches.close()
 
-    def add(self, table: pa.Table) -> None:
-        """Registers a batch of clips for the duplicate search: where their frames are stored, and their thumbnails."""
-        parts = _video_parts(table["parts"].combine_chunks())
-        with_frames = np.flatnonzero(parts.value_lengths().to_numpy() > 1)
+    def add(self, table: pa.Table, dataset_folder: str | None) -> None:
+        """Registers index rows of a dataset folder, which need the `COLUMNS`, or fingerprints without a folder."""
         facts = np.full(len(table), -1, _FACTS)
-        facts["row"][with_frames] = sum(map(len, self._added_rows)) + np.arange(len(with_frames))
         facts["frames"] = table["num_frames"].fill_null(0).to_numpy()
-        facts["pixels"] = table["source_pixels"].fill_null(-1).to_numpy()
-        for clip, text in zip(with_frames, table["sketch"].take(with_frames).to_pylist()):
-            facts["sketch"][clip] = self._store_sketch(text, int(facts["frames"][clip]))
+        facts["first"] = table["first_frame"].fill_null(0).to_numpy()
+        facts["last"] = table["last_frame"].fill_null(_LAST_FRAME).to_numpy()
+        facts["fps"] = table["fps"].to_numpy()
+        facts["phash"] = table["phash"].fill_null(0).to_numpy()
+        facts["has_phash"] = table["phash"].is_valid().to_numpy()
+        fallback = table["clip_id" if dataset_folder is None else "source"]
+        facts["video"] = hash_texts(pc.coalesce(table["source_sha256"], fallback))  # pyright: ignore[reportAttributeAccessIssue]
+        for clip in np.flatnonzero(table["sketch"].is_valid().to_numpy() & (facts["fps"] > 0)).tolist():
+            facts["sketch"][clip] = self._store_sketch(table["sketch"][clip].as_py(), int(facts["frames"][clip]))
+
+        if dataset_folder is not None:
+            parts = _video_parts(table["parts"].combine_chunks())
+            with_frames = np.flatnonzero(parts.value_lengths().to_numpy() > 1)
+            facts["row"][with_frames] = self._num_with_frames + np.arange(len(with_frames))
+            facts["folder"] = self._folder_numbers.setdefault(dataset_folder, len(self._folder_numbers))
+            facts["pixels"] = table["source_pixels"].fill_null(-1).to_numpy()
+            self._num_with_frames += len(with_frames)
+            self._added_rows.append(table.select(["clip_id", "shard"]).append_column("parts", parts).take(with_frames))
 
         self._added_facts.append(facts)
-        self._added_rows.append(table.select(["clip_id", "shard"]).append_column("parts", parts).take(with_frames))
+        self._added_ids += table["clip_id"].chunks
 
-    def finish(self, wanted: np.ndarray) -> None:
-        """Makes the clips ready for the duplicate search. Call it once, after the last `add`.
-
-        The search compares thumbnails, which earlier releases did not store. Missing ones are computed, or read from a
-        cache, for the clips in the boolean mask `wanted`.
-        """
-        self._rows = pa.concat_tables(self._added_rows)
+    def finish(self) -> None:
+        """Makes the clips ready for a search. Call it once, after the last `add`."""
+        self._folders = [shards.folder_of(dataset_folder) for dataset_folder in self._folder_numbers]
+        self._ids = pa.chunked_array(self._added_ids, pa.string())
+        self._rows = pa.concat_tables(self._added_rows or [pa.table({})])
         self._facts = np.concatenate(self._added_facts)
         self._added_facts.clear()
+        self._sketches.flush()
 
+    def add_missing_sketches(self, wanted: Bool[np.ndarray, " N"]) -> None:
+        """Computes and caches the sketches of the `wanted` clips that earlier releases stored without one."""
         lacking = np.flatnonzero(wanted & self.has_frames & ~self.has_sketch).tolist()
+        lacking = [clip for clip in lacking if clip not in self._errors]
         if len(lacking) >= _ANNOUNCED_FROM:
             log.info(f"Decoding {len(lacking):,} clips to search for duplicates. Later runs reuse the result.")
         clips_by_key = {self._key(clip): clip for clip in lacking}
@@ -90,6 +130,33 @@ class StoredClips:
             self._facts["sketch"][clip] = self._store_sketch(columns["sketch"], int(self._facts["frames"][clip]))
             self._facts["pixels"][clip] = columns["source_pixels"]
         self._sketches.flush()
+
+    def warn_of_unreadable_clips(self) -> None:
+        if self._errors:
+            log.warning(
+                f"Could not check {number(len(self._errors), 'unreadable clip')} for duplicates, so duplicates may "
+                f"remain. The first error was: {self._errors[min(self._errors)]}"
+            )
+
+    def ids_of(self, clips: Int64[np.ndarray, " M"]) -> list[str]:
+        return self._ids.take(clips).to_pylist()
+
+    @property
+    def video(self) -> Hashes:
+        """Identifies each clip's video by its content, or by its path if it has no hash."""
+        return self._facts["video"]
+
+    @property
+    def fps(self) -> np.ndarray:
+        return self._facts["fps"]
+
+    @property
+    def phash(self) -> Hashes:
+        return self._facts["phash"]
+
+    @property
+    def has_phash(self) -> np.ndarray:
+        return self._facts["has_phash"]
 
     @property
     def has_frames(self) -> np.ndarray:
@@ -102,6 +169,11 @@ class StoredClips:
     @property
     def source_pixels(self) -> np.ndarray:
         return self._facts["pixels"]
+
+    def place_on_timeline(self) -> tuple[Int64[np.ndarray, " N"], Int64[np.ndarray, " N"]]:
+        """Returns the numbers of each clip's first and last frame, as if all videos followed one another."""
+        start = np.unique(self.video, return_inverse=True)[1].astype(np.int64) * (_LAST_FRAME + 1)
+        return start + self._facts["first"], start + self._facts["last"]
 
     def sketch_of(self, clip: int) -> sketch.Sketch:
         facts = self._facts[clip]
@@ -146,10 +218,35 @@ class StoredClips:
                 results["details"][index] = answer["details"][::step]
         return results
 
+    def compare_edited(
+        self, pairs: Pairs, transforms: Sequence[np.ndarray], without_frames: Bool[np.ndarray, " P"]
+    ) -> Bool[np.ndarray, " P"]:
+        """Checks which pairs of clips show any common footage, however edited, and caches the results.
+
+        `transforms` has a guess for each pair of how its second clip was cropped from the first; see `is_edited_copy`.
+        `without_frames` has the results for the pairs whose frames are not stored or cannot be read.
+        """
+        comparable = np.flatnonzero(self.has_frames[pairs].all(axis=1)).tolist()
+        keys = {index: " ".join(map(self._key, pairs[index].tolist())) for index in comparable}
+        pairs_by_key = {f"{key} {digest(transforms[index].tolist())}": index for index, key in keys.items()}
+        if len(pairs_by_key) >= _ANNOUNCED_FROM:
+            log.info(f"Checking {len(pairs_by_key):,} clips for held-out, dropped or removed footage.")
+
+        def compare_pair(index: int) -> Answer | None:
+            footage, copy = map(self._footage, pairs[index].tolist())
+            if footage is None or copy is None:
+                return None
+            return {"is_shared": is_edited_copy(footage, copy, transforms[index])}
+
+        is_shared = without_frames.copy()
+        for index, answer in self._known_edits.answer(pairs_by_key, compare_pair):
+            is_shared[index] = answer["is_shared"]
+        return is_shared
+
     def _store_sketch(self, text: str | None, num_frames: int) -> int:
         """Decodes a clip's thumbnails into the temporary file, and returns their offset, or -1 if `text` has none."""
         cells = sketch.parse(text, num_frames)
-        if cells is None:
+        if cells is None or not num_frames:
             return -1
         offset = self._sketches.tell()
         self._sketches.write(cells.tobytes())
@@ -165,9 +262,9 @@ class StoredClips:
 
     def _read(self, clip: int) -> AnnotatedClip | None:
         try:
-            return shards.read_clip(self._folder, self._row(clip), ["rgb"])
+            return shards.read_clip(self._folders[self._facts["folder"][clip]], self._row(clip), ["rgb"])
         except InputError as error:
-            self.errors[clip] = error
+            self._errors[clip] = error
             return None
 
     def _make_sketch(self, clip: int) -> Answer | None:

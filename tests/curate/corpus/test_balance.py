@@ -14,7 +14,7 @@ from tests.support.curation import row, write
 from worldreel.curate import select
 from worldreel.curate.corpus import similar
 from worldreel.pipelines.recipes import curate_recipe
-from worldreel.shared.shards.selection import read_selection
+from worldreel.shared.shards.selection import mixture_of, read_schema, read_selection
 
 
 def clips(number: int, motion: str, name: str | None, **columns: Any) -> list[dict[str, Any]]:
@@ -31,7 +31,7 @@ def out(tmp_path: Path) -> str:
 
 def curate_weights(out: str, *options: str) -> dict[str, float]:
     """Curates the dataset, and returns the sampling weights of the kept clips by their IDs."""
-    select.curate(out, curate_recipe("default", options))
+    select.curate(out, curate_recipe("default", ["splits.validation=0", "splits.test=0", *options]))
     return {clip["clip_id"]: clip["weight"] for clip in read_selection(out).to_pylist() if clip["keep"]}
 
 
@@ -129,3 +129,29 @@ def test_report_gallery_escapes_captions_and_filters_by_camera_motion_and_class(
             choose = f"{{const s = document.querySelector('select[name={name}]'); s.value = '{value}'; s.onchange()}}"
             assert browser.run(f"{choose}; document.getElementById('shown').textContent") == f"{shown} clips"
         assert browser.errors == []
+
+
+def test_mixture_and_balance_hold_over_the_training_samples_including_partly_usable_clips(tmp_path: Path) -> None:
+    partial = {"score_static_cover": 0.1}
+    rows = clips(1, "static", None, dataset="web") + clips(5, "pan_left", None, dataset="web", **partial)
+    rows += clips(2, "static", "dog", dataset="clean") + clips(4, "pan_left", "dog", dataset="clean", split="test")
+    out = write(tmp_path, rows)
+
+    def count_samples(option: str, part: int) -> dict[str, float]:
+        curate_weights(out, option)
+        table = read_selection(out, ["clip_id", "split", "weight", "partial_weight"]).to_pylist()
+        return totals({r["clip_id"]: r["weight"] + r["partial_weight"] for r in table if r["split"] == "train"}, part)
+
+    assert count_samples("balance.by=[camera_motion]", 0) == pytest.approx({"static": 2.75, "pan_left": 2.75})
+    assert count_samples("mixture={web: 1, clean: 1}", 1) == pytest.approx({"None": 2.75, "dog": 2.75})
+    assert mixture_of(read_schema(out)) == {"web": 1, "clean": 1}
+
+
+@pytest.mark.parametrize(
+    ("option", "reason"),
+    [("min_frames=1", "duplicates"), ("best.clips=5", "best"), ("balance.max_clips.class=1", "balance")],
+)
+def test_first_reason_of_a_partly_usable_clip_names_what_dropped_it(tmp_path: Path, option: str, reason: str) -> None:
+    phash = 1 if reason == "duplicates" else None
+    out = write(tmp_path, [row("whole", phash=phash), row("partial", phash=phash, score_static_cover=0.1)])
+    assert select.curate(out, curate_recipe("default", [option])).main_reasons == {reason: 1}

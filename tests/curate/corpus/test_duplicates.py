@@ -112,11 +112,11 @@ def test_deduplication_drops_a_trimmed_copy_at_any_start_frame(start: int, has_s
     assert keys["original"] == keys["copy"] != keys["other"]
 
 
-def test_videos_that_share_a_few_frames_both_stay_in_one_split(tmp_path: Path) -> None:
+def test_videos_that_share_a_few_frames_both_stay_and_are_split_independently(tmp_path: Path) -> None:
     write_video(tmp_path, "early", panning_video(0)[:12])
     write_video(tmp_path, "late", panning_video(0)[8:20])
     assert curate_and_list_dropped(str(tmp_path)) == {}
-    assert len(set(split_keys(tmp_path).values())) == 1
+    assert len(set(split_keys(tmp_path).values())) == 2
 
 
 def with_logo(frames: np.ndarray) -> np.ndarray:

@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from tests.support.curation import ALL, curate_recipe, row, selected, write
+from tests.support.curation import ALL, curate_recipe, printed, row, selected, write
 from worldreel.curate import select
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards.selection import read_selection, write_selection
@@ -71,9 +71,7 @@ def test_splits_depend_on_video_content_and_seed_but_not_on_the_path(tmp_path: P
     )
 
 
-def test_curate_preserves_the_splits_that_an_earlier_release_assigned(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_curate_preserves_the_splits_that_an_earlier_release_assigned(tmp_path: Path) -> None:
     def earlier_split(source: str) -> str:
         share = int.from_bytes(hashlib.blake2b(f"5:{source}".encode(), digest_size=8).digest()) / 2**64
         return "test" if share < 0.2 else "validation" if share < 0.5 else "train"
@@ -87,7 +85,7 @@ def test_curate_preserves_the_splits_that_an_earlier_release_assigned(
     for folder in ("/moved", "/moved/again"):
         assigned = curate_splits(tmp_path, [video(name, folder, phash=0) for name in names], "splits.seed=5")
         assert assigned == {name: earlier_split(source) for name, source in sources.items()}
-    assert "are in a different split" in caplog.text
+        assert {clip["split"] for clip in selected(str(tmp_path)).values() if clip["keep"]} == {"test"}
 
 
 def test_group_regex_keeps_all_parts_of_a_recording_in_one_split(
@@ -111,13 +109,11 @@ def test_group_regex_keeps_all_parts_of_a_recording_in_one_split(
             curate_splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
 
 
-def test_duplicate_of_a_test_video_joins_its_split_or_is_reported_as_a_leak(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_duplicate_of_a_test_video_joins_its_split_or_is_dropped(tmp_path: Path) -> None:
     videos = [video("held", split="test", phash=1), video("copy", phash=1), video("leak", split="train", phash=1)]
     no_shares = ["splits.validation=0", "splits.test=0"]
     assert curate_splits(tmp_path, videos, *no_shares) == {"held": "test", "copy": "test", "leak": "train"}
-    assert "also in 1 video of another split (/videos/leak.mp4 in train, like /videos/" in caplog.text
+    assert selected(str(tmp_path))["leak:0"]["reasons"][0].startswith("splits: shows held-out footage of ")
     assert set(curate_splits(tmp_path, videos, *no_shares, "splits.given=false").values()) == {"train"}
 
 
@@ -166,3 +162,39 @@ def test_only_video_is_held_out_if_it_was_before_or_if_the_user_asks(tmp_path: P
     assert (
         curate_splits(tmp_path / "given", [video(unlucky_name, split="test")], *DEFAULT_SHARES)[unlucky_name] == "test"
     )
+
+
+ONLY_VALIDATION = ["splits.validation=0.0001", "splits.test=0"]
+
+
+def test_one_new_video_is_held_out_for_validation_from_ten_videos_on(tmp_path: Path) -> None:
+    assert set(curate_splits(tmp_path, videos_in_split(None, 9), *ONLY_VALIDATION).values()) == {"train"}
+    for count in (10, 12):
+        splits = curate_splits(tmp_path, videos_in_split(None, count), *ONLY_VALIDATION)
+        assert [name for name, split in splits.items() if split != "train"] == ["9"]
+        assert splits["9"] == "validation"
+
+
+def test_no_video_is_moved_to_fill_the_validation_split(tmp_path: Path) -> None:
+    for options in (["splits.validation=0", "splits.test=0"], ONLY_VALIDATION):
+        assert set(curate_splits(tmp_path, videos_in_split(None, 12), *options).values()) == {"train"}
+
+
+def test_videos_of_one_recording_share_a_split_unless_they_were_placed_before(tmp_path: Path) -> None:
+    recorded = [video(str(name), recording=f"take {name % 10}") for name in range(40)]
+    splits = curate_splits(tmp_path / "new", recorded)
+    assert len({(int(name) % 10, split) for name, split in splits.items()}) == 10
+    assert len(set(splits.values())) > 1
+
+    before = curate_splits(tmp_path / "old", videos_in_split(None))
+    assert curate_splits(tmp_path / "old", recorded) == before
+
+
+def test_summary_warns_if_a_split_is_far_from_its_fraction(tmp_path: Path) -> None:
+    def curate_and_print(name: str, videos: list[list[dict[str, Any]]]) -> str:
+        out = write(tmp_path / name, [clip for clips in videos for clip in clips])
+        return " ".join(printed(select.curate(out, curate_recipe(ALL, SHARES))))
+
+    assert "asks for" not in curate_and_print("even", videos_in_split(None))
+    one_group = [video(f"part{name}", recording="same") for name in range(200)]
+    assert "`splits.validation` asks for 30%" in curate_and_print("skewed", [*videos_in_split(None), *one_group])

@@ -4,16 +4,20 @@ import json
 import random
 from pathlib import Path
 
+import cv2
 import numpy as np
+import pyarrow as pa
 import pytest
 
-from tests.curate.corpus.test_duplicates import panning_video, with_logo
+from tests.curate.corpus.test_duplicates import fixed_camera_take, panning_video, resized, with_logo
 from tests.support.curation import ALL, curate_recipe, row, selected, write
 from worldreel.curate import select
+from worldreel.curate.corpus.footage.datasets import find_copies, find_withheld
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards import sketch
-from worldreel.shared.shards.selection import drop_clips
+from worldreel.shared.shards.fingerprints import read_fingerprints
+from worldreel.shared.shards.selection import CURATED, drop_clips, read_selection, write_selection
 
 
 def curate_and_list_kept(out: Path | str, *options: str, **marks: str) -> set[str]:
@@ -60,6 +64,7 @@ def write_video(out: Path, name: str, frames: np.ndarray, split: str | None = No
         numbers = np.arange(first, first + 12)
         clip = AnnotatedClip(id=f"{name}-{first}", rgb=frames[numbers], fps=8, source=name, frames=numbers)
         columns = row(clip.id, source=name, num_frames=12, phash=int(hashes.integers(2**63)), split=split)
+        columns |= {"first_frame": first, "last_frame": first + 11}
         items.append((clip.id, shards.encode(clip, shards.Store()), columns | sketch.columns(clip)))
     shards.write_shard(str(out / "shards"), name, items)
 
@@ -79,15 +84,13 @@ def test_dropping_a_clip_also_drops_its_trimmed_and_watermarked_copies(
 
     # A review of `keep` restores a copy.
     assert curate_and_list_kept(tmp_path, **{"original-0": "drop", "marked-0": "keep"}) == {"other-0", "marked-0"}
-    assert "Kept 1 clip with the same footage" in caplog.text
 
 
 @pytest.mark.slow
-def test_a_training_video_loses_only_the_held_out_footage(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_training_video_loses_only_the_held_out_footage(tmp_path: Path) -> None:
     write_video(tmp_path, "long", panning_video(0), "train")
     write_video(tmp_path, "short", panning_video(0)[:12], "test")
     assert curate_and_list_kept(tmp_path) == {"short-0", "long-12", "long-24"}
-    assert "long in train, like short in test" in caplog.text
 
 
 def test_rejecting_a_clip_for_its_labels_or_by_a_keep_list_keeps_its_duplicate(tmp_path: Path) -> None:
@@ -108,20 +111,146 @@ def test_the_duplicate_of_a_clip_with_a_refused_licence_is_reported(
     assert "such as repost (matches closed)" in caplog.text
 
 
-def test_duplicate_of_a_removed_clip_is_rejected_until_the_original_is_added_again(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    rows = [row("large", phash=1, height=480), row("small", phash=1), row("tiny", phash=1, height=48)]
+def test_duplicate_of_a_removed_clip_is_rejected_until_the_original_is_added_again(tmp_path: Path) -> None:
+    """Here only the selection knows of the removal, as in a folder of an earlier release."""
+    rows = [row("large", phash=1, height=480), row("small", phash=1)]
     out = write(tmp_path, rows)
     assert curate_and_list_kept(out) == {"large"}
 
-    drop_clips(out, ["tiny"])
-    assert "also in 1 clip of other videos, such as large" in caplog.text
-
-    drop_clips(out, ["large"])
-    write(tmp_path, rows[1:2])
+    drop_clips(out, ["large"], {"small": "large"})
+    write(tmp_path, rows[1:])
     assert curate_and_list_kept(out) == curate_and_list_kept(out) == set()
     assert selected(out)["small"]["reasons"] == ["removed: looks like large"]
 
-    write(tmp_path, rows[:2])
+    write(tmp_path, rows)
     assert curate_and_list_kept(out, "duplicates=null") == {"large", "small"}
+
+
+def cropped(frames: np.ndarray) -> np.ndarray:
+    return resized(frames[:, 9:-9, 14:-14])
+
+
+def mirrored(frames: np.ndarray) -> np.ndarray:
+    return frames[:, :, ::-1].copy()
+
+
+def subtitled(frames: np.ndarray) -> np.ndarray:
+    frames = frames.copy()
+    for frame in frames:
+        frame[78:] = 0
+        cv2.putText(frame, "Hello there", (8, 92), cv2.FONT_HERSHEY_SIMPLEX, 0.55, (255, 255, 255))
+    return frames
+
+
+def write_edited_copies(out: Path) -> set[str]:
+    """Writes copies of the start of `panning_video(0)` and one unrelated video, and returns the copies' clip IDs."""
+    frames = panning_video(0)[2:14]
+    copies = {"mirrored": mirrored(frames), "cropped": cropped(frames), "subtitled": subtitled(frames)}
+    for name, copy in (copies | {"both": mirrored(cropped(frames)), "other": panning_video(1, 12)}).items():
+        write_video(out, name, copy, "train")
+    return {f"{name}-0" for name in (*copies, "both")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("split", "mark", "reason"), [("test", "keep", "splits"), (None, "drop", "dropped")])
+def test_edited_copies_of_withheld_footage_are_dropped(tmp_path: Path, split: str, mark: str, reason: str) -> None:
+    copies = write_edited_copies(tmp_path)
+    write_video(tmp_path, "original", panning_video(0, 12), split)
+
+    assert curate_and_list_kept(tmp_path, **{"original-0": mark}) - {"original-0"} == {"other-0"}
+    assert {selected(str(tmp_path))[copy]["reasons"][0].partition(":")[0] for copy in copies} == {reason}
+
+
+@pytest.mark.slow
+def test_fingerprints_find_edited_copies_without_the_original_frames(tmp_path: Path) -> None:
+    copies = write_edited_copies(tmp_path / "new")
+    write_video(tmp_path / "old", "original", panning_video(0, 12))
+    fingerprints = read_fingerprints(str(tmp_path / "old"), ["original-0"])
+
+    found = find_copies(str(tmp_path / "new"), {*copies, "other-0"}, fingerprints)
+
+    assert found == dict.fromkeys(copies, "original-0")
+    assert find_copies(str(tmp_path / "new"), copies, pa.table({"clip_id": ["both-0"]})) == {"both-0": "both-0"}
+
+
+@pytest.mark.slow
+def test_other_takes_of_a_fixed_camera_are_not_copies_with_or_without_frames(tmp_path: Path) -> None:
+    for angle in range(6):
+        write_video(tmp_path, f"take{angle}", fixed_camera_take(angle, 12), "train" if angle else "test")
+    others = {f"take{angle}-0" for angle in range(1, 6)}
+
+    assert curate_and_list_kept(tmp_path) == {"take0-0", *others}
+    assert find_copies(str(tmp_path), others, read_fingerprints(str(tmp_path), ["take0-0"])) == {}
+
+
+def test_another_folder_withholds_what_it_holds_out_drops_and_removes(tmp_path: Path) -> None:
+    splits = {"held": "test", "dropped": "train", "trained": "train"}
+    other = write(tmp_path / "other", [row(name, source_sha256=name, split=split) for name, split in splits.items()])
+    curate_and_list_kept(other, dropped="drop")
+    Path(other, "removed.jsonl").write_text(json.dumps({"video": "v.mp4", "sha256": "removed", "clips": ["gone"]}))
+    names = [*splits, "removed"]
+    out = write(tmp_path / "out", [row(f"like {name}", source_sha256=name) for name in names])
+    clip_ids = [f"like {name}" for name in names]
+
+    assert find_withheld(out, clip_ids, other) == {
+        "like held": f"shows footage of held, which is in the split test of {other}",
+        "like dropped": f"shows footage of dropped, which you dropped from {other}",
+        "like removed": f"shows footage of gone, which was removed from {other}",
+    }
+    assert set(find_withheld(out, clip_ids, other, held_out=())) == {"like dropped", "like removed"}
+
+
+def test_rows_of_one_file_share_footage_if_more_than_a_boundary_frame_overlaps(tmp_path: Path) -> None:
+    ranges = {"before": (0, 48), "early": (2, 50), "held": (48, 96), "inside": (60, 70), "after": (96, 144)}
+    rows = [
+        row(name, source="walk.mp4", first_frame=first, last_frame=last, split="test" if name == "held" else "train")
+        for name, (first, last) in ranges.items()
+    ]
+    assert curate_and_list_kept(write(tmp_path, rows)) == {"before", "held", "after"}
+
+
+def test_a_shared_intro_is_held_out_without_the_other_episodes(tmp_path: Path) -> None:
+    def episode(number: int) -> list[dict]:
+        facts = {"source": f"{number}.mp4", "split": None if number else "test"}
+        own = row(f"own{number}", phash=255 << 8 * (number + 1), first_frame=49, last_frame=97, **facts)
+        return [row(f"intro{number}", phash=1, **facts), own]
+
+    out = write(tmp_path, [clip for number in range(3) for clip in episode(number)])
+    kept = curate_and_list_kept(out)
+    splits = {name: selected(out)[name]["split"] for name in kept}
+    assert splits == {"intro0": "test", "own0": "test", "own1": "train", "own2": "train"}
+
+    # An earlier release gave all episodes one key and one split, in which they stay.
+    table = read_selection(out, CURATED.names).to_pylist()
+    write_selection(
+        out, [pa.Table.from_pylist([r | {"split": "test", "split_key": 7} for r in table], CURATED)], CURATED
+    )
+    for _ in range(2):
+        curate_and_list_kept(out)
+        assert {clip["split"] for clip in selected(out).values()} == {"test"}
+
+
+def test_a_random_split_bars_overlaps_too(tmp_path: Path) -> None:
+    rows = [
+        row(f"{kind}{number}", source=f"{number}.mp4", phash=phash, first_frame=first, last_frame=first + 48)
+        for number in range(12)
+        for kind, phash, first in (("intro", 1, 0), ("own", 31 << 5 * number + 1, 49))
+    ]
+    out = write(tmp_path, rows)
+
+    kept = curate_and_list_kept(out, "splits.test=0.4")
+
+    splits = {name: selected(out)[name]["split"] for name in kept}
+    assert [split for name, split in splits.items() if name.startswith("intro")] == ["test"]
+    assert {splits[f"own{number}"] for number in range(12)} == {"train", "test"}
+
+
+def test_a_clip_that_fails_a_check_is_allowed_unless_it_shows_withheld_footage(tmp_path: Path) -> None:
+    failing = {"score_static_cover": 0.1, "split": "train"}
+    rows = [row("held", phash=1, split="test"), row("like held", phash=1, **failing), row("alone", **failing)]
+    rows += [row("nsfw", phash=-1, score_nsfw=0.9), row("like nsfw", phash=-1)]
+    out = write(tmp_path, [{"score.nsfw": 0.0} | clip for clip in rows])
+
+    assert curate_and_list_kept(out, "checks.image.nsfw.fail_above=0.5") == {"held"}
+    table = read_selection(out, ["clip_id", "allowed"])
+    assert set(table.filter(table["allowed"])["clip_id"].to_pylist()) == {"held", "alone"}

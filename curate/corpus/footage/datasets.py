@@ -1,0 +1,110 @@
+"""Asks whether clips of a dataset folder show footage that is withheld elsewhere, for commands other than `curate`.
+
+Each function reads the whole index. Nothing is written.
+"""
+
+from collections.abc import Collection, Iterator
+from contextlib import closing
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ....shared import shards
+from ....shared.shards import fingerprints, selection
+from ....shared.shards.fingerprints import FINGERPRINTS
+from ...config import Duplicates
+from ..duplicates.stored import COLUMNS, StoredClips
+from .search import FootageSearch
+
+
+class _Clips(NamedTuple):
+    """Index rows of a dataset folder, or fingerprints without a folder."""
+
+    rows: pa.Table
+    dataset_folder: str | None = None
+
+
+def find_withheld(
+    dataset_folder: str,
+    clip_ids: Collection[str],
+    other_folder: str,
+    *,
+    held_out: Collection[str] = ("validation", "test"),
+) -> dict[str, str]:
+    """Finds the clips that show footage which another dataset folder withholds from training.
+
+    That is what was removed there, what a person dropped there, and what lies in its splits `held_out`. Returns a
+    reason for each such clip, by its ID.
+    """
+    removed = fingerprints.read_removed(other_folder)
+    fates = _list_withheld(other_folder, held_out)
+    withheld = [*_read_clips(other_folder, fates), _Clips(removed)]
+    fates |= dict.fromkeys(removed["clip_id"].to_pylist(), "was removed from")
+
+    originals = _find_originals(dataset_folder, clip_ids, withheld)
+    return {
+        clip_id: f"shows footage of {original}, which {fates[original]} {other_folder}"
+        for clip_id, original in originals.items()
+    }
+
+
+def find_copies(dataset_folder: str, clip_ids: Collection[str], fingerprints: pa.Table) -> dict[str, str]:
+    """Finds the clips that show footage of these fingerprints, and returns {clip ID: ID of the fingerprint}.
+
+    `fingerprints` needs the column `clip_id`, and may have any others of `FINGERPRINTS`.
+    """
+    completed = pa.concat_tables([FINGERPRINTS.empty_table(), fingerprints], promote_options="default")
+    return _find_originals(dataset_folder, clip_ids, [_Clips(completed.select(FINGERPRINTS.names))])
+
+
+def find_copies_within(dataset_folder: str, originals: pa.Table) -> dict[str, str]:
+    """Finds a dataset's other clips that show footage of some of its clips, and returns {clip ID: ID of the original}.
+
+    `originals` has index rows with the `COLUMNS`.
+    """
+    tables = shards.iter_index(dataset_folder, ["clip_id"])
+    clip_ids = {clip_id for table in tables for clip_id in table["clip_id"].to_pylist()}
+    others = clip_ids.difference(originals["clip_id"].to_pylist())
+    return _find_originals(dataset_folder, others, [_Clips(originals, dataset_folder)])
+
+
+def _list_withheld(dataset_folder: str, held_out: Collection[str]) -> dict[str, str]:
+    """Says for each clip that a selection drops for its content or holds out, by its ID, which of these applies."""
+    if not selection.has_selection(dataset_folder):
+        return {}
+
+    fates = {}
+    for rows in selection.iter_row_groups(dataset_folder, ["clip_id", "split", "unwanted"]):
+        for split in held_out:
+            in_split = rows.filter(pc.field("split") == split)
+            fates |= dict.fromkeys(in_split["clip_id"].to_pylist(), f"is in the split {split} of")
+        fates |= dict.fromkeys(rows["clip_id"].filter(rows["unwanted"]).to_pylist(), "you dropped from")
+    return fates
+
+
+def _read_clips(dataset_folder: str, clip_ids: Collection[str]) -> Iterator[_Clips]:
+    """Yields the index rows of those of these clips that were labeled."""
+    for table in fingerprints.iter_rows(dataset_folder, clip_ids, ("status", *COLUMNS)) if clip_ids else ():
+        yield _Clips(table.filter(pc.field("status") == "annotated"), dataset_folder)
+
+
+def _find_originals(dataset_folder: str, clip_ids: Collection[str], withheld: list[_Clips]) -> dict[str, str]:
+    """Returns for each of these clips that shows withheld footage the ID of a withheld clip with that footage."""
+    withheld_ids = [clip_id for clips in withheld for clip_id in clips.rows["clip_id"].to_pylist()]
+    if not withheld_ids:
+        return {}
+
+    with closing(StoredClips(dataset_folder, may_write=False)) as stored:
+        for clips in withheld:
+            stored.add(*clips)
+        for clips in _read_clips(dataset_folder, clip_ids):
+            stored.add(*clips)
+        stored.finish()
+
+        is_withheld = (np.arange(len(stored)) < len(withheld_ids)).astype(np.uint8)
+        pairs = FootageSearch(stored, is_withheld, 1 - is_withheld).run(Duplicates().max_distance_bits)
+        stored.warn_of_unreadable_clips()
+        originals = dict(zip(stored.ids_of(pairs[:, 0]), stored.ids_of(pairs[:, 1])))
+    return originals | {clip_id: clip_id for clip_id in set(withheld_ids).intersection(clip_ids)}

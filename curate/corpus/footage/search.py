@@ -1,0 +1,161 @@
+"""The one search for withheld footage, which every command uses.
+
+Clips of one video share footage if their frame numbers overlap. Clips of different videos are proposed by their
+sketches or perceptual hashes, and compared frame by frame. If frames are lacking, the sketches decide, and without
+sketches the hashes do.
+"""
+
+import numpy as np
+from jaxtyping import Int64, UInt8
+
+from ..duplicates.hashes import group_alike
+from ..duplicates.proposals import Pairs, pair_with_group_leaders
+from ..duplicates.stored import StoredClips
+from ..lookup import label_components
+from .sketches import SketchIndex, SketchPair
+from .views import UNEDITED
+
+Masks = UInt8[np.ndarray, " N"]
+Clips = Int64[np.ndarray, " _"]
+
+NO_PAIRS = np.zeros((0, 2), np.int64)
+_FIRST_LOOK_ALIKES = 8
+"""The number of look-alikes of a clip that are examined at first. It grows for as long as copies turn up."""
+
+
+class FootageSearch:
+    """Finds the clips that show footage which is forbidden for them."""
+
+    def __init__(self, stored: StoredClips, withheld: Masks, barred_by: Masks) -> None:
+        """Prepares a search among the `stored` clips, for each of which both arrays have a bit mask.
+
+        `withheld` says why a clip's footage is withheld, such as being in the test split. A clip must not show the
+        footage of a clip that has one of its bits in `barred_by`.
+        """
+        self._stored = stored
+        self._withheld = withheld
+        self._barred_by = barred_by & np.bitwise_or.reduce(withheld)
+        self._first, self._last = stored.place_on_timeline()
+        self._pairs = NO_PAIRS
+
+    def run(self, max_distance_bits: int, overlaps: Pairs = NO_PAIRS) -> Pairs:
+        """Returns pairs of a barred clip and a withheld clip whose footage it shows. A clip may have several.
+
+        `max_distance_bits` limits the difference between the perceptual hashes of copies. `overlaps` has the pairs of
+        clips that are already known to share footage.
+        """
+        bits = [bit for bit in (1 << np.arange(8)).tolist() if (self._barred_by & bit).any()]
+        if not bits:
+            return NO_PAIRS
+
+        self._record(overlaps)
+        for bit in bits:
+            self._record(self._find_overlapping_ranges(bit))
+
+        self._stored.add_missing_sketches((self._withheld | self._barred_by) > 0)
+        self._search_sketches()
+        self._search_hashes(bits, max_distance_bits)
+
+        # A copy of a copy may have been compared with that one alone.
+        linked = self._list_clips(np.isin(np.arange(len(self._stored)), overlaps))
+        groups = label_components(linked, overlaps)
+        for bit in bits:
+            self._verify(self._pair_within_groups(linked, groups, bit))
+        return self._pairs
+
+    def _list_clips(self, mask: np.ndarray) -> Clips:
+        """Returns the clips of a mask by video and time, so that no result depends on the order of the index."""
+        clips = np.flatnonzero(mask)
+        return clips[np.argsort(self._first[clips], kind="stable")]
+
+    def _record(self, shared: Pairs) -> None:
+        """Notes which of these pairs of clips with common footage bar one of their clips."""
+        pairs = np.concatenate([shared, shared[:, ::-1]])
+        self._pairs = np.concatenate([self._pairs, pairs[self._bars(pairs[:, 1], pairs[:, 0])]])
+
+    def _bars(self, withheld: Clips | int, clips: Clips | int) -> np.ndarray:
+        return np.asarray(self._withheld[withheld] & self._barred_by[clips] > 0)
+
+    def _find_overlapping_ranges(self, bit: int) -> Pairs:
+        """Pairs clips with withheld clips of the same video, if they share more than a boundary frame."""
+        first, last = self._first, self._last
+        withheld = self._list_clips(self._withheld & bit)
+        reached = np.maximum.accumulate(last[withheld])
+
+        # Take the first withheld clip that ends after a clip begins. If it begins too late, so do all later ones.
+        clips = np.flatnonzero(self._barred_by & bit)
+        following = np.searchsorted(reached, first[clips], "right").clip(max=len(withheld) - 1)
+        others = withheld[following]
+        return np.c_[clips, others][(first[clips] < last[others]) & (first[others] < last[clips])]
+
+    def _search_sketches(self) -> None:
+        """Searches for each clip of the smaller side, withheld or not, among the clips of the other side."""
+        is_withheld = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
+        sides = (self._list_clips(side & self._stored.has_sketch) for side in (is_withheld, self._barred_by > 0))
+        queries, indexed = sorted(sides, key=len)
+        if not len(queries):
+            return
+
+        index = SketchIndex(indexed, map(self._stored.sketch_of, indexed.tolist()))
+        examined = set[tuple[int, int]]()
+        count = _FIRST_LOOK_ALIKES
+        while len(queries):
+            proposed = {
+                (clip, pair.look_alike.clip): (pair.look_alike.view, pair.is_convincing())
+                for clip in queries.tolist()
+                for pair in self._propose(index, clip, count, examined)
+            }
+            pairs = np.array(list(proposed), np.int64).reshape(-1, 2)
+            transforms = [view.frame_from_copy() for view, _ in proposed.values()]
+            by_sketches = np.array([is_convincing for _, is_convincing in proposed.values()], bool)
+
+            shared = pairs[self._stored.compare_edited(pairs, transforms, by_sketches)]
+            self._record(shared)
+            queries = np.unique(shared[:, 0])
+            count *= 4
+
+    def _propose(self, index: SketchIndex, clip: int, count: int, examined: set[tuple[int, int]]) -> list[SketchPair]:
+        """Returns those of a clip's `count` most similar clips that may be its copies, unless they were `examined`."""
+        stored = self._stored
+        sketch = stored.sketch_of(clip)
+        look_alikes = index.find_look_alikes(sketch, count)
+        others = np.array([look_alike.clip for look_alike in look_alikes], np.int64)
+        matters = (self._bars(clip, others) | self._bars(others, clip)) & (stored.video[others] != stored.video[clip])
+
+        proposed = []
+        for rank, position in enumerate(np.flatnonzero(matters)[:count].tolist()):
+            other = look_alikes[position].clip
+            if (clip, other) in examined:
+                continue
+            step = float(stored.fps[other] / stored.fps[clip])
+            pair = SketchPair(sketch, stored.sketch_of(other), look_alikes[position], step)
+            if pair.is_worth_reading(is_nearest=rank < count // _FIRST_LOOK_ALIKES):
+                examined.add((clip, other))
+                proposed.append(pair)
+        return proposed
+
+    def _search_hashes(self, bits: list[int], max_distance_bits: int) -> None:
+        """Compares clips that have similar perceptual hashes, if either of them has no sketch."""
+        has_sketch = self._stored.has_sketch
+        clips = self._list_clips(self._stored.has_phash & ((self._withheld | self._barred_by) > 0))
+        if has_sketch[clips].all():
+            return
+
+        clips = clips[np.argsort(has_sketch[clips], kind="stable")]
+        groups = group_alike(self._stored.phash[clips], max_distance_bits)
+        for bit in bits:
+            pairs = self._pair_within_groups(clips, groups, bit)
+            self._verify(pairs[~has_sketch[pairs].all(axis=1)])
+
+    def _pair_within_groups(self, clips: Clips, groups: np.ndarray, bit: int) -> Pairs:
+        """Pairs each clip that is not barred yet with the first clip of its group that is withheld for this reason."""
+        order = np.argsort(self._withheld[clips] & bit == 0, kind="stable")
+        pairs = clips[order][pair_with_group_leaders(groups[order], 1)]
+        may_bar = self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] & bit > 0
+        is_apart = self._stored.video[pairs[:, 0]] != self._stored.video[pairs[:, 1]]
+        return pairs[may_bar & is_apart & ~np.isin(pairs[:, 0], self._pairs[:, 0])]
+
+    def _verify(self, pairs: Pairs) -> None:
+        """Records the pairs whose frames show the same footage, and those whose frames cannot be compared."""
+        transforms = [UNEDITED.frame_from_copy()] * len(pairs)
+        self._record(pairs[self._stored.compare_edited(pairs, transforms, np.ones(len(pairs), bool))])

@@ -1,0 +1,64 @@
+"""The ways in which a copy may be cropped and mirrored, and what each of them does to a sketch."""
+
+from functools import cache
+from typing import NamedTuple
+
+import numpy as np
+from jaxtyping import Float32, Float64
+
+from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
+
+SAMPLES = (4, 6)
+"""The rows and columns of samples by which a frame is compared with a copy."""
+_ROWS = np.linspace(0.14, 0.6, SAMPLES[0])
+_COLUMNS = np.linspace(3 / 16, 13 / 16, SAMPLES[1])
+"""Where a copy is sampled, as fractions of its width and height. Crops lose the borders, and subtitles lie below."""
+_BLUR_CELLS = 0.75
+"""The blur of the samples, in cells of the copy. The cells of a crop do not line up with those of its original."""
+_CELL_VARIANCE = 1 / 12
+"""The blur that a sketch already has, because each cell is a mean."""
+
+
+class View(NamedTuple):
+    """The part of a frame that a copy shows."""
+
+    scale: float = 1.0
+    """The copy's width and height, relative to the frame. It is above 1 if the frame is itself a crop of the copy."""
+    fixed_row: float = 0.5
+    """The fraction of the height that both have in common: 0.5 for a central crop, and 0 if the bottom was cut off."""
+    is_mirrored: bool = False
+
+    def frame_from_copy(self) -> Float64[np.ndarray, "2 3"]:
+        """Returns the affine transform from (x, y) in the copy to (x, y) in the frame, as fractions of their sizes."""
+        scale_x = -self.scale if self.is_mirrored else self.scale
+        return np.array([[scale_x, 0, 0.5 * (1 - scale_x)], [0, self.scale, self.fixed_row * (1 - self.scale)]])
+
+    def sample(self, sketch: Sketch) -> Float32[np.ndarray, "T D"]:
+        """Predicts from a clip's sketch what `UNEDITED.sample` gives for its copy."""
+        return sketch @ _sampling_matrix(self)
+
+
+UNEDITED = View()
+_CROPS = ((0.93, 0.5), (0.86, 0.5), (0.8, 0.5), (0.74, 0.5), (0.8, 0.0))
+VIEWS = tuple(
+    View(scale, fixed_row, is_mirrored)
+    for scale, fixed_row in ((1.0, 0.5), *_CROPS, *((1 / scale, fixed_row) for scale, fixed_row in _CROPS))
+    for is_mirrored in (False, True)
+)
+"""The views that are searched. Either clip of a pair may be the crop."""
+
+
+@cache
+def _sampling_matrix(view: View) -> Float32[np.ndarray, "48 D"]:
+    (scale_x, _, shift_x), (_, scale_y, shift_y) = view.frame_from_copy()
+    variance = (_BLUR_CELLS * view.scale) ** 2 - _CELL_VARIANCE
+    rows = _gaussian_weights(scale_y * _ROWS + shift_y, HEIGHT, variance)
+    columns = _gaussian_weights(scale_x * _COLUMNS + shift_x, WIDTH, variance)
+    return np.kron(rows, columns).T.astype(np.float32)
+
+
+def _gaussian_weights(positions: np.ndarray, num_cells: int, variance: float) -> Float64[np.ndarray, "P C"]:
+    """Returns the weights of a line of cells for a blurred sample at each position, a fraction of the line's length."""
+    offsets = positions[:, None] * num_cells - (np.arange(num_cells) + 0.5)
+    weights = np.exp(-(offsets**2) / (2 * variance))
+    return weights / weights.sum(axis=1, keepdims=True)
