@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from ...curate.find import expand_prefix
 from ...curate.report import gallery
+from ...curate.verdicts import reviews
 from ...shared import files, output, tables
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
@@ -23,6 +24,7 @@ from . import folder, incomplete, publications, removed
 from .edit import DatasetEdit
 from .hashes import VideoHashCache
 from .removed import Blocklist, Removal
+from .removed_footage import RemovedFootage
 from .stored import DatasetContents, StoredRow, StoredVideo
 
 _MAX_SHOWN = 20
@@ -77,9 +79,12 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
         videos = list(dict.fromkeys(video.entry.uri for video in matches.videos))
 
+        footage = RemovedFootage(stored, rows)
+        copies = footage.find_copies()
+
         if not dry_run:
-            _prepare_removal(edit, stored, matches)
-            with _updating_selection(out, {row["clip_id"] for row in rows}):
+            _prepare_removal(edit, stored, matches, footage)
+            with _updating_selection(out, {row["clip_id"] for row in rows}, copies):
                 publications.clear_hub_copies(out, {row["clip_id"] for row in rows})
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
@@ -98,6 +103,12 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         messages.warning(
             "Some shards are incomplete, because one of their files is missing. "
             "Run `worldreel annotate` to label the remaining videos of those shards again."
+        )
+
+    if copies:
+        messages.warning(
+            f"The same footage is also in {number(len(copies), 'other clip')}, such as {min(copies)}. Such clips are "
+            "dropped from the selection, but not deleted. To delete the footage completely, remove them too."
         )
 
     _warn_of_copies(out)
@@ -197,7 +208,7 @@ def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
     return len(names)
 
 
-def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Matches) -> None:
+def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Matches, footage: RemovedFootage) -> None:
     """Adds the deletion of the matched videos and clips to `edit`, a pending change of the dataset.
 
     It also lists them in the blocklist `removed.jsonl` at once, before anything is deleted, so that no reader
@@ -241,15 +252,16 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
             other["clip_id"] for other in others if removal.overlaps(other["first_frame"], other["last_frame"])
         }
         removals.append(replace(removal, spared=tuple(sorted(overlapping - {row["clip_id"]}))))
-    removed.add(stored.out, removals)
+    fingerprints = footage.read_fingerprints()
+    removed.add(stored.out, (removal.with_fingerprints(fingerprints) for removal in removals))
 
 
 @contextlib.contextmanager
-def _updating_selection(dataset_folder: str, clip_ids: set[str]) -> Iterator[None]:
+def _updating_selection(dataset_folder: str, clip_ids: set[str], copies: dict[str, str]) -> Iterator[None]:
     """Keeps the curated training selection consistent while clips are deleted from the shards.
 
-    On entry, it drops the clips from the selection and the report. On exit, it points the remaining clips to their
-    rewritten tars.
+    On entry, it deletes the clips from the selection and the report, and rejects their `copies`, unless a review keeps
+    them. On exit, it points the remaining clips to their rewritten tars.
     """
     if not selection.has_selection(dataset_folder):
         yield
@@ -261,7 +273,9 @@ def _updating_selection(dataset_folder: str, clip_ids: set[str]) -> Iterator[Non
         if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
             stale_report_keys.append("report/index.html")
         target.commit(dict.fromkeys(stale_report_keys))
-        selection.drop_clips(dataset_folder, clip_ids)
+        marks = reviews.read_stored(dataset_folder) or {}
+        rejected = {copy: original for copy, original in copies.items() if marks.get(copy) != "keep"}
+        selection.drop_clips(dataset_folder, clip_ids, rejected)
         yield
         selection.update_clip_locations(dataset_folder)
 

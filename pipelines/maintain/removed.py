@@ -2,14 +2,15 @@
 
 import json
 from collections import defaultdict
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ...annotate.ingest.cut import Span
 from ...shared import files
 from ...shared.files import url_secrets
 from ...shared.shards.removals import read, removed_uri
+from ...shared.shards.row_types import ColumnValues
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,6 +30,11 @@ class Removal:
     last_frame: int | None = None
     spared: tuple[str, ...] = ()
     """The IDs of the clips that overlapped the removed clip, and were not removed."""
+    phashes: tuple[int | None, ...] = ()
+    frame_rates: tuple[float | None, ...] = ()
+    sketches: tuple[str | None, ...] = ()
+    """With the two fields above, the fingerprint of `clip` or of each of `clips`, by which `curate` finds copies. A
+    sketch shows the footage at 8x6 pixels, so it must not be published."""
 
     @classmethod
     def from_json(cls, values: dict[str, Any]) -> "Removal":
@@ -37,6 +43,16 @@ class Removal:
         }
         fields["video"] = url_secrets.public(fields["video"])  # earlier releases knew fewer secrets
         return cls(**fields)
+
+    def with_fingerprints(self, rows: Mapping[str, ColumnValues]) -> "Removal":
+        """Returns the entry with the fingerprints of its clips, which are taken from index rows by clip ID."""
+        own = [rows.get(clip_id, {}) for clip_id in ((self.clip,) if self.clip else self.clips)]
+        phashes, frame_rates, sketches = (tuple(row.get(name) for row in own) for name in ("phash", "fps", "sketch"))
+        return replace(self, phashes=phashes, frame_rates=frame_rates, sketches=sketches) if any(own) else self
+
+    def for_publication(self) -> "Removal":
+        """Returns the entry without the video's path and without any image of it. Its hashes still find copies."""
+        return replace(self, video="", sketches=())
 
     def overlaps(self, first_frame: int, last_frame: int) -> bool:
         """Returns whether a frame range overlaps the removed footage by more than a shared boundary frame."""

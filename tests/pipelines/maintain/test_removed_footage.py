@@ -1,0 +1,72 @@
+"""Removed footage stays out of the selection, whenever a copy of it arrives."""
+
+import json
+from pathlib import Path
+
+import av
+import numpy as np
+import pytest
+
+from tests.support import living
+from tests.support.command import terminal_output, worldreel
+from tests.support.workers.threads import run_annotate
+from worldreel.pipelines.export.publish.clips import publish
+from worldreel.shared import shards
+from worldreel.shared.shards import codecs, removals
+from worldreel.shared.shards.selection import read_selection
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    living.put(tmp_path / "in", takedown=0, other=1)
+    return tmp_path / "in"
+
+
+def add_mirrored_copy(source: Path) -> None:
+    with av.open(str(source / "takedown.mp4")) as video:
+        frames = np.stack([frame.to_ndarray(format="rgb24")[:, ::-1] for frame in video.decode(video=0)])
+    (source / "copy.mp4").write_bytes(codecs.encode_rgb(frames, 8.0))
+
+
+def allowed_videos(out: Path) -> set[str]:
+    rows = read_selection(out, ["source", "allowed", "keep", "partial_weight"]).to_pylist()
+    return {Path(row["source"]).stem for row in rows if row["allowed"] or row["keep"] or row["partial_weight"]}
+
+
+def test_copy_that_arrives_after_the_removal_is_dropped_until_the_removal_is_revoked(
+    source: Path, tmp_path: Path
+) -> None:
+    out = tmp_path / "out"
+    run_annotate(source, out)
+    worldreel("remove", out, source / "takedown.mp4")
+    add_mirrored_copy(source)
+    run_annotate(source, out)
+
+    living.curate(out)
+    assert allowed_videos(out) == {"other"}
+    assert {name for name, _ in living.clips(out)} == {"other", "copy"}
+
+    (out / "removed.jsonl").unlink()
+    run_annotate(source, out)
+    living.curate(out)
+    assert allowed_videos(out) == {"other", "copy", "takedown"}
+
+
+def test_remove_drops_copies_from_the_selection_at_once_and_publishes_no_sketch(source: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    add_mirrored_copy(source)
+    run_annotate(source, out)
+    living.curate(out)
+    assert "copy" in allowed_videos(out)
+
+    assert "also in 2 other clips" in terminal_output("remove", out, source / "takedown.mp4")
+    assert allowed_videos(out) == {"other"}
+
+    publish(str(out), str(tmp_path / "published"), workers=1)
+    sketches = json.loads((out / "removed.jsonl").read_text())["sketches"]
+    inherited = Path(removals.inherited_uri(str(tmp_path / "published"))).read_text()
+    assert sketches
+    assert not any(sketch in inherited for sketch in sketches)
+    assert {Path(clip.source).stem for clip in shards.read_clips(tmp_path / "published", ())} == {"other"}
