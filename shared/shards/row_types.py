@@ -83,6 +83,7 @@ class SelectionRow(_CommonColumns):
 
     # Selections of audits, of synthetic rooms and of earlier releases may lack these columns.
     allowed: NotRequired[bool]
+    unwanted: NotRequired[bool]
     partial_weight: NotRequired[float]
     kept_frames: NotRequired[list[dict[str, int]]]
     quality: NotRequired[float]

@@ -202,7 +202,8 @@ def test_printed_summary_explains_the_main_rejection_reason_and_gives_its_advice
     out = write(tmp_path, [row("good", caption="a street"), sparse, row("still", score_is_without_parallax=1.0)])
 
     summary = select.curate(out, ALL)
-    first, reason, quality, advice = printed(summary)
+    first, reason, splits, quality, advice = printed(summary)
+    assert splits == "Usable clips by split: 3 train, 0 validation, 0 test."
     assert quality == "The kept clip has the quality score 1.00, on a scale from 0 to 1."
 
     assert first == "Kept 1 of 3 clips (6.1 s of video); 2 more are partly usable."
