@@ -22,6 +22,7 @@ from ...shared.process import system
 from ...shared.process.clock import Clock
 from ...shared.shards.kept import read_kept
 from ..common.clip_filter import ClipFilter, describe_left_out
+from .splits import Split, check_split
 
 if TYPE_CHECKING:
     from ...annotate.ingest.cut import Span
@@ -37,25 +38,30 @@ MIN_SIDE_PX = 32
 
 
 def read_clips(
-    out: str | os.PathLike[str], *, kept: bool = False, labels: Collection[str] | None = None
+    out: str | os.PathLike[str], *, kept: bool = False, split: Split = "all", labels: Collection[str] | None = None
 ) -> Iterator[AnnotatedClip]:
     """Yields labeled clips one at a time, each as an `AnnotatedClip`.
 
     * `out` is a dataset folder, a published dataset or one tar file, on a disk or in a bucket.
     * `kept=True` reads only the clips that `worldreel curate` kept, and marks unreliable pixels as not valid. If
-      only some frames of a clip passed the checks, you get the longest range of such frames.
+      only some frames of a clip passed the checks, you get the longest range of such frames. Otherwise, you get whole
+      clips, even if their labels failed a check. The clips that `curate` dropped for any other reason, such as a
+      review, a filter or a duplicate, are never read.
+    * `split` is `"train"`, `"validation"`, `"test"` or `"all"`. If the folder is not curated, a clip has the split that
+      came with its video, or else `train`.
     * `labels` lists what to read, out of `rgb`, `overlay`, `cameras`, `depth`, `points`, `flow`, `key_flow`,
       `motion` and `tracks`. The default is all of them. Without `rgb`, the frames are black.
 
     If some shards are missing, the function warns and reads the others. It raises InputError if `out` has no clips,
-    or if you pass `kept=True` before running `worldreel curate`.
+    if its labels have changed since it was curated, or if you pass `kept=True` before running `worldreel curate`.
     """
     out = os.fspath(out)
+    check_split(split)
     check_label_names(labels)
     shards_folder = shards.folder_of(out)
 
     left_out = Counter[str]()
-    rows = ClipFilter(kept=kept).rows(out, left_out)
+    rows = ClipFilter.of(out, kept=kept, split=split).rows(out, left_out)
     if (first_row := next(rows, None)) is None:
         raise InputError(f"{out}: no clip can be read ({describe_left_out(left_out)})")
     return (read_kept(shards_folder, row, labels) for row in itertools.chain([first_row], rows))

@@ -8,6 +8,7 @@ import pytest
 import worldreel
 from tests.pipelines import test_weights_law as law
 from tests.pipelines.api.test_windows import both_loaders, curate_without_checks
+from tests.support import command
 from worldreel.pipelines.api.splits import check_split
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
@@ -41,6 +42,27 @@ def test_only_training_clips_are_read_by_default(make: Callable, out: Path) -> N
     assert read() == {"a": "train", "b": "train"}
     assert read(split="test") == {"d": "test"}
     assert read(split="all") == CURATED
+
+
+@pytest.mark.parametrize("is_curated", [False, True])
+def test_read_clips_gives_all_splits_or_the_chosen_one(is_curated: bool, out: Path, tmp_path: Path) -> None:
+    folder = out if is_curated else write(tmp_path, GIVEN)
+
+    def read(**split: str) -> list[str]:
+        return [clip.id for clip in worldreel.read_clips(folder, labels=[], **split)]
+
+    assert read() == list(GIVEN)
+    assert read(split="train") == ["a", "b"]
+    assert read(split="validation") == ["c"]
+
+
+def test_read_clips_leaves_out_what_a_person_dropped(tmp_path: Path) -> None:
+    folder = write(tmp_path / "out", GIVEN)
+    (tmp_path / "drop.txt").write_text("a")
+    options = ("report.previews=0", "duplicates=null", f"drop_list={tmp_path / 'drop.txt'}")
+    command.worldreel("curate", folder, *(f"--set={option}" for option in options))
+
+    assert [clip.id for clip in worldreel.read_clips(folder, labels=[])] == ["b", "c", "d"]
 
 
 @both_loaders
