@@ -97,28 +97,28 @@ docs: reference  ## the documentation as a site in build/site, links checked
 
 docs-check: $(VENV)/dev.stamp  ## run the commands of the manual and compare their output; PAGES="docs/export.md": only those of these pages
 	rm -rf build/docs-inputs
-	$(BIN)/python tests/benchmarks/docs_check.py $(PAGES)
+	$(BIN)/python -m tests.benchmarks.docs_check $(PAGES)
 
 # These benchmarks need arguments or a GPU.
 OWN_COMMAND := camera_control commands curation feeding filmed fleet input_rules joint loaders networks public stability storage transitions verdicts
 
 bench: $(VENV)/dev.stamp  ## every benchmark that needs no GPU and no data of yours, one after the other; none fails by a clock
 	for file in $(filter-out $(OWN_COMMAND:%=tests/benchmarks/bench_%.py),$(sort $(wildcard tests/benchmarks/bench_*.py))); do \
-		echo "== $$file"; $(BIN)/python $$file || exit 1; done
-	$(BIN)/python tests/benchmarks/bench_joint.py build/joint
+		echo "== $$file"; $(BIN)/python -m tests.benchmarks.$$(basename $$file .py) || exit 1; done
+	$(BIN)/python -m tests.benchmarks.bench_joint build/joint
 
 bench-labels: $(VENV)/dev.stamp  ## labels of synthetic clips against exact ground truth; CLIPS="PATHS": of your own clips
-	$(BIN)/python tests/benchmarks/bench_labels.py $(if $(CLIPS),--clips $(CLIPS),--focals)
+	$(BIN)/python -m tests.benchmarks.bench_labels $(if $(CLIPS),--clips $(CLIPS),--focals)
 
 bench-filmed: $(VENV)/dev.stamp  ## labels of real footage against ground truth; DATA=FOLDER, see docs/contributing/benchmark.md
 	$(if $(DATA),,$(error Name a folder of videos or a dataset: make bench-filmed DATA=FOLDER))
-	$(BIN)/python tests/benchmarks/bench_filmed.py "$$DATA" $(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") \
+	$(BIN)/python -m tests.benchmarks.bench_filmed "$$DATA" $(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") \
 		$(if $(ONLY),--only "$$ONLY") $(if $(STATIC),--static "$$STATIC") $(if $(RUN),--run "$$RUN") $(if $(OUT),--out "$$OUT") \
 		$(if $(BEFORE),--before "$$BEFORE") $(if $(HELD_OUT),--held-out "$$HELD_OUT") $(if $(RECORDINGS),--recordings "$$RECORDINGS")
 
 bench-stability: $(VENV)/dev.stamp  ## what harmless edits, a COMMIT and each camera rule do to labels; DATA=FOLDER, see docs/contributing/benchmark.md
 	$(if $(DATA),,$(error Name a folder of videos: make bench-stability DATA=FOLDER))
-	$(BIN)/python tests/benchmarks/bench_stability.py "$$DATA" $(if $(COMMIT),--commit "$$COMMIT") $(if $(SEED),--seed "$$SEED") \
+	$(BIN)/python -m tests.benchmarks.bench_stability "$$DATA" $(if $(COMMIT),--commit "$$COMMIT") $(if $(SEED),--seed "$$SEED") \
 		$(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") $(if $(ONLY),--only "$$ONLY") $(if $(OUT),--out "$$OUT") $(ARGS)
 
 # make exits with 2 if a command fails. Only in its question mode does it pass on the 1 of a command that is marked with +.
@@ -135,24 +135,24 @@ compare:  ## every difference from COMMIT in labels, readers, training and signa
 bench-public:  ## our figures on public benchmarks beside the published ones; DATA=FOLDER RECIPE=NAME, see docs/contributing/benchmark.md
 	$(if $(and $(DATA),$(RECIPE)),,$(error Name a folder of datasets and a recipe: make bench-public DATA=FOLDER RECIPE=light))
 	@$(HAS_ACTIVE_ENV) || $(MAKE) --silent install
-	@$(CHOOSE_ENV); PYTHONPATH="$(CURDIR)$${PYTHONPATH:+:$$PYTHONPATH}" \
-		python tests/benchmarks/bench_public.py "$$DATA" --recipe "$$RECIPE" $(if $(SET),--set "$$SET") $(if $(OUT),--out "$$OUT")
+	@$(CHOOSE_ENV); PYTHONPATH="$(CURDIR)/src$${PYTHONPATH:+:$$PYTHONPATH}" \
+		python -m tests.benchmarks.bench_public "$$DATA" --recipe "$$RECIPE" $(if $(SET),--set "$$SET") $(if $(OUT),--out "$$OUT")
 
 bench-fleet: $(VENV)/dev.stamp $(MINIO)  ## one scheduler with 8,000 simulated workers, and MinIO behind 25 ms of latency
-	$(BIN)/python tests/benchmarks/bench_fleet.py
+	$(BIN)/python -m tests.benchmarks.bench_fleet
 
 bench-commands: $(VENV)/dev.stamp $(MINIO)  ## the main process of export, publish, tools score and remove, with simulated workers; ARGS: see --help
-	$(BIN)/python tests/benchmarks/bench_commands.py $(ARGS)
+	$(BIN)/python -m tests.benchmarks.bench_commands $(ARGS)
 
 walk-through: $(VENV)/dev.stamp $(MINIO) $(if $(filter-out ray,$(or $(ONLY),all)),build/slurm/usr)  ## the examples of docs/clusters.md on Slurm, Ray and MinIO, as root; ONLY=requeue: one scenario
-	$(BIN)/python tests/hosts/walk_through.py $(ONLY)
+	$(BIN)/python -m tests.hosts.walk_through $(ONLY)
 
 chaos: $(VENV)/dev.stamp  ## kill processes and hosts, break machines and interrupt storage, many times; no work may be lost
-	$(BIN)/python tests/benchmarks/chaos.py
+	$(BIN)/python -m tests.benchmarks.chaos
 	$(BIN)/pytest tests/pipelines/annotate/scheduling/test_bad_machines.py
-	$(BIN)/python tests/hosts/commands.py
-	$(BIN)/python tests/benchmarks/chaos_training.py
-	$(BIN)/python tests/hosts/cluster.py
+	$(BIN)/python -m tests.hosts.commands
+	$(BIN)/python -m tests.benchmarks.chaos_training
+	$(BIN)/python -m tests.hosts.cluster
 
 gpu:  ## tests and speeds on one GPU, ending with build/gpu/report.txt; BLOCK=steps: only that part
 	@$(CHOOSE_ENV); tests/benchmarks/gpu.sh $(BLOCK)

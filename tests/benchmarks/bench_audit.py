@@ -1,7 +1,7 @@
 """How often the audit finds wrong labels and names the cause, on scenes with exact ground truth.
 
-    python tests/benchmarks/bench_audit.py [--scenes 200] [--first SEED]
-    python tests/benchmarks/bench_audit.py --filmed FOLDER
+    python -m tests.benchmarks.bench_audit [--scenes 200] [--first SEED]
+    python -m tests.benchmarks.bench_audit --filmed FOLDER
 
 Every scene is audited with its true labels, and again with one error. `found` counts the errors that the audit reports,
 `named` those whose first cause is the right one, and `repaired` says how far the repaired labels are from the ground

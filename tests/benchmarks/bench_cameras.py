@@ -1,6 +1,6 @@
 """Cameras on unusual synthetic clips: is any of them wrong without a flag?
 
-    python tests/benchmarks/bench_cameras.py [--only NAMES] [--json FILE]
+    python -m tests.benchmarks.bench_cameras [--only NAMES] [--json FILE]
 
 The clips are closed-form rooms with other trajectories, focal lengths, sizes, lengths and seeds than those of
 `bench_labels.py`, and simulated scenes. Some are degraded by noise, blur, compression, flicker, distortion or zoom. The

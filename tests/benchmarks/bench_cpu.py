@@ -1,7 +1,7 @@
 """Measures the CPU time of each labeling stage without its networks, which decides how many cores keep a GPU busy.
 
-    python tests/benchmarks/bench_cpu.py [DATA] [--only PATTERNS] [--recipe NAME] [--set OPTIONS]
-    python tests/benchmarks/bench_cpu.py --runs BEFORE AFTER
+    python -m tests.benchmarks.bench_cpu [DATA] [--only PATTERNS] [--recipe NAME] [--set OPTIONS]
+    python -m tests.benchmarks.bench_cpu --runs BEFORE AFTER
 
 The first form annotates one clip of each shot at 49x480x720; without DATA, of synthetic scenes. The second compares
 runs that exist, such as those of two checkouts. The figures come from the journal: `cpu` less `network_cpu`, which

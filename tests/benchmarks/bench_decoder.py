@@ -1,6 +1,6 @@
 """How well a decoder reads the motion of annotated clips from the latent of their labels.
 
-    python tests/benchmarks/bench_decoder.py OUT [--run RUN] [--filmed FOLDER --sequences PATTERN ...]
+    python -m tests.benchmarks.bench_decoder OUT [--run RUN] [--filmed FOLDER --sequences PATTERN ...]
 
 It prints each clip's errors against its labels, where 1 is a fixed camera or no motion, and their medians. With
 `--filmed`, it also prints the errors of `evaluate sweep` against the ground truth of those sequences. Without `--run`,

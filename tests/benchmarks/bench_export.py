@@ -1,4 +1,4 @@
-"""How many clips the main process of `export` handles, and its memory: `python tests/benchmarks/bench_export.py`.
+"""How many clips the main process of `export` handles, and its memory: `python -m tests.benchmarks.bench_export`.
 
 The command, the index, the record and MinIO are real, and each request is delayed by 25 ms. The 512 workers are
 simulated and answer at once. `--disk --clips 400000` measures the memory for a large dataset, without a bucket.

@@ -1,8 +1,8 @@
 """Training at the size of a lab's dataset: the kept clips of DATASET are repeated in a selection of 400,000 rows.
 
     make build/minio/bin/minio && export WORLDREEL_TEST_MINIO=build/minio/bin/minio
-    python tests/benchmarks/bench_feeding.py hours DATASET [--recipes wan-2.2] [--ranks 8 32] [--size 121 704 1280]
-    python tests/benchmarks/bench_feeding.py kills DATASET
+    python -m tests.benchmarks.bench_feeding hours DATASET [--recipes wan-2.2] [--ranks 8 32] [--size 121 704 1280]
+    python -m tests.benchmarks.bench_feeding kills DATASET
 
 `hours` prints `worldreel train --dry-run` for networks of the published dimensions, with one sample on each GPU. The
 training times in docs/planning.md come from it. With `--size`, the selection claims that the clips have this many

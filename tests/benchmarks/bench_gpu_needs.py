@@ -1,4 +1,4 @@
-"""What `open` and `paper` need at 49x480x720, found without a GPU: `python tests/benchmarks/bench_gpu_needs.py`.
+"""What `open` and `paper` need at 49x480x720, found without a GPU: `python -m tests.benchmarks.bench_gpu_needs`.
 
 memory  The peak of each network's work, counted on tensors without values. The workspaces of CUDA's libraries are
         missing.

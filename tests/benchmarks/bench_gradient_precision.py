@@ -1,6 +1,6 @@
 """Compares the loss that a tiny transformer reaches if its gradients are exchanged in float32 and in bfloat16.
 
-Run: python tests/benchmarks/bench_gradient_precision.py
+Run: python -m tests.benchmarks.bench_gradient_precision
 
 Two CPU ranks act as two machines, and sum four micro-batches in each step. Each precision is trained with three seeds.
 """

@@ -1,7 +1,7 @@
 """Compares choices of loss weights for the joint stage, by fine-tuning the included model over several seeds.
 
-    python tests/benchmarks/bench_joint.py FOLDER         # some ten minutes on one core
-    python tests/benchmarks/bench_joint.py FOLDER --table
+    python -m tests.benchmarks.bench_joint FOLDER         # some ten minutes on one core
+    python -m tests.benchmarks.bench_joint FOLDER --table
 
 A seed decides samples and noise, which are the same for every choice, so choices are compared within a seed. The table
 shows each choice minus `none` (L_reg off, the rest as by default): the mean over seeds, ± the standard error of that

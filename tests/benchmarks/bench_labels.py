@@ -1,6 +1,6 @@
 """Compares the labels of synthetic clips with exact ground truth, to catch regressions. See also `bench_filmed.py`.
 
-    python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in]
+    python -m tests.benchmarks.bench_labels [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in]
         [--set OPTION]
 
 The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or dataset folders whose labels are

@@ -1,6 +1,6 @@
 """The samples that `ClipDataset` and `stream_clips` give per CPU second of one process, on a curated dataset.
 
-python tests/benchmarks/bench_loaders.py OUT [--frames 17] [--samples 12]
+python -m tests.benchmarks.bench_loaders OUT [--frames 17] [--samples 12]
 
 The samples are random windows at the clips' own size. The time includes reading, decoding and collating, but not
 passing a batch from a loader worker to the training process.

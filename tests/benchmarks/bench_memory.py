@@ -1,6 +1,6 @@
 """Whether memory stays flat over a long run: resident bytes of the trainer over 1,000 steps of a very small model.
 
-Run: python tests/benchmarks/bench_memory.py --steps 1000
+Run: python -m tests.benchmarks.bench_memory --steps 1000
 
 Generator's stage, 9 frames of 32 x 48, one rank, samples decoded here, checkpoints and validation on the way, as in a
 real run. The first fifth, in which allocators and caches fill, is not judged: growth is the slope after it, per

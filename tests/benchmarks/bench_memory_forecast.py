@@ -1,6 +1,6 @@
 """Compares the memory forecast of a training step with the real allocations of a mid-sized model on a CPU.
 
-    python tests/benchmarks/bench_memory_forecast.py
+    python -m tests.benchmarks.bench_memory_forecast
 
 The real peak is that of the CPU's allocator, as torch's profiler reports it, plus the weights, Adam's moments and the
 batch. The model has random weights, and the clip is synthetic.

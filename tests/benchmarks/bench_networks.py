@@ -1,4 +1,4 @@
-"""Frames a second and memory of the networks that label video: `python tests/benchmarks/bench_networks.py`.
+"""Frames a second and memory of the networks that label video: `python -m tests.benchmarks.bench_networks`.
 
 Weights are random (MoGe's by formula, so that some pixels are valid), so only speed and memory mean anything. A clip of
 smooth noise, all of an annotator's own work included: copies, resizing, fitting. The first call is not counted.

@@ -1,8 +1,8 @@
 """A SIMULATION of `open` on one GPU: how well the CPU stages of several clips overlap with the shared networks.
 
-    python tests/benchmarks/bench_overlap.py                                 # three minutes on two cores
-    python tests/benchmarks/bench_overlap.py --size 49 480 720 --clips 20    # the size of the recipe
-    python tests/benchmarks/bench_overlap.py --real [--videos FOLDER]        # the real networks, on a GPU
+    python -m tests.benchmarks.bench_overlap                                 # three minutes on two cores
+    python -m tests.benchmarks.bench_overlap --size 49 480 720 --clips 20    # the size of the recipe
+    python -m tests.benchmarks.bench_overlap --real [--videos FOLDER]        # the real networks, on a GPU
 
 `worldreel annotate` labels copies of one synthetic clip with a moving box. The engine and the CPU stages are real, but
 the networks are replaced by waits of their published latency (`simulated_networks.py` cites them), and there is no

@@ -1,8 +1,8 @@
 """The accuracy and the cost of joining whole videos.
 
-python tests/benchmarks/bench_shots.py [--height PIXELS]
+python -m tests.benchmarks.bench_shots [--height PIXELS]
     Time and memory for synthetic shots of 300 and 3,000 frames.
-python tests/benchmarks/bench_shots.py DATASET FOLDER [--chain] [--colmap FRAMES]
+python -m tests.benchmarks.bench_shots DATASET FOLDER [--chain] [--colmap FRAMES]
     Errors of the labeled videos `NAME.mp4` against the poses in `FOLDER/NAME/truth.npz`. `--chain` turns the joint
     solve off. `--colmap` also runs COLMAP on at most that many frames of each video, and needs `pip install pycolmap`.
 """

@@ -1,6 +1,6 @@
 """Measures a training step of the transformer on random latents: its time, TFLOP/s, memory and slowest kernels.
 
-Run: python tests/benchmarks/bench_step.py [--base wan] [--ways diffusers eager full compiled float8] [--profile]
+Run: python -m tests.benchmarks.bench_step [--base wan] [--ways diffusers eager full compiled float8] [--profile]
     [--steps 5]
 
 On a GPU: the shape of CogVideoX-5B, widened, at 49x480x720, and the ceilings that its step is compared with, measured

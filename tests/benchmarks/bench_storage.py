@@ -1,6 +1,6 @@
 """The size of annotated clips as they are stored and as this version encodes them, and whether that changes a verdict.
 
-python tests/benchmarks/bench_storage.py OUT
+python -m tests.benchmarks.bench_storage OUT
 
 `annotate` scores a clip before it encodes it. Here both versions are scored after decoding, as `publish --kept` does.
 """

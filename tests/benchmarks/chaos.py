@@ -13,7 +13,7 @@ undisturbed one, no clip marked failed, no clip finished twice, nothing left beh
 * full disk: of the output, and of the folder where finished clips wait
 * mutants: damaged video files among good ones cost only themselves
 
-    python tests/benchmarks/chaos.py [--only schedulers workers ...]     # --help names the options
+    python -m tests.benchmarks.chaos [--only schedulers workers ...]     # --help names the options
 
 Exit status 0 only if nothing was wrong.
 """

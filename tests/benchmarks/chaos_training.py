@@ -10,7 +10,7 @@ torchrun starts it as docs/train.md says. While it trains, and `worldreel status
 The same command resumes it each time, without the options of the first start, once with another one. In the end every
 step must have been done once, with the loss and the gradient of an undisturbed training, bit for bit.
 
-    python tests/benchmarks/chaos_training.py [--rounds 1] [--folder DIR]
+    python -m tests.benchmarks.chaos_training [--rounds 1] [--folder DIR]
 
 Exit status 0 only if nothing was wrong.
 """

@@ -8,7 +8,7 @@
 # What a block prints is kept in build/gpu/BLOCK.txt, for docs/results.md. If a block fails, the others still run.
 # However the script ends, it writes build/gpu/report.txt, which a user can attach to an issue.
 cd "$(dirname "$0")/../.." || exit 1
-export PYTHONPATH=$PWD${PYTHONPATH:+:$PYTHONPATH} PYTHONUNBUFFERED=1 OUT=${GPU_OUT:-build/gpu} BENCH=tests/benchmarks
+export PYTHONPATH=$PWD/src:$PWD${PYTHONPATH:+:$PYTHONPATH} PYTHONUNBUFFERED=1 OUT=${GPU_OUT:-build/gpu} BENCH=tests/benchmarks
 ALL="tests steps wan float8 networks annotation overlap rooms"
 MAX_MINUTES=25
 blocks=${*:-$ALL}

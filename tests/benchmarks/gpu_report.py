@@ -1,6 +1,6 @@
 """Prints the report of `make gpu`: the results, the versions, the hardware, and the output of each block.
 
-    python tests/benchmarks/gpu_report.py RESULTS LOG...
+    python -m tests.benchmarks.gpu_report RESULTS LOG...
 
 It needs only the standard library, because it must also describe an installation that does not work.
 """

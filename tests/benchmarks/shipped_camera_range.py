@@ -1,6 +1,6 @@
 """Measures how far the training cameras of the included model moved and turned, and stores that in its `training.json`.
 
-    python tests/benchmarks/shipped_camera_range.py
+    python -m tests.benchmarks.shipped_camera_range
 
 The model was trained before runs recorded their camera range. Its data is synthetic, so this script renders a sample of
 it again, and counts that sample as training does.

@@ -19,6 +19,12 @@ def test_every_benchmark_can_be_imported() -> None:
         import_module(f"tests.benchmarks.{name}")
 
 
+def test_make_starts_scripts_as_modules_if_they_import_the_tests() -> None:
+    """A script that is started by its path does not have the checkout's root on Python's path."""
+    scripts = re.findall(r"python (tests/\S+\.py)", (ROOT / "Makefile").read_text())
+    assert [script for script in scripts if "from tests." in (ROOT / script).read_text()] == []
+
+
 def test_label_benchmark_reports_zero_error_for_ground_truth_labels() -> None:
     true_clip = scene.tiny("many_moving")
 

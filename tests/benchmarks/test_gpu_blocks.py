@@ -90,8 +90,8 @@ def test_make_gpu_always_ends_with_a_report_without_secrets(failing: str, result
 
 
 def test_the_public_benchmarks_use_the_active_environment(tmp_path: Path) -> None:
-    process = make(tmp_path, 'echo "active: $1"', "bench-public", "DATA=data", "RECIPE=open")
-    assert "active: tests/benchmarks/bench_public.py" in process.stdout
+    process = make(tmp_path, 'echo "active: $2 $PYTHONPATH"', "bench-public", "DATA=data", "RECIPE=open")
+    assert f"active: tests.benchmarks.bench_public {manual.ROOT}/src" in process.stdout
 
 
 def test_ctrl_c_ends_the_running_block_and_starts_no_other(tmp_path: Path) -> None:

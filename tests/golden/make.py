@@ -1,6 +1,6 @@
 """Writes the shard `golden-000000`, which every later version must still read.
 
-Run it with `python tests/golden/make.py`.
+Run it with `python -m tests.golden.make`.
 Never run it to make a failing test pass: a new format gets a new golden shard beside this one.
 """
 

@@ -2,7 +2,7 @@
 
 Run where tensorflow-datasets is installed beside what the tests need:
 
-    PYTHONPATH=.:tests python tests/golden/make_movi.py
+    python -m tests.golden.make_movi
 
 The features are those that google-research/kubric declares in challenges/movi/movi_e.py; what
 no importer reads is zero.

@@ -4,8 +4,8 @@ The scheduler runs outside the cluster, and works from bucket to bucket. Meanwhi
 late, a third loses its network twice, and the head is restarted. Finally the scheduler's host dies, and the job resumes
 on another. Nothing may be lost, no clip blamed, and the bytes are those of one machine.
 
-    python tests/hosts/cluster.py [VIDEOS]      # as root; exit status 0 only if all of that holds
-    python tests/hosts/cluster.py short         # only one host dies
+    python -m tests.hosts.cluster [VIDEOS]      # as root; exit status 0 only if all of that holds
+    python -m tests.hosts.cluster short         # only one host dies
 """
 
 import json

@@ -1,6 +1,6 @@
 """The commands that the docs name for clusters, on two hosts that share a bucket and one disk: `make chaos`.
 
-python tests/hosts/commands.py      # as root; exit status 0 only if all of them do what they say
+python -m tests.hosts.commands      # as root; exit status 0 only if all of them do what they say
 """
 
 import subprocess

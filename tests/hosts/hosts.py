@@ -57,7 +57,7 @@ def main(run: Callable[[BucketServer], None]) -> None:
     elif subprocess.run(f"{' '.join(_NAMESPACES)} sh -c '{_TRIAL}'", shell=True, capture_output=True).returncode:
         print("hosts: not tried, that needs `ip`, `unshare`, and the right to make networks and mounts")
     else:
-        command = [*_NAMESPACES, sys.executable, *sys.argv]
+        command = [*_NAMESPACES, sys.executable, *sys.orig_argv[1:]]
         os.execvpe(command[0], command, os.environ | {"IN_NAMESPACE": "1"})
 
 

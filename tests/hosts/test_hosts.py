@@ -2,17 +2,18 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
+
+from tests.support.commits import ROOT
 
 
 @pytest.mark.release  # `test_cluster` loses an actor of a real cluster, and `test_run` what was under work in it
 def test_cluster_annotation_loses_no_clip_when_a_host_dies() -> None:
     pytest.importorskip("grpc")
-    script = Path(__file__).with_name("cluster.py")
+    command = [sys.executable, "-m", "tests.hosts.cluster", "short"]
 
-    process = subprocess.run([sys.executable, script, "short"], capture_output=True, text=True)
+    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     if "not tried" in process.stdout:
         pytest.skip(process.stdout.strip())
 
