@@ -3,7 +3,6 @@
 Previews, `generate` and the model card all ask this module. They read their tables with `lists`.
 """
 
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -11,14 +10,7 @@ from .. import bases
 from ..config import Decoder, Joint, ModelConfig, Rendering, SelfSupervised, Size, Stage, TrainRecipe
 
 REMEDY = "Use a step after the phase that trains it, or add such a phase to the run."
-_STAGES = {
-    "transformer": {"generator", "joint", "renderer"},
-    "decoder": {"decoder", "joint", "self_supervised"},
-    "renderer": {"renderer"},
-}
-"""The kinds of stages that can train each network. Earlier releases recorded only the kind of a stage."""
-_DESCRIBED_STAGE = re.compile(r"steps \d+ to \d+(?: \(\d+ skipped\))?: (\w+) at ")
-"""Finds the kind of stage in a line of text, which is all that earlier releases recorded of a base model's steps."""
+_NETWORKS = frozenset({"transformer", "decoder", "renderer"})
 
 
 def select_sizes(sizes: Sequence[Size], used: Collection[Size]) -> tuple[Size, ...]:
@@ -77,16 +69,7 @@ def _trains_decoder(stage: Stage) -> bool:
 
 def find_networks_of_spans(spans: Iterable[Mapping[str, Any]]) -> set[str]:
     """Returns the networks that the steps of a run have trained. `spans` are those of its training.json."""
-    networks = set[str]()
-    for span in spans:
-        if span["steps"] > span["skipped"]:
-            recorded = span.get("networks")
-            networks.update(_find_networks_of_kinds([span["stage"]]) if recorded is None else recorded)
-    return networks
-
-
-def _find_networks_of_kinds(kinds: Collection[str]) -> set[str]:
-    return {network for network, stages in _STAGES.items() if not stages.isdisjoint(kinds)}
+    return {network for span in spans if span["steps"] > span["skipped"] for network in span["networks"]}
 
 
 def _find_untrained(history: Mapping[str, Any]) -> set[str]:
@@ -94,25 +77,16 @@ def _find_untrained(history: Mapping[str, Any]) -> set[str]:
     at_start = set(history.get("new_parts", ()))
     trained_earlier = _find_networks_of_base(history)
     if trained_earlier is not None:
-        at_start |= _STAGES.keys() - trained_earlier
+        at_start |= _NETWORKS - trained_earlier
     return at_start - find_networks_of_spans(history.get("spans", ()))
 
 
 def _find_networks_of_base(history: Mapping[str, Any]) -> set[str] | None:
     """Returns the networks that earlier runs have trained in the run's base model, or None if that is not known."""
     ancestry = history.get("ancestry")
-    if ancestry is None:
+    if ancestry is None or any(run["networks"] is None for run in ancestry["runs"]):
         return None
-
-    networks = set[str]()
-    for run in ancestry["runs"]:
-        if run.get("networks") is not None:
-            networks.update(run["networks"])
-        elif kinds := [match[1] for line in run["steps"] if (match := _DESCRIBED_STAGE.match(line))]:
-            networks.update(_find_networks_of_kinds(kinds))
-        else:
-            return None
-    return networks
+    return {network for run in ancestry["runs"] for network in run["networks"]}
 
 
 def _began_with_random_weights(history: Mapping[str, Any]) -> bool:
