@@ -1,7 +1,8 @@
-"""The registry through which `train/experiments` extends the paper's model, which never imports it.
+"""The registry through which the trainer uses code that it does not import.
 
-A module that can be extended declares a `Slot` with the type of what it needs. The package `worldreel` adds the
-provider that fills the slots. Training and sampling with the paper's options read no slot, so they load no experiment.
+That is `train/experiments`, which extends the paper's model, and the search for footage that belongs to `curate`.
+A module declares a `Slot` with the type of what it needs, and the package `worldreel` adds the providers that fill the
+slots. Training and sampling with the paper's options load no experiment.
 """
 
 from collections.abc import Callable
@@ -10,13 +11,13 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 providers: list[Callable[[], None]] = []
-"""The functions that fill slots. They are called when an empty slot is read, because they import torch."""
+"""The functions that fill slots. They import torch, so reading an empty slot calls them, until one fills it."""
 
 
 class Slot(Generic[T]):
-    """A placeholder for an optional component, through which the trainer uses experimental code without importing it.
+    """A placeholder for a component, through which the trainer uses it without importing it.
 
-    The experimental code registers the component with `fill`. It is loaded on the first call of `get`.
+    A provider registers the component with `fill`. It is loaded on the first call of `get`.
     """
 
     def __init__(self, name: str) -> None:
@@ -28,8 +29,8 @@ class Slot(Generic[T]):
 
     def get(self) -> T:
         """Returns the registered component, loading the extensions if needed. Raises LookupError if there is none."""
-        if self.value is None:
-            for provide in providers:
+        for provide in providers:
+            if self.value is None:
                 provide()
         if self.value is None:
             raise LookupError(f"no extension provides {self.name}")

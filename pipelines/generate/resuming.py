@@ -82,7 +82,7 @@ def find_missing(target: Output, clips: Sequence[PlannedClip], *, redo: bool) ->
 
     cause = "row or options have" if redo else "row has"
     names = {clip.name for clip in clips}
-    other_names = {key.removeprefix("videos/") for key in target.results} - names
+    other_names = {key.removeprefix("videos/") for key in target.results if key.startswith("videos/")} - names
     stems = set(map(without_hash, names))
     outdated = sorted(name for name in other_names if without_hash(name) in stems)
     for verb, count, explanation in (

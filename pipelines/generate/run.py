@@ -9,12 +9,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from ...shared import files, output, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
 from ...shared.errors import InputError, StorageError
+from ...shared.files.paths import AnyPath
 from ...shared.output import Output, kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
@@ -22,10 +24,13 @@ from ...train.config import Size
 from ...train.generate import input_warnings
 from ...train.generate.lists import GenerationInput, ImageList
 from ...train.generate.sampling import PendingClip, Sampler
+from ...train.run.checkpoint import lineage
+from ...train.run.checkpoint.seen import SeenFootage
 from ...train.step import parallel
 from . import resuming, steering
 from .background import Background
 from .generator import ClipGenerator, locate, read_recipe
+from .test_sets import TestSet
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +41,7 @@ _Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
 def generate(
     run: str | None,
     output_folder: str,
-    inputs: ImageList | Sequence[GenerationInput],
+    inputs: ImageList | TestSet | Sequence[GenerationInput],
     sampler: Sampler,
     *,
     step: int | None = None,
@@ -56,21 +61,27 @@ def generate(
         target = None
         planned = []
         missing = []
+        seen_ids = set[str]()
 
         with world.together():
             if world.is_first:
                 output.check(output_folder, kinds.GENERATION)
-                locate(run, step)  # one rank exports the checkpoint
+                root, model = locate(run, step)  # one rank exports the checkpoint
+                if isinstance(inputs, TestSet):
+                    seen_ids = _find_seen(inputs, root, model)
+        seen_ids = world.gather(seen_ids)[0]
 
         with world.together():
+            items = _list_items(inputs, seen_ids)
             clip_generator = ClipGenerator(run, sampler, step=step, **options)
-            items = inputs.items() if isinstance(inputs, ImageList) else inputs
 
         with world.together():
             if world.is_first:
                 planned = _plan_clips(clip_generator, items)
                 target = stack.enter_context(output.write(output_folder, kinds.GENERATION))
                 missing = resuming.find_missing(target, planned, redo=redo)
+                if isinstance(inputs, TestSet):
+                    inputs.record_seen(target, seen_ids)
         ids, missing = world.gather(([clip.id for clip in planned], missing))[0]
 
         bar = stack.enter_context(messages.ProgressBar())
@@ -91,6 +102,32 @@ def generate(
             background.submit(partial(writer.finish_batch, batch, finish_clip, first + len(batch)))
         background.wait()
     return ids
+
+
+def _find_seen(test_set: TestSet, root: AnyPath, model: Path) -> set[str]:
+    """Returns the clips of a test set whose footage a model was trained on. `locate` has found that model.
+
+    Raises InputError if that cannot be told, although the model was trained on the same dataset folder.
+    """
+    history = lineage.read_history(str(model))
+    if history is None:
+        return set()
+
+    seen_footage = SeenFootage(history, lineage.find_run(str(root)) if kinds.holds_model(str(root)) else root)
+    if doubt := seen_footage.describe_unlisted(test_set.dataset_folder):
+        raise InputError(
+            f"{root}: may have seen the clips of the test set {test_set.name}, because {doubt}. "
+            "Pass that run folder instead, or test the model on another dataset."
+        )
+    return seen_footage.find(test_set.dataset_folder, test_set.clip_ids)
+
+
+def _list_items(
+    inputs: ImageList | TestSet | Sequence[GenerationInput], seen_ids: set[str]
+) -> Sequence[GenerationInput]:
+    if isinstance(inputs, TestSet):
+        return inputs.items(seen_ids)
+    return inputs.items() if isinstance(inputs, ImageList) else inputs
 
 
 @dataclass(frozen=True, kw_only=True)

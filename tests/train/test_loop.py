@@ -64,7 +64,7 @@ def three_stage_run(root, tmp_path_factory):
 def test_training_writes_its_recipe_logs_checkpoints_and_model(three_stage_run):
     assert {path.name for path in three_stage_run.iterdir()} == {
         "recipe.yaml", "events.jsonl", "metrics.jsonl", "checkpoints", "model", "targets.png", ".worldreel",
-        "trained-on.parquet",
+        "trained-on.parquet", "trained-on",
     }  # fmt: skip
     assert len(list((three_stage_run / "checkpoints").iterdir())) == 3
     assert load(loop.TrainRecipe, three_stage_run / "recipe.yaml") == ranks.recipe(preflight=True)

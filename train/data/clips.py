@@ -1,5 +1,6 @@
 """Reads the selection, the table of curated clips. A few numbers of each clip stay in memory for sampling."""
 
+import copy
 import hashlib
 import logging
 import posixpath
@@ -98,6 +99,7 @@ class Selection:
         """
         self._absent = absent
         self._removed_ids: set[str] = set()
+        self._left_out: tuple[tuple[pa.Array, pa.Array], ...] = ()
         self.uri = ""
         self._file = None
         self._elsewhere = shards_elsewhere
@@ -138,6 +140,12 @@ class Selection:
             shard_folders = {posixpath.dirname(files.join(own_folder, tar)) for tar in tars}
             folders |= {current.locate(folder)[0] for folder in shard_folders if folder.startswith(("/", "file://"))}
         return {clip_id for folder in folders for clip_id in removals.clip_ids(folder)}
+
+    def without(self, clip_ids: Collection[str], splits: Sequence[str]) -> "Selection":
+        """Returns a selection in which these clips have the sampling weight 0, where they are in one of `splits`."""
+        selection = copy.copy(self)
+        selection._left_out += ((pa.array(list(clip_ids), pa.string()), pa.array(splits, pa.string())),)
+        return selection
 
     def unlink_shared_file(self) -> None:
         """Makes sure that no temporary file remains, however the run ends. The selection stays readable."""
@@ -180,6 +188,8 @@ class Selection:
         required_columns = (*WEIGHTING, "shard") if self._absent else WEIGHTING
         if self._removed_ids:
             required_columns = (*required_columns, *removals.COLUMNS)
+        if self._left_out:
+            required_columns = (*required_columns, "clip_id", "split")
         columns = [name for name in dict.fromkeys((*columns, *required_columns)) if name in self._schema.names]
         if self._table is not None:
             batches = iter(self._table.select(columns).to_batches())
@@ -191,6 +201,8 @@ class Selection:
                 check_paths(pa.Table.from_batches([batch]), self.uri)
             if self._removed_ids:
                 batch = _without_weight(batch, removals.mark_rows(batch, self._removed_ids))
+            for clip_ids, splits in self._left_out:
+                batch = _without_weight(batch, _is_in(batch["clip_id"], clip_ids) & _is_in(batch["split"], splits))
             yield _without_weight(batch, selections.in_shards(batch, self._absent)) if self._absent else batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
@@ -251,6 +263,10 @@ class Selection:
                 files.split(self.uri)[1] if files.has_path(self.uri) else files.open_input(self.uri)
             )
         return self._file
+
+
+def _is_in(column: pa.Array, values: pa.Array) -> Bool[np.ndarray, " n"]:
+    return pc.is_in(column, value_set=values).to_numpy(zero_copy_only=False)  # pyright: ignore[reportAttributeAccessIssue]
 
 
 def _without_weight(batch: pa.RecordBatch, rows: Bool[np.ndarray, " n"]) -> pa.RecordBatch:
@@ -325,8 +341,7 @@ def load_clips(
     for batch in selection.batches():
         weight = sampling_weights(batch, partial_clips, min_frames)
         weight_without_partial = sampling_weights(batch, False, min_frames)
-        in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore[reportAttributeAccessIssue]
-        in_splits = in_splits.to_numpy(zero_copy_only=False)
+        in_splits = _is_in(batch["split"], pa.array(splits, pa.string()))
         keep = batch["keep"].to_numpy(zero_copy_only=False)
 
         partial_rows = np.flatnonzero((sampling_weights(batch, True) > 0) & (weight_without_partial == 0) & in_splits)

@@ -1,6 +1,7 @@
 """Combines the curated clips of several dataset folders into one selection for training."""
 
 import bisect
+import copy
 import itertools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -59,6 +60,11 @@ class CombinedSelection(Selection):
                     f"{folder}: this folder would not be sampled, because the option mixture names neither it nor a "
                     f"dataset of it. Add an entry such as `{Path(folder).name}: 0.5` to `mixture`."
                 )
+
+    def without(self, clip_ids: Collection[str], splits: Sequence[str]) -> Selection:
+        combined = copy.copy(self)
+        combined._selections = [selection.without(clip_ids, splits) for selection in self._selections]
+        return combined
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
         for selection, name in zip(self._selections, self._mixture_names):

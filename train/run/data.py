@@ -32,6 +32,8 @@ class Data:
     how_to_add_workers: str = ""
     """A sentence for the user whose devices wait for data. It is empty if more workers would not help."""
     model: ModelConfig
+    withheld_note: str = ""
+    """Tells the user which of the curated clips the run leaves out, if any."""
 
     def for_model(self, model: ModelConfig) -> "Data":
         """Returns the same samples for a model that may have further conditions, such as those of its base model."""

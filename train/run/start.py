@@ -20,7 +20,7 @@ from ..models import camera_range
 from ..models.world_model import Models
 from ..step import parallel, stages
 from ..step.networks import Networks
-from . import cache_folder, cached_prompts, finished, removed_footage, saved_options
+from . import cache_folder, cached_prompts, finished, removed_footage, saved_options, withheld
 from .callbacks import (
     Callbacks,
     cameras,
@@ -32,7 +32,7 @@ from .callbacks import (
     previews,
     validation,
 )
-from .checkpoint import checkpoints, export, frozen, lineage, pins, trained_on
+from .checkpoint import checkpoints, export, frozen, lineage, pins, seen, trained_on
 from .checkpoint.record import TrainingHistory
 from .data import Data, Loader
 from .monitoring import first_samples, predictions, waiting
@@ -45,7 +45,7 @@ from .trainer import Outcome, Trainer
 log = logging.getLogger(__name__)
 
 WORKING = (
-    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK, trained_on.FILE_NAME),
+    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "wandb-run", WENT_BACK, trained_on.FILE_NAME, seen.FOLDER),
     *("loss.png", first_samples.FILE_NAME, predictions.FILE_NAME),
     *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
 )
@@ -137,7 +137,8 @@ def _build_trainer(
     """
     start = request.start(world)
     recipe = start.record.recipe  # it includes the options that are inherited from the base model
-    data = data.for_model(recipe.model)
+    elsewhere = world.gather(world.on_first(lambda: withheld.find_across_folders(recipe, data.folders)))[0]
+    data = checks.leave_out(data, recipe, elsewhere).for_model(recipe.model)
     has_previews = recipe.validation.prompts or recipe.logging.sample_every
     with world.together():
         cached_prompts.check_samples(data.selection, recipe, start.record.step)
@@ -148,7 +149,10 @@ def _build_trainer(
     networks = _load_networks(start, request.run, data, world, examples)
 
     state = RunState(request, start, world, locked_folder, stop, data.describe())
-    world.on_first(lambda: lineage.record_training_data(state.record, state.folder, data.folders))
+    world.on_first(lambda: _record_clips(state, data, elsewhere))
+    seen_before = world.on_first(lambda: withheld.find_seen(state.record, state.folder, data.folders, elsewhere))
+    data = checks.leave_out(data, recipe, world.gather(seen_before)[0])
+
     loader = _build_loader(state, data, networks.models, [example.size for example in examples])
     trainer = Trainer(state, networks, loader, recipe.adam)
     validation_stream = data.open_validation_stream(recipe.sizes)
@@ -171,6 +175,12 @@ def _build_trainer(
     )
     world.on_first(lambda: _report_start(state, data, networks))
     return trainer
+
+
+def _record_clips(state: RunState, data: Data, left_out: withheld.Withheld) -> None:
+    """Saves which clips the run samples, with their licences and their fingerprints."""
+    lineage.record_training_data(state.record, state.folder, data.folders, left_out.from_training)
+    seen.SeenFootage(state.record, state.folder).store_fingerprints()
 
 
 def _build_loader(state: RunState, data: Data, models: Models, preview_sizes: Sequence[Size]) -> Loader:
@@ -281,7 +291,7 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
         step=step,
         ranks=state.world.size,
         outs=list(map(files.absolute, data.folders)),
-        selection=data.stream.hash,
+        selection=request.selection,
         request=request.command.model_dump(),
         pins=state.record.pins,
         workers=data.reading.workers,

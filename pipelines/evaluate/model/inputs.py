@@ -64,11 +64,30 @@ def list_clips(folder: str) -> list[ClipReader]:
     return readers
 
 
-def list_real(real: str, names: Collection[str]) -> tuple[str, list[ClipReader]]:
+def list_unseen(folder: str, seen_ids: Collection[str]) -> list[ClipReader]:
+    """Lists a folder's generated clips, without those that were made from the test clips `seen_ids`.
+
+    Raises InputError if no clip is left.
+    """
+    readers = list_clips(folder)
+    unseen = [read for read in readers if name_of(read(())) not in seen_ids] if seen_ids else readers
+    if not unseen:
+        raise InputError(
+            f"{folder}: holds only test clips that one of the compared models was trained on. "
+            "Generate clips from videos that none of them has seen."
+        )
+    if num_seen := len(readers) - len(unseen):
+        note = f"{folder}: not measured: {number(num_seen, 'clip')} whose footage one of the models was trained on"
+        log.warning(terminal.plain(note))
+    return unseen
+
+
+def list_real(real: str, names: Collection[str], seen_ids: Collection[str] = ()) -> tuple[str, list[ClipReader]]:
     """Chooses the real clips to compare generated ones with. Returns a description of them, and their readers.
 
     A curated dataset has two test sets, "general" and "complex". The one with more clip IDs among `names`, the names of
     the generated clips, is used ("general" in a tie). If the folder `real` lacks either set, all its clips are used.
+    The clips in `seen_ids` are left out of a test set.
     """
     if has_selection(real):
         check_current(real)
@@ -78,7 +97,11 @@ def list_real(real: str, names: Collection[str]) -> tuple[str, list[ClipReader]]
         return f"all in {real}, because it has no test set ({error})", list_clips(real)
 
     name = max(sets, key=lambda name: sum(row["clip_id"] in names for row in sets[name]))
-    readers = [ClipReader(row["clip_id"], partial(read_kept, real, row)) for row in sets[name]]
+    readers = [
+        ClipReader(row["clip_id"], partial(read_kept, real, row))
+        for row in sets[name]
+        if row["clip_id"] not in seen_ids
+    ]
     return f"the {name} test set of {real}", readers
 
 

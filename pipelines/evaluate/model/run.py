@@ -20,6 +20,7 @@ from ....train.config import LATENT, TrainRecipe
 from ....train.data.stream import Stream
 from ....train.models import world_model
 from ...dataset import progress
+from ...generate import test_sets
 from ...recipes import AnnotateRecipe
 from . import baselines, decoder, inputs, measures, report
 from .judge import Judge, MetricNetworkPaths, fingerprint
@@ -60,10 +61,12 @@ def evaluate_model(
 
     # All paths are opened before the first clip is measured, so that a wrong one is refused at once.
     cache = _MetricsCache(json_, fingerprint(recipe, options))
-    readers = {folder: inputs.list_clips(folder) for folder in generated}
+    # A test clip that one model has seen is left out for all, so that they are compared on the same clips.
+    seen_ids = {clip_id for folder in generated for clip_id in test_sets.read_seen(folder)}
+    readers = {folder: inputs.list_unseen(folder, seen_ids) for folder in generated}
     if real is not None:
         inputs.list_real(real, ())
-    evaluation = _Evaluation(Judge(recipe, options), cache, real, images)
+    evaluation = _Evaluation(Judge(recipe, options), cache, real, images, seen_ids)
 
     results = {}
     references = {}
@@ -99,11 +102,14 @@ def evaluate_latents(dataset_folder: str, recipe: TrainRecipe, clips: int) -> di
 class _Evaluation:
     """Computes the metrics of folders of generated clips and of their baselines, and reuses results across folders."""
 
-    def __init__(self, judge: Judge, cache: "_MetricsCache", real: str | None, images: str | None) -> None:
+    def __init__(
+        self, judge: Judge, cache: "_MetricsCache", real: str | None, images: str | None, seen_ids: set[str]
+    ) -> None:
         self._judge = judge
         self._cache = cache
         self._real = real
         self._images = images
+        self._seen_ids = seen_ids
         self._real_features: dict[str, _Features] = {}
 
     def measure_folder(self, folder: str, readers: Sequence[inputs.ClipReader]) -> tuple[Result, dict[str, Result]]:
@@ -112,7 +118,7 @@ class _Evaluation:
         Returns the folder's result, and the result of each baseline by name.
         """
         names = [inputs.name_of(read(("depth",))) for read in readers] if self._real else []
-        real_set_name, real = inputs.list_real(self._real, set(names)) if self._real else ("", [])
+        real_set_name, real = inputs.list_real(self._real, set(names), self._seen_ids) if self._real else ("", [])
         true_clips = _match_by_name(names, real)
 
         model_results = {}

@@ -39,18 +39,23 @@ def ancestry_of(history: TrainingHistory) -> Ancestry:
     return history.ancestry or _trace_ancestry(history.recipe.model, frozenset())
 
 
-def record_training_data(history: TrainingHistory, run_folder: AnyPath, dataset_folders: Sequence[str]) -> None:
+def record_training_data(
+    history: TrainingHistory, run_folder: AnyPath, dataset_folders: Sequence[str], left_out: Collection[str] = ()
+) -> None:
     """Saves the list of clips that the run trains on, and counts their licences in `history` for the model card.
 
     This is done at the start, because the data may be deleted before the model is published. One process calls it.
+    `left_out` has the IDs of the selected clips that the run does not sample.
     """
     assert history.selection is not None
     ancestry = ancestry_of(history)
     run_index = len(ancestry.runs)
-    earlier_clips = _list_clips(history, run_folder, ancestry).filter(~trained_on.where(run_index, history.selection))
     current_clips = trained_on.list_sampled(
         run_index, history.selection, dataset_folders, history.recipe.partial_clips, history.recipe.splits
-    )
+    ).filter(~trained_on.is_among(left_out))
+    # A clip that is left out now stays in the list if an earlier start has sampled it.
+    is_replaced = trained_on.where(run_index, history.selection) & ~trained_on.is_among(left_out)
+    earlier_clips = list_clips(history, run_folder, ancestry).filter(~is_replaced)
     clip_table = pa.concat_tables([earlier_clips, current_clips])
     trained_on.write(run_folder, clip_table)
 
@@ -74,7 +79,7 @@ def find_licences(history: TrainingHistory, run_folder: AnyPath) -> tuple[Ancest
     earlier training runs behind the base model, with their licences, and this run's clip count for each licence.
     """
     ancestry = ancestry_of(history)
-    clip_table = _list_clips(history, run_folder, ancestry)
+    clip_table = list_clips(history, run_folder, ancestry)
     folders_by_selection = trained_on.find_dataset_folders(run_folder)
 
     licences: LicenceCounts = []
@@ -114,7 +119,7 @@ def _list_selection_hashes(history: TrainingHistory, logged_hashes: Collection[s
     return list(dict.fromkeys(hashes))
 
 
-def _list_clips(history: TrainingHistory, run_folder: AnyPath, ancestry: Ancestry) -> pa.Table:
+def list_clips(history: TrainingHistory, run_folder: AnyPath, ancestry: Ancestry) -> pa.Table:
     """Returns a table of the clips that this run, and the runs that produced its base model, could sample.
 
     The table comes from the run folder. Missing rows are rebuilt from the datasets if those have not changed, and
@@ -137,9 +142,9 @@ def _list_clips(history: TrainingHistory, run_folder: AnyPath, ancestry: Ancestr
 
     if not len(stored) and ancestry.runs:
         *runs, base = ancestry.runs
-        base_history = _read_history(base.model)
+        base_history = read_history(base.model)
         if base_history and base_history.describe() == base.steps:
-            base_clips = _list_clips(base_history, find_run(base.model), ancestry.model_copy(update={"runs": runs}))
+            base_clips = list_clips(base_history, find_run(base.model), ancestry.model_copy(update={"runs": runs}))
             tables.append(base_clips.filter(pc.field("run") < run_index))
     return pa.concat_tables(tables)
 
@@ -164,7 +169,7 @@ def _trace_ancestry(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
         rooms = EarlierRun(model="the model that ships with worldreel", steps=["rendered rooms (CC0-1.0)"], clips=[])
         return Ancestry(first_base=options.base, licence=None, runs=[rooms])
 
-    history = _read_history(name)
+    history = read_history(name)
     ancestry = (history and history.ancestry) or _trace_ancestry(options, seen | {name})
     if history is None:
         base_run = EarlierRun(model=name, steps=[], clips=[None])
@@ -176,7 +181,8 @@ def _trace_ancestry(model: ModelConfig, seen: frozenset[str]) -> Ancestry:
     return ancestry.model_copy(update={"runs": [*ancestry.runs, base_run]})
 
 
-def _read_history(model: str) -> TrainingHistory | None:
+def read_history(model: str) -> TrainingHistory | None:
+    """Reads the history of a model in a folder or on the Hub. Returns None if it has none that can be read."""
     path = snapshot.find_file(model, record.TRAINING)
     try:
         return path and record.of_model(path.parent)

@@ -1,11 +1,11 @@
 """run/trained-on.parquet: the clips that a run could sample, and those of the runs that made its base.
 
-With this list, a licence that is corrected later is found even if the clip has left the selection. It names private
-paths, so it is no part of a model.
+With this list, a licence that is corrected later is found even if the clip has left the selection, and a model is not
+tested on its training clips. It names private paths, so it is no part of a model.
 """
 
 import io
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -55,6 +55,16 @@ def where(run_index: int, selection: str | None = None) -> pc.Expression:
     """Returns a table filter for the clips of one run, or of one of its selections."""
     of_run = pc.field("run") == run_index
     return of_run if selection is None else of_run & (pc.field("selection") == selection)
+
+
+def is_among(clip_ids: Collection[str]) -> pc.Expression:
+    """Returns a table filter for these clips."""
+    return pc.field("clip_id").isin(pa.array(list(clip_ids), pa.string()))
+
+
+def list_ids(dataset_folder: str, partial_clips: bool, splits: Sequence[str]) -> list[str]:
+    """Lists the IDs of the clips that can be sampled from these splits of a dataset."""
+    return list_sampled(0, "", [dataset_folder], partial_clips, splits)["clip_id"].to_pylist()
 
 
 def list_sampled(

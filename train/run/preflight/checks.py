@@ -9,6 +9,7 @@ import logging
 import shutil
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from importlib.util import find_spec
 
 import pyarrow.parquet as pq
@@ -36,6 +37,7 @@ from ..cache_folder import find_sharing_ranks
 from ..data import Data
 from ..disk_space import disk_bytes
 from ..monitoring.log import check as check_trackers
+from ..withheld import Withheld
 from . import layout, remedies
 from .needs import Needs
 
@@ -182,6 +184,25 @@ def open_data(
         how_to_add_workers=workers.remedy,
         model=recipe.model,
     )
+
+
+def leave_out(data: Data, recipe: TrainRecipe, withheld: Withheld) -> Data:
+    """Returns the data without the withheld clips. Raises InputError if too few are left to train on."""
+    if not withheld:
+        return data
+
+    selection = withheld.apply(data.selection, recipe)
+    note = f"{data.withheld_note} {withheld.describe()}".strip()
+    if not withheld.from_training:
+        return replace(data, selection=selection, withheld_note=note)
+    try:
+        stream = open_stream(recipe, selection)
+    except InputError:
+        raise InputError(
+            f"{', '.join(data.folders)}: too few clips are left to train on, or none of a dataset that `mixture` "
+            f"names. {note} Leave out the folder that has only such clips, or add other clips."
+        ) from None
+    return replace(data, selection=selection, stream=stream, withheld_note=note)
 
 
 def check_sizes(recipe: TrainRecipe) -> None:

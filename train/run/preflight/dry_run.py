@@ -22,7 +22,7 @@ from ...models import integrity, world_model
 from ...step import parallel
 from ...step.costs import memory, traffic
 from ...step.parallel import World
-from .. import cached_prompts
+from .. import cached_prompts, withheld
 from ..callbacks import previews
 from ..checkpoint import pins
 from ..checkpoint.record import TrainingHistory
@@ -92,7 +92,7 @@ def report(
             typed=typed,
         )
     )
-    data = data.for_model(recipe.model)
+    data = checks.leave_out(data, recipe, withheld.find_across_folders(recipe, dataset_folders)).for_model(recipe.model)
     if has_shards:
         cached_prompts.check_samples(data.selection, recipe)
     preview_sizes = _list_preview_sizes(recipe, data)

@@ -71,6 +71,7 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
     stream = data.stream
     if recipe.reading.workers is None and not data.reading.workers and data.how_to_add_workers:
         yield Finding("no_workers", f"Training will be slow, because no loader worker fits. {data.how_to_add_workers}")
+    yield Finding("withheld_clips", data.withheld_note, is_warning=False)
     yield Finding("unused_clips", stream.describe_unused())
     yield Finding("partial_clips", stream.describe_partial(), is_warning=not recipe.partial_clips)
     yield Finding("short_partial_clips", stream.short_partial)
