@@ -65,10 +65,16 @@ def main() -> None:
     cli.main()
 
 
+def _register_footage_search() -> None:
+    from .pipelines.train import footage
+
+    footage.register()
+
+
 def _register_experiments() -> None:
     from .train.experiments import hooks
 
     hooks.register()
 
 
-extensions.providers.append(_register_experiments)
+extensions.providers += [_register_footage_search, _register_experiments]
