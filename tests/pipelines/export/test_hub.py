@@ -15,12 +15,13 @@ import numpy as np
 import pytest
 
 from tests.support import living, scene, shot
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.published import held_out_run
 from tests.support.servers import hub_server
 from worldreel.pipelines.common.hub import create
 from worldreel.pipelines.export.publish import plan
 from worldreel.pipelines.generate import run as generate
+from worldreel.pipelines.maintain import removed
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import selection
@@ -248,6 +249,20 @@ def test_no_commit_of_a_published_model_names_a_folder(
 
     assert "base: private:base" in (hub.folder / "models/me/world/model.yaml").read_text()
     assert leaks == set()
+
+
+def test_publish_says_that_the_history_on_the_hub_holds_a_withdrawn_clip(hub: hub_server.Hub, out: str) -> None:
+    dest = "hf://datasets/me/worlds"
+    assert "history" not in terminal_output("publish", out, dest, "--workers=1")
+    assert hub.private == {"me/worlds"}
+
+    removed_id, kept_id = shards.read_index(out)["clip_id"].to_pylist()
+    removed.add(out, [removed.Removal(video="orbit", clip=removed_id)])
+    printed = " ".join(terminal_output("publish", out, dest, "--workers=1").split())
+
+    assert living.ids_in_tars(hub.folder / "datasets/me/worlds") == {kept_id}
+    assert "history of me/worlds on the Hub still holds 1 withdrawn clip" in printed
+    assert "super_squash_history('me/worlds', repo_type='dataset')" in printed
 
 
 def test_another_dataset_replaces_the_clips_on_the_hub_only_with_redo(hub: hub_server.Hub, out: str) -> None:
