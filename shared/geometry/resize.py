@@ -31,17 +31,11 @@ class Resize:
     source: Size
     resized: Size
     size: Size
-    exact_ties: bool = True
-    """Whether nearest-neighbor sampling always takes the second of two equally near source pixels.
-
-    If False, floating-point rounding decides. Imported datasets and training samples are made that way, and their bytes
-    must stay the same.
-    """
 
     @classmethod
-    def covering(cls, source: Size, size: Size, *, exact_ties: bool = True) -> "Resize":
+    def covering(cls, source: Size, size: Size) -> "Resize":
         """Creates the resize and center crop that fill `size` without stretching."""
-        return cls(source, covering_size(source, size), size, exact_ties)
+        return cls(source, covering_size(source, size), size)
 
     @property
     def scale(self) -> Float64[np.ndarray, " 2"]:
@@ -62,9 +56,8 @@ class Resize:
     def source_coordinates(self) -> tuple[Float64[np.ndarray, " w"], Float64[np.ndarray, " h"]]:
         """Returns where the centers of the output's columns (u) and rows (v) lie in the source frame."""
         v, u = (first + np.arange(count) + 0.5 for first, count in zip(self.corner, self.size))
-        if self.exact_ties:
-            return u * self.source[1] / self.resized[1], v * self.source[0] / self.resized[0]
-        return u / self.scale[0], v / self.scale[1]
+        # Dividing last keeps a tie between two source pixels exact, so that `nearest` always takes the second.
+        return u * self.source[1] / self.resized[1], v * self.source[0] / self.resized[0]
 
     def intrinsics(self, intrinsics: Float[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 4"]:
         """Converts the intrinsics (fx, fy, cx, cy) of the source frame to those of the crop."""

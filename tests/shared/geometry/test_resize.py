@@ -28,10 +28,9 @@ def test_labels_and_intrinsics_get_the_same_resize_and_crop_as_video_frames(sour
     assert np.abs(resize.nearest(centers) - expected).max() <= 0.5 + 1e-9
 
 
-@pytest.mark.parametrize(("exact_ties", "column"), [(True, 7), (False, 6)])
-def test_a_tie_between_two_pixels_is_decided_as_in_the_releases(exact_ties, column):
-    resize = Resize.covering((14, 14), (9, 9), exact_ties=exact_ties)
-    assert resize.nearest(np.tile(np.arange(14), (14, 1)))[0, 4] == column
+def test_a_tie_between_two_pixels_goes_to_the_second():
+    resize = Resize.covering((14, 14), (9, 9))
+    assert resize.nearest(np.tile(np.arange(14), (14, 1)))[0, 4] == 7
 
 
 def test_flow_is_in_pixels_of_the_new_size():
