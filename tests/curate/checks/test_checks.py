@@ -16,9 +16,11 @@ from tests.support import scene
 from tests.support.curation import judge
 from worldreel.curate import measure
 from worldreel.curate.check import Check, Thresholds, thresholds_of
-from worldreel.curate.checks import Checks, camera_path
+from worldreel.curate.checks import Checks, camera_path, registry
 from worldreel.pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
 from worldreel.shared.clip import AnnotatedClip, Cameras
+from worldreel.shared.config import Config
+from worldreel.shared.errors import InputError
 from worldreel.shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 
 CHECKS = Checks()
@@ -406,6 +408,16 @@ def test_mask_check_flags_low_stability_and_passes_a_clip_without_that_score() -
     outcomes = [judge(scores).get("mask", ("pass",))[0] for scores in cases]
 
     assert outcomes == ["flag", "pass", "pass"]
+
+
+def test_a_plug_in_check_of_another_base_class_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Redness(Config):
+        redness: Thresholds | None = Thresholds(fail_above=0.9)
+
+    monkeypatch.setattr(registry, "load_installed", lambda group: {"redness": Redness})
+
+    with pytest.raises(InputError, match=r"redness .* Derive it from worldreel\.curate\.check\.Check"):
+        registry._refuse_other_classes()
 
 
 # SpatialVID's statistics and the bugs of their code that ours must not have
