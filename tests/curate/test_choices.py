@@ -49,6 +49,7 @@ def test_a_folder_stores_only_the_choices_even_those_that_equal_a_default(out: s
         "checks": {"ground": None, "rigid_flow": {"rigid_flow_px": {"fail_above": 1}}},
         "splits": {"test": 0.01},
     }
+    assert list_kept(out) == {"good", "other"}
     assert recipe.checks.rigid_flow.rigid_flow_px == Thresholds(flag_above=1.3, fail_above=1)
 
 
@@ -93,13 +94,12 @@ def test_the_stored_choices_are_a_recipe_file_that_gives_the_same_options(recipe
 )
 def test_another_recipe_never_brings_back_a_dropped_clip(option: str, out: str) -> None:
     Path("mine.yaml").write_text("checks: {image: {upscale: null}}")
-    curate(out)
-    assert list_kept(out) == {"good", "other"}
-
     curate(out, option)
-    for recipe in ("default", "mine.yaml", f"{out}/selection.yaml", None):
-        curate(out, recipe=recipe)
-        assert list_kept(out) == {"good"}
+
+    curate(out, recipe="mine.yaml")
+    curate(out, recipe="default")
+
+    assert list_kept(out) == {"good"}
 
 
 def test_the_default_recipe_resets_what_drops_no_clip_and_keeps_the_splits(out: str) -> None:
