@@ -172,7 +172,7 @@ class _ChatClient:
         raise InputError(message)
 
     def _authorize(self, request: Any) -> Any:
-        """Adds the API key to a request. As a plain header, a login in ~/.netrc would replace it."""
+        """Adds the API key to a request. A redirect to another server drops it."""
         if self._key:
             request.headers["Authorization"] = f"Bearer {self._key}"
         return request

@@ -23,6 +23,7 @@ from urllib.parse import unquote_to_bytes
 
 import requests
 import urllib3
+from requests.adapters import HTTPAdapter
 
 from ..errors import InputError, NotFound
 from ..process import heartbeat, system
@@ -55,6 +56,18 @@ class Unavailable(OSError):
         super().__init__(message)
         self.status = status
         self.retry_after_s = retry_after_s
+
+
+class _SystemAdapter(HTTPAdapter):
+    """Connects with the system's proxies and certificate authorities, as Python's standard library does."""
+
+    def send(self, request: requests.PreparedRequest, *arguments: Any, **options: Any) -> requests.Response:
+        proxies = requests.utils.get_environ_proxies(request.url or "")
+        proxies.pop("all", None)  # usually a SOCKS proxy, which needs another package
+        return super().send(request, *arguments, **options | {"proxies": proxies})
+
+    def cert_verify(self, *_: Any, **__: Any) -> None:
+        """Names no authorities, so that urllib3 verifies with the system's, and follows SSL_CERT_FILE and _DIR."""
 
 
 class File:
@@ -167,12 +180,14 @@ def send(
         Unavailable: If the server is busy, failing or unreachable.
     """
     headers = {"User-Agent": "worldreel", "Accept-Encoding": "identity", "Range": byte_range}
-    trusted = ssl.get_default_verify_paths()  # unlike those of `requests`, they follow the system and SSL_CERT_FILE
-    options |= {"headers": headers, "stream": True, "verify": trusted.cafile or trusted.capath or True}
+    session = requests.Session()
+    session.trust_env = False  # otherwise any server in a list of videos would get the default login of ~/.netrc
+    for scheme in ("http://", "https://"):
+        session.mount(scheme, _SystemAdapter())
 
     sending = _is_sending.set(True)
     try:
-        with requests.request(method, url, **options) as response:
+        with session, session.request(method, url, headers=headers, stream=True, **options) as response:
             status = response.status_code
             if status >= 500 or status in _TRANSIENT_STATUSES:
                 message = f"the server is unavailable (HTTP status {status})"

@@ -2,11 +2,15 @@
 
 import base64
 import logging
+import shutil
 import socket
+import ssl
+import subprocess
 import threading
 import traceback
 from collections.abc import Iterator
 from http.server import ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 
@@ -62,11 +66,48 @@ def test_a_redirect_is_followed_once_and_again_when_it_expires(hub) -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-def test_a_login_follows_a_redirect_only_to_its_own_server(hub, host: str) -> None:
+def test_a_login_follows_a_redirect_only_to_its_own_server(
+    hub, host: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "netrc").write_text("default login me password for-another-program")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
     hub.signed = f"http://{host}:{hub.server_port}/blob"
     assert web.File(hub.url.replace("//", "//me:p%40ss@")).read_at(2, 10) == DATA[10:12]
     login = f"Basic {base64.b64encode(b'me:p@ss').decode()}"
     assert hub.logins == [login, *[login if host == "127.0.0.1" else None] * 2]
+
+
+def test_only_the_proxy_for_http_is_used_and_only_for_hosts_that_need_it(hub, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("all_proxy", "socks5://127.0.0.1:9")
+    monkeypatch.setenv("http_proxy", "")
+    monkeypatch.setenv("no_proxy", "localhost")
+    assert web.File(hub.url).size() == len(DATA)
+
+    monkeypatch.setenv("http_proxy", hub.url.removesuffix("/file"))
+    hub.signed = "http://127.0.0.1:9/blob"
+    assert web.File(hub.url.replace("127.0.0.1", "localhost")).size() == len(DATA)
+    assert hub.asked[-2:] == ["/file", hub.signed]  # a proxy is asked for the whole URL
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl to make a certificate")
+def test_a_certificate_is_valid_only_if_the_system_trusts_it(
+    hub, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    options = "-x509 -newkey rsa:2048 -nodes -keyout key -out own.pem -subj /CN=own -addext subjectAltName=IP:127.0.0.1"
+    for command in (f"req {options}", "rehash ."):
+        subprocess.run(["openssl", *command.split()], cwd=tmp_path, check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "own.pem", tmp_path / "key")
+    hub.get_request = lambda: (context.wrap_socket(hub.socket.accept()[0], server_side=True), ("127.0.0.1", 0))
+    url = hub.url.replace("http:", "https:")
+
+    with pytest.raises(files.NotFound, match="certificate is not valid"):
+        web.File(url)
+
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    assert web.File(url).size() == len(DATA)
+    with pytest.raises(files.NotFound, match="certificate is not valid"):
+        web.File(url.replace("127.0.0.1", "localhost"))
 
 
 @pytest.mark.parametrize(("header", "seconds"), [("60", 60), ("soon", 0), ("Sun, 06 Nov 1994 08:49:37 GMT", 0)])
