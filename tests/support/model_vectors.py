@@ -7,12 +7,11 @@ import cv2
 import numpy as np
 import pyarrow.parquet as pq
 
-import worldreel
 from tests.support import command
 from worldreel.shared.clip import KEY_STRIDE, SCENE_FLOW_STRIDES, AnnotatedClip
 from worldreel.shared.labels.exclusions import Frames
 from worldreel.shared.labels.weights import LabelWeights
-from worldreel.shared.shards import kept
+from worldreel.shared.shards import kept, read_clips
 
 MIN_MOTION_M = 0.02
 """A pixel counts as moving if it moves this far in four frames."""
@@ -92,7 +91,7 @@ def run(folder: Path, truth: AnnotatedClip, vectors: dict[str, np.ndarray]) -> O
     options = "--set=report.previews=0", f"--set=min_frames={num_frames}"
     command.terminal_output("curate", out, *options, code=None)  # it fails if the only clip is not kept
 
-    (clip,) = worldreel.read_clips(out)
+    (clip,) = read_clips(out)
     (row,) = pq.read_table(out / "selection.parquet").to_pylist()
     true_lengths = np.linalg.norm(truth.motion.key_scene_flow, axis=-1)
     exclusions = kept.exclusions_in(row, Frames(0, num_frames - 1))
