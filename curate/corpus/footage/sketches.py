@@ -11,7 +11,7 @@ from ..duplicates.alignment import align_motion
 from ..duplicates.proposals import PROBES, choose_probes, find_lowest_per_key
 from .views import SAMPLES, UNEDITED, VIEWS, View
 
-_MAX_DISTANCE = 0.3
+_MAX_DISTANCE = 0.25
 """The largest distance between the descriptors of frames that may show the same moment. A crop to 80 % is typically
 0.12 from its original, and unrelated frames are about 1.4 apart."""
 _SAME_IMAGE_DISTANCE = 0.05
@@ -28,12 +28,16 @@ class _Tolerance(NamedTuple):
     cropped_mismatch: float
     brief_mismatch: float
     """The limit if less than half of the shorter clip overlaps, because a few frames easily agree by chance."""
+    distance: float
+    """The limit on the mean distance of corresponding frames. Unrelated real clips that move alike are 0.44 apart."""
     still_distance: float
     """The limit on the distance of two clips in which nothing moves."""
 
 
-_TO_READ_FRAMES = _Tolerance(mismatch=0.4, cropped_mismatch=0.4, brief_mismatch=0.1, still_distance=0.2)
-_WITHOUT_FRAMES = _Tolerance(mismatch=0.1, cropped_mismatch=0.2, brief_mismatch=0.02, still_distance=0.03)
+_TO_READ_FRAMES = _Tolerance(mismatch=0.4, cropped_mismatch=0.4, brief_mismatch=0.1, distance=0.33, still_distance=0.2)
+_WITHOUT_FRAMES = _Tolerance(
+    mismatch=0.05, cropped_mismatch=0.12, brief_mismatch=0.02, distance=0.23, still_distance=0.03
+)
 
 
 class LookAlike(NamedTuple):
@@ -95,18 +99,24 @@ class SketchPair(NamedTuple):
         return is_still and self.look_alike.distance <= tolerance.still_distance
 
     def _has_same_motion(self, tolerance: _Tolerance) -> bool:
+        """Whether the clips move alike at some shift in time, and their corresponding frames look alike."""
         view = self.look_alike.view
+        samples, copy_samples = view.sample(self.sketch), UNEDITED.sample(self.copy)
         max_mismatch = tolerance.mismatch if view.scale == 1 else tolerance.cropped_mismatch
-        samples = [(view.sample(self.sketch), UNEDITED.sample(self.copy))]
-        if view == UNEDITED:  # all motion may lie outside the sampled part
-            samples.append((self.sketch.astype(np.float32), self.copy.astype(np.float32)))
+        alignment = align_motion(samples, copy_samples, self.step, max_mismatch)
+        if alignment is None and view == UNEDITED:  # all motion may lie outside the sampled part
+            cells, copy_cells = self.sketch.astype(np.float32), self.copy.astype(np.float32)
+            alignment = align_motion(cells, copy_cells, self.step, max_mismatch)
+        if alignment is None:
+            return False
 
-        for cells, copy_cells in samples:
-            if alignment := align_motion(cells, copy_cells, self.step, max_mismatch):
-                is_brief = 2 * len(alignment.own) < min(len(cells), len(copy_cells) / self.step)
-                if not is_brief or alignment.mismatch <= tolerance.brief_mismatch:
-                    return True
-        return False
+        is_brief = 2 * len(alignment.own) < min(len(samples), len(copy_samples) / self.step)
+        if is_brief and alignment.mismatch > tolerance.brief_mismatch:
+            return False
+        differences = _compute_descriptors(samples[alignment.own]) - _compute_descriptors(
+            copy_samples[alignment.matched]
+        )
+        return bool(np.linalg.norm(differences, axis=1).mean() <= tolerance.distance)
 
 
 def _skip_similar_frames(sketch: Sketch) -> Sketch:

@@ -10,7 +10,7 @@ from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
 
 SAMPLES = (4, 6)
 """The rows and columns of samples by which a frame is compared with a copy."""
-_ROWS = np.linspace(0.14, 0.6, SAMPLES[0])
+_ROWS = np.linspace(0.12, 0.56, SAMPLES[0])
 _COLUMNS = np.linspace(3 / 16, 13 / 16, SAMPLES[1])
 """Where a copy is sampled, as fractions of its width and height. Crops lose the borders, and subtitles lie below."""
 _BLUR_CELLS = 0.75
