@@ -50,8 +50,20 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> str:
 @pytest.fixture(scope="module")
 def cluster() -> Any:
     """Ray on this machine, with room for two ranks; what runs in it finds Ray there."""
-    with ray_cluster.start_here(runtime_env={"env_vars": {"OMP_NUM_THREADS": "1"}}) as ray:
+    with ray_cluster.lean():
+        import ray
+
+        ray.init(
+            address="local",
+            num_cpus=2,
+            include_dashboard=False,
+            object_store_memory=80_000_000,
+            _node_ip_address="127.0.0.1",
+            log_to_driver=False,
+            runtime_env={"env_vars": {"OMP_NUM_THREADS": "1"}},
+        )
         yield ray
+        ray.shutdown()
 
 
 def with_steps(steps: int) -> TrainRecipe:

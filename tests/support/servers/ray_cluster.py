@@ -32,20 +32,3 @@ def serve(**options: Any) -> Iterator[str]:
             yield cluster.address
         finally:
             cluster.shutdown()
-
-
-@contextlib.contextmanager
-def start_here(**options: Any) -> Iterator[Any]:
-    """Starts Ray with two CPUs, connects this process to it, and yields the module `ray`.
-
-    worldreel then uses this connection, whatever address it is given. `options` are those of `ray.init`.
-    """
-    with lean():
-        import ray
-
-        head = {"num_cpus": 2, "object_store_memory": 80_000_000, "_node_ip_address": "127.0.0.1"}
-        ray.init(address="local", include_dashboard=False, log_to_driver=False, **head, **options)
-        try:
-            yield ray
-        finally:
-            ray.shutdown()
