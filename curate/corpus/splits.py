@@ -62,7 +62,8 @@ class Splitter:
         source = self._hash_paths(previous)
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
         """The modular inverse of `_factor`. It turns a source's hash into a key with earlier releases' split."""
-        keys = previous["split_key"].to_numpy() if "split_key" in previous.column_names else source * self._inverse
+        stored_keys = previous["split_key"]
+        keys = np.where(stored_keys.is_valid().to_numpy(), stored_keys.fill_null(0).to_numpy(), source * self._inverse)
         clip = hash_texts(previous["clip_id"])
         self._by_clip = MinLookup(clip, keys)
         self._by_source = MinLookup(source, keys)

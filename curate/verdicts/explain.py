@@ -34,7 +34,7 @@ _OUTCOMES = ("pass", "exclude", "flag", "flag and exclude", "fail")
 _COMPLAINTS = {
     "duplicates": "duplicates another clip",
     "dropped": "shows footage that you dropped",
-    "removed": "duplicates a clip that you removed",
+    "removed": "shows footage that you removed",
     "splits": "shows footage that is held out for validation or testing",
     "balance": "its group already has the maximum number of clips",
     "best": "other clips have a higher quality score",

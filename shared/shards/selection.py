@@ -229,7 +229,7 @@ def check_current(dataset_folder: str | Path) -> frozenset[str]:
                 continue
             if listing.is_absent(row["shard"]):
                 missing_counts[row["shard"]] += row["clip_id_count"]
-            elif not listing.is_unchanged(row["shard"], row.get(VERSION)):
+            elif not listing.is_unchanged(row["shard"], row[VERSION]):
                 stale_counts.append(row["clip_id_count"])
 
     if stale_counts:
@@ -267,8 +267,7 @@ def is_current(dataset_folder: str | Path, *, warn: bool = True) -> bool:
 def _count_by_shard(rows: pa.RecordBatch) -> list[dict[str, Any]]:
     """Counts the labeled clips for each shard and shard version."""
     labeled = pa.Table.from_batches([rows.filter(rows["work_key"].is_valid())])
-    keys = [name for name in ("shard", VERSION) if name in rows.schema.names]
-    return labeled.group_by(keys, use_threads=False).aggregate([("clip_id", "count")]).to_pylist()
+    return labeled.group_by(["shard", VERSION], use_threads=False).aggregate([("clip_id", "count")]).to_pylist()
 
 
 def stored_schema(file_schema: pa.Schema, uri: str) -> pa.Schema:
@@ -309,15 +308,16 @@ def read_selection(dataset_folder: str | Path, columns: list[str] | None = None)
 
 
 def read_split_keys(dataset_folder: str) -> pa.Table:
-    """Reads each curated clip's ID, source, split and, if stored, `split_key`. An uncurated dataset gives no rows."""
+    """Reads each curated clip's ID, source, split and `split_key`, which may be null. Removed clips are included."""
+    columns = ["clip_id", "source", "split", "split_key"]
     if not has_selection(dataset_folder):
-        return SELECTION.empty_table()
+        return CURATED.empty_table().select(columns)
     with _open_selection(dataset_folder) as selection:
-        return selection.read(["clip_id", "source", "split", "split_key"])
+        return _read_columns(selection.read, selection.schema_arrow, columns)
 
 
 def iter_selection(dataset_folder: str, columns: Sequence[str]) -> Iterator[list[SelectionRow]]:
-    """Yields the rows of the selection, up to 1000 at a time, with those of these columns that it has."""
+    """Yields the rows of the selection, up to 1000 at a time, with these columns."""
     for rows in iter_row_groups(dataset_folder, columns):
         for first in range(0, len(rows), 1000):
             yield rows.slice(first, 1000).to_pylist()
@@ -332,9 +332,8 @@ def iter_row_groups(
 ) -> Iterator[pa.RecordBatch]:
     """Yields the row groups of a dataset's selection.parquet one at a time.
 
-    `groups` and `columns` limit what is read (None: all that are stored). `allowed`, `unwanted` and `partial_weight`
-    can always be asked for, and other columns that the file lacks are ignored. `with_removed` includes the rows that
-    `worldreel remove` has yet to delete.
+    `groups` and `columns` limit what is read (None: all that are stored). Any column of `CURATED` can be asked for,
+    whatever wrote the file. `with_removed` includes the rows that `worldreel remove` has yet to delete.
     """
     removed_ids = set() if with_removed else removals.clip_ids(dataset_folder)
     with _open_selection(dataset_folder) as selection:
@@ -354,6 +353,7 @@ def _read_columns(read: Callable[[Sequence[str]], pa.Table], stored: pa.Schema, 
     """Reads columns of a selection with `read`, and fills in those that earlier releases did not store.
 
     Such a selection does not say whether a check or a person dropped a clip, so only the clips in use are `allowed`.
+    A column that cannot be derived is null.
     """
     table = read(columns)
     lacking = set(columns).difference(stored.names)
@@ -367,6 +367,9 @@ def _read_columns(read: Callable[[Sequence[str]], pa.Table], stored: pa.Schema, 
         reasons = read(["reasons"])["reasons"].to_pylist()
         is_unwanted = [any(text.startswith(_DROPPED_BY_PERSON) for text in texts or ()) for texts in reasons]
         table = table.append_column("unwanted", pa.array(is_unwanted, pa.bool_()))
+    for field in CURATED:
+        if field.name in lacking.difference(table.column_names):
+            table = table.append_column(field, pa.nulls(table.num_rows, field.type))
     return table
 
 

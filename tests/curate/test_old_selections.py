@@ -22,3 +22,15 @@ def test_old_selection_allows_only_the_clips_that_it_uses(tmp_path: Path, lackin
     (rows,) = selection.iter_row_groups(out, ["clip_id", "allowed"])
     assert set(rows.filter(rows["allowed"])["clip_id"].to_pylist()) == allowed
     assert selection.read_selection(out, ["allowed"])["allowed"].to_pylist() == rows["allowed"].to_pylist()
+
+
+def test_selection_with_only_the_basic_columns_gives_all_columns(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("kept"), row("partial"), row("listed"), row("reviewed")])
+    (tmp_path / "drop.txt").write_text("listed")
+    select.curate(out, ALL.changed(drop_list=f"{out}/drop.txt"), marks={"partial": "wrong depth", "reviewed": "drop"})
+    selection.write_selection(out, [selection.read_selection(out)])
+
+    (rows,) = selection.iter_selection(out, selection.CURATED.names)
+    assert {clip["clip_id"] for clip in rows if clip["unwanted"]} == {"listed", "reviewed"}
+    assert rows[0].keys() == set(selection.CURATED.names)
+    assert rows[0]["quality"] is None
