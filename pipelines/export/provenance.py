@@ -1,7 +1,7 @@
 """Records what exported files were made from, and compares that with what a new export would be made from."""
 
 from collections.abc import KeysView, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any
 
 from ...shared.output import PackedFacts
@@ -23,7 +23,7 @@ class Provenance:
     licences: dict[str, str | None]
     """The licence of each clip, by its ID."""
     video: list[str] = field(default_factory=list)
-    """The `VideoHashes` of the clips' video. Earlier releases did not record them."""
+    """The `VideoHashes` of the clips' video."""
     label_hashes: dict[str, str] = field(default_factory=dict)
     """A hash of each clip's stored frames and labels, by its ID. Earlier releases did not record it.
 
@@ -40,12 +40,17 @@ class Provenance:
     """See `descriptions.hash_summary`. It lets a repeated export skip reading most descriptions."""
     cropping: list[int] = field(default_factory=list)
     """The `Cropping` of the frames, for a repeated export to report. Earlier releases did not record it."""
-    num_frames: int = 0
     has_index: bool = True
     has_source_frames: bool = True
     has_motion: bool = False
     is_anonymized: bool = True
-    """Marks a description that names no folder or address; see `upgrade.anonymize_descriptions`."""
+    """Marks a description that names no folder or address; `upgrade.py` converts the others."""
+
+    @classmethod
+    def from_facts(cls, facts: Mapping[str, Any]) -> "Provenance":
+        """Reads the facts of an entry in an export's record, and ignores those that nothing uses any more."""
+        names = {known.name for known in fields(cls)}
+        return cls(**{name: value for name, value in facts.items() if name in names})
 
     @classmethod
     def from_rows(
@@ -63,7 +68,6 @@ class Provenance:
             video=list(VideoHashes.of(rows[0])),
             label_hashes=label_hashes,
             splits={row["clip_id"]: row["split"] for row in rows},
-            num_frames=sum(row["num_frames"] for row in rows),
             has_index=all(map(has_index, rows)),
         )
 
@@ -82,7 +86,7 @@ class Provenances:
         self._facts_by_key = facts_by_key
 
     def __getitem__(self, key: str) -> Provenance:
-        return Provenance(**dict(self._facts_by_key[key].items()))
+        return Provenance.from_facts(self._facts_by_key[key])
 
     def __setitem__(self, key: str, provenance: Provenance) -> None:
         self._facts_by_key[key] = PackedFacts(vars(provenance))

@@ -1,7 +1,8 @@
 """Brings the folder of `worldreel export --format` up to date with its dataset.
 
 Afterwards, each requested clip has the files that an export to a new folder would give it, or is reported as failed.
-Removals and changed licences also reach the clips that the command did not request.
+Removals and changed licences also reach the clips that the command did not request. `decision.decide` says what
+becomes of each clip, and this module acts on it.
 """
 
 import functools
@@ -79,7 +80,6 @@ class ExportUpdate:
         self._decide = functools.partial(decide, request=Request(redo=request.redo, collects=True))
         self._sources = SourceReader(origin.out)
 
-        upgrade.anonymize_descriptions(folder.target, folder.list_keys())
         self._existing = upgrade.read_provenances(folder.target, folder.list_keys(), origin, request)
         """The provenance of each previously exported clip or shot, by its key."""
         self._keys_by_clip = defaultdict[str, list[str]](list)
@@ -417,12 +417,13 @@ class ExportUpdate:
         request = self._request
         existing = self._existing[key]
         is_given_up = self._folder.has_other_settings or (request.redo and existing.clip_ids & self._requested_ids)
+        video = VideoHashes(*existing.video)
         is_ours = self._origin.has_identity(existing.dataset)
         has_new_filter = existing.request != request.hash_filters()
         needs_source = has_new_filter and existing.has_source_frames and self._folder.settings["size"] != "stored"
 
         def describe(clip_id: str) -> LeftOut:
-            if evidence.is_removed(clip_id, VideoHashes(*existing.video)):
+            if evidence.is_removed(clip_id, video):
                 return LeftOut(cause=Cause.REMOVED)
             if knows_clips and is_given_up:
                 return LeftOut(cause=Cause.GIVEN_UP)
@@ -431,7 +432,6 @@ class ExportUpdate:
             if has_new_filter and not self._requested_ids and not self._origin.is_dropped(clip_id):
                 return LeftOut(cause=Cause.NOT_COVERED)  # a filter that passes nothing is refused, and not applied
 
-            video = VideoHashes(*existing.video) if existing.video else upgrade.read_video(self._folder.target.uri(key))
             clip = evidence.describe(clip_id, video, has_same_history=self._origin.has_history(existing.dataset))
             if clip.cause is Cause.FILTERED and needs_source:
                 return replace(clip, lacks_source=evidence.lacks_source(clip_id, self._sources))

@@ -33,7 +33,7 @@ def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: st
         target.commit({key: RecordEntry(files=sorted({*entry.files, *names}), facts=entry.facts)})
 
 
-def anonymize_descriptions(target: Output, keys: Iterable[str]) -> None:
+def _anonymize_descriptions(target: Output, keys: Iterable[str]) -> None:
     """Takes the folders and addresses of the videos out of the descriptions that releases up to 0.3.0 wrote.
 
     This needs no dataset, so it also reaches the clips that the command does not export again.
@@ -59,7 +59,7 @@ def anonymize_descriptions(target: Output, keys: Iterable[str]) -> None:
 
 def _as_anonymized(result: RecordEntry, description: descriptions.Description) -> RecordEntry:
     """Returns the record's entry for an anonymized description. The hash of a video's address changes with it."""
-    provenance = Provenance(**dict(result.facts.items()))
+    provenance = Provenance.from_facts(result.facts)
     if provenance.video:
         path_hash = VideoHashes.of(description["sequences"][0]).path
         provenance = replace(provenance, video=list(VideoHashes(*provenance.video)._replace(path=path_hash)))
@@ -71,13 +71,24 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
     """Looks up the source dataset and the export options of the clips or shots that are already in an export folder.
 
     Earlier releases did not store these, so for their exports they are reconstructed as far as possible.
+    Call it once, when the folder is locked. Afterwards, the folder and its record have today's format.
     """
+    _anonymize_descriptions(target, keys)
     facts = {key: target.results[key].facts for key in keys}
     provenances = Provenances({key: facts[key] for key in keys if "dataset" in facts[key]})
-    old_keys = keys - provenances.keys
-    if not old_keys:
-        return provenances
+    if old_keys := keys - provenances.keys:
+        _reconstruct(provenances, target, old_keys, origin, request)
 
+    for key in (key for key in keys if not facts[key].get("video")):
+        provenances[key] = replace(provenances[key], video=list(_read_video(target.uri(key))))
+    return provenances
+
+
+def _reconstruct(
+    provenances: Provenances, target: Output, old_keys: set[str], origin: SourceDataset, request: ExportRequest
+) -> None:
+    """Adds the provenances of the clips or shots whose entries in the record name no dataset."""
+    facts = {key: target.results[key].facts for key in old_keys}
     clips_by_choice: dict[str | None, set[str]] = {}
     foreign_choices: set[str | None] = set()
     video_names = set(map(privacy.public_name, origin.sources))
@@ -91,7 +102,6 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
             dataset=[],
             licences={clip["clip_id"]: clip["licence"] for clip in clips} or {first_id: None},
             splits=descriptions.splits(description),
-            num_frames=sum(clip["num_frames"] for clip in clips),
             has_index=all(map(has_index, clips)),
             has_source_frames=descriptions.has_source_frames(description),
             has_motion="motion arrays" in facts[key].get("made_with", ()),
@@ -120,10 +130,9 @@ def read_provenances(target: Output, keys: set[str], origin: SourceDataset, requ
         choice = facts[key].get("choice")
         if choice in requests:
             provenances[key] = replace(provenances[key], dataset=identity, request=requests[choice])
-    return provenances
 
 
-def read_video(description_uri: str) -> VideoHashes:
+def _read_video(description_uri: str) -> VideoHashes:
     """Identifies the video of a clip or shot whose provenance lacks it. Its description has only the video's path."""
     with suppress(InputError, IndexError):  # the description is damaged or missing
         return VideoHashes.of(descriptions.read(description_uri)["sequences"][0])
@@ -181,7 +190,7 @@ def read_single_provenance(clip_id: str, result: RecordEntry, origin: SourceData
     Earlier releases did not store the dataset, so their exports are assumed to come from the dataset `origin`.
     """
     if "dataset" in result.facts:
-        return Provenance(**result.facts)
+        return Provenance.from_facts(result.facts)
     inputs = result.facts.get("made_with", ["source video"])
     return Provenance(
         dataset=origin.identity,
