@@ -224,3 +224,8 @@ def test_number_file_rejects_a_cell_that_a_spreadsheet_has_damaged(tmp_path: Pat
 def test_list_of_numbers_refuses_decimals_that_a_spreadsheet_has_turned_into_millions() -> None:
     with pytest.raises(InputError, match="without thousands separators"):
         tables.parse_numbers("0.1 1.012.345")
+
+
+@pytest.mark.parametrize("uri", ["https://example.org/videos.jsonl?signature=a", "which?.jsonl"])
+def test_a_query_is_no_part_of_the_suffix_of_a_web_address(uri: str) -> None:
+    assert not tables.Table(uri, lambda _: True, expected="").is_plain_text()

@@ -195,3 +195,13 @@ def test_worker_does_not_start_if_its_code_differs_from_the_drivers(monkeypatch:
     outcome = ray_pool._WorkerGroupActor([]).start(0)
     assert isinstance(outcome, Failure)
     assert "differs from the code of this command" in outcome.message
+
+
+def test_code_hash_covers_the_linked_packages_of_a_checkout(tmp_path: Path) -> None:
+    for name in ("first", "second"):
+        (tmp_path / name / "worldreel").mkdir(parents=True)
+        (tmp_path / name / "train").mkdir()
+        (tmp_path / name / "train" / "__init__.py").write_text(name)
+        (tmp_path / name / "worldreel" / "train").symlink_to("../train")
+
+    assert ray_pool._hash_code(tmp_path / "first/worldreel") != ray_pool._hash_code(tmp_path / "second/worldreel")

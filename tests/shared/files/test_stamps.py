@@ -1,7 +1,11 @@
-"""Stamps of files in buckets. Those on disks and servers are tested with the runs that use them."""
+"""Stamps of files in buckets and on servers. Those on disks are tested with the runs that use them."""
+
+import threading
+from http.server import ThreadingHTTPServer
 
 import pytest
 
+from tests.support.servers.http_handler import Handler
 from worldreel.shared import files
 from worldreel.shared.files import buckets, stamps
 
@@ -33,3 +37,19 @@ def test_just_written_file_with_a_coarse_timestamp_never_counts_as_unchanged(mon
     early, again, late, later = (buckets.stamp(5, 7 * 10**9) for _ in range(4))
     assert len({early, again, late}) == 3
     assert late == later
+
+
+class Status(Handler):
+    """Answers with the HTTP status that the path names."""
+
+    def do_GET(self) -> None:
+        self.send(int(self.path[1:]), b"", {})
+
+
+def test_a_forbidden_address_is_unreachable_and_not_absent() -> None:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Status) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        found = [stamps.read(f"http://127.0.0.1:{server.server_port}/{status}") for status in (404, 410, 403)]
+        server.shutdown()
+
+    assert found == [stamps.ABSENT, stamps.ABSENT, stamps.UNREACHABLE]

@@ -30,6 +30,7 @@ from tests.support.label_samples import (
 )
 from worldreel.shared import files, label_files
 from worldreel.shared.errors import InputError, UnreadInput
+from worldreel.shared.files import npz
 from worldreel.shared.label_files import text_formats
 
 
@@ -182,6 +183,12 @@ def test_an_export_keeps_its_caption_rate_and_scale(tmp_path):
 
 def test_an_export_with_only_zeros_has_no_depth(tmp_path):
     assert not open_labels(write_export(tmp_path, depth=0 * DEPTH)).has_depth
+
+
+def test_one_value_at_the_end_of_a_large_array_is_not_overlooked(tmp_path):
+    np.savez(tmp_path / "a.npz", depth=np.arange(100_000) == 99_999)
+    with npz.open_npz(str(tmp_path / "a.npz")) as arrays:
+        assert not arrays.has_only_zeros("depth")
 
 
 def test_npz_import_groups_dynamic_pixels_without_an_id_into_one_instance(tmp_path):
