@@ -1,7 +1,7 @@
-"""Converts the indexes and the clip metadata of earlier releases when they are read.
+"""Converts the indexes, the clip metadata and the selections' texts of earlier releases when they are read.
 
-Those releases had other names for some columns and scores, stored URLs together with their signatures, and wrote
-several licences as a Python list.
+Those releases had other names for some columns, scores and checks, stored URLs together with their signatures, and
+wrote several licences as a Python list.
 """
 
 from collections.abc import Collection, Mapping
@@ -17,6 +17,7 @@ _OLD_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "largest_
 _OLD_COLUMNS = {"things": "instances"} | {SCORE + old: SCORE + new for old, new in _OLD_SCORES.items()}
 _OLD_INSTANCE_FIELDS = {"number": "id", "way": "path_length", "turn_deg": "rotation_deg"}
 """The fields of the column `things` that have another name in `instances`. Their order is the same."""
+_OLD_CHECKS = {"picture": "image", "things": "instances"}
 _CAMERA_ESTIMATORS = ("flow_ba", "vipe")
 """The name prefixes of the built-in annotators that estimated cameras before clips had a provenance."""
 
@@ -68,6 +69,19 @@ def upgrade_metadata(metadata: Mapping[str, Any]) -> dict[str, Any]:
     return upgraded
 
 
+def upgrade_selection(table: pa.Table) -> pa.Table:
+    """Converts the sources in rows of a selection, and the name of the check with which each reason begins."""
+    import pyarrow.compute as pc
+
+    if "reasons" in table.column_names:
+        pattern = f"^({'|'.join(_OLD_CHECKS)}): "
+        is_old = pc.match_substring_regex(table["reasons"].combine_chunks().flatten(), pattern)  # pyright: ignore[reportAttributeAccessIssue]
+        if is_old.true_count:
+            renamed = [texts and list(map(_rename_check, texts)) for texts in table["reasons"].to_pylist()]
+            table = _replace_column(table, "reasons", renamed)
+    return without_secrets(table)
+
+
 def without_secrets(table: pa.Table) -> pa.Table:
     """Removes credentials and signatures from the URLs in a table of clips, and from messages that quote them."""
     import pyarrow.compute as pc  # not at the top: every command and worker would spend 60 ms on it
@@ -110,6 +124,11 @@ def _rename(values: Mapping[str, Any], new_names: Mapping[str, str]) -> dict[str
     """Renames the keys of a dictionary. If it has both names, the value under the new one takes precedence."""
     renamed = {name: value for name, value in values.items() if name not in new_names}
     return renamed | {new: values[old] for old, new in new_names.items() if old in values and renamed.get(new) is None}
+
+
+def _rename_check(reason: str) -> str:
+    check, separator, details = reason.partition(": ")
+    return _OLD_CHECKS.get(check, check) + separator + details
 
 
 def _upgrade_texts(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -10,6 +10,7 @@ import worldreel
 from tests.support import scene
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards import upgrade
 
 ADDRESS = "https://example.org/walk.mp4"
 OLD_TEXTS = {"source": f"{ADDRESS}?X-Amz-Signature=secret", "licence": "['MIT', 'CC0-1.0']"}
@@ -81,3 +82,12 @@ def test_cameras_of_a_clip_without_provenance_are_known_by_their_name(source, ex
     stored = shards.decode(clip.id, members)
 
     assert stored.origins.cameras == stored.cut(1, 3).origins.cameras == expected
+
+
+def test_reasons_of_an_old_selection_name_the_checks_of_today():
+    old = [["picture: luminance is 12, below 20", "review: a picture: blurred"], ["things: x"], [], None]
+
+    upgraded = upgrade.upgrade_selection(pa.table({"reasons": old}))
+
+    expected = [["image: luminance is 12, below 20", "review: a picture: blurred"], ["instances: x"], [], None]
+    assert upgraded["reasons"].to_pylist() == expected
