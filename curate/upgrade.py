@@ -13,7 +13,7 @@ from .config import CurateRecipe
 
 Options = dict[str, Any]
 
-FORMER_CHECKS = {"picture": "image", "things": "instances"}
+_FORMER_CHECKS = {"picture": "image", "things": "instances"}
 _FORMER_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "largest_dynamic_share"}
 _OLD_OPTIONS: OldOptions = {"report.pictures": "report.previews", "checks.network_depth.depth_agreement": ""}
 _FLAGS_OF_0AA322A = {
@@ -190,13 +190,13 @@ def _rename_checks(checks: Options) -> Options:
     """Replaces outdated names of checks and scores. If a recipe has both names, their settings are merged."""
     # `replace_old` cannot do this, because it would replace all thresholds of a check by a single one.
     with_scores = {name: _rename(checks[name], _FORMER_SCORES) for name in {"things", "instances"} & set(checks)}
-    return _rename(checks | with_scores, FORMER_CHECKS)
+    return _rename(checks | with_scores, _FORMER_CHECKS)
 
 
 def _rename_path(path: str) -> str:
     """Replaces outdated names in the path of a threshold, such as `things.num_movers.fail_above`."""
     check, *rest = path.split(".")
-    return ".".join((FORMER_CHECKS.get(check, check), *(_FORMER_SCORES.get(name, name) for name in rest)))
+    return ".".join((_FORMER_CHECKS.get(check, check), *(_FORMER_SCORES.get(name, name) for name in rest)))
 
 
 def _add_implied_exclusions(options: Options) -> None:

@@ -21,7 +21,6 @@ from ..check import INSTANCE_SEPARATOR, Check, RegionThresholds, Thresholds, des
 from ..checks import Checks
 from ..config import CurateRecipe
 from ..find import find_row
-from ..upgrade import FORMER_CHECKS
 from . import clip_lists, rules
 from .evidence import UNTESTED
 from .licences import NO_LICENCE
@@ -266,7 +265,7 @@ def plain_reasons(reasons: Iterable[str], *, as_stored: bool = False) -> dict[st
     details: dict[str, list[str]] = {}
     for reason in reasons:
         gate, _, text = reason.partition(": ")
-        if FORMER_CHECKS.get(gate, gate) in Checks.model_fields:
+        if gate in Checks.model_fields:
             details.setdefault(complaint(reason), []).append(_describe_score(text, as_stored=as_stored))
         elif gate in _COMPLAINTS and not as_stored:
             details[complaint(reason)] = [] if gate in clip_lists.OPTIONS else [text]
@@ -295,7 +294,7 @@ def complaint(reason: str) -> str:
     For example, `image: luminance is 12, below 20` becomes "The frames are too dark".
     """
     name, _, text = reason.partition(": ")
-    field = Checks.model_fields.get(FORMER_CHECKS.get(name, name))
+    field = Checks.model_fields.get(name)
     if reason == NO_LICENCE:
         words = "it has no licence"
     elif field is None:

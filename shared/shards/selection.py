@@ -33,7 +33,7 @@ from ..process import terminal
 from . import absent, current, duplicate_search_cache, exclusion_columns, removals
 from .index import PARTS, TIMES, VERSION, WORDS, distinct_texts
 from .row_types import SelectionRow
-from .upgrade import without_secrets
+from .upgrade import upgrade_selection
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
@@ -304,7 +304,7 @@ def read_selection(dataset_folder: str | Path, columns: list[str] | None = None)
         table = _read_columns(selection.read, selection.schema_arrow, columns or SELECTION.names)
         if removed_ids := removals.clip_ids(str(dataset_folder)):
             table = table.filter(~removals.mark_rows(selection.read(removals.COLUMNS), removed_ids))
-    return without_secrets(table)
+    return upgrade_selection(table)
 
 
 def read_split_keys(dataset_folder: str) -> pa.Table:
@@ -345,7 +345,7 @@ def iter_row_groups(
             table = read() if columns is None else _read_columns(read, selection.schema_arrow, columns)
             if removed_ids:
                 table = table.filter(~removals.mark_rows(read(removals.COLUMNS), removed_ids))
-            table = without_secrets(table)
+            table = upgrade_selection(table)
             yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
 
 

@@ -128,10 +128,6 @@ def test_explain_and_clip_listing_read_an_older_selection_without_the_newer_colu
     assert [clip["verdict"] for clip in list_clips(out)] == ["kept"]
 
 
-def test_a_stored_reason_with_the_old_name_of_a_check_is_explained() -> None:
-    assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["It may contain a cut"]
-
-
 @pytest.mark.parametrize(("score", "across"), [("unseen_share", True), ("size_error", False), ("sf_reproj_px", False)])
 def test_lateral_scene_flow_stays_usable_if_only_the_motion_in_depth_is_unreliable(
     score: str, across: bool, tmp_path: Path
