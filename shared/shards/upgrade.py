@@ -46,7 +46,7 @@ def upgrade_index(table: pa.Table, columns: Collection[str] | None) -> pa.Table:
         joined = {text: _join_licences(text) for text in table["licence"].unique().to_pylist() if text}
         if any(text != new_text for text, new_text in joined.items()):
             table = _replace_column(table, "licence", [joined.get(text, text) for text in table["licence"].to_pylist()])
-    return without_secrets(table)
+    return _without_secrets(table)
 
 
 def upgrade_row(row: Mapping[str, Any]) -> dict[str, Any]:
@@ -79,10 +79,10 @@ def upgrade_selection(table: pa.Table) -> pa.Table:
         if is_old.true_count:
             renamed = [texts and list(map(_rename_check, texts)) for texts in table["reasons"].to_pylist()]
             table = _replace_column(table, "reasons", renamed)
-    return without_secrets(table)
+    return _without_secrets(table)
 
 
-def without_secrets(table: pa.Table) -> pa.Table:
+def _without_secrets(table: pa.Table) -> pa.Table:
     """Removes credentials and signatures from the URLs in a table of clips, and from messages that quote them."""
     import pyarrow.compute as pc  # not at the top: every command and worker would spend 60 ms on it
 
