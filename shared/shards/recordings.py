@@ -35,8 +35,8 @@ def read(table: pa.Table) -> pa.Array:
     return pa.array([stored or _derive(dataset, source) for stored, dataset, source in zip(*columns)], pa.string())
 
 
-def _derive(dataset: str | None, source: str) -> str | None:
-    if dataset not in _IN_PATH:
+def _derive(dataset: str | None, source: str | None) -> str | None:
+    if dataset not in _IN_PATH or source is None:
         return None
     match = _IN_PATH[dataset].search(source)
     return identify(dataset, match[1]) if match else None
