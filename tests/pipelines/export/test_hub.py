@@ -226,6 +226,12 @@ def test_a_new_repository_is_private_by_default_and_an_existing_one_keeps_its_vi
     assert hub.private == {"me/new"}
 
 
+def test_publish_creates_a_public_repository_only_on_request(hub: hub_server.Hub, out: str) -> None:
+    worldreel("publish", out, "hf://datasets/me/default")
+    worldreel("publish", out, "hf://datasets/me/open", "--public")
+    assert hub.private == {"me/default"}
+
+
 @pytest.mark.slow
 def test_no_commit_of_a_published_model_names_a_folder(
     hub: hub_server.Hub, trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
