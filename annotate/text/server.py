@@ -155,11 +155,12 @@ class _ChatClient:
         """
         from ...shared.files import web
 
-        options = {"json": body, "auth": self._authorize, "timeout": self._config.timeout_s}
+        headers = {"Authorization": f"Bearer {self._key}"} if self._key else {}  # not passed on to other servers
+        options = {"json": body, "headers": headers, "timeout": self._config.timeout_s}
         try:
             with web.send("POST", self._url, self._url, **options) as response:
                 status = response.status_code
-                data = response.raw.read(MAX_ANSWER_BYTES, decode_content=True)
+                data = next(response.iter_bytes(MAX_ANSWER_BYTES), b"")
         except NotFound as error:  # a cluster's name service may not know a server while it restarts
             raise web.Unavailable(str(error).removeprefix(f"{self._url}: ")) from None
         if status < 300:
@@ -170,12 +171,6 @@ class _ChatClient:
         if status in (400, 422):
             raise _BadRequest(message, data.decode(errors="replace"))
         raise InputError(message)
-
-    def _authorize(self, request: Any) -> Any:
-        """Adds the API key to a request. A redirect to another server drops it."""
-        if self._key:
-            request.headers["Authorization"] = f"Bearer {self._key}"
-        return request
 
     def _excerpt(self, data: bytes) -> str:
         """Quotes the beginning of a response for an error message, with the API key masked."""

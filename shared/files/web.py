@@ -4,11 +4,12 @@ A failure that concerns one URL (it is gone or forbidden, or its host does not e
 link costs only its own row. Everything else is `Unavailable`, which the caller may retry.
 
 Each request has its own connection, so none is shared with a forked process. Import this module late, because
-`requests` is slow to import.
+`httpx2` is slow to import. Unlike `requests`, it sends the escapes of a URL as they are, which a signature may cover.
 """
 
 import contextlib
 import contextvars
+import email.utils
 import functools
 import http.client
 import logging
@@ -16,28 +17,27 @@ import re
 import socket
 import ssl
 import tempfile
+import time
+import urllib.request
 import weakref
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
-import requests
-import urllib3
-from requests.adapters import HTTPAdapter
+import httpx2
 
 from ..errors import InputError, NotFound
 from ..process import heartbeat, system
 from . import url_secrets
 
 _TIMEOUT_SECONDS = 30.0
-_CHUNK_BYTES = 1 << 20
 _TRANSIENT_STATUSES = (408, 425, 429)
 """HTTP statuses below 500 that ask for a retry."""
-_LIBRARY_ERRORS = (requests.RequestException, urllib3.exceptions.HTTPError)
+_LIBRARY_ERRORS = (httpx2.HTTPError, httpx2.InvalidURL)
 
-# urllib3 logs addresses with their signatures, so it is silenced while a thread sends one of our requests.
+# The library logs addresses with their signatures, so it is silenced while a thread sends one of our requests.
 _is_sending = contextvars.ContextVar("is_sending", default=False)
-for _logger in ("urllib3.connection", "urllib3.connectionpool"):
+for _logger in ("httpx2", "httpcore2.http11", "httpcore2.proxy"):
     logging.getLogger(_logger).addFilter(lambda _: not _is_sending.get())
 
 
@@ -58,16 +58,26 @@ class Unavailable(OSError):
         self.retry_after_s = retry_after_s
 
 
-class _SystemAdapter(HTTPAdapter):
-    """Connects with the system's proxies and certificate authorities, as Python's standard library does."""
+class _SystemTransport(httpx2.BaseTransport):
+    """Connects with the system's proxies and certificate authorities, as Python's standard library does.
 
-    def send(self, request: requests.PreparedRequest, *arguments: Any, **options: Any) -> requests.Response:
-        proxies = requests.utils.get_environ_proxies(request.url or "")
-        proxies.pop("all", None)  # usually a SOCKS proxy, which needs another package
-        return super().send(request, *arguments, **options | {"proxies": proxies})
+    The library's own choice would refuse every request if ALL_PROXY names a SOCKS proxy.
+    """
 
-    def cert_verify(self, *_: Any, **__: Any) -> None:
-        """Names no authorities, so that urllib3 verifies with the system's, and follows SSL_CERT_FILE and _DIR."""
+    def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+        # Loading the authorities takes longer than most requests, so plain HTTP gets a context that trusts none.
+        is_secure = request.url.scheme == "https"
+        context = ssl.create_default_context() if is_secure else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        without_reuse = httpx2.Limits(max_keepalive_connections=0)
+        transport = httpx2.HTTPTransport(verify=context, proxy=_find_proxy(request.url), limits=without_reuse)
+        return transport.handle_request(request)
+
+
+def _find_proxy(url: httpx2.URL) -> str | None:
+    proxy = urllib.request.getproxies().get(url.scheme)
+    if not proxy or urllib.request.proxy_bypass(url.netloc.decode()):
+        return None
+    return proxy if "://" in proxy else f"http://{proxy}"
 
 
 class File:
@@ -78,7 +88,7 @@ class File:
         self._address = address
         self._copy = None
         with get(address, "bytes=0-0") as response:
-            self._target = response.url
+            self._target = str(response.url)
             """The URL after redirects. Range requests go there, because a hub counts those for the original URL."""
             total = re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))
             if response.status_code == 206 and total:
@@ -118,10 +128,10 @@ class File:
             if response.status_code != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", content_range):
                 open_file.cache_clear()
                 raise Unavailable("the server is unavailable (the file has changed there while it was read)")
-            self._target = response.url
+            self._target = str(response.url)
             return b"".join(read_chunks(response))
 
-    def _download(self, response: requests.Response) -> None:
+    def _download(self, response: httpx2.Response) -> None:
         """Saves the whole response to a temporary file, for a server that cannot serve byte ranges."""
         self._copy = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as this object
         weakref.finalize(self, self._copy.close)
@@ -136,15 +146,23 @@ def open_file(address: str) -> File:
     return File(address)
 
 
-def read_chunks(response: requests.Response) -> Iterator[bytes]:
+def read_chunks(response: httpx2.Response) -> Iterator[bytes]:
     """Yields the bytes of a response as they were sent, to which sizes and ranges refer, and reports progress."""
-    for chunk in response.raw.stream(_CHUNK_BYTES, decode_content=False):
-        heartbeat.report_progress()
-        yield chunk
+    try:
+        for chunk in response.iter_raw():
+            heartbeat.report_progress()
+            yield chunk
+    except httpx2.RemoteProtocolError:
+        if "Content-Length" not in response.headers:
+            raise
+
+    missing = int(response.headers.get("Content-Length", 0)) - response.num_bytes_downloaded
+    if missing > 0:
+        raise Unavailable(f"the server is unavailable (the download ended {missing} bytes early)")
 
 
 @contextlib.contextmanager
-def get(address: str, byte_range: str | None = None, target: str = "") -> Iterator[requests.Response]:
+def get(address: str, byte_range: str | None = None, target: str = "") -> Iterator[httpx2.Response]:
     """Requests a file, and yields the response. Raises like `send`, and `Refused` if the file is gone or forbidden.
 
     Args:
@@ -168,10 +186,8 @@ def get(address: str, byte_range: str | None = None, target: str = "") -> Iterat
 
 
 @contextlib.contextmanager
-def send(
-    method: str, url: str, name: str, byte_range: str | None = None, **options: Any
-) -> Iterator[requests.Response]:
-    """Sends one request with the `options` of `requests`, and yields the response before its body is read.
+def send(method: str, url: str, name: str, byte_range: str | None = None, **options: Any) -> Iterator[httpx2.Response]:
+    """Sends one request with the `options` of `httpx2`, and yields the response before its body is read.
 
     Messages call the URL `name`, and never quote the library's own, which contain its secrets.
 
@@ -179,15 +195,12 @@ def send(
         NotFound: If the URL is invalid, or if its host is unknown or has an invalid certificate.
         Unavailable: If the server is busy, failing or unreachable.
     """
-    headers = {"User-Agent": "worldreel", "Accept-Encoding": "identity", "Range": byte_range}
-    session = requests.Session()
-    session.trust_env = False  # otherwise any server in a list of videos would get the default login of ~/.netrc
-    for scheme in ("http://", "https://"):
-        session.mount(scheme, _SystemAdapter())
+    headers = {"User-Agent": "worldreel", "Accept-Encoding": "identity"} | ({"Range": byte_range} if byte_range else {})
+    client = httpx2.Client(headers=headers, transport=_SystemTransport(), follow_redirects=True, trust_env=False)
 
     sending = _is_sending.set(True)
     try:
-        with session, session.request(method, url, headers=headers, stream=True, **options) as response:
+        with client, client.stream(method, url, **options) as response:
             status = response.status_code
             if status >= 500 or status in _TRANSIENT_STATUSES:
                 message = f"the server is unavailable (HTTP status {status})"
@@ -201,30 +214,32 @@ def send(
         _is_sending.reset(sending)
 
 
-def _read_retry_after(response: requests.Response) -> float:
+def _read_retry_after(response: httpx2.Response) -> float:
     """Returns the seconds that a busy server asks its clients to wait, or 0."""
+    header = response.headers.get("Retry-After", "")
+    if header.isdecimal():
+        return float(header)
     try:
-        return urllib3.Retry().get_retry_after(response.raw) or 0.0
-    except urllib3.exceptions.InvalidHeader:
+        return max(0.0, email.utils.parsedate_to_datetime(header).timestamp() - time.time())
+    except (ValueError, OverflowError):
         return 0.0
 
 
 def _explain(name: str, error: Exception) -> NotFound | Unavailable:
     """Converts the error of a request to one whose message is free of secrets."""
-    if isinstance(error, requests.TooManyRedirects):
+    if isinstance(error, httpx2.TooManyRedirects):
         return NotFound(f"{name}: the server redirects in a circle, expected a file")
-    if isinstance(error, ValueError):
+    is_bad_redirect = isinstance(error.__context__, httpx2.InvalidURL)
+    if is_bad_redirect or isinstance(error, httpx2.InvalidURL | httpx2.UnsupportedProtocol | ValueError):
         return NotFound(f"{name}: not a valid address, expected a host, and a number as its port")
 
-    # The libraries wrap the error of the socket several times.
+    # The library wraps the error of the socket several times.
     cause: BaseException = error
-    while isinstance(cause, _LIBRARY_ERRORS) and (wrapped := cause.__cause__ or cause.__context__):
+    while not isinstance(cause, OSError) and (wrapped := cause.__cause__ or cause.__context__):
         cause = wrapped
-    if not isinstance(error, requests.exceptions.ProxyError):  # trouble with a proxy says nothing about the URL
-        if isinstance(cause, ssl.SSLCertVerificationError):
-            return NotFound(f"{name}: its server's certificate is not valid ({cause.verify_message})")
-        if isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME:
-            return NotFound(f"{name}: there is no such host")
-    if isinstance(cause, http.client.IncompleteRead) and cause.expected:
-        return Unavailable(f"the server is unavailable (the download ended {cause.expected} bytes early)")
-    return Unavailable(f"the server is unavailable ({getattr(cause, 'strerror', None) or type(cause).__name__})")
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return NotFound(f"{name}: its server's certificate is not valid ({cause.verify_message})")
+    is_direct = isinstance(error, httpx2.ConnectError) and not _find_proxy(error.request.url)
+    if is_direct and isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME:
+        return NotFound(f"{name}: there is no such host")
+    return Unavailable(f"the server is unavailable ({getattr(cause, 'strerror', None) or type(error).__name__})")

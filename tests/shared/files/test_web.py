@@ -65,6 +65,14 @@ def test_a_redirect_is_followed_once_and_again_when_it_expires(hub) -> None:
     assert hub.asked.count("/file") == 2
 
 
+def test_the_escapes_of_an_address_are_sent_as_they_are(hub) -> None:
+    hub.signed = "/blob%2d%7E[1]?signature=a%2fb%7E"
+
+    web.File(f"{hub.url}?signature=%2f%7E")
+
+    assert hub.asked == ["/file?signature=%2f%7E", hub.signed]
+
+
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 def test_a_login_follows_a_redirect_only_to_its_own_server(
     hub, host: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
