@@ -212,7 +212,8 @@ def test_training_loaders_sample_only_usable_frames_and_warn_about_clips_that_ar
     if unused:
         for message in (*messages, stream.describe_partial()):
             assert sum(name in message for name in unused) >= min(len(unused), 2)
-    assert all(f"of 6 kept clips, {len(unused)} have fewer than {frames} frames" in message for message in messages)
+    explanation = f"of 6 kept clips in the split train, {len(unused)} have fewer than {frames} frames"
+    assert all(explanation in message for message in messages)
 
 
 def test_publish_invalidates_the_scene_flow_of_objects_that_curation_excluded(

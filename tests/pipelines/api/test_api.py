@@ -121,7 +121,7 @@ def test_clip_dataset_with_a_distributed_sampler_yields_each_clip_once(out: Path
 def test_resized_depth_and_cameras_reproduce_the_resized_flow_of_static_pixels(out: Path) -> None:
     with (
         pytest.warns(match="cropped.*enlarged"),
-        pytest.warns(UserWarning, match="of 4 kept clips, 3 have fewer than 13 frames"),
+        pytest.warns(UserWarning, match="of 4 kept clips in the split train, 3 have fewer than 13 frames"),
     ):
         (item,) = worldreel.ClipDataset(out, frames=13, size=(60, 128))
 
