@@ -159,10 +159,10 @@ def before_each_change(action: Callable[[str], object]) -> Iterator[None]:
     """Within the block, calls `action` with each URI that `files` is about to write, move or remove, except locks."""
 
     def watched(function: Any) -> Any:
-        def call(uri: Any, *arguments: Any) -> Any:
+        def call(uri: Any, *arguments: Any, **options: Any) -> Any:
             if "/lock" not in str(uri):  # a process that is gone holds no lock
                 action(str(uri))
-            return function(uri, *arguments)
+            return function(uri, *arguments, **options)
 
         return call
 
