@@ -519,9 +519,14 @@ def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:
 
 
 def _split_numbers(line: str) -> list[str]:
-    """Splits a line at its semicolons, or else its spaces, or else its commas. This preserves decimal commas."""
-    line = line.rstrip(",; \t")
-    words = re.split(r"\s*;\s*" if ";" in line else r",?\s+", line)
+    """Splits a line at spaces and semicolons, or at commas if it has neither. This preserves decimal commas.
+
+    Between semicolons, `1 300` may be one number. It stays whole, so that `parse_number` refuses it.
+    """
+    cells = re.split(r"\s*;\s*", line.rstrip(",; \t"))
+    if len(cells) > 1 and any(re.fullmatch(r"[-+]?[1-9]\d{0,2}(\s\d{3})+([.,]\d+)?", cell) for cell in cells):
+        return cells
+    words = [word for cell in cells for word in re.split(r",?\s+", cell)]
     return words if len(words) > 1 else words[0].split(",")
 
 

@@ -229,3 +229,7 @@ def test_list_of_numbers_refuses_decimals_that_a_spreadsheet_has_turned_into_mil
 @pytest.mark.parametrize("uri", ["https://example.org/videos.jsonl?signature=a", "which?.jsonl"])
 def test_a_query_is_no_part_of_the_suffix_of_a_web_address(uri: str) -> None:
     assert not tables.Table(uri, lambda _: True, expected="").is_plain_text()
+
+
+def test_a_matrix_may_have_semicolons_between_its_rows_and_spaces_within_them() -> None:
+    assert tables.parse_numbers("500 0 320; 0 500 240; 0 0 1") == [500, 0, 320, 0, 500, 240, 0, 0, 1]
