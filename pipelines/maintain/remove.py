@@ -108,7 +108,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     if copies:
         messages.warning(
             f"The same footage is also in {number(len(copies), 'other clip')}, such as {min(copies)}. Such clips are "
-            "dropped from the selection, but not deleted. To delete the footage completely, remove them too."
+            "left out from now on, but not deleted. To delete the footage completely, remove them too."
         )
 
     _warn_of_copies(out)

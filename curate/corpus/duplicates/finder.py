@@ -153,12 +153,12 @@ class DuplicateFinder:
         # Go from the best clip to the worst, so that all better clips are already decided.
         order = np.lexsort((self._rank[better], self._rank[worse]))
         for clip, indices in itertools.groupby(order, key=lambda index: worse[index]):
-            staying = [index for index in indices if self._stays(better[index])]
+            staying = [index for index in indices if self._stays(int(better[index]))]
             spans = worse_spans[staying]
             if _covered_share(spans) > 0.5:
                 self.original[clip] = better[staying[np.diff(spans).argmax()]]
 
-    def _stays(self, clip: np.integer) -> bool:
+    def _stays(self, clip: int) -> bool:
         return bool(self.original[clip] < 0 and not self._is_excluded[clip])
 
 

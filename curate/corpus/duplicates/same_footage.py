@@ -157,8 +157,9 @@ def _refine_transform(frames: Frames, copy: OtherFrames, step: float, guess: np.
     """Improves the affine transform from a clip to its copy, by aligning two frames that show the same moment."""
     warped, inside = _warp(frames, guess)
     inside &= _ABOVE_SUBTITLES
-    thumbnails = (_make_thumbnails(clip, inside) for clip in (warped, copy))
-    alignment = align_motion(*thumbnails, step, _UNREFINED_MISMATCH)
+    alignment = align_motion(
+        _make_thumbnails(warped, inside), _make_thumbnails(copy, inside), step, _UNREFINED_MISMATCH
+    )
     middle = len(alignment.own) // 2 if alignment else 0
     own, matched = (alignment.own[middle], alignment.matched[middle]) if alignment else (0, 0)
 

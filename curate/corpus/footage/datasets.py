@@ -64,10 +64,19 @@ def find_copies_within(dataset_folder: str, originals: pa.Table) -> dict[str, st
 
     `originals` has index rows with the `COLUMNS`.
     """
-    tables = shards.iter_index(dataset_folder, ["clip_id"])
-    clip_ids = {clip_id for table in tables for clip_id in table["clip_id"].to_pylist()}
-    others = clip_ids.difference(originals["clip_id"].to_pylist())
+    others = _list_clip_ids(dataset_folder).difference(originals["clip_id"].to_pylist())
     return _find_originals(dataset_folder, others, [_Clips(originals, dataset_folder)])
+
+
+def find_copies_of_removed(dataset_folder: str) -> dict[str, str]:
+    """Finds a dataset's clips that show footage which was removed from it, for readers of an uncurated folder."""
+    removed = fingerprints.read_removed(dataset_folder)
+    return find_copies(dataset_folder, _list_clip_ids(dataset_folder), removed) if len(removed) else {}
+
+
+def _list_clip_ids(dataset_folder: str) -> set[str]:
+    tables = shards.iter_index(dataset_folder, ["clip_id"])
+    return {clip_id for table in tables for clip_id in table["clip_id"].to_pylist()}
 
 
 def _list_withheld(dataset_folder: str, held_out: Collection[str]) -> dict[str, str]:

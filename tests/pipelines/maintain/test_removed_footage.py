@@ -1,6 +1,7 @@
 """Removed footage stays out of the selection, whenever a copy of it arrives."""
 
 import json
+from collections import Counter
 from pathlib import Path
 
 import av
@@ -10,6 +11,7 @@ import pytest
 from tests.support import living
 from tests.support.command import terminal_output, worldreel
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.export.publish.clips import publish
 from worldreel.shared import shards
 from worldreel.shared.shards import codecs, removals
@@ -44,6 +46,7 @@ def test_copy_that_arrives_after_the_removal_is_dropped_until_the_removal_is_rev
     add_mirrored_copy(source)
     run_annotate(source, out)
 
+    assert {Path(row["source"]).stem for row in ClipFilter.of(str(out)).rows(str(out), Counter())} == {"other"}
     living.curate(out)
     assert allowed_videos(out) == {"other"}
     assert {name for name, _ in living.clips(out)} == {"other", "copy"}
