@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ...curate.config import Licences
+from ...curate.corpus.footage.datasets import find_copies_of_removed
 from ...curate.corpus.sorted_rows import hash_texts
 from ...curate.verdicts import licences
 from ...shared import config, files, shards
@@ -79,12 +80,15 @@ class ClipFilter:
     ) -> "ClipFilter":
         """Returns the filter for a consumer of a dataset.
 
-        By default, it passes what `curate` kept, or every clip if the folder is not curated. `kept=True` insists on
-        curation (`--kept`), and `kept=False` adds the clips whose labels failed (`--all`).
+        By default, it passes what `curate` kept, or in an uncurated folder all but the copies of removed footage.
+        `kept=True` insists on curation (`--kept`), and `kept=False` adds the clips whose labels failed (`--all`).
         """
         is_curated = was_curated(dataset_folder)
         is_kept = is_curated if kept is None else kept
-        return cls(kept=is_kept, allowed=is_curated and not is_kept, commercial=commercial, split=split)
+        if not is_curated and not is_kept:
+            dropped_ids = frozenset(find_copies_of_removed(_locate(dataset_folder)))
+            return cls(dropped_ids=dropped_ids, commercial=commercial, split=split)
+        return cls(kept=is_kept, allowed=not is_kept, commercial=commercial, split=split)
 
     @classmethod
     def for_clip(
