@@ -171,7 +171,7 @@ def test_if_a_jump_leaves_too_few_frames_the_error_names_the_remedy_that_works(t
 
 
 def test_an_exported_npz_file_has_the_times_of_uneven_frames(tmp_path):
-    folder = write_curated(tmp_path / "out", timed_clip(BURST))
+    folder = write_curated(tmp_path / "out", timed_clip(BURST), "split_at_jumps=false")
     terminal_output("export", folder, "--format=npz", "--no-motion", "--workers=1", "--to", tmp_path / "npz")
 
     (path,) = (tmp_path / "npz").glob("*.npz")
