@@ -22,7 +22,7 @@ from ....curate import select
 from ....curate.config import CurateRecipe
 from ....curate.verdicts import clip_lists, reviews
 from ....shared import files, output, shards
-from ....shared.config import dump, precedence
+from ....shared.config import digest, dump, precedence
 from ....shared.errors import InputError, StorageError
 from ....shared.files import url_secrets
 from ....shared.geometry import metrics
@@ -30,9 +30,11 @@ from ....shared.output import kinds
 from ....shared.process import device, messages
 from ....shared.shards import current
 from ....shared.shards.kept import sampling_weights
+from ....shared.shards.row_types import IndexRow
 from ....shared.shards.selection import CURATED, SELECTION, read_selection, write_selection
 from ....train.config import TrainRecipe
 from ....train.data.stream import Stream
+from ...common import clip_filter
 from ...sources import lists
 from ...train import rooms
 from ...train.run import train
@@ -142,17 +144,26 @@ def _check_definition(sweep_folder: Path, dataset_folder: str, recipe: SweepReci
     Returns the recipe and the hashes of the data, which the caller stores in sweep.json.
     """
     definition = {"recipe": dump(recipe), "indexes": _hash_dataset(dataset_folder)}
+    withheld = [_list_dropped(dataset_folder), _list_held_out(dataset_folder)]
     if recipe.held_out:
+        withheld.append(_list_dropped(recipe.held_out))
         definition["held_out_indexes"] = _hash_dataset(recipe.held_out)
     if recipe.filmed:
         definition["held_out_indexes"] = lists.stamp_tree(recipe.filmed)
+    definition["withheld"] = digest(withheld)
 
     path = sweep_folder / "sweep.json"
     saved = json.loads(path.read_text()) if path.exists() else dict(definition)
     # Loading and dumping the recipe adds the options that an earlier release did not write.
     saved["recipe"] = dump(load_sweep_recipe(yaml.safe_load(saved["recipe"])))
+    saved.setdefault("withheld", definition["withheld"])  # earlier releases did not record it
 
-    descriptions = {"recipe": "another recipe", "indexes": "other clips", "held_out_indexes": "other clips held out"}
+    descriptions = {
+        "recipe": "another recipe",
+        "indexes": "other clips",
+        "held_out_indexes": "other clips held out",
+        "withheld": "other clips dropped or held out by `curate`",
+    }
     for name, description in descriptions.items():
         if saved.get(name) != definition.get(name):
             raise InputError(
@@ -220,13 +231,29 @@ def _curate_into(dataset_folder: str, recipe: CurateRecipe, folder: Path) -> pa.
     """
     select.curate(dataset_folder, recipe, to=str(folder))
     rows = _read_rows(str(folder), dataset_folder, CURATED)
-    return rows.filter(~_is_selected_as(dataset_folder, ~pc.field("allowed")))
+    return rows.filter(~_is_among(_list_dropped(dataset_folder)))
 
 
-def _is_selected_as(dataset_folder: str, condition: pc.Expression) -> pc.Expression:
-    """Returns a filter for the clips whose row in the dataset's own selection, if it has one, meets the condition."""
-    own = read_selection(dataset_folder, ["clip_id", "allowed", "split"])
-    clip_ids = [] if own is None else own.filter(condition)["clip_id"].to_pylist()
+def _list_dropped(dataset_folder: str) -> list[str]:
+    """Lists the IDs of a curated dataset's clips that its filters drop, or have not judged yet."""
+    if not clip_filter.was_curated(dataset_folder):
+        return []
+    allowed = clip_filter.read_allowed(dataset_folder)
+    return sorted(row["clip_id"] for row in _iter_clips(dataset_folder) if not allowed.get(row["clip_id"]))
+
+
+def _list_held_out(dataset_folder: str) -> list[str]:
+    """Lists the IDs of the clips that a dataset's own selection holds out, or that came as validation or test clips."""
+    splits = clip_filter.Splits(dataset_folder)
+    return sorted(row["clip_id"] for row in _iter_clips(dataset_folder) if splits.of_row(row) in ("validation", "test"))
+
+
+def _iter_clips(dataset_folder: str) -> Iterator[IndexRow]:
+    for table in shards.iter_index(dataset_folder, ["clip_id", "source", "split", "status"]):
+        yield from table.filter(pc.field("status") == "annotated").to_pylist()
+
+
+def _is_among(clip_ids: list[str]) -> pc.Expression:
     return pc.field("clip_id").isin(pa.array(clip_ids, pa.string()))
 
 
@@ -306,10 +333,10 @@ def _select_training_rows(
 ) -> pa.Table:
     """Builds the training split from all clips that can be sampled, except held-out videos and their duplicates.
 
-    A video is held out if the sweep measures on it, or if the dataset's own selection holds it out.
+    A video is held out if the sweep measures on it, or if the dataset itself holds it out.
     """
     is_measured_on = pc.field("source").isin(list(held_out.sources))
-    keys = rows.filter(is_measured_on | _is_selected_as(dataset_folder, pc.field("split") != "train"))["split_key"]
+    keys = rows.filter(is_measured_on | _is_among(_list_held_out(dataset_folder)))["split_key"]
     rows = rows.filter(~pc.field("split_key").isin(keys))
     return _with_split(rows.filter(_compute_sampling_weights(rows, recipe) > 0), "train")
 

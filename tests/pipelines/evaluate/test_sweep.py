@@ -192,6 +192,24 @@ def test_a_sweep_trains_on_nothing_that_the_datasets_selection_drops_or_holds_ou
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("is_curated", "split"), [(True, None), (False, "test"), (False, "validation")])
+def test_a_sweep_trains_on_no_clip_that_the_filters_have_not_seen_or_that_came_as_held_out(
+    is_curated: bool, split: str | None, out: str, tmp_path: Path
+) -> None:
+    copy = str(shutil.copytree(out, tmp_path / "out"))
+    if is_curated:
+        select.curate(copy, curate_recipe({}, ["duplicates=null", "splits.validation=0"]))
+    clip = replace(next(shards.read_clips(copy)), id="new", source="new")
+    row = shards.index_row(clip, dataset="scene") | {"split": split}
+    shards.write_shard(Path(copy, "shards"), "b-000000", [(clip.id, shards.encode(clip, shards.Store()), row)])
+    options = [*FAST, "strictness=[0]", "curate.splits.validation=0", f"held_out={Path(out).parent / 'true'}"]
+
+    sweep.sweep(copy, str(tmp_path / "sweep"), sweep_recipe("default", options))
+
+    assert sources(tmp_path / "sweep" / "points" / "000", "train") == {"v0", "v1"}
+
+
+@pytest.mark.slow
 def test_a_sweep_resumes_if_its_saved_recipe_lacks_a_newer_option(out: str, tmp_path: Path) -> None:
     recipe = sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
     rows = sweep.sweep(out, str(tmp_path), recipe)
@@ -204,8 +222,8 @@ def test_a_sweep_resumes_if_its_saved_recipe_lacks_a_newer_option(out: str, tmp_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("change", ["review", "shard"])
-def test_resuming_a_sweep_is_refused_after_the_datasets_reviews_or_shards_changed(
+@pytest.mark.parametrize("change", ["review", "filter", "split", "shard"])
+def test_resuming_a_sweep_is_refused_after_the_datasets_reviews_selection_or_shards_changed(
     change: str, out: str, tmp_path: Path
 ) -> None:
     copy = shutil.copytree(out, tmp_path / "out")
@@ -214,6 +232,8 @@ def test_resuming_a_sweep_is_refused_after_the_datasets_reviews_or_shards_change
 
     if change == "review":
         reviews.store(str(copy), {next(shards.read_clips(copy)).id: "keep"})
+    elif option := {"filter": "min_frames=17", "split": "splits.test=0.9"}.get(change):
+        select.curate(str(copy), curate_recipe({}, ["duplicates=null", option]))
     else:
         with output.write(copy, kinds.CLIPS) as target:  # the same files, as other labels of equal size would be
             target.commit({"shards/a-000000": current.result_of("a-000000", "other")})
