@@ -127,7 +127,7 @@ def _score_videos(
     if has_clips := sources.is_dataset_folder(pred):
         imported.check(pred, readers, refuse_truth=is_published)  # a dataset folder serves to test an import
 
-    videos = predictions.find(pred, options.predicted_png, options.poses_convention, parts)
+    videos = predictions.find(pred, true, options.predicted_png, options.poses_convention, parts)
     names = {match_name(readers, source) for source in videos}
     if names.isdisjoint(readers):
         raise InputError(

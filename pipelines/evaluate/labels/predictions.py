@@ -3,6 +3,7 @@
 import functools
 import io
 import json
+import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -12,7 +13,7 @@ import cv2
 import numpy as np
 
 from ....annotate.datasets import reading
-from ....shared import camera, files, shards
+from ....shared import camera, files, privacy, shards
 from ....shared.clip import Clip
 from ....shared.errors import InputError
 from ....shared.process import messages
@@ -22,7 +23,7 @@ from ...common.clip_filter import ClipFilter
 from ...export import shots
 from ...export.descriptions import DESCRIPTIONS
 from ...export.shots.lens import Undistortion, sample_image
-from ...sources import parse_dataset
+from ...sources import VIDEO_SUFFIXES, parse_dataset, place
 from ..ground_truth import layouts, sources
 from ..ground_truth.frame_check import check_frames
 from ..ground_truth.truth import GroundTruth
@@ -90,10 +91,11 @@ class _Segment(NamedTuple):
     view: View
 
 
-def find(uri: str, values_per_unit: float, convention: str, parts: Collection[str]) -> Readers:
+def find(uri: str, truth_uri: str, values_per_unit: float, convention: str, parts: Collection[str]) -> Readers:
     """Finds the videos of a dataset folder, of an export, or of another method's output.
 
     `parts` names the labels to read from clips. Joining is slow and changes no mask, so masks alone are not joined.
+    An export names no folders, which may name the sequences, so its videos are looked up below `truth_uri`.
     """
     by_source = defaultdict[str, list[Any]](list)
     if sources.is_dataset_folder(uri):
@@ -101,15 +103,25 @@ def find(uri: str, values_per_unit: float, convention: str, parts: Collection[st
             by_source[row["source"]].append(row)
         read = functools.partial(_read_clips, uri, parts)
     elif not parse_dataset(uri) and files.exists(files.join(uri, "export.json")):
+        originals = _list_by_public_name(place(truth_uri))
         for path in files.list_files(files.join(uri, DESCRIPTIONS), (".json",)):
             with reading.expect(path, "the description of an exported sequence"):
                 for sequence in json.loads(files.read_bytes(path))["sequences"]:
-                    by_source[sequence["source"]].append(sequence)
+                    source = originals.get(sequence["source"], sequence["source"])
+                    by_source[source].append(sequence | {"source": source})
         read = functools.partial(_read_export, uri, _check_export(uri))
     else:
         published = sources.find_published(uri, values_per_unit, convention)
         return {name: lambda _, load=load: Prediction(load()) for name, (load,) in published.items()}
     return {source: functools.partial(read, entries) for source, entries in by_source.items()}
+
+
+def _list_by_public_name(root: str) -> dict[str, str]:
+    """Returns the paths of the folders and videos in a folder tree, by the names that an export gives them."""
+    paths = []
+    for folder, _, names in os.walk(root, followlinks=True):
+        paths += [folder, *(os.path.join(folder, name) for name in names if name.lower().endswith(VIDEO_SUFFIXES))]
+    return {privacy.public_name(path): path for path in paths}
 
 
 def match_rows(name: str, labels: GroundTruth, truth: GroundTruth, chosen: Sequence[int]) -> dict[int, int]:
