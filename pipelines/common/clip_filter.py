@@ -120,8 +120,27 @@ class ClipFilter:
 
         folder = _locate(dataset_folder)
         _check_selection(folder)
+        try:
+            self.check_complete(folder)
+        except InputError as error:
+            log.warning(terminal.plain(str(error)))
         rows = self._filter_rows(dataset_folder, left_out, self._read_verdicts(folder))
         return _with_exclusions(dataset_folder, rows) if self.kept else rows
+
+    def check_complete(self, dataset_folder: str) -> None:
+        """Raises InputError if clips with failed labels should pass, but the selection does not tell which they are.
+
+        `rows` only warns. Call this before updating a copy of the dataset, which would lose those clips.
+        """
+        folder = _locate(dataset_folder)
+        if not self.allowed or not selection.has_selection(folder) or "allowed" in selection.read_schema(folder).names:
+            return
+        if not all(read_allowed(folder).values()):
+            raise InputError(
+                f"{selection.selection_uri(folder)}: comes from an earlier release, and does not tell the clips whose "
+                "labels failed from those that you dropped. To get the former, run "
+                f"`{terminal.command('worldreel', 'curate', folder)}`."
+            )
 
     def rows_with_dropped(self, dataset_folder: str) -> Iterator[IndexRow]:
         """Iterates like `rows`, and in the same order, but with the clips, frames and pixels that `curate` dropped."""

@@ -44,15 +44,15 @@ class ExportRequest:
 
     def hash_filters(self) -> str:
         """Returns a hash of the options that choose the clips."""
-        return self._hash(self.filters.kept, self.filters.commercial)
+        return self._hash("allowed" if self.filters.allowed else self.filters.kept, self.filters.commercial)
 
     def covers(self, filters_hash: str) -> bool:
         """Returns whether this call is about all clips of an earlier one, whatever their filters were."""
-        combinations = itertools.product((False, True), repeat=2)
+        combinations = itertools.product((False, True, "allowed"), (False, True))
         return self.is_for_whole_dataset or filters_hash in itertools.starmap(self._hash, combinations)
 
-    def _hash(self, kept: bool, commercial: bool) -> str:
-        return config.digest([self.clip_id, self.shard, kept, commercial], 8)
+    def _hash(self, curation: bool | str, commercial: bool) -> str:
+        return config.digest([self.clip_id, self.shard, curation, commercial], 8)
 
     def choose_groups(self, dataset_folder: str, left_out: Counter[str], *, shot: bool) -> Iterator[shots.ClipGroup]:
         """Returns a lazy iterator over the clips to export, in groups that are exported together.

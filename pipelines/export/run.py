@@ -177,6 +177,7 @@ def export_all(
     reads_videos_on_cluster = address is not None and not size_choice.is_stored
     report = ExportReport(filtered=Counter())
     try:
+        filters.check_complete(dataset_folder)
         groups = request.choose_groups(dataset_folder, report.filtered, shot=shot)
         with output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target:
             folder = ExportFolder(target, settings, format_)

@@ -158,7 +158,9 @@ def _list_clips_to_repair(source: str) -> list[tuple[str, str, str | None]]:
     """
     dataset = SourceDataset(source)
     left_out = Counter[str]()
-    rows = map(dataset.with_split, ClipFilter.of(source, kept=False).rows(source, left_out))
+    filters = ClipFilter.of(source, kept=False)
+    filters.check_complete(source)
+    rows = map(dataset.with_split, filters.rows(source, left_out))
     listed = [(row["shard"], row["clip_id"], row["split"]) for row in rows]
     if left_out and not listed:
         raise NoClipPasses.of(source, "repaired", left_out)

@@ -47,6 +47,7 @@ def group_rows(origin: SourceDataset, which: ClipFilter, published: PublicationS
     Raises:
         NoClipPasses: If the filters leave no clip.
     """
+    which.check_complete(origin.out)
     unfilled_shards = defaultdict[str, list[IndexRow]](list)
     clip_counts = Counter[str]()
     for stored_row in which.rows(origin.out, published.left_out):

@@ -19,9 +19,10 @@ from tests.pipelines.export.test_updates import (  # noqa: F401
 )
 from tests.support import derived, living
 from tests.support.command import terminal_output
-from worldreel import read_shots
+from worldreel import read_clips, read_shots
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards import selection
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
@@ -105,6 +106,31 @@ def test_repair_takes_the_clips_with_failed_labels_but_not_the_dropped_ones() ->
     assert copied_ids() == {"clip0", "clip1"}
 
 
+def curate_as_earlier_release() -> None:
+    fail_one_and_drop_another()
+    schema = selection.read_schema("out")
+    schema = schema.remove(schema.get_field_index("allowed"))
+    selection.write_selection("out", [selection.read_selection("out", schema.names)], schema)
+
+
+@pytest.mark.parametrize(
+    "command", [f"export out --to to --all {POSES}", "publish out to --all", "evaluate audit out audit --repair to"]
+)
+def test_old_selection_that_cannot_tell_failed_from_dropped_clips_deletes_neither(command: str) -> None:
+    terminal_output(*command.split(), "--workers=1")
+    curate_as_earlier_release()
+
+    assert "does not tell the clips" in terminal_output(*command.split(), "--workers=1", code=1)
+    assert copied_ids() == {"clip0", "clip1", "clip2"}
+
+
+def test_reader_of_an_old_selection_is_told_how_to_get_the_failed_clips(caplog: pytest.LogCaptureFixture) -> None:
+    curate_as_earlier_release()
+
+    assert "clip2" not in [clip.id for clip in read_clips("out")]
+    assert "does not tell the clips" in caplog.text
+
+
 @both_commands
 @pytest.mark.parametrize("option", ["", "--all"])
 def test_clip_that_curate_has_not_judged_is_left_out_and_reported(run: Command, option: str, clips: Clips) -> None:  # noqa: F811
@@ -178,6 +204,15 @@ def test_new_filter_keeps_the_only_frames_of_a_lost_video_but_takes_them_off_the
     store([clips[0].with_(id="other")], "second")
     export(POSES, "second")
     assert listed_names() == ["clip0", "clip1", "other"]
+
+
+def test_all_keeps_the_only_frames_of_a_lost_video_that_were_exported_before_curation() -> None:
+    run_export()
+    curate("clip2")
+    Path("video.mp4").unlink()
+
+    assert "clip2: the source video cannot be read" in run_export("--all", code=1)
+    assert "clip2" in copied_ids()
 
 
 @both_commands
