@@ -11,7 +11,7 @@ from ..duplicates.alignment import align_motion
 from ..duplicates.proposals import PROBES, choose_probes, find_lowest_per_key
 from .views import SAMPLES, UNEDITED, VIEWS, View
 
-_MAX_DISTANCE = 0.25
+_MAX_DISTANCE = 0.3
 """The largest distance between the descriptors of frames that may show the same moment. A crop to 80 % is typically
 0.12 from its original, and unrelated frames are about 1.4 apart."""
 _SAME_IMAGE_DISTANCE = 0.05
@@ -34,7 +34,7 @@ class _Tolerance(NamedTuple):
     """The limit on the distance of two clips in which nothing moves."""
 
 
-_TO_READ_FRAMES = _Tolerance(mismatch=0.4, cropped_mismatch=0.4, brief_mismatch=0.1, distance=0.33, still_distance=0.2)
+_TO_READ_FRAMES = _Tolerance(mismatch=0.4, cropped_mismatch=0.4, brief_mismatch=0.1, distance=0.4, still_distance=0.2)
 _WITHOUT_FRAMES = _Tolerance(
     mismatch=0.05, cropped_mismatch=0.2, brief_mismatch=0.02, distance=0.28, still_distance=0.03
 )

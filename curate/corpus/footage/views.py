@@ -10,13 +10,14 @@ from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
 
 SAMPLES = (4, 6)
 """The rows and columns of samples by which a frame is compared with a copy."""
-_ROWS = np.linspace(0.12, 0.56, SAMPLES[0])
-_COLUMNS = np.linspace(3 / 16, 13 / 16, SAMPLES[1])
+_ROWS = np.linspace(0.24, 0.58, SAMPLES[0])
+_COLUMNS = np.linspace(0.22, 0.78, SAMPLES[1])
 """Where a copy is sampled, as fractions of its width and height. Crops lose the borders, and subtitles lie below."""
-_BLUR_CELLS = 0.75
-"""The blur of the samples, in cells of the copy. The cells of a crop do not line up with those of its original."""
-_CELL_VARIANCE = 1 / 12
-"""The blur that a sketch already has, because each cell is a mean."""
+_BLUR_CELLS = 0.7
+"""The blur of the samples. It hides that the cells of a crop can only be estimated from those of its original."""
+_CORRELATION_LENGTH = 0.3
+"""The fraction of a frame's side over which the correlation of two gray levels typically falls to 1/e."""
+_POINTS_PER_CELL = 8
 
 
 class View(NamedTuple):
@@ -51,14 +52,28 @@ VIEWS = tuple(
 @cache
 def _sampling_matrix(view: View) -> Float32[np.ndarray, "48 D"]:
     (scale_x, _, shift_x), (_, scale_y, shift_y) = view.frame_from_copy()
-    variance = (_BLUR_CELLS * view.scale) ** 2 - _CELL_VARIANCE
-    rows = _gaussian_weights(scale_y * _ROWS + shift_y, HEIGHT, variance)
-    columns = _gaussian_weights(scale_x * _COLUMNS + shift_x, WIDTH, variance)
+    rows = _blur_weights(_ROWS, HEIGHT) @ _estimate_cells(HEIGHT, scale_y, shift_y)
+    columns = _blur_weights(_COLUMNS, WIDTH) @ _estimate_cells(WIDTH, scale_x, shift_x)
     return np.kron(rows, columns).T.astype(np.float32)
 
 
-def _gaussian_weights(positions: np.ndarray, num_cells: int, variance: float) -> Float64[np.ndarray, "P C"]:
+def _blur_weights(positions: np.ndarray, num_cells: int) -> Float64[np.ndarray, "P C"]:
     """Returns the weights of a line of cells for a blurred sample at each position, a fraction of the line's length."""
     offsets = positions[:, None] * num_cells - (np.arange(num_cells) + 0.5)
-    weights = np.exp(-(offsets**2) / (2 * variance))
+    weights = np.exp(-0.5 * (offsets / _BLUR_CELLS) ** 2)
     return weights / weights.sum(axis=1, keepdims=True)
+
+
+def _estimate_cells(num_cells: int, scale: float, shift: float) -> Float64[np.ndarray, "C C"]:
+    """Returns the least-squares estimator of a line of cells of a copy from the same line of its frame (kriging).
+
+    The position x of the copy lies at `scale * x + shift` in the frame.
+    """
+    points = (np.arange(num_cells * _POINTS_PER_CELL) + 0.5) / (num_cells * _POINTS_PER_CELL)
+
+    def covariance_with_frame(positions: np.ndarray) -> np.ndarray:
+        of_points = np.exp(-np.abs(positions[:, None] - points) / _CORRELATION_LENGTH)
+        return of_points.reshape(num_cells, _POINTS_PER_CELL, num_cells, _POINTS_PER_CELL).mean(axis=(1, 3))
+
+    weights = covariance_with_frame(scale * points + shift) @ np.linalg.inv(covariance_with_frame(points))
+    return weights / weights.sum(axis=1, keepdims=True)  # a change of brightness stays the same in all cells
