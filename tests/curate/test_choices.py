@@ -111,6 +111,13 @@ def test_the_default_recipe_resets_what_drops_no_clip_and_keeps_the_splits(out: 
     assert choices.list_choices(recipe) == {("splits", "test"): 0.3, ("partial_weight",): 0}
 
 
+@pytest.mark.parametrize("option", ["balance.max_clips.source=2", "checks.one_shot.transition_share.fail_above=0"])
+def test_the_default_recipe_keeps_a_limit_of_clips_and_a_filter_that_equals_its_default(option: str) -> None:
+    previous = recipes.curate_recipe("default", [option])
+    recipe = choices.replace_recipe(previous, recipes.curate_recipe("default", []))
+    assert choices.list_choices(recipe) == choices.list_choices(previous) != {}
+
+
 def test_a_recipe_file_revokes_the_filters_that_it_names(out: str) -> None:
     curate(out, "drop_list=other.txt", "checks.image.nsfw.fail_above=0.5", "mixture={video: 1}")
     Path("mine.yaml").write_text("{drop_list: null, checks: {image: null}, mixture: {web: 1}}")

@@ -11,6 +11,7 @@ from tests.annotate.ingest.test_layout import CUT, spans_of
 from tests.support.disturbances import panning
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate.options import resolve_recipe
+from worldreel.pipelines.annotate.resuming import find_changed_options
 from worldreel.shared.errors import InputError
 
 BEFORE_EDITS = Path(__file__).parents[1] / "released" / "27e8fa2.tar.xz"
@@ -65,8 +66,24 @@ def test_a_recipe_file_leaves_an_old_dataset_its_cutting_rules(redo: bool, tmp_p
     (tmp_path / "my.yaml").write_text("cut: {frames: 9}")
 
     for file in (tmp_path / "my.yaml", out / "recipe.yaml"):
-        cut = resolve_recipe(str(file), [], str(tmp_path / "27e8fa2" / "videos"), str(out), redo=redo).cut
+        recipe = resolve_recipe(str(file), [], str(tmp_path / "27e8fa2" / "videos"), str(out), redo=redo)
+        cut = recipe.cut
         assert (cut.whole_shots, cut.soft_bars, cut.bridge_drops, cut.keep_fps) == (False,) * 4
+        assert "cut.whole_shots" not in find_changed_options(str(out), recipe)
+
+
+@pytest.mark.parametrize(("old_option", "huber_delta"), [({}, 0.1), ({"parallel": {"sequence": 1}}, 1.0)])
+def test_a_value_is_converted_to_todays_unit_only_in_a_file_with_old_options(
+    old_option: dict, huber_delta: float, tmp_path: Path
+) -> None:
+    options = recipes.train_recipe("decoder", ["phases.0.stage.decoding.cameras.huber_delta=0.1"]).model_dump(
+        mode="json"
+    )
+    (tmp_path / "my.yaml").write_text(yaml.safe_dump(options | old_option))
+
+    recipe = recipes.train_recipe(str(tmp_path / "my.yaml"), [])
+
+    assert recipe.phases[0].stage.decoding.cameras.huber_delta == huber_delta
 
 
 def test_an_old_option_is_accepted_in_a_file_but_not_as_an_override(

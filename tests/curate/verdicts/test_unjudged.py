@@ -75,3 +75,8 @@ def test_a_missing_score_drops_a_clip_only_if_the_user_supplies_it_and_filters_b
     select.curate(out, curate_recipe(ALL, options))
     clip = find_selected(out, "unknown")
     assert (clip["keep"], clip["allowed"], clip["partial_weight"]) == (is_kept, is_kept, 0)
+
+
+def test_a_review_keeps_a_clip_that_lacks_a_score(out: str) -> None:
+    select.curate(out, curate_recipe(ALL, [NSFW]), marks={"unknown": "keep"})
+    assert find_selected(out, "unknown")["keep"]
