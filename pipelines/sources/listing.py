@@ -31,6 +31,7 @@ from .columns import meaning_of
 from .entry import Entry, IsRecorded
 from .imports import entries as imported_entries
 from .imports import folders as label_folders
+from .imports.exports import ExportRecords
 from .imports.options import ImportOptions, LabelFolder, VideosWithPoses
 from .left_out import LeftOut, describe
 
@@ -111,6 +112,7 @@ def entries(
         if video_list:
             expected_content = "video, expected a row that names one"
 
+    listing = map(ExportRecords().hold_out, listing)
     first = next(listing, None)
     if first is None and left_out.main_problem:
         raise InputError(left_out.main_problem)

@@ -13,6 +13,7 @@ from ....shared.scale import SCALE_SOURCES, ScaleSource
 from ..entry import Entry
 
 _POSE_FOLDERS = ("pose", "pose_files")
+_VIDEO_FOLDERS = ("rgb", "video_clips")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,19 +34,19 @@ class ExportRecords:
         self._exists = functools.lru_cache(maxsize=64)(_is_readable_folder)
         self._read_all = functools.lru_cache(maxsize=1)(_read_all)
 
-    def find(self, label_file: str) -> ExportedSequence | None:
-        """Returns the metadata that `worldreel export` saved for a pose or npz file, or None if there is none."""
-        folder, _, file_name = label_file.rpartition("/")
+    def find(self, uri: str) -> ExportedSequence | None:
+        """Returns the metadata that `worldreel export` saved for a file or a capture, or None if there is none."""
+        folder, _, file_name = uri.rpartition("/")
         parent, _, folder_name = folder.rpartition("/")
-        descriptions = f"{parent if folder_name in _POSE_FOLDERS else folder}/exported"
-        if files.is_web(label_file) or files.split_member(label_file) or not self._exists(descriptions):
+        descriptions = f"{parent if folder_name in (*_POSE_FOLDERS, *_VIDEO_FOLDERS) else folder}/exported"
+        if files.is_web(uri) or files.split_member(uri) or not self._exists(descriptions):
             return None
 
         name = os.path.splitext(file_name)[0]
         first_clip_id = name.partition("-")[0]
-        uri = f"{descriptions}/{first_clip_id}.json"
+        description = f"{descriptions}/{first_clip_id}.json"
         # If a shot was split, its later sequences are in the description of the first one.
-        sequences = _read_export_metadata(uri) if files.exists(uri) else self._read_all(descriptions)
+        sequences = _read_export_metadata(description) if files.exists(description) else self._read_all(descriptions)
         return sequences.get(name)
 
     def describe(self, entry: Entry) -> Entry:
@@ -64,6 +65,15 @@ class ExportRecords:
             licence=entry.licence or sequence.footage_licence,
             split=(sequence.split or entry.split) if entry.split in ("", "train") else entry.split,
         )
+
+    def hold_out(self, entry: Entry) -> Entry:
+        """Gives an exported video or capture that comes without a label file its split, if it was held out."""
+        is_exportable = entry.dataset == "capture" or os.path.basename(os.path.dirname(entry.uri)) in _VIDEO_FOLDERS
+        if is_exportable and not entry.label_file and entry.split in ("", "train"):
+            with left_to_worker():
+                if (sequence := self.find(entry.uri)) and sequence.split in ("validation", "test"):
+                    return replace(entry, split=sequence.split)
+        return entry
 
 
 def _is_readable_folder(uri: str) -> bool:

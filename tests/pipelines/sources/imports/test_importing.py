@@ -15,6 +15,7 @@ from tests.support.labeled_videos import (
     write_video_with_pose_file,
     write_vipe,
 )
+from worldreel.pipelines import sources
 from worldreel.shared import files, shards
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
@@ -91,6 +92,19 @@ def test_an_export_is_imported_with_its_labels_caption_and_licences(imported, tm
         assert_same_depth(reimported, original)
     assert (reimported.caption, reimported.licence) == ("A box sways.", "CC0-1.0")
     assert "AGPL-3.0 AND CC-BY-NC-4.0" in index_rows(tmp_path / "out")[0]["annotator_licences"]
+
+
+@pytest.mark.parametrize(
+    ("export_format", "source"),
+    [("realestate10k", "{}"), ("vipe", "{}/rgb"), ("nerfstudio", "capture:{}"), ("colmap", "{}")],
+)
+def test_a_held_out_clip_of_an_export_stays_held_out_without_a_label_file(tmp_path, export_format, source):
+    clip = ground_truth()
+    row = shards.index_row(clip) | {"split": "test"}
+    shards.write_shard(f"{tmp_path}/out/shards", "a-00", [(clip.id, shards.encode(clip, shards.Store()), row)])
+    worldreel("export", tmp_path / "out", "--format", export_format, "--size=stored", "--to", tmp_path / "export")
+
+    assert [entry.split for entry in sources.entries(source.format(tmp_path / "export"))] == ["test"]
 
 
 def test_a_pose_file_beside_a_video_gives_cameras_and_no_caption(tmp_path):
