@@ -11,6 +11,7 @@ import yaml
 
 from ..shared.config import load, look_up, precedence, yaml_text
 from ..shared.errors import InputError
+from ..shared.shards.selection import OPTIONS
 from ..shared.version import version
 from . import upgrade
 from .check import is_filter, thresholds_of, tightening
@@ -68,6 +69,8 @@ def save(recipe: CurateRecipe) -> bytes:
 def read_recipe(uri: str, *, advise: bool = False) -> CurateRecipe:
     """Reads a recipe file, or the selection.yaml of any release. Only the user's choices in it count as set.
 
+    In a file that lists all options, those are the values that differ from their default.
+
     With `advise`, a warning names its outdated options. Raises InputError if the file is missing or invalid.
     """
     options = yaml_text.read_mapping(uri)
@@ -79,8 +82,19 @@ def read_recipe(uri: str, *, advise: bool = False) -> CurateRecipe:
     converted = upgrade.convert_recipe(options, uri if advise else None)
     defaults = upgrade.find_release_defaults(yaml_text.read_text(uri), options)
     if defaults is None:
-        return load(CurateRecipe, converted, name=uri)
+        recipe = load(CurateRecipe, converted, name=uri)
+        is_template = _lists_all_options(options) and not uri.endswith(OPTIONS)
+        return precedence.as_defaults(recipe) if is_template else recipe
     return build_recipe({path: value for path, value in _flatten(converted) if value != look_up(defaults, *path)}, uri)
+
+
+def is_complete_file(uri: str) -> bool:
+    """Whether a recipe file lists all options, as `worldreel config` prints them, and not only a user's choices."""
+    return _lists_all_options(yaml_text.read_mapping(uri))
+
+
+def _lists_all_options(options: dict[str, Any]) -> bool:
+    return options.keys() >= CurateRecipe.model_fields.keys()
 
 
 def _list_own_thresholds(recipe: CurateRecipe) -> Iterator[OptionPath]:

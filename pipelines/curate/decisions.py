@@ -63,7 +63,7 @@ def resolve(
             )
         messages.warning(f"{uri} was edited by another program. This run of `curate` overwrites the edited file.")
 
-    recipe = _with_absolute_files(load(CurateRecipe, _choose_base(saved, recipe_name), overrides))
+    recipe = _with_absolute_files(_combine_options(saved, recipe_name, overrides))
     if saved is not None:
         notes += _describe_previous_options(saved, recipe, is_replaced=recipe_name is not None)
     _check_list_urls(recipe)
@@ -80,12 +80,29 @@ def resolve(
     return Decisions(recipe=recipe.changed(reviews=file) if file else recipe, marks=marks, notes=notes)
 
 
-def _choose_base(saved: CurateRecipe | None, recipe_name: str | None) -> CurateRecipe:
-    """Returns the recipe to which `--set` applies, given the previous options and the value of `--recipe`."""
+def _combine_options(saved: CurateRecipe | None, recipe_name: str | None, overrides: Sequence[str]) -> CurateRecipe:
+    """Applies `--recipe` and `--set` to the options of the previous run.
+
+    Raises InputError if a file with all options has the default where the user has chosen a filter. Such a file may
+    merely be older than that choice, or it may be meant to revoke it.
+    """
     if saved is not None and recipe_name is None:
-        return saved
+        return load(CurateRecipe, saved, overrides)
     named = recipes.curate_recipe(recipe_name or "default", ())
-    return named if saved is None else choices.replace_recipe(saved, named)
+    alone = load(CurateRecipe, named, overrides)
+    if saved is None or recipe_name is None:
+        return alone
+
+    combined = load(CurateRecipe, choices.replace_recipe(saved, named), overrides)
+    conflicts = _differences(alone, combined)
+    if conflicts and recipe_name not in recipes.CURATE and choices.is_complete_file(recipe_name):
+        in_file, chosen = ({path: values[side] for path, values in conflicts.items()} for side in (0, 1))
+        raise InputError(
+            f"{recipe_name}: has {_format_options(in_file)}, but this dataset was curated with "
+            f"{_format_options(chosen)}, so the file could bring back clips that you dropped or held out. "
+            "Give the value that you want for each of these options with `--set`."
+        )
+    return combined
 
 
 def _describe_previous_options(saved: CurateRecipe, recipe: CurateRecipe, *, is_replaced: bool) -> Iterator[str]:

@@ -118,6 +118,18 @@ def test_the_default_recipe_keeps_a_limit_of_clips_and_a_filter_that_equals_its_
     assert choices.list_choices(recipe) == choices.list_choices(previous) != {}
 
 
+def test_a_file_with_all_options_neither_chooses_its_defaults_nor_revokes_a_filter(out: str) -> None:
+    Path("all.yaml").write_text(yaml.safe_dump(CurateRecipe(min_frames=2).model_dump(mode="json")))
+    assert choices.list_choices(curate(out, recipe="all.yaml")) == {("min_frames",): 2}
+    curate(out, "drop_list=other.txt")
+
+    with pytest.raises(InputError, match=r"all\.yaml: has drop_list=null, but .* drop_list=\S*other\.txt.*`--set`"):
+        curate(out, recipe="all.yaml")
+
+    assert curate(out, "drop_list=other.txt", recipe="all.yaml").drop_list
+    assert not curate(out, "drop_list=null", recipe="all.yaml").drop_list
+
+
 def test_a_recipe_file_revokes_the_filters_that_it_names(out: str) -> None:
     curate(out, "drop_list=other.txt", "checks.image.nsfw.fail_above=0.5", "mixture={video: 1}")
     Path("mine.yaml").write_text("{drop_list: null, checks: {image: null}, mixture: {web: 1}}")
