@@ -10,6 +10,7 @@ import math
 import struct
 import tokenize
 import zipfile
+import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -24,7 +25,6 @@ _MAX_HEADER_BYTES = 4096
 _MAX_AXIS_LENGTH = 10_000_000
 _MAX_TEXT_BYTES = 16 << 20
 _BLOCK_BYTES = 1 << 20
-_ZERO_BLOCK_BYTES = 16 << 10
 _LOCAL_HEADER = struct.Struct("<26xHH")
 """A zip member's local header. It ends with the lengths of the name and the extra field, which precede the data."""
 
@@ -141,15 +141,13 @@ class NpzFile:
         return self._members[name].CRC
 
     def has_only_zeros(self, name: str) -> bool:
-        """Tells whether all bytes of an array are 0. It reads only up to the first one that is not."""
+        """Tells from its first bytes and its checksum whether all bytes of an array are 0, without reading the rest."""
         header = self.read_header(name)
         with self._open(name) as member:
-            _skip(member, header.offset)
-            while block := member.read(_ZERO_BLOCK_BYTES):
-                if block != bytes(len(block)):
-                    return False
-                heartbeat.report_progress()
-        return True
+            header_crc = zlib.crc32(member.read(header.offset))
+            if any(member.read(_MAX_HEADER_BYTES)):
+                return False
+        return self.checksum(name) == zips.crc32_after_zeros(header_crc, header.num_bytes)
 
     def _read_unchecked_header(self, name: str) -> ArrayHeader:
         if name not in self.names:

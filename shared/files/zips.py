@@ -106,6 +106,31 @@ def open_member(uri: str, archive: zipfile.ZipFile, name: str) -> Iterator[io.Bu
         yield stream
 
 
+def crc32_after_zeros(crc: int, num_zeros: int) -> int:
+    """Returns `zlib.crc32(bytes(num_zeros), crc)` in logarithmic time.
+
+    A CRC is a polynomial, which each zero byte multiplies by x⁸. The power is computed by repeated squaring. With zlib
+    alone, each clip of a long export without depth would wait seconds to find that all its depth is 0.
+    """
+    remainder = crc ^ 0xFFFFFFFF
+    factor = 1 << (31 - 8)
+    for bit in range(num_zeros.bit_length()):
+        if num_zeros >> bit & 1:
+            remainder = _multiply_polynomials(remainder, factor)
+        factor = _multiply_polynomials(factor, factor)
+    return remainder ^ 0xFFFFFFFF
+
+
+def _multiply_polynomials(first: int, second: int) -> int:
+    """Multiplies two binary polynomials modulo that of CRC-32. Bit 31 holds the constant term."""
+    product = 0
+    for bit in reversed(range(32)):
+        if first >> bit & 1:
+            product ^= second
+        second = (second >> 1) ^ (0xEDB88320 if second & 1 else 0)
+    return product
+
+
 @contextlib.contextmanager
 def refusing_damage(uri: str) -> Iterator[None]:
     """Turns the errors that `zipfile` raises for a damaged file into an InputError."""
