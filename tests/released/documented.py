@@ -31,7 +31,8 @@ def find_in_reference(checkout: Path) -> Iterator[tuple[str, str]]:
     """Yields the kind and the name of everything in the pages that `make reference` writes from the code."""
     for command, text in _read_sections(checkout, "commands"):
         yield "command", command
-        yield from (("flag", f"{command} {cell.split()[0]}") for cell in _FIRST_CELL.findall(text) if cell[0] == "-")
+        flags = re.findall(r"--[\w-]+", " ".join(_FIRST_CELL.findall(text)))
+        yield from (("flag", f"{command} {flag}") for flag in flags)
 
     for heading, text in _read_sections(checkout, "options"):
         if heading == "Built-in recipes":
