@@ -111,7 +111,7 @@ def _list_networks_of_stages(kinds: Collection[str]) -> list[str]:
 
 
 def drop_bfloat16_checksums(state: dict[str, Any]) -> None:
-    """Empties the checksums that releases up to 0.2.2611 took of Wan's time embedding while it was in bfloat16."""
+    """Empties the checksums that releases up to 0.2.2611 took of a base's time embedding while it was in bfloat16."""
     is_of_those_releases = "back_to" in state and not state.get("has_published_precision")
     if is_of_those_releases and state["recipe"].model.dtype == "bfloat16":
         checksums = state.get("frozen_weights", {})

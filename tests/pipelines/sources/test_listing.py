@@ -138,7 +138,7 @@ def test_manifest_keeps_existing_batches_and_appends_new_videos(folder: Path, tm
 def test_videos_are_listed_again_if_the_manifest_could_not_be_written(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(uri: str, content: bytes) -> None:
+    def refuse(uri: str, content: bytes, **_: object) -> None:
         raise files.StorageError(f"{uri}: no space left")
 
     run = LabelingSetup(name="run", source=str(folder), recipe={})
