@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ....shared import shards
+from ....shared import files, shards
 from ....shared.shards import fingerprints, selection
 from ....shared.shards.fingerprints import FINGERPRINTS
 from ...config import Duplicates
@@ -95,8 +95,16 @@ def _list_withheld(dataset_folder: str, held_out: Collection[str]) -> dict[str, 
 
 def _read_clips(dataset_folder: str, clip_ids: Collection[str]) -> Iterator[_Clips]:
     """Yields the index rows of those of these clips that were labeled."""
-    for table in fingerprints.iter_rows(dataset_folder, clip_ids, ("status", *COLUMNS)) if clip_ids else ():
-        yield _Clips(table.filter(pc.field("status") == "annotated"), dataset_folder)
+    for folder in _list_shard_folders(dataset_folder) if clip_ids else ():
+        for table in fingerprints.iter_rows(folder, clip_ids, ("status", *COLUMNS)):
+            yield _Clips(table.filter(pc.field("status") == "annotated"), folder)
+
+
+def _list_shard_folders(dataset_folder: str) -> list[str]:
+    """Lists the folders with a dataset's shards. A selection for `shards_elsewhere` names those of other datasets."""
+    batches = selection.iter_row_groups(dataset_folder, ["shard"]) if selection.has_selection(dataset_folder) else ()
+    tars = {tar for batch in batches for tar in batch["shard"].unique().drop_null().to_pylist()}
+    return sorted({files.join(dataset_folder, tar).rpartition("/")[0] for tar in tars}) or [dataset_folder]
 
 
 def _find_originals(dataset_folder: str, clip_ids: Collection[str], withheld: list[_Clips]) -> dict[str, str]:

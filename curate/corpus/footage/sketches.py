@@ -6,7 +6,7 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Float32, Int64
 
-from ....shared.shards.sketch import Sketch
+from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
 from ..duplicates.alignment import align_motion
 from ..duplicates.proposals import PROBES, choose_probes, find_lowest_per_key
 from .views import SAMPLES, UNEDITED, VIEWS, View
@@ -18,7 +18,9 @@ _SAME_IMAGE_DISTANCE = 0.05
 _QUERY_STEP = 0.1
 """A frame is searched for only if its descriptor has traveled this far since the last frame that was."""
 _STILL_LEVELS = 0.5
-"""Nothing moves in a clip whose cells have at most this standard deviation over time, in gray levels."""
+"""Little moves in a clip whose cells have at most this standard deviation over time, in gray levels."""
+_EVENT_LEVELS = 1.0
+"""Still clips show different events if that deviation differs by more in any cell, as it does for a distant person."""
 
 
 class _Tolerance(NamedTuple):
@@ -88,11 +90,20 @@ class SketchPair(NamedTuple):
     def is_worth_reading(self, *, is_nearest: bool) -> bool:
         """Whether to compare the frames. Without a common motion, only a clip's nearest look-alike is compared."""
         shows_same_image = self.look_alike.distance <= _SAME_IMAGE_DISTANCE or self._is_same_still(_TO_READ_FRAMES)
-        return (is_nearest and shows_same_image) or self._has_same_motion(_TO_READ_FRAMES)
+        return (is_nearest and shows_same_image) or self._is_same_event() or self._has_same_motion(_TO_READ_FRAMES)
 
     def is_convincing(self) -> bool:
         """Whether the sketches alone show the same footage. This decides if either clip's frames cannot be read."""
-        return self._is_same_still(_WITHOUT_FRAMES) or self._has_same_motion(_WITHOUT_FRAMES)
+        return self._is_same_event() or self._has_same_motion(_WITHOUT_FRAMES)
+
+    def _is_same_event(self) -> bool:
+        """Whether two clips show the same still scene, and the little that moves in them is in the same cells."""
+        if not self._is_same_still(_WITHOUT_FRAMES):
+            return False
+        changes, copy_changes = (cells.std(axis=0).reshape(HEIGHT, WIDTH) for cells in (self.sketch, self.copy))
+        if self.look_alike.view.is_mirrored:
+            changes = changes[:, ::-1]
+        return bool(np.abs(changes - copy_changes).max() <= _EVENT_LEVELS)
 
     def _is_same_still(self, tolerance: _Tolerance) -> bool:
         is_still = all(np.sqrt(cells.var(axis=0).mean()) <= _STILL_LEVELS for cells in (self.sketch, self.copy))

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from tests.curate.corpus.test_duplicates import fixed_camera_take, panning_video, resized, with_logo
+from tests.curate.corpus.test_duplicates import ROOM, fixed_camera_take, panning_video, resized, with_logo
 from tests.support.curation import ALL, curate_recipe, row, selected, write
 from worldreel.curate import select
 from worldreel.curate.corpus.footage.datasets import find_copies, find_withheld
@@ -183,6 +183,24 @@ def test_other_takes_of_a_fixed_camera_are_not_copies_with_or_without_frames(tmp
     assert find_copies(str(tmp_path), others, read_fingerprints(str(tmp_path), ["take0-0"])) == {}
 
 
+@pytest.mark.slow
+def test_fingerprints_tell_apart_small_events_before_a_fixed_camera(tmp_path: Path) -> None:
+    def event(direction: int) -> np.ndarray:
+        frames = np.repeat(ROOM[None], 12, axis=0)
+        for number, frame in enumerate(frames):
+            x = 66 + 2 * direction * number
+            frame[42:46, x : x + 4] = (200, 60, 50)
+        return frames
+
+    for name, direction in {"left": -1, "left again": -1, "right": 1, "still": 0, "still again": 0}.items():
+        write_video(tmp_path, name, event(direction))
+    fingerprints = read_fingerprints(str(tmp_path), ["left-0", "still-0"])
+
+    found = find_copies(str(tmp_path), ["left again-0", "right-0", "still again-0"], fingerprints)
+
+    assert found == {"left again-0": "left-0", "still again-0": "still-0"}
+
+
 def test_another_folder_withholds_what_it_holds_out_drops_and_removes(tmp_path: Path) -> None:
     splits = {"held": "test", "dropped": "train", "trained": "train"}
     other = write(tmp_path / "other", [row(name, source_sha256=name, split=split) for name, split in splits.items()])
@@ -198,6 +216,18 @@ def test_another_folder_withholds_what_it_holds_out_drops_and_removes(tmp_path: 
         "like removed": f"shows footage of gone, which was removed from {other}",
     }
     assert set(find_withheld(out, clip_ids, other, held_out=())) == {"like dropped", "like removed"}
+
+
+def test_a_selection_of_shards_elsewhere_is_searched_like_its_dataset(tmp_path: Path) -> None:
+    out = write(tmp_path / "out", [row("held", source_sha256="a", split="test"), row("own", source_sha256="b")])
+    curate_and_list_kept(out)
+    rows = [clip | {"shard": f"{out}/{clip['shard']}"} for clip in read_selection(out, CURATED.names).to_pylist()]
+    elsewhere = str(tmp_path / "elsewhere")
+    write_selection(elsewhere, [pa.Table.from_pylist(rows, CURATED)], CURATED)
+    other = write(tmp_path / "other", [row("like held", source_sha256="a")])
+
+    assert find_copies(elsewhere, ["held", "own"], read_fingerprints(other, ["like held"])) == {"held": "like held"}
+    assert set(find_withheld(other, ["like held"], elsewhere)) == {"like held"}
 
 
 def test_rows_of_one_file_share_footage_if_more_than_a_boundary_frame_overlaps(tmp_path: Path) -> None:
