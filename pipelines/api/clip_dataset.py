@@ -4,11 +4,13 @@ import os
 from collections.abc import Collection
 from typing import SupportsInt
 
+import numpy as np
 import pyarrow as pa
 import torch
 from torch.utils.data import Dataset
 
 from ...shared.shards.kept import sampling_weights
+from ...shared.shards.selection import mixture_of, read_schema, rescale_to_mixture
 from .items import Item, ItemReader, WindowChoice
 from .ranks import detect_rank, find_starting_loader
 from .splits import Split
@@ -63,8 +65,10 @@ class ClipDataset(Dataset[Item]):
         self._rows = pa.Table.from_batches(batches)
         self.frames: int = self._items.frames
         self.size: tuple[int, int] = self._items.size
-        self.weights: list[float] = [weight for batch in batches for weight in sampling_weights(batch).tolist()]
-        """The sampling weight that `curate` gave each item."""
+        stored_weights = np.concatenate([sampling_weights(batch) for batch in batches])
+        mixture = mixture_of(read_schema(self._items.dataset_folder))
+        self.weights: list[float] = rescale_to_mixture(stored_weights, self._rows["dataset"], mixture).tolist()
+        """The sampling weight that `curate` gave each item, scaled so that its `mixture` holds over these items."""
 
         self._seed = torch.initial_seed() if seed is None else seed
         self._epoch = torch.tensor(-1)

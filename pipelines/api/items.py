@@ -49,7 +49,7 @@ _MEMBERS = {
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
 """The labels that a clip must have if they are asked for. Motion is optional: without it, all pixels are `unknown`."""
-_COLUMNS = ("clip_id", "split", "height", "width", "caption", "source", "shard", "parts", "jumps")
+_COLUMNS = ("clip_id", "dataset", "split", "height", "width", "caption", "source", "shard", "parts", "jumps")
 _COLUMNS += (*kept.EXCLUSION_COLUMNS, *kept.WEIGHTING)
 
 

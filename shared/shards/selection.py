@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal
 
 import numpy as np
 import pyarrow as pa
-from jaxtyping import Bool
+from jaxtyping import Bool, Float32
 
 from .. import files, output, shards
 from ..config import read_yaml
@@ -115,6 +115,20 @@ def mixture_of(schema: pa.Schema) -> dict[str, float]:
     The weights give these shares if all training clips are sampled. A reader that skips some must scale them again.
     """
     return json.loads((schema.metadata or {}).get(_MIXTURE, b"{}"))
+
+
+def rescale_to_mixture(
+    weights: Float32[np.ndarray, " N"], datasets: pa.ChunkedArray, mixture: Mapping[str, float]
+) -> Float32[np.ndarray, " N"]:
+    """Rescales the weights of the clips that a reader samples, so that each dataset has its share. Their sum stays."""
+    names, codes = distinct_texts(datasets)
+    if not mixture.keys() >= set(names):  # there is no mixture, or another program has edited the selection
+        return weights
+
+    shares = np.array([mixture[name] for name in names])
+    totals = np.bincount(codes, weights)
+    factors = shares / shares.sum() * totals.sum() / totals
+    return (weights * factors[codes]).astype(np.float32)
 
 
 def selection_uri(dataset_folder: str | Path) -> str:

@@ -24,7 +24,7 @@ from ...shared.shards import current, removals
 from ...shared.shards import selection as selections
 from ...shared.shards.distinct_rows import map_rows
 from ...shared.shards.exclusion_columns import fingerprints, further_fingerprints, map_unusable_labels
-from ...shared.shards.index import check_paths, distinct_texts
+from ...shared.shards.index import check_paths
 from ...shared.shards.kept import (
     EXCLUSION_COLUMNS,
     GEOMETRY_IF_POSSIBLE,
@@ -225,14 +225,7 @@ class Selection:
             return weights
 
         datasets = pa.chunked_array([batch["dataset"] for batch in self.batches(["dataset"])]).take(rows)
-        names, codes = distinct_texts(datasets)
-        if not mixture.keys() >= set(names):  # another program has edited the selection
-            return weights
-
-        shares = np.array([mixture[name] for name in names])
-        totals = np.bincount(codes, weights)
-        factors = shares / shares.sum() * totals.sum() / totals
-        return (weights * factors[codes]).astype(np.float32)
+        return selections.rescale_to_mixture(weights, datasets, mixture)
 
     def row(self, number: int) -> SelectionRow:
         if number not in self._cached_rows:

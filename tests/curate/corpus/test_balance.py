@@ -11,6 +11,7 @@ import pytest
 from tests.support.browser import CHROMIUM, Browser
 from tests.support.command import refusal, worldreel
 from tests.support.curation import row, write
+from worldreel import ClipDataset
 from worldreel.curate import select
 from worldreel.curate.corpus import similar
 from worldreel.pipelines.recipes import curate_recipe
@@ -145,6 +146,20 @@ def test_mixture_and_balance_hold_over_the_training_samples_including_partly_usa
     assert count_samples("balance.by=[camera_motion]", 0) == pytest.approx({"static": 2.75, "pan_left": 2.75})
     assert count_samples("mixture={web: 1, clean: 1}", 1) == pytest.approx({"None": 2.75, "dog": 2.75})
     assert mixture_of(read_schema(out)) == {"web": 1, "clean": 1}
+
+
+@pytest.mark.filterwarnings("ignore:.*some clips are left out")
+@pytest.mark.parametrize("partial_clips", [False, True])
+def test_mixture_holds_over_the_items_of_a_clip_dataset(tmp_path: Path, partial_clips: bool) -> None:
+    partial = {"score_static_cover": 0.1, "annotators": {"depth": "network"}}
+    rows = clips(1, "static", None, dataset="web") + clips(5, "pan_left", None, dataset="web", **partial)
+    out = write(tmp_path, rows + clips(1, "static", "dog", dataset="clean"))
+    curate_weights(out, "mixture={web: 1, clean: 1}")
+
+    weights = ClipDataset(out, labels=["rgb"], partial_clips=partial_clips).weights
+
+    assert len(weights) == (7 if partial_clips else 2)
+    assert max(weights) == pytest.approx(sum(weights) / 2)
 
 
 @pytest.mark.parametrize(
