@@ -51,8 +51,11 @@ class Removal:
         return replace(self, phashes=phashes, frame_rates=frame_rates, sketches=sketches) if any(own) else self
 
     def for_publication(self) -> "Removal":
-        """Returns the entry without the video's path and without any image of it. Its hashes still find copies."""
-        return replace(self, video="", sketches=())
+        """Returns the entry without the video's path and without the fingerprints of its clips.
+
+        A perceptual hash without its sketch would take other takes of a fixed camera for copies.
+        """
+        return replace(self, video="", phashes=(), frame_rates=(), sketches=())
 
     def overlaps(self, first_frame: int, last_frame: int) -> bool:
         """Returns whether a frame range overlaps the removed footage by more than a shared boundary frame."""

@@ -43,7 +43,7 @@ def read_removed(dataset_folder: str) -> pa.Table:
 def _parse_removal(removal: dict[str, Any]) -> list[dict[str, Any]]:
     """Returns one fingerprint for each clip of an entry of removed.jsonl.
 
-    Earlier releases logged only the video's hash and the frame range, and a publication's log has no sketches.
+    The log of a publication or of an earlier release has only the video's hash and the frame range.
     """
     clip_ids = [removal["clip"]] if removal.get("clip") else removal.get("clips") or ["a removed video"]
     unknown = [None] * len(clip_ids)

@@ -8,9 +8,11 @@ import av
 import numpy as np
 import pytest
 
+from tests.curate.corpus.test_duplicates import fixed_camera_take
 from tests.support import living
 from tests.support.command import terminal_output, worldreel
 from tests.support.workers.threads import run_annotate
+from worldreel import read_clips
 from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.export.publish.clips import publish
 from worldreel.shared import shards
@@ -73,3 +75,17 @@ def test_remove_drops_copies_from_the_selection_at_once_and_publishes_no_sketch(
     assert sketches
     assert not any(sketch in inherited for sketch in sketches)
     assert {Path(clip.source).stem for clip in shards.read_clips(tmp_path / "published", ())} == {"other"}
+
+
+def test_other_takes_of_a_fixed_camera_are_read_from_a_publication(tmp_path: Path) -> None:
+    source, out = tmp_path / "in", tmp_path / "out"
+    source.mkdir()
+    for angle in range(4):
+        (source / f"take{angle}.mp4").write_bytes(codecs.encode_rgb(fixed_camera_take(angle, 5), 8.0))
+    run_annotate(source, out)
+    worldreel("remove", out, source / "take0.mp4")
+
+    publish(str(out), str(tmp_path / "published"), workers=1)
+
+    clips = read_clips(tmp_path / "published", labels=[])
+    assert {Path(clip.source).stem for clip in clips} == {"take1", "take2", "take3"}
