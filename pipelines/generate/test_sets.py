@@ -122,9 +122,8 @@ def rows(dataset_folder: str, test_set: str) -> list[SelectionRow]:
             f"{dataset_folder}: has no kept clip in its validation split, from which test sets are taken. {_ADVICE}"
         )
 
-    test_rows = [
-        row for batch in iter_selection(dataset_folder, CURATED.names) for row in batch if row["clip_id"] in ids
-    ]
+    selected_rows = (row for batch in iter_selection(dataset_folder, CURATED.names) for row in batch)
+    test_rows = [row for row in selected_rows if row["clip_id"] in ids and row["keep"]]
     if len(test_rows) < len(ids):
         raise InputError(
             f"{dataset_folder}: {len(ids) - len(test_rows)} clips of the test set {test_set} are gone; "
