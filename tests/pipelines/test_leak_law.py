@@ -52,7 +52,7 @@ def address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("with_cached_work", "without_plots")
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, 1, 2, 4])
 def test_nothing_leaks_and_nothing_is_lost(seed: int, address: str) -> None:
     rng = random.Random(seed)
     history = History(seed, address)
