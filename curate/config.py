@@ -147,7 +147,7 @@ class CurateRecipe(Config):
     """Keep only clips whose frame rate is within 5% of this value. Null keeps every frame rate."""
     split_at_jumps: bool = True
     """Whether a clip in which time jumps, as after a burst of dropped frames, becomes partly usable. No training
-    sample, and no clip that is exported with `--kept`, then spans the jump."""
+    sample, and no clip that is exported without `--all`, then spans the jump."""
     camera_motion: tuple[str, ...] | None = None
     """Keep only clips whose camera makes one of these movements, such as `[pan_left, pan_right]` or `[static]`. If the
     list has words for speed or steadiness, such as `slow` or `steady`, a clip must match those too. `[static, slow]`
