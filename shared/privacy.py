@@ -15,11 +15,12 @@ from .files import url_secrets
 _VERBATIM = {
     *("caption", "prompt", "negative_prompt", "then"),
     *("licence", "annotator_licences", "allowed"),
-    *("clip_id", "embedding", "parts"),
+    *("clip_id", "embedding", "sketch", "parts"),
 }
 """The fields that stay unchanged, even if they look like paths.
 
 `then` has the later prompts of a generated clip, and `allowed` the licences that `curate` accepts.
+A `sketch` is in Base64, which has slashes.
 """
 _LICENCE = re.compile(r"^licences: | \(licence: ")
 """Matches where a reason or the name of a model goes on to quote a licence, which may be an address."""

@@ -1,8 +1,11 @@
 """Paths and addresses become public names, and everything else stays."""
 
+import numpy as np
 import pytest
 
+from worldreel.shared.clip import Clip
 from worldreel.shared.privacy import anonymize, public_name
+from worldreel.shared.shards import sketch
 
 LOCATIONS = [
     "/home/MARKER/walk.mp4",
@@ -61,4 +64,12 @@ def test_captions_licences_and_names_on_the_hub_stay() -> None:
         "reasons": [f"licences: {address} is not allowed", "2 px / frame"],
         "annotators": [("depth", "transformers(Intel/zoedepth)")],
     }
+    assert anonymize(row) == row
+
+
+def test_the_sketch_of_a_bright_clip_stays_although_it_begins_like_a_path() -> None:
+    rgb = np.full((2, 12, 16, 3), 253, np.uint8)
+    row = sketch.columns(Clip(id="sky", rgb=rgb, fps=8.0, source="sky.mp4", frames=np.arange(2)))
+
+    assert row["sketch"].startswith("/")
     assert anonymize(row) == row
