@@ -103,8 +103,8 @@ class Publisher:
         """Recovers a clip that is unusable in the source dataset from the tar in which it was published earlier.
 
         Its caption, licence and split are updated from its current index row, `row`. So are the exclusions of `curate`,
-        if the copy is complete and has the same labels. Raises InputError if the dataset card would misstate the copy's
-        kinds of labels or their licences.
+        if the copy is complete and has the same labels, unless they would cost this last copy some of its frames.
+        Raises InputError if the dataset card would misstate the copy's kinds of labels or their licences.
         """
         index = shards.read_stored_index(tar)
         position = index["clip_id"].to_pylist().index(row["clip_id"])
@@ -117,7 +117,8 @@ class Publisher:
         if published_key != labels_key and not (has_same_licences and labels_of(published_row) == labels_of(row)):
             raise InputError(f"{tar}: has the clip {row['clip_id']} with other kinds of labels or other licences")
 
-        if published_key == labels_key and not published_exclusions:
+        keeps_all_frames = row["num_frames"] == published_row["num_frames"]
+        if published_key == labels_key and not published_exclusions and keeps_all_frames:
             published_row = with_columns(row, {name: published_row[name] for name in ("shard", "parts")})
         else:
             published_row |= {name: row[name] for name in (*content.CORRECTABLE, "annotator_licences", "split")}

@@ -152,6 +152,17 @@ def test_new_exclusions_of_a_damaged_clip_are_applied_to_its_published_copy(data
     assert living.contents(dest) == living.contents(dest.with_name("expected"))
 
 
+def test_last_intact_copy_of_a_partly_usable_clip_keeps_all_its_frames(dataset: Path, dest: Path) -> None:
+    worldreel("publish", dataset, dest)
+    before = living.contents(dest)
+    edit_selection(dataset, "c1", keep=False, partial_weight=1.0, kept_frames=[{"first": 0, "last": 4}])
+    flip_bit(dataset, "c1")
+
+    assert "may have earlier labels or filters" in worldreel("publish", dataset, dest, code=1)
+
+    assert living.contents(dest) == before
+
+
 @pytest.mark.parametrize("new_columns", [{}, {"work_key": "relabeled"}])
 def test_published_copy_of_a_damaged_clip_stays_if_it_cannot_be_updated(dataset: Path, dest: Path, new_columns) -> None:
     edit_selection(dataset, "c1", keep=False, partial_weight=1.0, kept_frames=[{"first": 0, "last": 4}])
