@@ -173,7 +173,9 @@ class Splitter:
 
         if (given_splits <= TRAIN).any():
             self.requested = {}
-        self._report_predefined_splits(source, given_splits, self.choose(source, given_splits))
+        splits = self.choose(source, given_splits)
+        self._report_predefined_splits(source, given_splits, splits)
+        _warn_of_divided_groups(source, (group, recording), splits)
         is_moved = (by_clip != NONE) & (self._random_split(by_clip) != self._random_split(keys))
         if moved := len(set(source[is_moved])):
             log.warning(
@@ -250,6 +252,20 @@ class Splitter:
                 f"Held out {number(num_held_out, 'video')} from your training videos for validation or testing. "
                 "To train on all of them, add `--set splits.given=true`."
             )
+
+
+def _warn_of_divided_groups(source: Hashes, groupings: tuple[Hashes, ...], splits: Hashes) -> None:
+    """Warns of training videos that are grouped with a held-out video, since their splits were given or are older.
+
+    They show other moments or views, so the search for held-out footage does not drop them.
+    """
+    has_held_out = np.any([min_of_group(groups, splits) < TRAIN for groups in groupings], axis=0)
+    if count := len(np.unique(source[has_held_out & (splits == TRAIN)])):
+        log.warning(
+            f"A recording or `splits.group` links {number(count, 'training video')} with a held-out video, so tests "
+            "may give results that are too good. If you gave these splits, correct them. Otherwise, delete "
+            "selection.parquet and curate again, which assigns all splits anew."
+        )
 
 
 def _to_indices(splits: pa.ChunkedArray) -> Hashes:

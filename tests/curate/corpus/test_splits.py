@@ -190,6 +190,20 @@ def test_videos_of_one_recording_share_a_split_unless_they_were_placed_before(tm
     assert curate_splits(tmp_path / "old", recorded) == before
 
 
+def test_related_videos_in_several_splits_are_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    recorded = [video(str(name), recording="one take") for name in range(40)]
+    before = curate_splits(tmp_path / "old", videos_in_split(None))
+    curate_splits(tmp_path / "new", recorded)
+    assert "with a held-out video" not in caplog.text
+
+    curate_splits(tmp_path / "old", recorded)
+    assert f"{list(before.values()).count('train')} training videos with a held-out video" in caplog.text
+
+    parts = [video("walk_part1", split="train"), video("walk_part2", split="test")]
+    curate_splits(tmp_path / "given", parts, "splits.group=(.*)_part", "splits.given=true")
+    assert "1 training video with a held-out video" in caplog.text
+
+
 def test_summary_warns_if_a_split_is_far_from_its_fraction(tmp_path: Path) -> None:
     def curate_and_print(name: str, videos: list[list[dict[str, Any]]]) -> str:
         out = write(tmp_path / name, [clip for clips in videos for clip in clips])
