@@ -202,7 +202,7 @@ def test_fingerprints_tell_apart_small_events_before_a_fixed_camera(tmp_path: Pa
 
 
 def test_another_folder_withholds_what_it_holds_out_drops_and_removes(tmp_path: Path) -> None:
-    splits = {"held": "test", "dropped": "train", "trained": "train"}
+    splits = {"held": "test", "checked": "validation", "dropped": "train", "trained": "train"}
     other = write(tmp_path / "other", [row(name, source_sha256=name, split=split) for name, split in splits.items()])
     curate_and_list_kept(other, dropped="drop")
     Path(other, "removed.jsonl").write_text(json.dumps({"video": "v.mp4", "sha256": "removed", "clips": ["gone"]}))
@@ -212,6 +212,7 @@ def test_another_folder_withholds_what_it_holds_out_drops_and_removes(tmp_path: 
 
     assert find_withheld(out, clip_ids, other) == {
         "like held": f"shows footage of held, which is in the split test of {other}",
+        "like checked": f"shows footage of checked, which is in the split validation of {other}",
         "like dropped": f"shows footage of dropped, which you dropped from {other}",
         "like removed": f"shows footage of gone, which was removed from {other}",
     }
