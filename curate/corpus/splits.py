@@ -149,13 +149,14 @@ class Splitter:
                 f"splits.group: {self._config.group} matches no video's path. Correct the regular expression."
             )
 
-        edges = [np.c_[source, other] for other in (group, recording, content)]
-        related = label_components(source, np.concatenate([*edges, duplicates]))
+        ties = np.r_[np.c_[source, group], np.c_[source, recording]]
+        related = label_components(source, np.concatenate([ties, np.c_[source, content], duplicates]))
 
         # A key determines the random split. Prefer the keys of the previous selection to the content hash.
         keys = np.full(len(source), NONE)
         for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
             keys = np.where(keys == NONE, min_of_group(owner, key), keys)
+        keys = self._reunite(keys, label_components(source, ties))
         is_new = min_of_group(related, np.minimum(by_clip, by_source)) == NONE
         if is_new.all():
             keys = self._avoid_empty_training_split(keys)
@@ -180,8 +181,12 @@ class Splitter:
         if moved := len(set(source[is_moved])):
             log.warning(
                 f"Moved {number(moved, 'video')} to another split, "
-                "so that videos grouped by `splits.group` stay together."
+                "so that the videos of one recording or `splits.group` stay together."
             )
+
+    def _reunite(self, keys: Hashes, groups: Hashes) -> Hashes:
+        """Gives all videos of a group one of their keys. That of a test video wins, then that of a validation video."""
+        return min_of_group(groups, keys * self._factor) * self._inverse
 
     def _assign_keys(self, source: Hashes, keys: Hashes, given_splits: Hashes, previous: Hashes) -> None:
         """Sets the videos' keys. A video that came as `train` may fill a missing held-out split, or stay in its own."""
@@ -255,7 +260,7 @@ class Splitter:
 
 
 def _warn_of_divided_groups(source: Hashes, groupings: tuple[Hashes, ...], splits: Hashes) -> None:
-    """Warns of training videos that are grouped with a held-out video, since their splits were given or are older.
+    """Warns of videos that were given the split `train`, although they are grouped with a held-out video.
 
     They show other moments or views, so the search for held-out footage does not drop them.
     """
@@ -263,8 +268,8 @@ def _warn_of_divided_groups(source: Hashes, groupings: tuple[Hashes, ...], split
     if count := len(np.unique(source[has_held_out & (splits == TRAIN)])):
         log.warning(
             f"A recording or `splits.group` links {number(count, 'training video')} with a held-out video, so tests "
-            "may give results that are too good. If you gave these splits, correct them. Otherwise, delete "
-            "selection.parquet and curate again, which assigns all splits anew."
+            "may give results that are too good. These splits come from your folder names or metadata, so correct them "
+            "there, or add `--set splits.given=false`."
         )
 
 

@@ -180,24 +180,29 @@ def test_no_video_is_moved_to_fill_the_validation_split(tmp_path: Path) -> None:
         assert set(curate_splits(tmp_path, videos_in_split(None, 12), *options).values()) == {"train"}
 
 
-def test_videos_of_one_recording_share_a_split_unless_they_were_placed_before(tmp_path: Path) -> None:
+def test_videos_of_one_recording_share_a_split_and_one_that_was_divided_is_held_out(tmp_path: Path) -> None:
     recorded = [video(str(name), recording=f"take {name % 10}") for name in range(40)]
     splits = curate_splits(tmp_path / "new", recorded)
     assert len({(int(name) % 10, split) for name, split in splits.items()}) == 10
     assert len(set(splits.values())) > 1
 
     before = curate_splits(tmp_path / "old", videos_in_split(None))
-    assert curate_splits(tmp_path / "old", recorded) == before
+    recorded = [video(str(name), recording=f"take {name % 20}") for name in range(40)]
+    after = curate_splits(tmp_path / "old", recorded)
+    assert after != before
+    for take in range(20):
+        names = str(take), str(take + 20)
+        expected = min((before[name] for name in names), key=["test", "validation", "train"].index)
+        assert [after[name] for name in names] == [expected, expected]
+    assert curate_splits(tmp_path / "old", recorded) == after
 
 
-def test_related_videos_in_several_splits_are_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_related_videos_that_were_given_several_splits_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     recorded = [video(str(name), recording="one take") for name in range(40)]
-    before = curate_splits(tmp_path / "old", videos_in_split(None))
     curate_splits(tmp_path / "new", recorded)
     assert "with a held-out video" not in caplog.text
-
-    curate_splits(tmp_path / "old", recorded)
-    assert f"{list(before.values()).count('train')} training videos with a held-out video" in caplog.text
 
     parts = [video("walk_part1", split="train"), video("walk_part2", split="test")]
     curate_splits(tmp_path / "given", parts, "splits.group=(.*)_part", "splits.given=true")
