@@ -95,8 +95,15 @@ class SweepRecipe(Config):
 def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
     """Loads the sweep's options from a YAML file, or the defaults for `default`, and applies `--set` overrides."""
     if name_or_file == "default":
-        return load(SweepRecipe, SweepRecipe(), overrides)
-    return load_sweep_recipe(yaml_text.read_mapping(name_or_file), overrides, file=name_or_file)
+        recipe = load(SweepRecipe, SweepRecipe(), overrides)
+    else:
+        recipe = load_sweep_recipe(yaml_text.read_mapping(name_or_file), overrides, file=name_or_file)
+    if not recipe.curate.per_source:
+        return recipe
+
+    # A sweep stores its options as a recipe file, in which a `flag_above` for a source also sets its `exclude_above`.
+    stored = load_sweep_recipe(recipe.model_dump(mode="json"))
+    return recipe.changed(curate=recipe.curate.changed(per_source=stored.curate.per_source))
 
 
 def load_sweep_recipe(stored: dict[str, Any], overrides: Sequence[str] = (), *, file: str | None = None) -> SweepRecipe:

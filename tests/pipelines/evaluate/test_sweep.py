@@ -27,7 +27,7 @@ from worldreel.pipelines.evaluate.experiments.sweep_points import SweepRecipe, s
 from worldreel.pipelines.evaluate.model.decoder import predict_constant
 from worldreel.pipelines.evaluate.thresholds.strictness import tighten
 from worldreel.shared import output, shards
-from worldreel.shared.config import load
+from worldreel.shared.config import dump, load
 from worldreel.shared.errors import InputError
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.output import kinds
@@ -335,6 +335,15 @@ def test_varying_an_unknown_option_is_refused() -> None:
 def test_training_on_the_test_split_is_refused() -> None:
     with pytest.raises(InputError, match="a sweep trains on `train` alone"):
         sweep_recipe("default", ["train.splits=[train,test]"])
+
+
+def test_a_sweep_reads_back_the_thresholds_per_source_that_it_stores(tmp_path: Path) -> None:
+    """Otherwise it takes its own options for another recipe, and refuses even a new folder."""
+    recipe = sweep_recipe("default", ["curate.per_source=[{set: {unseen_motion.unseen_share.flag_above: 0.9}}]"])
+    stored = tmp_path / "sweep.yaml"
+    stored.write_text(dump(recipe))
+
+    assert dump(sweep_recipe(str(stored), [])) == dump(recipe)
 
 
 def test_tighten_scales_thresholds() -> None:
