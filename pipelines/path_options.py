@@ -33,19 +33,15 @@ _LOCAL_OR_BUCKET: dict[type[Config], str] = {TrainRecipe: "latent_cache"}
 _FIXED_IN_A_RUN = ("model.base", "model.vae", "model.text.folder")
 
 
-def check(options: Config, saved: Config | None = None, prefix: str = "") -> None:
+def check(options: Config, prefix: str = "") -> None:
     """Raises InputError if a path in a nested config is an unusable URL, such as `s3://...` for a local model folder.
 
-    Args:
-        saved: The options of an existing run. Unchanged paths may be of any scheme, because earlier releases treated
-            a URL as the name of a local folder.
-        prefix: The text before the option names in error messages.
+    `prefix` is the text before the option names in error messages.
     """
     for name, value in options:
-        saved_value = getattr(saved, name, None)
         if isinstance(value, Config):
-            check(value, saved_value, f"{prefix}{name}.")
-        elif isinstance(value, str) and value != saved_value:
+            check(value, f"{prefix}{name}.")
+        elif isinstance(value, str):
             is_local = name in _LOCAL.get(type(options), ())
             if is_local or (name == _LOCAL_OR_WEB.get(type(options)) and not files.is_web(value)):
                 paths.require_local(value, prefix + name)

@@ -336,10 +336,7 @@ def with_saved_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateR
 
 
 def with_saved_cut_options(recipe: AnnotateRecipe, dataset_folder: str) -> AnnotateRecipe:
-    """Fills unset options for cutting videos into clips from an existing dataset, so that its clips stay the same.
-
-    This covers the options that newer releases added. They stay off for a dataset that is older than they are.
-    """
+    """Fills unset options for cutting videos into clips from an existing dataset, so that its clips stay the same."""
     if not (saved := saved_recipe(dataset_folder)):
         return recipe
     saved_values = {
@@ -427,9 +424,9 @@ def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) 
     else:
         base = _resolve_train_recipe(name_or_file, overrides)
     recipe = saved_options.fill(load_train_recipe(base, overrides), run_folder)
+    path_options.check(recipe)
 
     previous_recipe = saved_options.read_recipe(run_folder)
-    path_options.check(recipe, previous_recipe)
     return recipe if previous_recipe is None else path_options.with_saved_path_spelling(previous_recipe, recipe)
 
 

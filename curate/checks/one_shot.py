@@ -1,4 +1,4 @@
-"""Checks that a clip shows one shot. Earlier releases cut videos only at hard cuts."""
+"""Checks that a clip shows one shot."""
 
 from typing import TYPE_CHECKING, ClassVar
 

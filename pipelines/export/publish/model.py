@@ -85,7 +85,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool | Non
                 "Whoever uses it must set `text.folder` in its model.yaml to a copy of that cache."
             )
 
-        pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
+        pipeline = Path(bases.__file__).with_name("pipeline.py")  # replaces the model's copy, which may be outdated
         extra_files = {
             **licence.texts,
             **({pipeline.name: pipeline.read_bytes()} if (model / pipeline.name).exists() else {}),
