@@ -215,6 +215,16 @@ def test_all_keeps_the_only_frames_of_a_lost_video_that_were_exported_before_cur
     assert "clip2" in copied_ids()
 
 
+def test_new_filter_needs_no_source_video_if_the_export_has_the_stored_frames() -> None:
+    run_export("--size=stored")
+    curate("clip2")
+    Path("video.mp4").unlink()
+
+    run_export("--size=stored")
+
+    assert copied_ids() == {"clip0", "clip1"}
+
+
 @both_commands
 def test_dropped_clips_leave_a_copy_even_if_no_clip_is_left(run: Command) -> None:
     run()

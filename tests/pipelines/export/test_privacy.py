@@ -13,8 +13,9 @@ from tests.support import commits, living, scene, shot
 from tests.support.command import terminal_output, worldreel
 from tests.support.training import ranks, reimported, runs, tiny_bases
 from worldreel.curate.config import Splits
+from worldreel.pipelines.export.deletion import VideoHashes
 from worldreel.pipelines.export.publish import model_files
-from worldreel.shared import config, shards
+from worldreel.shared import config, output, shards
 from worldreel.train.config import TrainRecipe
 from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint.record import Ancestry, TrainingHistory
@@ -93,6 +94,8 @@ def test_an_earlier_export_loses_its_locations_even_where_its_clips_are_not_requ
 
     assert living.files_with("MARKER", tmp_path / "poses") == set()
     assert len(set(read_sources(tmp_path / "poses"))) == 3
+    recorded_video = output.read(tmp_path / "poses").results["exported/c1.json"].facts["video"]
+    assert VideoHashes(*recorded_video) == VideoHashes.of({"source": "s3://MARKER/v.mp4"})
     worldreel("export", out, *options, "--to", tmp_path / "poses")  # the record knows the rewritten files
 
 
