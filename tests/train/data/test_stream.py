@@ -9,6 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from worldreel.shared.errors import InputError
+from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.shards.selection import SELECTION
 from worldreel.train.config import Size
 from worldreel.train.data import clips
@@ -182,6 +183,18 @@ def test_stream_hash_depends_on_clips_weights_and_labels_but_not_on_table_chunki
 
     others = [selection({"a": 13}), selection({"a": 12}, weight=2.0), selection({"a": 12}, work_key="new")]
     assert len({Stream(other, sizes=[SMALL]).hash for other in [table, *others]}) == 4
+
+
+@pytest.mark.parametrize(
+    ("pixels", "expected"),
+    [
+        (PixelFilter(), "bb496c8c2ff42ad97d6801f05994ea96"),
+        (PixelFilter(min_confidence=0.1, soft_weights=False), "c46fd31c1b49b043fdbaeee42fc1597c"),
+    ],
+)
+def test_stream_hashes_are_those_that_the_checkpoints_of_release_0_3_0_store(pixels, expected):
+    stream = Stream(selection({"a": 2}).replace_schema_metadata(pixels.metadata()), sizes=[SMALL])
+    assert (stream.hash, stream.exclusions_hash) == (expected, "cc5aeaed27928b60fbfd067f7d13ce53")
 
 
 def test_stream_rejects_a_missing_or_incomplete_selection_file(tmp_path):
