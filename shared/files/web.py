@@ -22,7 +22,7 @@ import urllib.request
 import weakref
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import unquote_to_bytes
+from urllib.parse import quote, unquote_to_bytes
 
 import httpx2
 
@@ -33,6 +33,8 @@ from . import url_secrets
 _TIMEOUT_SECONDS = 30.0
 _TRANSIENT_STATUSES = (408, 425, 429)
 """HTTP statuses below 500 that ask for a retry."""
+_LEGAL_PUNCTUATION = "%/:=&?~+!$,;'@()*[]"
+"""What may stand in a URL's path and query. The library also leaves `|` unescaped, which some servers refuse."""
 _LIBRARY_ERRORS = (httpx2.HTTPError, httpx2.InvalidURL)
 
 # The library logs addresses with their signatures, so it is silenced while a thread sends one of our requests.
@@ -200,7 +202,9 @@ def send(method: str, url: str, name: str, byte_range: str | None = None, **opti
 
     sending = _is_sending.set(True)
     try:
-        with client, client.stream(method, url, **options) as response:
+        parsed = httpx2.URL(url)
+        escaped = parsed.copy_with(raw_path=quote(parsed.raw_path, _LEGAL_PUNCTUATION).encode())
+        with client, client.stream(method, escaped, **options) as response:
             status = response.status_code
             if status >= 500 or status in _TRANSIENT_STATUSES:
                 message = f"the server is unavailable (HTTP status {status})"

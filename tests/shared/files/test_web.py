@@ -73,6 +73,12 @@ def test_the_escapes_of_an_address_are_sent_as_they_are(hub) -> None:
     assert hub.asked == ["/file?signature=%2f%7E", hub.signed]
 
 
+def test_characters_that_strict_servers_refuse_are_escaped(hub) -> None:
+    web.File(f"{hub.url}?name=a|b^{{c}}%2f")
+
+    assert hub.asked[0] == "/file?name=a%7Cb%5E%7Bc%7D%2f"
+
+
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 def test_a_login_follows_a_redirect_only_to_its_own_server(
     hub, host: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
