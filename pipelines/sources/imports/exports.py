@@ -36,10 +36,14 @@ class ExportRecords:
 
     def find(self, uri: str) -> ExportedSequence | None:
         """Returns the metadata that `worldreel export` saved for a file or a capture, or None if there is none."""
+        if files.is_web(uri) or files.split_member(uri):
+            return None
+
         folder, _, file_name = uri.rpartition("/")
         parent, _, folder_name = folder.rpartition("/")
-        descriptions = f"{parent if folder_name in (*_POSE_FOLDERS, *_VIDEO_FOLDERS) else folder}/exported"
-        if files.is_web(uri) or files.split_member(uri) or not self._exists(descriptions):
+        roots = (folder, parent) if folder_name in (*_POSE_FOLDERS, *_VIDEO_FOLDERS) else (folder,)
+        descriptions = next(filter(self._exists, (f"{root}/exported" for root in roots)), None)
+        if descriptions is None:
             return None
 
         name = os.path.splitext(file_name)[0]

@@ -96,15 +96,16 @@ def test_an_export_is_imported_with_its_labels_caption_and_licences(imported, tm
 
 @pytest.mark.parametrize(
     ("export_format", "source"),
-    [("realestate10k", "{}"), ("vipe", "{}/rgb"), ("nerfstudio", "capture:{}"), ("colmap", "{}")],
+    [("realestate10k", "{}"), ("vipe", "{}/rgb"), ("nerfstudio", "capture:{}"), ("colmap", "{}"), ("npz", "npz:{}")],
 )
-def test_a_held_out_clip_of_an_export_stays_held_out_without_a_label_file(tmp_path, export_format, source):
+def test_a_held_out_clip_of_an_export_stays_held_out(tmp_path, export_format, source):
     clip = ground_truth()
     row = shards.index_row(clip) | {"split": "test"}
     shards.write_shard(f"{tmp_path}/out/shards", "a-00", [(clip.id, shards.encode(clip, shards.Store()), row)])
-    worldreel("export", tmp_path / "out", "--format", export_format, "--size=stored", "--to", tmp_path / "export")
+    export = tmp_path / "video_clips"  # some formats have a subfolder of that name
+    worldreel("export", tmp_path / "out", "--format", export_format, "--size=stored", "--to", export)
 
-    assert [entry.split for entry in sources.entries(source.format(tmp_path / "export"))] == ["test"]
+    assert [entry.split for entry in sources.entries(source.format(export))] == ["test"]
 
 
 def test_a_pose_file_beside_a_video_gives_cameras_and_no_caption(tmp_path):
