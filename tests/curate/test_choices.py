@@ -130,6 +130,11 @@ def test_a_file_with_all_options_neither_chooses_its_defaults_nor_revokes_a_filt
     assert not curate(out, "drop_list=null", recipe="all.yaml").drop_list
 
 
+def test_all_options_that_an_unknown_release_stored_count_as_choices(out: str) -> None:
+    Path(out, selection.OPTIONS).write_text(yaml.safe_dump(CurateRecipe().model_dump(mode="json")))
+    assert ("splits", "test") in choices.list_choices(choices.read_recipe(f"{out}/{selection.OPTIONS}"))
+
+
 def test_a_recipe_file_revokes_the_filters_that_it_names(out: str) -> None:
     curate(out, "drop_list=other.txt", "checks.image.nsfw.fail_above=0.5", "mixture={video: 1}")
     Path("mine.yaml").write_text("{drop_list: null, checks: {image: null}, mixture: {web: 1}}")

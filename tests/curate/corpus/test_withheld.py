@@ -194,11 +194,12 @@ def test_fingerprints_tell_apart_small_events_before_a_fixed_camera(tmp_path: Pa
 
     for name, direction in {"left": -1, "left again": -1, "right": 1, "still": 0, "still again": 0}.items():
         write_video(tmp_path, name, event(direction))
+    write_video(tmp_path, "mirrored", event(-1)[:, :, ::-1].copy())
     fingerprints = read_fingerprints(str(tmp_path), ["left-0", "still-0"])
 
-    found = find_copies(str(tmp_path), ["left again-0", "right-0", "still again-0"], fingerprints)
+    found = find_copies(str(tmp_path), ["left again-0", "mirrored-0", "right-0", "still again-0"], fingerprints)
 
-    assert found == {"left again-0": "left-0", "still again-0": "still-0"}
+    assert found == {"left again-0": "left-0", "mirrored-0": "left-0", "still again-0": "still-0"}
 
 
 def test_another_folder_withholds_what_it_holds_out_drops_and_removes(tmp_path: Path) -> None:
