@@ -65,7 +65,8 @@ class SourceChanges:
     has_moved_with_other_labels: bool = False
     """Whether a moved video has new label files too. It can be labeled again only once its move is recorded."""
     corrected: list[str] = field(default_factory=list)
-    other_cameras: list[str] = field(default_factory=list)
+    with_unapplied_calibration: list[str] = field(default_factory=list)
+    """Labeled videos that have a new calibration or frame rate, but cannot be labeled again."""
     duplicates: list[Entry] = field(default_factory=list)
     removed: list[Entry] = field(default_factory=list)
     unproven: moves.FolderMove | None = None
@@ -90,6 +91,12 @@ class SourceChanges:
             )
         if self.with_unread_metadata:
             sentences.append(_describe_unread_metadata(self.with_unread_metadata))
+        if self.with_unapplied_calibration:
+            videos = _describe_videos(self.with_unapplied_calibration, "could not get a new calibration or frame rate")
+            sentences.append(
+                f"{source}: {videos}, because a video or label file cannot be read. The clips keep their earlier "
+                "labels. Restore the file, and repeat the command."
+            )
         if self.lost_label_files:
             sentences.append(
                 f"{source}: "
@@ -123,12 +130,6 @@ class SourceChanges:
             messages.warning(
                 f"{self.unproven.now}: has videos with the same names as those in {self.unproven.before}. "
                 "Their content could not be matched with the stored clips, so they count as new videos."
-            )
-        if self.other_cameras:
-            messages.warning(
-                f"{source}: now gives different intrinsics or a different frame rate for "
-                f"{number(len(self.other_cameras), 'video')}. "
-                "This dataset keeps the old values. To use the new values, annotate into a new folder."
             )
         if (self.changed or self.overwritten or self.corrected) and has_selection(dataset_folder):
             messages.warning(
@@ -455,11 +456,12 @@ class _SourceComparison:
         return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
 
     def _sync_imported_labels(self, entry_by_video: dict[StoredVideo, Entry]) -> None:
-        """Schedules videos to be labeled again if the pose or depth files that came with them have changed.
+        """Schedules videos to be labeled again if their label files, calibration or frame rate have changed.
 
         The video files themselves must be unchanged. Videos that are not scheduled only get their path and metadata
         updated. A missing label file is reported, and the video's clips keep their labels.
         """
+        entry_by_video = {video: self._restore_unread_values(video.entry, new) for video, new in entry_by_video.items()}
         imported = {
             video: new_entry
             for video, new_entry in entry_by_video.items()
@@ -471,7 +473,7 @@ class _SourceComparison:
 
         for video, new_entry in entry_by_video.items():
             old_entry = video.entry
-            if has_same_labels.get(video, True):
+            if has_same_labels.get(video, True) and label_changes.has_same_calibration(old_entry, new_entry):
                 self._update_metadata(video, new_entry)
             elif (lost_file := self._find_lost_labels(video, new_entry)) and self._stored.clips(video):
                 self._changes.lost_label_files.append(lost_file)
@@ -494,7 +496,7 @@ class _SourceComparison:
     def _update_metadata(self, video: StoredVideo, new_entry: Entry) -> None:
         """Updates the stored path and metadata of a video that keeps its clips, and notes changes for the report.
 
-        New intrinsics or a new frame rate are only reported, because the clips were labeled with the old values.
+        The stored calibration and frame rate stay those with which the clips were labeled.
         """
         old_entry = video.entry
         new_entry = _keep_split_of_folder(old_entry, self._restore_unread_values(old_entry, new_entry))
@@ -502,8 +504,8 @@ class _SourceComparison:
             self._changes.moved[moves.strip_common_suffix(old_entry.uri, new_entry.uri)] += 1
         if new_entry.user_metadata != old_entry.user_metadata:
             self._changes.corrected.append(new_entry.uri)
-        if (new_entry.camera, new_entry.fps) != (old_entry.camera, old_entry.fps):
-            self._changes.other_cameras.append(new_entry.uri)
+        if not label_changes.has_same_calibration(old_entry, new_entry) and self._stored.clips(video):
+            self._changes.with_unapplied_calibration.append(new_entry.uri)
 
         # Clip IDs depend on the URI under which the video was first labeled.
         original_uri = old_entry.known_as or old_entry.uri
@@ -610,10 +612,10 @@ def _fingerprint(entry: Entry) -> int:
 
 
 def _version(entry: Entry) -> str:
-    """Returns a text that changes if the video or its imported labels may have changed."""
-    if not entry.label_file:
+    """Returns a text that changes if the video, its calibration or its imported labels may have changed."""
+    if not (entry.label_file or entry.camera or entry.fps):
         return entry.stamp
-    labels = (entry.label_file, *entry.label_stamps, *entry.pose_options, entry.camera)
+    labels = (entry.label_file, *entry.label_stamps, *entry.pose_options, entry.camera, entry.fps)
     return f"{entry.stamp} {labels!a}"
 
 

@@ -1,4 +1,4 @@
-"""Decides whether the label files of a recorded video have changed, or are lost."""
+"""Decides whether the calibration or the label files of a recorded video have changed, or are lost."""
 
 from dataclasses import replace
 
@@ -11,6 +11,11 @@ HASH_SEPARATOR = "-"
 """The `work_key` of a clip with imported labels ends with this character and the hash of its label files."""
 
 
+def has_same_calibration(old_entry: Entry, new_entry: Entry) -> bool:
+    """Checks whether the intrinsics, the distortion and the frame rate that the user gave for a video are unchanged."""
+    return (old_entry.camera, old_entry.fps) == (new_entry.camera, new_entry.fps)
+
+
 def has_same_labels(stored: DatasetContents, video: StoredVideo, new_entry: Entry) -> bool:
     """Checks whether a video's imported pose and depth files, and their options, are unchanged since labeling.
 
@@ -20,7 +25,7 @@ def has_same_labels(stored: DatasetContents, video: StoredVideo, new_entry: Entr
     if not old_entry.label_file or not new_entry.label_file:
         return old_entry.label_file == new_entry.label_file
 
-    if (old_entry.pose_options, old_entry.camera) != (new_entry.pose_options, new_entry.camera):
+    if old_entry.pose_options != new_entry.pose_options:
         return False
     if not old_entry.label_uris and not new_entry.label_uris:  # the labels are in the video's own file
         return True

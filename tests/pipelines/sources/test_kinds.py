@@ -128,17 +128,14 @@ def test_invalid_time_or_camera_value_in_a_csv_is_rejected_with_its_line_number(
         entry_of(tmp_path, header, row)
 
 
-def test_fov_from_the_video_list_sets_the_intrinsics_and_a_later_change_only_warns(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_fov_from_the_video_list_sets_the_intrinsics_and_a_later_change_is_applied(tmp_path: Path) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=5)
 
-    for fov in (90, 60):
+    for fov, focal in ((90, 32), (60, 32 * 3**0.5)):
         (tmp_path / "list.csv").write_text(f"video,fov\na.mp4,{fov}\n")
         run_annotate(tmp_path / "list.csv", tmp_path / "out")
         (clip,) = shards.read_clips(str(tmp_path / "out"))
-        assert clip.known_intrinsics == pytest.approx((32, 32, 32, 24))
-        assert ("gives different intrinsics" in capsys.readouterr().err) == (fov == 60)
+        assert clip.known_intrinsics == pytest.approx((focal, focal, 32, 24))
 
 
 def test_generated_caption_is_overwritten_only_by_a_nonempty_caption_in_the_video_list(tmp_path: Path) -> None:
