@@ -228,8 +228,8 @@ def once(tmp_path_factory: pytest.TempPathFactory) -> Once:
 def annotated(once: Once) -> Path:
     """Runs `worldreel annotate` once for the suite, and returns a folder with its input and output.
 
-    `videos` holds one valid video and three unusable files. `data` is the dataset, with 2 clips of 9 frames at 96x128.
-    All tests share the folder, so copy `data` before a command writes to it.
+    `videos` holds one valid video and three unusable files, so `annotate` exits with 1 on it. `data` is the dataset,
+    with 2 clips of 9 frames at 96x128. All tests share the folder, so copy `data` before a command writes to it.
     """
 
     def make(folder: Path) -> None:
@@ -246,7 +246,7 @@ def annotated(once: Once) -> Path:
         (source / "truncated.mp4").write_bytes(good[: len(good) // 2])
         (source / "empty.mp4").write_bytes(b"")
         videos.write_audio(source / "sound.mp4")
-        worldreel("annotate", source, folder / "data", "--inline", *SMALL)
+        worldreel("annotate", source, folder / "data", "--inline", *SMALL, code=1)
 
     return once("annotated", make)
 

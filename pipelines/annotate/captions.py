@@ -112,18 +112,24 @@ def add(
         raise InputError(f"{dataset_folder}: {failed} got no {label} ({reason}); repeat the command to try again")
 
 
-def report_missing(dataset_folder: str, plan: Plan) -> None:
-    """Warns about clips that got no caption or embedding during `annotate`, although the recipe has such a model."""
+def report_missing(dataset_folder: str, plan: Plan) -> int:
+    """Warns about clips that got no caption or embedding during `annotate`, although the recipe has such a model.
+
+    Returns the number of these clips.
+    """
+    clip_ids: set[str] = set()
     provided_labels = {label for stage in plan.stages for label in stage.provides}
     for label, command_name in COMMANDS.items():
         if label not in provided_labels:
             continue
-        num_missing = sum(1 for _ in _create_tasks(dataset_folder, label, Fleet(), Counts(), redo=False))
-        if num_missing:
+        missing = {task.key for task in _create_tasks(dataset_folder, label, Fleet(), Counts(), redo=False)}
+        if missing:
             messages.warning(
-                f"{number(num_missing, 'clip')} got no {label}, because the model failed.",
+                f"{number(len(missing), 'clip')} got no {label}, because the model failed.",
                 f"Run {messages.command('tools', command_name, dataset_folder)} to try again and see the error.",
             )
+        clip_ids |= missing
+    return len(clip_ids)
 
 
 def read_saved_model(dataset_folder: str, label: Label) -> Describer | None:

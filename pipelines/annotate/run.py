@@ -241,6 +241,7 @@ def _summarize(
         annotated=progress.annotated,
         screened=progress.screened.total(),
         failed=progress.failed.total(),
+        videos_failed=progress.videos_failed,
         videos_partly_used=progress.videos_partly_used,
         out=folder_as_given,
         bad_rows=listing.left_out.num_bad_rows,

@@ -25,6 +25,8 @@ _RATE_CAUSES = {
 }
 _NOTABLE_LEFTOVER = 0.15
 """Leftover frames are reported if they are more than this share of the footage."""
+_TOLERATED_FAILURES = 0.01
+"""The share of the videos, and of the clips, that may fail. One broken file in a large job must not stop a script."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,6 +38,8 @@ class Summary:
     screened: int
     failed: int
     """The clips and videos that failed. Each has a row in the index with the reason."""
+    videos_failed: int = 0
+    """The part of `failed` that is videos."""
     videos_partly_used: int
     out: str
     bad_rows: int = 0
@@ -85,6 +89,28 @@ class Summary:
             messages.warning(f"Skipped {skipped} as unsuitable for labeling. Run {status_command} to see why.")
         if self.leftover_note:
             messages.warning(self.leftover_note)
+
+    def refuse_many_failures(self, undescribed_clips: int = 0) -> None:
+        """Raises InputError if more than 1 % of the dataset's videos or clips have failed, in this or earlier commands.
+
+        A bad row of a list counts as a failed video. Each of the `undescribed_clips`, which are labeled but lack their
+        caption or embedding, counts as a failed clip. Skipped clips do not count at all.
+        """
+        unlabeled_clips = self.failed - self.videos_failed
+        counts = {
+            "video": (self.videos_failed + self.bad_rows, self.videos + self.bad_rows),
+            "clip": (unlabeled_clips + undescribed_clips, unlabeled_clips + self.annotated),
+        }
+        shares = [
+            f"{failed} of {number(total, noun)}"
+            for noun, (failed, total) in counts.items()
+            if failed > _TOLERATED_FAILURES * total
+        ]
+        if shares:
+            raise InputError(
+                f"{self.out}: {' and '.join(shares)} failed, which is more than {_TOLERATED_FAILURES:.0%}. All other "
+                "work is finished. Fix the failures as the warnings above say, or go on with what was labeled."
+            )
 
     def _explain_clips(self) -> list[tuple[str, str]]:
         """Returns table rows that explain the clips' rates and units. To stay quick, it reads only the first shards."""

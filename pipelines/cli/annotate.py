@@ -98,5 +98,6 @@ def annotate(
         )
         with messages.warnings_last():
             summary.report()
-            captions.report_missing(out, config.plan)
+            undescribed_clips = captions.report_missing(out, config.plan)
     summary.suggest_next_step()
+    summary.refuse_many_failures(undescribed_clips)

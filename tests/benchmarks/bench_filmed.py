@@ -17,6 +17,7 @@ import numpy as np
 from tests.benchmarks import filmed_report, filmed_schedules, filmed_versions
 from worldreel.annotate.datasets import reading
 from worldreel.annotate.networks import cache
+from worldreel.pipelines.dataset.progress import Progress
 from worldreel.pipelines.evaluate.ground_truth import layouts
 from worldreel.pipelines.evaluate.ground_truth.filmed import RealSequence
 from worldreel.pipelines.recipes import annotate_recipe
@@ -117,9 +118,15 @@ def annotate(sequences: Mapping[str, RealSequence], folder: Path, asked: argpars
     options += ["--recipe", asked.recipe]
     if asked.inline:
         options.append("--inline")
-    if worldreel("annotate", folder / "videos", folder / "run", *options):
+    if not has_labeled_all_it_can(folder / "run", worldreel("annotate", folder / "videos", folder / "run", *options)):
         sys.exit(1)
     return folder / "run"
+
+
+def has_labeled_all_it_can(run: Path, status: int) -> bool:
+    """Tells whether `annotate` ran to its end. It then exits with 1 if videos failed, which is a result to report."""
+    progress = Progress.find(str(run))
+    return status == 0 or (status == 1 and progress.complete and progress.annotated > 0 and bool(progress.failed))
 
 
 def split_options(texts: Sequence[str]) -> list[str]:

@@ -230,7 +230,8 @@ def annotate(folder: Path, arguments: Sequence[str], setup: str) -> dict[str, An
             futures.wait([command], timeout=1)
             record["seconds"][setup] = time.monotonic() - start
             files.write_whole(path, json.dumps(record).encode())
-    if status := command.result():
+    status = command.result()
+    if not bench_filmed.has_labeled_all_it_can(run, status):
         raise InputError(f"`worldreel annotate` ended with status {status}; see above. Repeat the command to resume.")
 
     progress = Progress.read(str(run))

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from collections import Counter
 from pathlib import Path
 
 import numpy as np
@@ -201,7 +202,8 @@ def test_every_third_frame_is_labeled_at_its_own_rate_and_meets_its_pose(
 
 
 def test_labeling_is_not_finished_while_a_video_has_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bench_filmed, "worldreel", lambda *_: 0)
     for num_failed in (1, 0):
-        Progress(complete=True, videos_failed=num_failed).write(str(tmp_path / "run"))
+        monkeypatch.setattr(bench_filmed, "worldreel", lambda *_, status=num_failed: status)
+        failed = +Counter(refused=num_failed)
+        Progress(complete=True, annotated=1, failed=failed, videos_failed=num_failed).write(str(tmp_path / "run"))
         assert bench_public.annotate(tmp_path, [], "a CPU")["finished"] == (num_failed == 0)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.command import refusal, worldreel
+from tests.support.command import refusal, terminal_output, worldreel
 from worldreel.pipelines import recipes
 from worldreel.pipelines.curate import decisions
 from worldreel.shared import config
@@ -102,8 +102,8 @@ def test_explicit_option_overrides_a_resumed_run_even_if_it_equals_the_default(r
 def test_resumed_annotation_keeps_saved_options_and_rejects_conflicting_ones(annotated: Path, tmp_path: Path) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     command = "annotate", annotated / "videos", out, "--inline", "--recipe"
-    assert "Labeled 2 clips" in worldreel(*command, save(tmp_path / "my.yaml", {"cut": {"frames": 9}}))
-    assert "Labeled 2 clips" in worldreel(*command, "embedded")
+    for recipe in (save(tmp_path / "my.yaml", {"cut": {"frames": 9}}), "embedded"):
+        assert "Labeled 2 clips" in terminal_output(*command, recipe, code=1)  # three of its videos are unusable
 
     default = recipes.AnnotateRecipe().cut.frames
     assert "cut.frames: 9" in refusal(*command, save(tmp_path / "my.yaml", {"cut": {"frames": default}}))

@@ -187,14 +187,15 @@ def test_caption_server_failure_keeps_other_labels_and_redo_requests_only_the_mi
     command = ("annotate", annotated / "videos", out, "--inline", "--redo", *SMALL)
 
     server.script = [completion("first"), (400, "")]
-    printed = terminal_output(*command, *as_set_flags(*server.options))
+    printed = terminal_output(*command, *as_set_flags(*server.options), code=1)
     assert "Labeled 2 clips" in printed
+    assert "3 of 4 videos and 1 of 2 clips failed" in printed
     assert "1 clip got no caption" in printed
     assert all(read_column(out, "camera_motion").values())
 
     server.script = [completion("second")]
     keys = read_column(out, "work_key")
-    worldreel(*command, *as_set_flags("motion.max_speed_ratio=3", "caption.timeout_s=9"))
+    assert "3 of 4 videos failed" in refusal(*command, *as_set_flags("motion.max_speed_ratio=3", "caption.timeout_s=9"))
     assert set(read_column(out, "work_key").values()).isdisjoint(keys.values())
     assert (sorted(read_column(out, "caption").values()), len(server.requests)) == (["first", "second"], 3)
 
@@ -207,7 +208,8 @@ def test_relabeling_keeps_captions_that_the_caption_command_added(
     worldreel("tools", "caption", out, "--inline", *as_set_flags(*server.options))
     before = read_column(out, "caption")
 
-    worldreel("annotate", annotated / "videos", out, "--inline", "--redo", "--set=store.codec=plain", KNOWN_FOCAL)
+    options = ("--inline", "--redo", "--set=store.codec=plain", KNOWN_FOCAL)
+    assert "3 of 4 videos failed" in refusal("annotate", annotated / "videos", out, *options)
 
     assert read_column(out, "caption") == before
     assert all(before.values())

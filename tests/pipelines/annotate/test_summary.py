@@ -1,5 +1,6 @@
 """What `annotate` reports when it has finished."""
 
+import contextlib
 import re
 from pathlib import Path
 
@@ -12,11 +13,11 @@ from tests.support.curation import row, write
 from tests.support.miniatures import drawing
 from tests.support.workers import quick
 from worldreel.pipelines import recipes
-from worldreel.pipelines.annotate import options
+from worldreel.pipelines.annotate import options, pools
 from worldreel.pipelines.annotate.summary import Summary
 from worldreel.pipelines.dataset import manifest
 from worldreel.shared import files, shards
-from worldreel.shared.errors import StorageError
+from worldreel.shared.errors import InputError, StorageError
 from worldreel.shared.process import messages
 from worldreel.shared.shards import codecs
 
@@ -28,6 +29,44 @@ def test_the_summary_says_how_to_retry_only_if_clips_failed(failed: int, capsys:
     summary = Summary(videos=2, annotated=1, screened=0, failed=failed, videos_partly_used=0, out="out")
     summary.report()
     assert ("--retry failed" in capsys.readouterr().err) == bool(failed)
+
+
+@pytest.mark.parametrize(
+    ("counts", "undescribed", "refused"),
+    [
+        ({"videos": 100, "annotated": 99, "failed": 1, "videos_failed": 1}, 0, ""),
+        ({"videos": 99, "annotated": 980, "failed": 1, "videos_failed": 1}, 0, "1 of 99 videos"),
+        ({"videos": 99, "annotated": 99, "bad_rows": 1}, 0, ""),
+        ({"videos": 98, "annotated": 98, "bad_rows": 1}, 0, "1 of 99 videos"),
+        ({"videos": 1, "annotated": 99, "failed": 1}, 0, ""),
+        ({"videos": 500, "annotated": 98, "failed": 1, "screened": 500}, 0, "1 of 99 clips"),
+        ({"videos": 1, "annotated": 100}, 1, ""),
+        ({"videos": 1, "annotated": 99, "failed": 1}, 1, "2 of 100 clips"),
+        ({"videos": 9, "annotated": 1, "screened": 8}, 0, ""),
+    ],
+)
+def test_one_percent_of_the_videos_and_of_the_clips_may_fail(counts: dict, undescribed: int, refused: str) -> None:
+    summary = Summary(**{"screened": 0, "failed": 0} | counts, videos_partly_used=0, out="out")
+    with pytest.raises(InputError, match=f"^out: {refused} failed") if refused else contextlib.nullcontext():
+        summary.refuse_many_failures(undescribed)
+
+
+def test_annotate_exits_with_1_until_its_failed_video_is_repaired(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pools, "_WORKER", f"{quick.__name__}:QuickWorker")
+    quick.video(tmp_path / "in/good.mp4", 0, frames=9)
+    (tmp_path / "in/broken.mp4").write_text("no video")
+    command = ("annotate", tmp_path / "in", tmp_path / "out", *OPTIONS, "--inline")
+
+    for _ in range(2):
+        printed = terminal_output(*command, code=1)
+        assert "Labeled 1 clip from 2 videos" in printed
+        assert "1 of 2 videos failed" in printed.splitlines()[-1]
+        assert len(list(shards.read_clips(tmp_path / "out"))) == 1
+
+    quick.video(tmp_path / "in/broken.mp4", 1, frames=9)
+    assert "Labeled 2 clips" in terminal_output(*command, "--retry=failed")
 
 
 def test_the_limit_on_notes_hides_no_skipped_or_leftover_footage(capsys: pytest.CaptureFixture[str]) -> None:

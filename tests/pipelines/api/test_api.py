@@ -256,7 +256,7 @@ def test_loaders_raise_if_clips_were_relabeled_after_curation(annotated: Path, t
     stream = worldreel.stream_clips(folder)
 
     redo_options = "--inline", "--redo", *command.SMALL, "--set=motion.max_speed_ratio=3"
-    command.worldreel("annotate", annotated / "videos", folder, *redo_options)
+    assert "3 of 4 videos failed" in command.refusal("annotate", annotated / "videos", folder, *redo_options)
 
     for use in (lambda: dataset[0], lambda: list(stream), lambda: worldreel.ClipDataset(folder)):
         with pytest.raises(InputError, match=r"is out of date.*worldreel curate"):

@@ -90,7 +90,7 @@ def test_unreadable_videos_are_listed_in_the_index_with_a_reason(annotated):
 def test_repeating_annotate_rewrites_no_shard(annotated, tmp_path):
     out = shutil.copytree(annotated / "data", tmp_path / "data")
     before = {path: path.stat().st_mtime_ns for path in (out / "shards").iterdir()}
-    worldreel("annotate", annotated / "videos", out, "--inline", *SMALL)
+    assert "3 of 4 videos failed" in refusal("annotate", annotated / "videos", out, "--inline", *SMALL)
     assert {path: path.stat().st_mtime_ns for path in (out / "shards").iterdir()} == before
 
 
@@ -107,7 +107,7 @@ def test_killed_annotation_resumes_to_byte_identical_shards(annotated, tmp_path)
     scheduler.kill()
     scheduler.wait()
 
-    assert command(*arguments).returncode == 0
+    assert "3 of 4 videos failed" in command(*arguments).stderr
     for file in (annotated / "data" / "shards").iterdir():
         assert (tmp_path / "out" / "shards" / file.name).read_bytes() == file.read_bytes()
 

@@ -165,6 +165,13 @@ MOST_TESTS = {
 """How often a promise is tested, by its first words. The others are tested twice."""
 
 
+def run_command(words: list[str]) -> str:
+    """Returns what a command prints. It must succeed, unless it labels the broken video."""
+    broken = Path("../videos/broken.mp4")
+    meets_broken_video = words[0] == "annotate" and broken.exists() and broken.read_bytes() == b"no video"
+    return terminal_output(*words, code=int(meets_broken_video))
+
+
 class History:
     """Runs commands in the working directory, and follows each suggestion that they print."""
 
@@ -175,7 +182,7 @@ class History:
     def run(self, line: str) -> None:
         words = shlex.split(line)
         self._commands[words[0]] = self._commands["same"] = words
-        printed = terminal_output(*words)
+        printed = run_command(words)
         assert printed.count("\nnote: ") <= 2, printed
 
         for message in re.split(r"\n(?!  )", printed):
@@ -200,7 +207,7 @@ class History:
         if "--retry" in words:
             quick.video(Path("../videos/broken.mp4"), 99)  # the message asks to fix the cause first
 
-        printed = terminal_output(*words)
+        printed = run_command(words)
         if base == "annotate" and before.selection:
             terminal_output("curate", "out")
         assert promise(Outcome(message, printed, before, State.read())), f"{message}\n{shlex.join(words)}\n{printed}"

@@ -15,7 +15,7 @@ from worldreel.shared.process import system
 PRELUDE = f"import os, sys, time, worldreel, {system.__name__} as system\n"
 
 
-def run_on(name: str, folder: Path, code: str, *arguments: str | Path) -> str:
+def run_on(name: str, folder: Path, code: str, *arguments: str | Path, status: int = 0) -> str:
     """Runs Python code in a subprocess that imitates `macos` or `windows`, as do its children. Returns its stdout."""
     shutil.copy(Path(__file__).with_name("other_system.py"), folder / "sitecustomize.py")
     shutil.copy(Path(__file__).parents[2] / "support/processes/startup/sitecustomize.py", folder / "faster_start.py")
@@ -23,7 +23,7 @@ def run_on(name: str, folder: Path, code: str, *arguments: str | Path) -> str:
     environment = os.environ | {"PRETENDED_SYSTEM": name, "PYTHONPATH": path}
     command = [sys.executable, "-c", PRELUDE + code, *arguments]
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == status, done.stderr
     assert "sitecustomize" not in done.stderr
     return done.stdout.strip()
 
@@ -36,7 +36,8 @@ def tars(dataset_folder: Path) -> list[bytes]:
 def test_simulated_macos_writes_the_same_shards_as_linux_and_can_curate(annotated: Path, tmp_path: Path) -> None:
     dataset_folder = tmp_path / "out"
     recipe = annotated / "data" / "recipe.yaml"
-    run_on("macos", tmp_path, "worldreel.main()", "annotate", annotated / "videos", dataset_folder, "--recipe", recipe)
+    arguments = ("annotate", annotated / "videos", dataset_folder, "--recipe", recipe)
+    run_on("macos", tmp_path, "worldreel.main()", *arguments, status=1)  # three of the videos are unusable
     assert tars(dataset_folder) == tars(annotated / "data")
     run_on("macos", tmp_path, "worldreel.main()", "curate", dataset_folder, "--set=keep=flag")
     assert (dataset_folder / "selection.parquet").exists()

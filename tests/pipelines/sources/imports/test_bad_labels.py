@@ -118,7 +118,7 @@ def test_annotate_labels_the_usable_npz_and_names_the_bad_ones(tmp_path):
     np.savez(tmp_path / "in/long_prompt.npz", **arrays, prompt="a" * 100_001)
     np.savez(tmp_path / "in/huge_center.npz", **arrays | {"intrinsics": (90, 90, 1.7e308, 32)})
 
-    annotate(f"npz:{tmp_path}/in", tmp_path / "out")
+    annotate(f"npz:{tmp_path}/in", tmp_path / "out", code=1)
 
     clip = only_clip(tmp_path / "out")
     assert clip.caption == "caf\ufffd"

@@ -74,7 +74,7 @@ def test_damaged_mask_fails_only_its_clip(tmp_path):
     images = {f"{t:05d}.png": label_writers.encode_png(mask) for t, mask in enumerate(masks)}
     label_writers.write_zip(tmp_path / "mask/a.zip", images | {"00007.png": b"damaged"})
 
-    annotate(write_list(tmp_path, path, fx=""), tmp_path / "out")
+    assert "1 of 2 clips failed" in annotate(write_list(tmp_path, path, fx=""), tmp_path / "out", code=1)
 
     assert [row["first_frame"] for row in index_rows(tmp_path / "out")] == [0]
     assert [row["first_frame"] for row in index_rows(tmp_path / "out", "failed")] == [5]

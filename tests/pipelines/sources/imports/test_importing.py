@@ -51,7 +51,7 @@ def imported(tmp_path_factory):
     (folder / "intrinsics/panorama_camera.txt").write_text("0: PANORAMA\n")
 
     out = tmp_path_factory.mktemp("imported") / "out"
-    annotate(f"vipe:{folder}", out)
+    assert "3 of 4 videos failed" in annotate(f"vipe:{folder}", out, code=1)
     return out
 
 
