@@ -19,7 +19,7 @@ from ...annotate.ingest import cut as cutting
 from ...annotate.ingest import cut_list
 from ...annotate.ingest.video_options import KnownCamera
 from ...annotate.networks import sharing, weights
-from ...shared import files, shards, video
+from ...shared import files, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError, UnreadInput
 from ...shared.files import url_secrets
@@ -28,6 +28,7 @@ from ...shared.process.clock import Clock
 from ...shared.shards import sketch
 from ..dataset import packing
 from ..dataset.batch import read_source_hash, write_source_hash
+from ..dataset.video_cache import VideoCache
 from ..engine.tasks import Task
 from ..engine.workers import calls
 from ..maintain.label_changes import HASH_SEPARATOR
@@ -75,7 +76,7 @@ class VideoClips:
         if self._keeps_frames:
             self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
 
-    def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
+    def cut(self, entry: Entry, to: str, is_wanted: IsWanted, cache: VideoCache | None = None) -> str:
         """Cuts a video into clips, and writes the list of those that `is_wanted` accepts to the URI `to`.
 
         Returns a description of any part of the video that could not be used. Raises InputError with the reason if the
@@ -91,8 +92,8 @@ class VideoClips:
             scores = note.scores
             recording = note.recording
         metadata = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as, "raw_fps": entry.fps}
-        source_video = video.probe(
-            entry.uri, decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
+        source_video = (cache or VideoCache(entry)).probe(
+            decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
         )
         camera = self._find_calibration(entry)
         matched = None
@@ -162,11 +163,11 @@ class SceneClips:
         self.truth = dataset.kind
         self._open = functools.lru_cache(maxsize=2)(functools.partial(open_for_cutting, dataset, cut=recipe.cut))
 
-    def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
+    def cut(self, entry: Entry, to: str, is_wanted: IsWanted, cache: VideoCache | None = None) -> str:
         """Cuts a scene with ground truth into clips, and writes the list of those that `is_wanted` accepts to `to`.
 
         Returns a description of any frames that could not be used. Raises InputError if the scene is excluded, or if
-        its labels fail a consistency check.
+        its labels fail a consistency check. A scene has no time ranges, and so no use for the `cache`.
         """
         # not at the top: they import torch, which a worker that only cuts videos does not need
         from ...annotate.datasets.importing import clips as importing
@@ -283,7 +284,9 @@ class TaskRunner:
                 raise files.StorageError(f"{self._source}: is gone") from None
             raise
 
-    def _cut(self, *, entry: dict[str, Any], to: str, dataset_folder: str | None = None) -> dict[str, Any]:
+    def _cut(
+        self, *, entry: dict[str, Any], to: str, dataset_folder: str | None = None, cache_folder: str | None = None
+    ) -> dict[str, Any]:
         """Cuts a video into clips, writes their list to the URI `to`, and saves the video's SHA-256 beside it.
 
         Clips that the user removed from `dataset_folder` are omitted. Returns the clips, and a description of any
@@ -295,10 +298,11 @@ class TaskRunner:
         url_secrets.remember(video_entry.signed)
         url_secrets.remember(video_entry.signed_label_file)
 
-        if sha256 := video_entry.hash_content():
+        cache = VideoCache(video_entry, cache_folder)
+        if sha256 := cache.hash_content():
             write_source_hash(to.rpartition("/")[0], video_entry, sha256)
         is_wanted = self._read_removed(dataset_folder).clip_filter(video_entry.uri, sha256)
-        unused = self._clip_source(video_entry.dataset).cut(video_entry, to, is_wanted)
+        unused = self._clip_source(video_entry.dataset).cut(video_entry, to, is_wanted, cache)
         return {"clips": cut_list.read(to)} | ({"unused": unused} if unused else {})
 
     def _annotate(

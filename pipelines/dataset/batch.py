@@ -26,7 +26,7 @@ from ...shared.shards.row_types import ColumnValues
 from ..engine.config import Fleet
 from ..engine.tasks import TIME_LIMITS, Failure, PendingTask, Task, TaskKind, is_given_up
 from ..sources import Entry
-from . import shard_statistics
+from . import shard_statistics, video_cache
 from .manifest import VideoBatch, estimate_bytes, saved_recipe
 from .progress import Progress
 from .tars import NAME
@@ -201,6 +201,8 @@ class OpenBatch:
                 arguments = CutArguments(
                     entry=self._arguments[key], to=cut_uri(self.folder, key), dataset_folder=self._folders.out
                 )
+                if self.entries[key].tag:
+                    arguments["cache_folder"] = files.join(self._folders.artifacts, video_cache.FOLDER)
                 tasks += self._add_task("cut", key, key, arguments)
         return tasks
 
@@ -543,9 +545,9 @@ def clip_uri(folder: str, clip_id: str) -> str:
 
 
 def remove_leftovers(folder: str, keep: Callable[[str], bool]) -> None:
-    """Deletes the temporary folder of each video batch that `keep` rejects, and `folder` itself if it is then empty."""
+    """Deletes the video cache, the temporary folder of each batch that `keep` rejects, and `folder` if it is empty."""
     if files.exists(folder):
         for batch in (name.strip("/") for name in files.list_folder(folder)):
-            if NAME.fullmatch(batch) and not keep(batch):
+            if batch == video_cache.FOLDER or (NAME.fullmatch(batch) and not keep(batch)):
                 files.remove_folder(files.join(folder, batch))
         files.remove_empty(folder, up_to=os.path.dirname(folder))

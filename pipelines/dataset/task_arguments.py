@@ -19,6 +19,8 @@ class CutArguments(TypedDict):
     """The URI for the list of clips."""
     dataset_folder: NotRequired[str]
     """The dataset folder. Clips that the user has removed from it are not listed again."""
+    cache_folder: NotRequired[str]
+    """For a time range, the folder of the `VideoCache` that it shares with the other ranges of its video."""
 
 
 class AnnotateArguments(TypedDict):

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import threading
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
@@ -25,12 +26,18 @@ class VideoHashCache:
         self._saved: dict[str, list] = json.loads(files.read_bytes(self._uri)) if files.exists(self._uri) else {}
         """Stamp and hash by URI."""
         self._cache = dict(self._saved)
+        self._locks: dict[str, threading.Lock] = {}
+        """A lock for each URI, so that threads which ask for several time ranges of a video read it only once."""
 
     def read(self, entry: Entry) -> str | None:
         """Returns a video's SHA-256, from the cache if the file's size and change time are unchanged.
 
         The result is None for a missing or unusable file, and for a dataset scene without files of its own.
         """
+        with self._locks.setdefault(entry.uri, threading.Lock()):
+            return self._read(entry)
+
+    def _read(self, entry: Entry) -> str | None:
         stamp, sha256 = self._cache.get(entry.uri, (None, None))
         if stamp == entry.stamp:
             return sha256

@@ -36,6 +36,7 @@ from ...engine.workers.pool import InlinePool, WorkerPool
 from .background import RESUME, Background
 from .commits import Commits
 from .display import Display
+from .first_ranges import FirstRanges
 from .placement import Placement
 
 _POLL_S = 0.25
@@ -117,6 +118,7 @@ class Scheduler:
         self._doing: dict[int, str] = {}
         """A phrase for each busy worker."""
         self._cutting = set[PendingTask]()
+        self._first_ranges = FirstRanges()
         self._searched = set[str]()
         """The batches in which first clips are being searched."""
         self._left_out: dict[TaskKind, str] = {}
@@ -238,11 +240,16 @@ class Scheduler:
         If the batch has no work left, it is recorded as finished.
         """
         for pending in tasks:
-            self._placement.add(pending)
+            if not self._first_ranges.hold_back(pending):
+                self._placement.add(pending)
         for pending in batch.pack_tasks(self._tars.has):
             self._commits.reserve(pending.task.key, partial(self._placement.add, pending))
         if batch.is_finished:
             self._commits.finish(batch.name, partial(self._close_batch, batch))
+
+    def _queue_other_ranges(self, ended: PendingTask) -> None:
+        for pending in self._first_ranges.release(ended):
+            self._placement.add(pending)
 
     def _close_batch(self, batch: OpenBatch) -> None:
         del self._open[batch.name]
@@ -362,6 +369,7 @@ class Scheduler:
         self._display.warn_once(value.get("notes", ()))
 
         if task.kind == "cut":
+            self._queue_other_ranges(pending)
             self._refused_videos = 0
             self._display.report_crop(value["clips"])
             self._add_tasks(batch, batch.add_clips(task.key, value["clips"]))
@@ -400,6 +408,8 @@ class Scheduler:
         failure = pending.failures[-1]
         tasks = batch.add_first_clips(first_clips)
         is_given_up = batch.give_up(pending)
+        if is_given_up:
+            self._queue_other_ranges(pending)
 
         if failure.kind == "refused":
             event = "failed"
