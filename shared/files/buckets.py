@@ -46,6 +46,12 @@ FIRST_WAIT_SECONDS = 0.2
 """The wait after the first attempt. It doubles after each attempt, up to `MAX_WAIT_SECONDS`."""
 MAX_WAIT_SECONDS = 20.0
 
+_MAX_KEY_BYTES = 1024
+"""The longest key in S3 and Google Cloud Storage. A server's refusal of a longer one looks like denied access."""
+_PORTABLE_NAME_BYTES = 255
+"""Every usual disk takes a path of this length."""
+_QUOTED_CHARACTERS = 200
+"""A message quotes this much of a path that is too long."""
 _COARSE_NS = 2 * 10**9
 """The coarsest resolution of the modification times that buckets and disks store, in nanoseconds."""
 _SILENCE_SECONDS = 20.0
@@ -69,6 +75,10 @@ class Settings(NamedTuple):
 
 
 _TRANSIENT_ERRNOS = {errno.EAGAIN, errno.EINTR, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ECONNRESET}
+_NAME_ERRNOS = {errno.ENAMETOOLONG, errno.ELOOP, errno.EILSEQ}
+"""Errors that say that a path cannot lead to any file."""
+_NO_FILE_ERRNOS = {errno.ENXIO, errno.EINVAL}
+"""Errors that say that a path leads to something that cannot be read as a file, such as a socket."""
 _BUSY_WORDS = re.compile(r"SLOW_DOWN|THROTTLING|INTERNAL_FAILURE|HTTP status (5\d\d|429)|Status\(INTERNAL", re.I)
 """Matches errors in which a server asks the client to back off."""
 _TRANSIENT_WORDS = re.compile(
@@ -98,7 +108,8 @@ _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP
 def resolve(uri: Uri) -> "tuple[FileSystem, str]":
     """Returns the pyarrow file system of a URI, and the path within it.
 
-    Raises InputError for schemes other than file, s3 and gs, and for a key in a bucket that contains `//`.
+    Raises InputError for schemes other than file, s3 and gs, and for a key in a bucket that contains `//`. Raises
+    NotFound for a key that is too long.
     """
     scheme, path = split(uri)
     if is_web(uri):
@@ -107,7 +118,28 @@ def resolve(uri: Uri) -> "tuple[FileSystem, str]":
         )
     if scheme != "file" and "//" in path:
         raise InputError(f"{os.fspath(uri)}: has an empty name between two slashes, which cannot be read: rename it")
+    if scheme != "file":
+        refuse_overlong_name(uri)
     return connect(scheme, os.getpid(), settings(scheme)), path
+
+
+def refuse_overlong_name(uri: Uri) -> None:
+    """Raises NotFound if a path is too long for its disk or bucket, as when a caption was taken for a file name."""
+    scheme, path = split(uri)
+    if scheme in ("s3", "gs") and len(os.fsencode(path.partition("/")[2])) > _MAX_KEY_BYTES:
+        raise _make_overlong_error(os.fspath(uri))
+
+    if scheme == "file" and len(os.fsencode(path)) > _PORTABLE_NAME_BYTES:
+        try:
+            os.lstat(path)
+        except OSError as error:
+            if error.errno == errno.ENAMETOOLONG:
+                raise _make_overlong_error(path) from None
+
+
+def _make_overlong_error(name: str) -> NotFound:
+    quoted = name if len(name) <= _QUOTED_CHARACTERS else f"{name[:_QUOTED_CHARACTERS]}..."
+    return NotFound(f"{quoted}: no file can have such a long name; check that this is a path, or shorten it")
 
 
 def is_web(uri: Uri) -> bool:
@@ -286,7 +318,7 @@ class _S3:
 def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
     """Runs a storage operation, and retries transient errors with exponential back-off.
 
-    A lasting OSError is raised as `NotFound` or `StorageError`. `verb`, such as "read", is used in the message.
+    A lasting OSError is raised as `explain` converts it. `verb`, such as "read", is used in the message.
     """
     import tenacity
 
@@ -403,7 +435,7 @@ def _retry_seconds(server: Settings, error: OSError) -> float:
 
 @contextlib.contextmanager
 def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
-    """Converts an OSError in the block to a `NotFound` or a `StorageError` with a one-sentence message.
+    """Converts an OSError in the block to an `InputError` or a `StorageError` with a one-sentence message.
 
     Meanwhile, the process's heartbeat reports that it is waiting for storage.
     """
@@ -417,8 +449,10 @@ def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
         heartbeat.signs[heartbeat.WAITS] = was_waiting
 
 
-def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
-    """Converts an OSError of a disk or a bucket to a `NotFound` for a missing file, or else to a `StorageError`.
+def explain(uri: Uri, verb: str, error: OSError) -> InputError | StorageError:
+    """Converts an OSError of a disk or a bucket to a `StorageError`, unless waiting cannot help to read this path.
+
+    That is an `InputError`, and a `NotFound` if the path leads to no file.
 
     The message names the URI without its secrets and says what went wrong. `verb` is the operation, such as "read".
     Finding the cause may take further requests to the bucket.
@@ -441,7 +475,12 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     if isinstance(error, PermissionError) or error.errno == errno.EROFS or _DENIED_WORDS.search(text):
         return StorageError(f"{name}: no permission to {verb} it (check permissions or credentials)")
     reason = error.strerror if error.errno and error.strerror and len(error.strerror) < 80 else text
-    return StorageError(f"{name}: cannot {verb} it: {reason}")
+    message = f"{name}: cannot {verb} it: {reason}"
+    if verb != "write" and error.errno in _NAME_ERRNOS:
+        return NotFound(f"{message}; correct the path")
+    if verb != "write" and error.errno in _NO_FILE_ERRNOS:
+        return InputError(f"{message}, expected an ordinary file")
+    return StorageError(message)
 
 
 def _has_no_bucket(uri: str) -> bool:

@@ -27,15 +27,15 @@ OPEN_HANDLES = 128
 
 def exists(uri: Uri) -> bool:
     """Tells whether a file or folder exists on a disk, in a bucket or at a URL."""
-    if is_web(uri):
-        with contextlib.suppress(NotFound):
-            return size(uri) >= 0
-        return False
-    return stat(uri).type.name != "NotFound"
+    with contextlib.suppress(NotFound):
+        return size(uri) >= 0 if is_web(uri) else stat(uri).type.name != "NotFound"
+    return False
 
 
 def is_folder(uri: Uri) -> bool:
-    return not is_web(uri) and stat(uri).type.name == "Directory"
+    with contextlib.suppress(NotFound):
+        return not is_web(uri) and stat(uri).type.name == "Directory"
+    return False
 
 
 def size(uri: Uri) -> int:
@@ -132,7 +132,7 @@ def has_no_target(link: str) -> bool:
     try:
         os.stat(link)
     except OSError as error:
-        return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+        return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
     return False
 
 
