@@ -194,7 +194,7 @@ class Progress:
                     f"{metric}{{kind={json.dumps(key, ensure_ascii=False)}}} {value[key]:.3f}" for key in sorted(value)
                 ]
             else:
-                lines.append(f"{metric} {float(value):g}")
+                lines.append(f"{metric} {value if isinstance(value, float) else int(value)}")
         return "\n".join(lines) + "\n"
 
 

@@ -157,6 +157,12 @@ def test_metrics_are_in_prometheus_format(out: Path) -> None:
     assert 'worldreel_failed{kind="exception"} 2' in text
 
 
+def test_metrics_keep_all_digits(tmp_path: Path) -> None:
+    Progress(annotated=1_931_143, video_seconds=1_234_567.25, complete=True).write(str(tmp_path))
+    lines = (tmp_path / "metrics.prom").read_text().splitlines()
+    assert {"worldreel_annotated 1931143", "worldreel_video_seconds 1234567.25", "worldreel_complete 1"} <= set(lines)
+
+
 def test_status_rejects_a_folder_that_holds_no_dataset(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="was not written by worldreel annotate"):
         status.show(str(tmp_path))
