@@ -23,7 +23,7 @@ def show(
     """Prints the output of `annotate --dry-run`: the labeling stages, and a forecast of time, disk and downloads.
 
     `recipe` comes from `options.resolve_recipe`. The stages are printed at once, even if the source is unreadable.
-    The forecast takes some seconds.
+    The forecast takes some seconds. Raises InputError if the source exists, but `annotate` would refuse it.
     """
     source = sources.canonical(source)
     source_labels = given_labels.predict(source, recipe, video_folder)
@@ -48,7 +48,7 @@ def show(
             estimates, basis = forecast.estimate(
                 source, files.absolute(out), recipe, limit=limit, address=address, video_folder=video_folder
             )
-        except ValueError as error:
+        except (forecast.SampleError, files.NotFound) as error:
             messages.warning(f"There is no forecast of time and disk space: {error}")
         else:
             rows = estimates + rows

@@ -47,6 +47,10 @@ It was measured with ZoeDepth on real videos.
 _ADVICE = "For a better forecast, label a few videos with `--limit 20`, then repeat this dry run."
 
 
+class SampleError(InputError):
+    """The sampled videos allow no forecast, although others may give clips."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class _ClipCost:
     """The average time and disk space that labeling one clip takes."""
@@ -73,7 +77,7 @@ def estimate(
     """Estimates how many clips a source of videos gives, and the time and disk space that labeling them takes.
 
     Returns the estimates as rows of a table, and sentences that explain how they were made. Raises InputError if the
-    source has no usable videos.
+    source cannot be listed, and SampleError if no sampled video is usable.
     """
     import_labels = recipe.cut.import_labels is not False
     entries = sources.entries(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
@@ -89,7 +93,7 @@ def estimate(
         predictions = clip_counts.predict(sample, recipe)
         usable_videos = [entry for entry, count in zip(sample, predictions.by_video) if count.clips]
         if not usable_videos:
-            raise InputError(f"{source}: no sampled video is readable, long enough and suitable for labeling")
+            raise SampleError(f"{source}: no sampled video is readable, long enough and suitable for labeling")
         sample_clips = sum(count.clips for count in predictions.by_video)
         sample_frames = sum(count.frames for count in predictions.by_video)
         num_clips = num_videos * sample_clips / len(sample)
@@ -167,7 +171,7 @@ def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frame
             basis += "." if is_complete else " without the recipe's networks."
             scale = mean_frames / frames
             return _ClipCost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
-    raise InputError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
+    raise SampleError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
 
 
 def _runs_depth_network(source: str, recipe: AnnotateRecipe, video_folder: str | None) -> bool:

@@ -10,7 +10,7 @@ import pytest
 from huggingface_hub import constants
 
 from tests.support import scene
-from tests.support.command import KNOWN_FOCAL, TINY, terminal_output, worldreel
+from tests.support.command import KNOWN_FOCAL, TINY, refusal, terminal_output, worldreel
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate import overview
 from worldreel.shared import shards
@@ -155,3 +155,16 @@ def test_dry_run_forecasts_clips_and_disk_space_for_a_synthetic_dataset(tmp_path
 )
 def test_sizes_have_a_readable_unit(num_bytes: float, text: str) -> None:
     assert overview.size(num_bytes) == text
+
+
+@pytest.mark.parametrize("content", ["video\n" + "a" * 2_000_000, "name\nwalk.mp4\n"], ids=["long line", "no column"])
+def test_dry_run_refuses_a_list_that_annotate_refuses(content: str, tmp_path: Path) -> None:
+    (tmp_path / "list.csv").write_text(content)
+    command = ("annotate", tmp_path / "list.csv", tmp_path / "out", *EMBEDDED)
+    assert refusal(*command, "--dry-run") == refusal(*command)
+
+
+def test_dry_run_only_warns_if_the_list_can_be_read_but_its_sample_gives_no_forecast(tmp_path: Path) -> None:
+    (tmp_path / "walk.mp4").write_text("no video")
+    (tmp_path / "list.csv").write_text("video\nwalk.mp4\n")
+    assert "no forecast" in terminal_output("annotate", tmp_path / "list.csv", tmp_path / "out", *EMBEDDED, "--dry-run")
