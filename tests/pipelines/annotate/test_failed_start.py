@@ -9,12 +9,15 @@ import pytest
 
 from tests.support import videos
 from tests.support.command import KNOWN_FOCAL, TINY, refusal, terminal_output, worldreel
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 from worldreel.annotate.depth.transformers import ZOE_DEPTH
+from worldreel.annotate.flow.sea_raft import SeaRaft
 from worldreel.annotate.networks import weights
 from worldreel.pipelines import recipes
-from worldreel.pipelines.annotate import worker
+from worldreel.pipelines.annotate import pools, worker
 from worldreel.pipelines.dataset import manifest
-from worldreel.shared import shards
+from worldreel.shared import files, shards
 from worldreel.shared.errors import InputError
 
 VIDEO = Path(__file__).parents[2] / "released" / "orbit.mp4"
@@ -179,6 +182,31 @@ def test_a_new_folder_forgets_a_recipe_that_skipped_every_clip(out: Path) -> Non
 
     worldreel("annotate", VIDEO, out.with_name("new"), "--recipe=embedded", *QUICK)
     assert read_shards(out) == read_shards(out.with_name("new")) != {}
+
+
+def test_a_forgotten_recipe_does_not_keep_the_revision_of_its_weights(
+    out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pools, "_WORKER", "tests.support.workers.quick:QuickWorker")
+    monkeypatch.setattr(weights, "_pinned", {})
+    recipe = quick.recipe().changed(flow=SeaRaft(gpus=0))
+    (network,) = recipe.flow.networks()
+    cache = tmp_path / "hub" / f"models--{network.source.replace('/', '--')}"
+    source = folder_with_dark_video(tmp_path)
+
+    def annotate_with_newest(revision: str) -> None:
+        weights.pin({})  # as in a new process
+        files.write_whole(cache / "snapshots" / revision / network.file, b"")
+        files.write_whole(cache / "refs" / "main", revision.encode())
+        run_annotate(source, out, recipe, inline=True, start_pool=None)
+
+    with pytest.raises(InputError, match="gave no annotated clip"):
+        annotate_with_newest("a" * 40)
+    assert weights.get(network).parent.name == "a" * 40
+
+    quick.video(source / "walk.mp4", 0)
+    annotate_with_newest("b" * 40)
+    assert weights.get(network).parent.name == "b" * 40
 
 
 @pytest.mark.slow
