@@ -38,6 +38,7 @@ nav:
       - reference/checks.md
       - reference/python-api.md
       - reference/inputs.md
+      - reference/limits.md
       - reference/label-formats.md
       - reference/data-format.md
   - For contributors: [contributing/engine.md, contributing/benchmark.md]

@@ -71,8 +71,16 @@ def read_recipe(uri: str, *, advise: bool = False) -> CurateRecipe:
 
     In a file that lists all options, those are the values that differ from their default.
 
-    With `advise`, a warning names its outdated options. Raises InputError if the file is missing or invalid.
+    With `advise`, a warning names its outdated options, and its numbers must be within the limits. Raises InputError
+    if the file is missing or invalid.
     """
+    recipe = _parse_recipe(uri, advise=advise)
+    if advise:
+        recipe.check_limits(precedence.list_explicit_paths(recipe), where=uri)
+    return recipe
+
+
+def _parse_recipe(uri: str, *, advise: bool) -> CurateRecipe:
     options = yaml_text.read_mapping(uri)
     if _EXTENDS in options:
         if (base := options.pop(_EXTENDS)) != "default":

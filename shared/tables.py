@@ -24,16 +24,9 @@ from urllib.parse import unquote
 import numpy as np
 from jaxtyping import Float64
 
-from . import files
+from . import files, limits
 from .errors import InputError
 from .files import url_secrets
-
-MAX_CELL = 100_000
-"""Maximum number of characters in one cell."""
-MAX_LINE = 1_000_000
-"""Maximum number of characters in one line."""
-MAX_DOCUMENT = 100 << 20
-"""Maximum size of a file that is read at once, such as a JSON list. Longer lists must be JSON Lines or Parquet."""
 
 CAPTIONS = ("caption", "text", "prompt")
 """Names of columns with captions of videos. If several hold a value, the first counts."""
@@ -326,7 +319,7 @@ def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
 def lines(uri: str, *, keeps_zero_bytes: bool = False, keeps_raw_bytes: bool = False) -> Iterator[str]:
     """Yields the lines of a text file with their line endings.
 
-    Raises InputError if the file is not Unicode text, or if a line exceeds `MAX_LINE`.
+    Raises InputError if the file is not Unicode text, or if a line exceeds `limits.MAX_LINE`.
 
     Args:
         keeps_zero_bytes: Passes zero bytes after the first line on to the caller. Otherwise they mean binary data.
@@ -334,8 +327,8 @@ def lines(uri: str, *, keeps_zero_bytes: bool = False, keeps_raw_bytes: bool = F
     """
     for number, line in enumerate(_decode_lines(uri), 1):
         where = f"{uri}, line {number}"
-        if len(line) > MAX_LINE:
-            raise InputError(f"{where}: is longer than {MAX_LINE:,} characters, which is the limit for one line")
+        if len(line) > limits.MAX_LINE:
+            raise InputError(f"{where}: is longer than {limits.MAX_LINE:,} characters, which is the limit for one line")
         if "\0" in line and (number == 1 or not keeps_zero_bytes):
             raise InputError(f"{where}: {_ZERO_BYTE}")
         if not keeps_raw_bytes and _UNDECODED_BYTE.search(line):
@@ -344,7 +337,7 @@ def lines(uri: str, *, keeps_zero_bytes: bool = False, keeps_raw_bytes: bool = F
 
 
 def _decode_lines(uri: str) -> Iterator[str]:
-    """Yields the lines of a file without checking them. One that is too long ends after `MAX_LINE` + 1 characters."""
+    """Yields the lines of a file without checking them. One that is too long ends just after the limit."""
     with files.open_input(uri) as stream:
         start = stream.peek(4)[:4]
         if start in _SPREADSHEETS:
@@ -356,7 +349,7 @@ def _decode_lines(uri: str) -> Iterator[str]:
         # A strict decoder fails for a whole block, and could not name the line.
         text = io.TextIOWrapper(stream, json.detect_encoding(start), errors="surrogateescape", newline="")
         try:
-            while line := text.readline(MAX_LINE + 1):
+            while line := text.readline(limits.MAX_LINE + 1):
                 yield line
         except UnicodeError:
             raise _make_encoding_error(uri) from None
@@ -416,7 +409,7 @@ def begins_with_word(line: str) -> bool:
     return word[:1].isalpha() and word.lower() not in ("nan", "inf", "infinity")
 
 
-def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:
+def read_text(uri: str, max_bytes: int = limits.MAX_DOCUMENT_BYTES) -> str:
     """Reads a whole text file. Raises InputError if it is not text, or is larger than `max_bytes`."""
     if (size := files.size(uri)) > max_bytes:
         raise InputError(f"{uri}: has {size >> 10:,} kB, expected {max_bytes >> 10:,} kB at most")
@@ -548,7 +541,7 @@ def _quoted_texts(broken_json: str) -> list[str]:
 
 def _describe_csv_error(error: csv.Error, num_lines: int) -> str:
     if "field limit" in str(error) and num_lines == 1:
-        return f"a cell holds a longer text than the limit of {MAX_CELL:,} characters"
+        return f"a cell holds a longer text than the limit of {limits.MAX_CELL:,} characters"
     return f"{error}; close every quote, and write a quote within a text twice"
 
 
@@ -559,9 +552,9 @@ def _make_encoding_error(where: str) -> EncodingError:
 def _make_row(where: str, cells: dict[str, Any], decimal_comma: bool = False) -> Row | BadRow:
     """Creates a table row from its cells, or a `BadRow` if a cell exceeds the length limit."""
     for name, value in cells.items():
-        if isinstance(value, str) and len(value) > MAX_CELL:
+        if isinstance(value, str) and len(value) > limits.MAX_CELL:
             description = f"a text of {len(value):,} characters"
-            problem = f"column {name} holds {description}, expected {MAX_CELL:,} characters at most"
+            problem = f"column {name} holds {description}, expected {limits.MAX_CELL:,} characters at most"
             return BadRow(where=where, problem=problem, fragments=list(map(str, cells.values())))
     return Row(where=where, cells=cells, decimal_comma=decimal_comma)
 

@@ -5,6 +5,7 @@ optical axis, OpenCV's axes and `world_from_cam`. To add a dataset, write its fi
 `pipelines/sources/datasets.py`.
 """
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -14,7 +15,7 @@ from typing import ClassVar, Protocol, runtime_checkable
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
-from ...shared import tables
+from ...shared import limits, tables
 from ...shared.clip import AnnotatedClip
 from ...shared.config import Config
 from ...shared.errors import InputError
@@ -275,9 +276,13 @@ def place_below(root: str, uri: str) -> str:
 def scene_numbers(kind: str, text: str) -> range:
     """Parses which scenes to generate: `1000` is 0 to 999, `100-199` is 100 to 199."""
     first, _, last = text.rpartition("-")
-    if not (first or "0").isdigit() or not last.isdigit():
+    if not re.fullmatch(r"(\d{0,18}-)?\d{1,18}", text):
         raise InputError(f"{kind}:{text}: expected a number of scenes, or a range such as 100-199")
-    return range(int(first), int(last) + 1) if first else range(int(last))
+
+    numbers = range(int(first), int(last) + 1) if first else range(int(last))
+    if len(numbers) > limits.MAX_SYNTHETIC_SCENES:
+        raise InputError(f"{kind}:{text}: is {len(numbers):,} scenes, expected at most {limits.MAX_SYNTHETIC_SCENES:,}")
+    return numbers
 
 
 def _matches(path: str, pattern: str) -> bool:

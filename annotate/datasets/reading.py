@@ -15,10 +15,10 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Int64, UInt8
 
-from ...shared import files, tables
+from ...shared import files, limits, tables
 from ...shared.errors import InputError
 from ...shared.files.npz import open_npz
-from ...shared.video import exr
+from ...shared.video import exr, image_header
 from .dataset import Facts
 
 _CHUNK = 1 << 20
@@ -83,6 +83,7 @@ def _decode_image(data: bytes, name: str, mode: int) -> np.ndarray:
     """Decodes the bytes of an image file with the OpenCV flag `mode`. Raises an InputError that begins with `name`."""
     import cv2
 
+    image_header.check_size(data, name, limits.MAX_DATASET_IMAGE_PIXELS)
     try:
         image = cv2.imdecode(np.frombuffer(data, np.uint8), mode) if data else None
     except cv2.error:
@@ -110,8 +111,10 @@ def read_instance_ids(uri: str) -> np.ndarray:
     """Reads instance IDs: the gray values or palette indices of an image, or one ID per color."""
     from PIL import Image, UnidentifiedImageError
 
+    data = files.read_bytes(uri)
+    image_header.check_size(data, uri)
     try:
-        with Image.open(io.BytesIO(files.read_bytes(uri))) as image:
+        with Image.open(io.BytesIO(data)) as image:
             values = np.array(image)
     except (UnidentifiedImageError, OSError) as error:
         raise InputError(f"{uri}: cannot be decoded as an image ({type(error).__name__})") from None

@@ -227,7 +227,8 @@ class LoadedGeometryCrafter:
             latents = gc.determ(networks, encoded, *windows)
         else:
             shape = (min(config.window, len(frames)), *encoded.video.shape[1:])
-            noise = torch.randn(shape, generator=torch.Generator().manual_seed(config.seed)).to(frames.device)
+            generator = torch.Generator().manual_seed(config.seed % 2**64)
+            noise = torch.randn(shape, generator=generator).to(frames.device)
             latents = gc.diff(networks, encoded, *windows, noise, steps=config.steps, guidance=config.guidance)
 
         return gc.decode(networks, latents, size, config.decode_chunk, fixed_focal=config.fixed_focal)

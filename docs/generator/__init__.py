@@ -6,10 +6,10 @@ The result is committed, so that it can be read on GitHub. Run `make reference` 
 import re
 from pathlib import Path
 
-from . import checks, commands, options, python_api
+from . import checks, commands, limits, options, python_api
 
 ROOT = Path(__file__).resolve().parents[2]
-_PAGES = {"commands": commands, "options": options, "checks": checks, "python-api": python_api}
+_PAGES = {"commands": commands, "options": options, "checks": checks, "python-api": python_api, "limits": limits}
 _NOTICE = "<!-- Generated from the code by `make reference`. Edit the docstrings and help texts, not this file. -->"
 _INCLUDE = re.compile(r"^(<!-- include: (\S+) -->\n```\w*\n).*?^```$", re.MULTILINE | re.DOTALL)
 

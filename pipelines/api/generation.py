@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from ...shared import limits
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.process import messages
@@ -87,4 +88,5 @@ def _read_image(image: PathLike | np.ndarray) -> np.ndarray:
         raise InputError(
             f"an image is {image.dtype} of shape {image.shape}, expected uint8 RGB of shape (height, width, 3)"
         )
+    limits.check_image_size("an image", image.shape[0], image.shape[1])
     return image

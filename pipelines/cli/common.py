@@ -7,6 +7,7 @@ from typing import Annotated, Any, get_args
 
 import typer
 
+from ...shared import limits
 from ...shared.errors import InputError
 from ...shared.version import version
 from .command_classes import Command, Group
@@ -50,12 +51,15 @@ def _with_validated_arguments(function: Callable[..., Any]) -> Callable[..., Any
 def _validate_argument(value: Any, parameter: inspect.Parameter) -> Any:
     """Validates a command-line argument, and returns it with `file://` and `~` expanded.
 
-    Raises InputError if it is empty although its default is not "", or if it is a URL where a local path is needed.
+    Raises InputError if it is empty although its default is not "", if it is a URL where a local path is needed, or if
+    it is a number beyond its limit.
     """
     from ...shared.files import paths
 
     if isinstance(value, list):
         return [_validate_argument(element, parameter) for element in value]
+    if isinstance(value, int | float):
+        limits.check_number(f"--{parameter.name.replace('_', '-')}", parameter.name, value)
     if not isinstance(value, str):
         return value
 

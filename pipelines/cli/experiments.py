@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from ...shared import limits
 from ...shared.errors import InputError
 from .common import LOCAL, JudgeWith, Out, SetSweep, SetTrain, evaluate_app
 from .evaluate import I3D, Inception
@@ -51,9 +52,12 @@ def ablate(
 
 def _parse_seeds(text: str) -> list[int]:
     try:
-        return [int(seed) for seed in text.split(",")]
+        seeds = [int(seed) for seed in text.split(",")]
     except ValueError:
         raise InputError(f"--seeds {text}: expected integers separated by commas, such as 0,1,2") from None
+    for seed in seeds:
+        limits.check_number("--seeds", "seeds", seed)
+    return seeds
 
 
 @evaluate_app.command(rich_help_panel="Experiments")

@@ -11,12 +11,13 @@ import numpy as np
 import torch
 from jaxtyping import UInt8
 
-from ...shared import files
+from ...shared import files, limits
 from ...shared.clip import AnnotatedClip
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.process import device, messages
+from ...shared.process.limits import memory_gib
 from ...train.config import Generator, Joint, Size, TrainRecipe
 from ...train.config.model import SHIPPED
 from ...train.config.upgrade import load_train_recipe
@@ -38,6 +39,8 @@ LARGE_MODEL_BYTES = 1 << 30
 """A model with larger files would take hours on a CPU."""
 SCALE_OPTION = "--camera-scale"
 """The key under which the camera scale is stored with a generated clip. No plug-in's condition can have this name."""
+_MIN_BYTES_PER_PIXEL = 20
+"""The main memory that a generated clip needs for its colors, depth and scene flow alone."""
 
 Image = UInt8[np.ndarray, "H W 3"]
 
@@ -73,6 +76,8 @@ class ClipGenerator:
             camera_scale: The default factor for the translations of a camera path.
         """
         requests.check_camera_scale(camera_scale, "the camera scale")
+        limits.check_number("the camera scale", "camera_scale", camera_scale)
+        limits.check_number("the number of frames", "frames", frames or 0)
         root, folder = locate(run, step)
         candidates = (path for entry in integrity.LOADED for path in (folder / entry, *folder.glob(f"{entry}/*")))
         model_files = sorted(path for path in candidates if path.is_file())
@@ -125,6 +130,7 @@ class ClipGenerator:
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         overlap, count = self._plan_windows(size)
         frames = self._frames or overlap + count * (size.frames - overlap)
+        _check_memory(frames, size)
 
         texts = {**self._default_texts, **texts}
         values = {name: self._read(name, text, frames, size.height, size.width) for name, text in texts.items()}
@@ -241,6 +247,16 @@ class ClipGenerator:
         all_prompts = [*prompts, *((None, later) for later in self._then)]
         for note in (*notes, *input_warnings.describe_prompts(self._models, self._sampler, all_prompts)):
             log.warning(note)
+
+
+def _check_memory(frames: int, size: Size) -> None:
+    """Raises InputError if a generated clip of this length cannot fit in main memory."""
+    needed_gib = frames * size.height * size.width * _MIN_BYTES_PER_PIXEL / 2**30
+    if needed_gib > (available_gib := memory_gib()):
+        raise InputError(
+            f"{frames:,} frames of {size.width} x {size.height} need at least {needed_gib:.1f} GiB of memory, but this "
+            f"machine has {available_gib:.1f} GiB. Lower --frames."
+        )
 
 
 def locate(run: str | None, step: int | None = None) -> tuple[AnyPath, Path]:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from ...shared import tables
+from ...shared import limits, tables
 from ...shared.errors import InputError
 from ...shared.geometry.distortion import COEFFICIENTS, Model
 from ...shared.shards.index import SCORE
@@ -104,6 +104,8 @@ def read_fps(row: tables.Row, columns: Mapping[str, str]) -> float | None:
     fps = int(fraction[1]) / int(fraction[2]) if fraction else read_number(row, columns["fps"], "fps")
     if fps is not None and fps <= 0:
         raise InputError(f"{row.where}: fps is {fps:g}, expected a frame rate above 0")
+    if fps is not None:
+        limits.check_number(f"{row.where}: fps", "fps", fps)
     return fps
 
 
@@ -137,6 +139,11 @@ def read_camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
             raise InputError(
                 f"{row.where}: {name} is {values[name]:g}, expected a value in pixels of the video's frames. "
                 "Convert a focal length in millimeters to pixels, or give `fov` instead."
+            )
+    for name in ("fx", "fy", "cx", "cy"):
+        if abs(values.get(name, 0)) > limits.MAX_INTRINSICS_PX:
+            raise InputError(
+                f"{row.where}: {name} is {values[name]:g}, expected at most {limits.MAX_INTRINSICS_PX:,} pixels"
             )
 
     if coefficients or model == "fisheye":

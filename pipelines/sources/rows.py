@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from ...shared import files, tables
+from ...shared import files, limits, tables
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.process import terminal
@@ -146,8 +146,8 @@ def _read_split(row: tables.Row) -> str:
 def check_caption(where: str, caption: str) -> str:
     """Returns the caption without surrounding blanks. Raises InputError if it is too long."""
     caption = caption.strip()
-    if len(caption) > tables.MAX_CELL:
-        raise InputError(f"{where}: has a caption of {len(caption):,} characters, expected {tables.MAX_CELL:,} at most")
+    if len(caption) > limits.MAX_CELL:
+        raise InputError(f"{where}: has a caption of {len(caption):,} characters, expected {limits.MAX_CELL:,} at most")
     return caption
 
 

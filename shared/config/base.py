@@ -2,12 +2,14 @@
 
 import hashlib
 import json
+from collections.abc import Container, Iterator
 from enum import Enum
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
 from pydantic import BaseModel, ConfigDict, field_validator
 
+from .. import limits
 from ..files import paths, url_secrets
 
 R = TypeVar("R", bound="Config")
@@ -51,6 +53,23 @@ class Config(BaseModel):
         copy.model_fields_set.difference_update(dict(self).keys() - self.model_fields_set - updates.keys())
         return copy
 
+    def check_limits(self, paths: Container[str], *, where: str, prefix: str = "") -> None:
+        """Raises InputError if one of the options at the dotted `paths` holds a number beyond its limit.
+
+        This is no validator, because what a folder has stored must load, whatever it holds. A plug-in's own options
+        are not checked, because their names may mean something else. Messages begin with the location `where`.
+        """
+        bases = (base for base in type(self).__mro__ if issubclass(base, Config))
+        own_names = {name for base in bases if base.__module__.startswith("worldreel.") for name in base.model_fields}
+        for name, option in self:
+            if prefix + name not in paths:
+                continue
+            for path, value in _flatten(prefix + name, option):
+                if isinstance(value, Config):
+                    value.check_limits(paths, where=where, prefix=f"{path}.")
+                elif isinstance(value, int | float) and name in own_names:
+                    limits.check_number(f"{where}: {path}", name, value)
+
     def implied_by(self, path: str, value: Any) -> dict[str, Any]:
         """Returns the other options of this group that `--set path=value` changes, unless the user sets them too."""
         return {}
@@ -62,6 +81,15 @@ class Config(BaseModel):
     def defaults_of(self, mark: Tuning) -> dict[str, Any]:
         """Returns the default value of each option that is annotated with `mark`."""
         return {name: field.default for name, field in type(self).model_fields.items() if mark in field.metadata}
+
+
+def _flatten(path: str, option: Any) -> Iterator[tuple[str, Any]]:
+    """Yields the dotted path and the value of an option, or of each of its entries if it is a list or a mapping."""
+    if isinstance(option, tuple | list | dict):
+        for key, entry in option.items() if isinstance(option, dict) else enumerate(option):
+            yield from _flatten(f"{path}.{key}", entry)
+    else:
+        yield path, option
 
 
 def differences(before: Any, now: Any, path: str = "") -> dict[str, tuple[Any, Any]]:

@@ -34,7 +34,8 @@ def load(
         overrides: Assignments such as `phases.1.steps=500`. A number in the path is a list index, and the index
             after the last appends an entry. Changing a `kind` resets its group to the new kind's defaults.
         old_options: The options of earlier releases that `base` may have. They are not accepted in `overrides`.
-        advise: Whether to log what to write instead of those options.
+        advise: Whether `base` is the user's, and not what a folder has stored. Its numbers must then be within the
+            limits, like those of `overrides`, and a warning says what to write instead of its old options.
         name: What messages call a `base` that is no file.
 
     Raises:
@@ -54,6 +55,7 @@ def load(
         if advice and advise:
             warn_of_old_options(name, advice)
     set_paths = precedence.list_explicit_paths(base if isinstance(base, Config) else tree)
+    given_paths = set_paths if advise else set[str]()
 
     # Options that an override implies come first, so that explicit overrides win.
     if overrides:
@@ -68,6 +70,7 @@ def load(
         _apply_override(tree, override)
         path, value = _parse_override(override)
         set_paths = _with_path_set(set_paths, path, value)
+        given_paths = _with_path_set(given_paths, path, value)
 
         # A new `kind` has cleared its group, so repeat the earlier overrides of that group.
         if path.endswith(".kind"):
@@ -76,9 +79,11 @@ def load(
                     _apply_override(tree, earlier)
 
     try:
-        return precedence.with_explicit_paths(model.model_validate(tree), set_paths)
+        recipe = model.model_validate(tree)
     except ValidationError as error:
         raise InputError(f"{name}: {explain(model, tree, error)}") from None
+    recipe.check_limits(given_paths, where=name)
+    return precedence.with_explicit_paths(recipe, set_paths)
 
 
 def _is_valid(model: type[Config], tree: dict[str, Any]) -> bool:

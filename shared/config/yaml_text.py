@@ -5,18 +5,26 @@ from typing import Any
 import yaml
 from pydantic_core import to_jsonable_python
 
+from .. import limits
 from ..errors import InputError
 from ..version import version
 from .base import Config
 
-MAX_BYTES = 256 << 10
-"""Maximum size of a recipe file. The largest built-in recipe has 20 kB."""
-MAX_DEPTH = 20
-"""Maximum nesting depth of options."""
-MAX_VALUES = 20_000
-"""Maximum number of values in a recipe, with its aliases expanded."""
 _LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 """PyYAML's safe classes, in C where it has them: those are about ten times as fast."""
+_TIMESTAMP = "tag:yaml.org,2002:timestamp"
+_MAX_INTEGER_BITS = 1000
+"""A longer integer cannot be converted to a float, and a much longer one cannot even be printed."""
+
+
+class _RecipeLoader(_LOADER):
+    """Reads `2024-12-05` as text, because no option is a date, and a file may have such a name."""
+
+
+_RecipeLoader.yaml_implicit_resolvers = {
+    start: [(tag, pattern) for tag, pattern in resolvers if tag != _TIMESTAMP]
+    for start, resolvers in _LOADER.yaml_implicit_resolvers.items()
+}
 
 
 def is_file_name(name: str) -> bool:
@@ -40,7 +48,7 @@ def read_mapping(uri: str) -> dict[str, Any]:
 def read_text(uri: str) -> str:
     from .. import tables  # not at the top: it imports numpy, which a recipe in Python does not need
 
-    return tables.read_text(uri, max_bytes=MAX_BYTES)
+    return tables.read_text(uri, max_bytes=limits.MAX_RECIPE_BYTES)
 
 
 def parse_yaml(text: str, where: str) -> Any:
@@ -48,9 +56,10 @@ def parse_yaml(text: str, where: str) -> Any:
 
     Invalid text raises an InputError of one sentence, which begins with the location `where`.
     """
-    too_deep = f"{where}: is nested deeper than {MAX_DEPTH} levels, the most that a recipe may have"
+    too_deep = f"{where}: is nested deeper than {limits.MAX_RECIPE_DEPTH} levels, the most that a recipe may have"
+    bad_value = f"{where}: holds a number with too many digits, or a value that does not fit its tag"
     try:
-        tree = yaml.load(text, Loader=_LOADER)
+        tree = yaml.load(text, Loader=_RecipeLoader)
     except RecursionError:
         raise InputError(too_deep) from None
     except yaml.YAMLError as error:
@@ -60,6 +69,8 @@ def parse_yaml(text: str, where: str) -> Any:
             raise InputError(too_deep) from None
         location = f" in line {mark.line + 1}" if mark is not None else ""
         raise InputError(f"{where}: not YAML ({problem}{location})") from None
+    except (ValueError, LookupError, AttributeError):  # PyYAML passes on the errors of converting a value
+        raise InputError(bad_value) from None
 
     # Aliases can make a short text expand without bound, so the limits apply to the parsed tree.
     nodes = [(tree, 0)]
@@ -67,10 +78,14 @@ def parse_yaml(text: str, where: str) -> Any:
     while nodes:
         node, depth = nodes.pop()
         count += 1
-        if depth > MAX_DEPTH:
+        if depth > limits.MAX_RECIPE_DEPTH:
             raise InputError(too_deep)
-        if count > MAX_VALUES:
-            raise InputError(f"{where}: holds more than {MAX_VALUES:,} values, the most that a recipe may have")
+        if count > limits.MAX_RECIPE_VALUES:
+            raise InputError(
+                f"{where}: holds more than {limits.MAX_RECIPE_VALUES:,} values, the most that a recipe may have"
+            )
+        if isinstance(node, int) and node.bit_length() > _MAX_INTEGER_BITS:
+            raise InputError(bad_value)
         if isinstance(node, dict | list):
             children = node.values() if isinstance(node, dict) else node
             nodes += [(child, depth + 1) for child in children]

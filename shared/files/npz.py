@@ -17,12 +17,12 @@ from typing import Any
 
 import numpy as np
 
+from .. import limits
 from ..errors import InputError
 from ..process import heartbeat
 from . import zips
 
 _MAX_HEADER_BYTES = 4096
-_MAX_AXIS_LENGTH = 10_000_000
 _MAX_TEXT_BYTES = 16 << 20
 _BLOCK_BYTES = 1 << 20
 _LOCAL_HEADER = struct.Struct("<26xHH")
@@ -65,7 +65,7 @@ class NpzFile:
             )
             raise InputError(f"{self.uri}: is not an npz of plain numbers, because `{name}` holds {content}")
         stored_bytes = self._members[name].file_size - header.offset
-        has_plausible_axes = all(0 <= length <= _MAX_AXIS_LENGTH for length in header.shape)
+        has_plausible_axes = all(0 <= length <= limits.MAX_AXIS_LENGTH for length in header.shape)
         if header.num_bytes != stored_bytes or not has_plausible_axes:
             raise InputError(
                 f"{self.uri}: is damaged, because `{name}` announces the shape {header.shape}, but holds "
@@ -78,7 +78,7 @@ class NpzFile:
         header = self._read_unchecked_header(name)
         return None if header.dtype.hasobject else header.shape
 
-    def read(self, name: str, *, allows_text: bool = False, max_bytes: int = zips.MAX_BYTES) -> np.ndarray:
+    def read(self, name: str, *, allows_text: bool = False, max_bytes: int = limits.MAX_MEMBER_BYTES) -> np.ndarray:
         """Reads a whole array of the npz file as read-only. Raises InputError if it is larger than `max_bytes`."""
         header = self.read_header(name, allows_text=allows_text)
         self._check_size(name, header, header.num_bytes, max_bytes)
@@ -103,7 +103,7 @@ class NpzFile:
         return array.tobytes().decode(encoding, errors="replace").rstrip("\0")
 
     def read_frames(
-        self, name: str, indices: Iterable[int], *, max_bytes: int = zips.MAX_BYTES
+        self, name: str, indices: Iterable[int], *, max_bytes: int = limits.MAX_MEMBER_BYTES
     ) -> Iterator[np.ndarray]:
         """Yields single frames of an array in the npz file, by their indices along its first axis. Do not modify them.
 

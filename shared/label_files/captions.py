@@ -2,7 +2,7 @@
 
 import re
 
-from .. import tables
+from .. import limits
 from ..errors import InputError
 
 
@@ -13,8 +13,8 @@ def repair_unicode(text: str) -> str:
 
 def clean_caption(uri: str, caption: str) -> str:
     """Returns the caption as valid Unicode. Raises InputError, naming the file `uri`, if it is too long."""
-    if len(caption) > tables.MAX_CELL:
+    if len(caption) > limits.MAX_CELL:
         raise InputError(
-            f"{uri}: has a caption of {len(caption):,} characters, expected {tables.MAX_CELL:,} at most. Shorten it."
+            f"{uri}: has a caption of {len(caption):,} characters, expected {limits.MAX_CELL:,} at most. Shorten it."
         )
     return repair_unicode(caption)

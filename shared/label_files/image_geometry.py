@@ -5,13 +5,12 @@ import math
 import numpy as np
 from jaxtyping import Float64
 
+from .. import limits
 from ..errors import InputError
 
 Size = tuple[int, int]
 """Height and width in pixels."""
 
-_MAX_MAP_SIDE = 8192
-_MAX_INTRINSICS_PX = 1e7
 _MIN_FOV_DEG, _MAX_FOV_DEG = 0.5, 170.0
 MAX_OFF_CENTER = 0.15
 """The largest usual distance of a principal point from the image's center, as a share of half a side."""
@@ -149,18 +148,20 @@ def check_positive(uri: str, intrinsics: np.ndarray) -> None:
     """Raises InputError unless fx, fy, cx and cy are all positive, and none is absurdly large."""
     if not np.isfinite(intrinsics).all() or (intrinsics <= 0).any():
         raise InputError(f"{uri}: has intrinsics that are not positive numbers, expected fx, fy, cx and cy")
-    if (intrinsics > _MAX_INTRINSICS_PX).any():
+    if (intrinsics > limits.MAX_INTRINSICS_PX).any():
         raise InputError(
             f"{uri}: has intrinsics of up to {intrinsics.max():.3g}, expected fx, fy, cx and cy of "
-            f"{_MAX_INTRINSICS_PX:,.0f} pixels at most"
+            f"{limits.MAX_INTRINSICS_PX:,.0f} pixels at most"
         )
 
 
 def check_map_size(where: str, size: Size) -> None:
     """Raises InputError if the header of a depth map or a mask announces an absurd size."""
     height, width = size
-    if min(size) < 1 or max(size) > _MAX_MAP_SIDE:
-        raise InputError(f"{where} announces {width} x {height} pixels, expected sides of 1 to {_MAX_MAP_SIDE} pixels")
+    if min(size) < 1 or max(size) > limits.MAX_MAP_SIDE:
+        raise InputError(
+            f"{where} announces {width} x {height} pixels, expected sides of 1 to {limits.MAX_MAP_SIDE} pixels"
+        )
 
 
 def can_be_resized(video_size: Size, image_size: Size, rounding_px: int) -> bool:

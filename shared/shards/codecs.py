@@ -32,6 +32,7 @@ import numpy as np
 import pyarrow as pa
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8, UInt16
 
+from .. import limits
 from ..errors import InputError
 
 VERSION = 1
@@ -235,6 +236,9 @@ def decode_image(data: bytes) -> UInt8[np.ndarray, "H W 3"]:
     """Decodes a PNG file into an RGB image. Raises InputError for any other data."""
     from PIL import Image
 
+    from ..video import image_header
+
+    image_header.check_size(data, "the stored image")
     try:
         return np.array(Image.open(io.BytesIO(data), formats=["PNG"]).convert("RGB"))
     except (OSError, SyntaxError, Image.DecompressionBombError) as error:
@@ -350,6 +354,7 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
             stream = container.streams.video[0]
             if stream.codec_context is None:
                 raise InputError("the stored video has an unknown codec")
+            limits.check_video_size("the stored video", stream.codec_context.height, stream.codec_context.width)
             stream.codec_context.thread_count = 1
             stream.codec_context.options = {"err_detect": "explode"}
             frames = [

@@ -18,10 +18,16 @@ def to_8_bits(image: np.ndarray) -> UInt8[np.ndarray, "..."]:
     return ((values - black) * (255 / (white - black)) + 0.5).clip(0, 255).astype(np.uint8)
 
 
-def decode_rgb(data: bytes) -> UInt8[np.ndarray, "H W 3"] | None:
-    """Decodes an image file of any bit depth to upright 8-bit RGB. Returns None if it cannot be decoded."""
+def decode_rgb(data: bytes, name: str) -> UInt8[np.ndarray, "H W 3"] | None:
+    """Decodes an image file of any bit depth to upright 8-bit RGB. Returns None if it cannot be decoded.
+
+    Raises an InputError that begins with `name` if its size is beyond the limits.
+    """
     import cv2
 
+    from . import image_header  # imported late: listing the videos needs no image library
+
+    image_header.check_size(data, name)
     try:
         image = cv2.imdecode(np.frombuffer(data, np.uint8), cv2.IMREAD_ANYCOLOR | cv2.IMREAD_ANYDEPTH)
     except cv2.error:

@@ -9,18 +9,16 @@ from collections.abc import Iterator
 import numpy as np
 import OpenEXR
 
+from .. import limits
 from ..errors import InputError
 
-_MAX_VALUES = 1 << 29
-"""The most values in all channels of a file together. That is enough for 16 channels of an 8K image."""
 
-
-def read(data: bytes, max_values: int = _MAX_VALUES) -> dict[str, np.ndarray]:
+def read(data: bytes, max_values: int = limits.MAX_EXR_VALUES) -> dict[str, np.ndarray]:
     """Decodes the first image of an OpenEXR file, and returns its channels by name as H x W arrays.
 
     Raises InputError if the data is damaged, is not OpenEXR, or announces more than `max_values` values.
     """
-    max_values = min(max_values, _MAX_VALUES)
+    max_values = min(max_values, limits.MAX_EXR_VALUES)
     num_values = sum(math.prod(shape) for shape in _read_shapes(data))
     if num_values > max_values:
         raise InputError(f"an OpenEXR file that announces {num_values:,} values, expected {max_values:,} at most")

@@ -93,8 +93,8 @@ def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
 
 
 def read_image(uri: str) -> UInt8[np.ndarray, "H W 3"]:
-    """Reads an image of any bit depth as upright RGB. Raises InputError if the file is not an image."""
-    if (rgb := bit_depth.decode_rgb(files.read_bytes(uri))) is None:
+    """Reads an image of any bit depth as upright RGB. Raises InputError if the file is not an image, or too large."""
+    if (rgb := bit_depth.decode_rgb(files.read_bytes(uri), uri)) is None:
         raise InputError(f"{uri}: cannot be decoded, expected an image; replace or remove it")
     return rgb
 

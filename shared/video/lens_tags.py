@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import chain, pairwise
 from typing import Any, Literal
 
-from .. import files, tables
+from .. import files, limits, tables
 from ..errors import NotFound, StorageError, report_unread
 from .metadata import Video
 from .mp4_boxes import Box
@@ -35,7 +35,6 @@ _MAX_CROP_FACTOR = 12
 """The largest ratio of a 35 mm equivalent to the real focal length. A phone's front camera comes close to it."""
 _FILM_DIAGONAL_MM = 43.27
 _HEADER_BYTES = 1 << 14
-_MAX_SUBTITLE_BYTES = 64_000_000
 _APPLE_KEY = b"com.apple.quicktime.camera.focal_length.35mm_equivalent"
 _EXIF_UNITS_PER_MM = {2: 1 / 25.4, 3: 0.1, 4: 1.0}
 _CUE_START = re.compile(r"(\d{1,3}):(\d\d?):(\d\d?[,.]\d{1,9}) *-->")
@@ -77,8 +76,8 @@ def read_subtitles(uri: str) -> list[tuple[float, StatedLens | None]]:
         is_optional = not files.is_remote(uri)  # a bucket may answer again later
         with _ignoring_damage(subtitles, is_optional=is_optional), files.open_input(subtitles, _HEADER_BYTES) as file:
             if _DJI_FOCAL.search(tables.decode_leniently(file.read(_HEADER_BYTES))):
-                if (size := file.seek(0, os.SEEK_END)) > _MAX_SUBTITLE_BYTES:
-                    raise ValueError(f"the file has {size:,} bytes, expected at most {_MAX_SUBTITLE_BYTES:,}")
+                if (size := file.seek(0, os.SEEK_END)) > limits.MAX_SUBTITLE_BYTES:
+                    raise ValueError(f"the file has {size:,} bytes, expected at most {limits.MAX_SUBTITLE_BYTES:,}")
                 file.seek(0)
                 return list(_parse_cues(tables.decode_leniently(file.read())))
     return []

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Iterator
 import numpy as np
 from jaxtyping import UInt8
 
+from .. import limits
 from ..errors import InputError
 from ..files.npz import NpzFile, open_npz
 from .metadata import Video, even_times
 
 ARRAY_NAMES = ("video", "images", "image")
 """What worldreel, MegaSaM and Depth Anything 3 call the array of frames."""
-_MIN_FPS, _MAX_FPS = 0.001, 100_000
 
 
 def is_npz(uri: str) -> bool:
@@ -59,7 +59,7 @@ def read_fps(arrays: NpzFile) -> float | None:
     fps = arrays.read_scalar("fps")
     if fps is None:
         return None
-    if isinstance(fps, str) or not _MIN_FPS <= fps <= _MAX_FPS:
+    if isinstance(fps, str) or not limits.FRAME_RATES.least <= fps <= limits.FRAME_RATES.most:
         raise InputError(f"{arrays.uri}: `fps` is not a frame rate, expected one positive number")
     return float(fps)
 
@@ -78,4 +78,5 @@ def find_frames(arrays: NpzFile) -> str:
             f"{arrays.uri}: `{name}` has the shape {header.shape} and the type {header.dtype}, "
             "expected RGB frames of the shape (N, height, width, 3) and the type uint8"
         )
+    limits.check_image_size(arrays.uri, header.shape[1], header.shape[2])
     return name

@@ -8,6 +8,7 @@ import numpy as np
 from jaxtyping import UInt8
 from PIL import Image, ImageCms, ImageOps, UnidentifiedImageError
 
+from .. import limits
 from ..errors import InputError
 from . import bit_depth
 
@@ -15,7 +16,7 @@ from . import bit_depth
 def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
     """Reads an image file as upright sRGB, composited on white where it is transparent.
 
-    Raises InputError if it is not an image, or if its header declares too many pixels.
+    Raises InputError if it is not an image, or if its header declares a size beyond the limits.
     """
     from pillow_heif import register_heif_opener
 
@@ -27,11 +28,15 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
             warnings.catch_warnings(action="error", category=Image.DecompressionBombWarning),
             Image.open(path) as image,
         ):
+            limits.check_image_size(path, image.height, image.width)
             upright = _in_8_bits(ImageOps.exif_transpose(image))
             return np.array(_to_srgb_on_white(upright, image.info.get("icc_profile")))
     except (Image.DecompressionBombWarning, Image.DecompressionBombError):
-        megapixels = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
-        raise InputError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None
+        raise InputError(
+            f"{path}: too large, expected at most {limits.MAX_IMAGE_PIXELS:,} pixels. Scale it down."
+        ) from None
+    except InputError:
+        raise
     except (OSError, SyntaxError, ValueError) as error:  # Pillow raises SyntaxError for some damaged files
         if isinstance(error, UnidentifiedImageError) and (rgb := _read_float_tiff(path)) is not None:
             return rgb
@@ -41,7 +46,7 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
 
 def _read_float_tiff(path: str) -> UInt8[np.ndarray, "H W 3"] | None:
     """Reads a TIFF that Pillow cannot: one with colors in floating point, or with 64 bits."""
-    return bit_depth.decode_rgb(Path(path).read_bytes()) if path.lower().endswith((".tif", ".tiff")) else None
+    return bit_depth.decode_rgb(Path(path).read_bytes(), path) if path.lower().endswith((".tif", ".tiff")) else None
 
 
 def _in_8_bits(image: Image.Image) -> Image.Image:

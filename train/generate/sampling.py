@@ -12,6 +12,7 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
+from ...shared import limits
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Clip, num_keys
 from ...shared.config import digest
 from ...shared.errors import InputError
@@ -72,6 +73,8 @@ class Sampler:
             value = getattr(self, name)
             if value and value < 1:
                 raise InputError(f"{name} is {value}, expected 1 or more")
+        for name in ("steps", "guidance", "fps", "seed"):
+            limits.check_number(name, name, getattr(self, name) or 0)
         return replace(self, **{name: value for name, value in defaults.items() if getattr(self, name) is None})
 
 

@@ -73,7 +73,7 @@ class Rooms(Choice):
     about: ClassVar[About] = About(
         title="Rooms",
         where="generated on the fly; nothing to download",
-        size="unlimited: rooms:1000 generates rooms 0 to 999, rooms:1000-1999 the next thousand",
+        size="as you choose: rooms:1000 generates rooms 0 to 999, rooms:1000-1999 the next thousand",
         layout="rooms:COUNT or rooms:FIRST-LAST",
         brings="captions, metric depth, cameras, flow, exact scene flow, instances, motion masks",
     )

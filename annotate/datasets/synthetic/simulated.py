@@ -57,7 +57,7 @@ class Mujoco(Choice):
     about: ClassVar[About] = About(
         title="MuJoCo",
         where="pip install mujoco; without EGL, also apt install libosmesa6",
-        size="unlimited: mujoco:100 generates scenes 0 to 99, mujoco:100-199 the next hundred",
+        size="as you choose: mujoco:100 generates scenes 0 to 99, mujoco:100-199 the next hundred",
         layout="mujoco:COUNT or mujoco:FIRST-LAST",
         brings=(
             "metric depth, cameras, flow, exact scene flow (rigid, articulated and deformable), instances, motion masks"

@@ -357,7 +357,7 @@ def _compute_dataset_shares(rows: pa.Table, recipe: TrainRecipe) -> dict[str, fl
 
 
 def _sample_rows(table: pa.Table, number: int, seed: int) -> pa.Table:
-    rng = np.random.default_rng([seed, number])
+    rng = np.random.default_rng([abs(seed), number])
     return table.take(pa.array(np.sort(rng.choice(len(table), min(number, len(table)), replace=False))))
 
 

@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from jaxtyping import Float, Float64
 
-from ....shared import camera
+from ....shared import camera, limits
 from ....shared.clip import AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.files import zips
@@ -22,7 +22,6 @@ log = logging.getLogger(__name__)
 
 DEPTH_FRAMES = 13
 """The number of frames whose depth gives the unit of length."""
-_MAX_DEPTH_BYTES = 16 << 30
 _NOMINAL_HEIGHT = 1080
 """The image height that is assumed for a pose file, which gives only the aspect ratio."""
 _PLAUSIBLE_FOV_DEG = (0.5, 160.0)
@@ -85,7 +84,7 @@ def _read_npz(uri: str) -> CameraPath:
         world_from_cam, intrinsics = npz_formats.read_export_cameras(arrays)
         if "depth" in arrays.names:
             depth_size = npz_formats.read_map_size(arrays, "depth", len(world_from_cam))
-            depth = arrays.read("depth", max_bytes=_MAX_DEPTH_BYTES).astype(np.float32)
+            depth = arrays.read("depth", max_bytes=limits.MAX_PATH_DEPTH_BYTES).astype(np.float32)
 
     intrinsics, size = _convert_to_pixels(uri, intrinsics, depth_size)
     return CameraPath(name=uri, world_from_cam=world_from_cam, intrinsics=intrinsics, size=size, depth=depth)
