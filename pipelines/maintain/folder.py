@@ -43,6 +43,20 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
         yield target
 
 
+@contextlib.contextmanager
+def open_for_dry_run(dataset_folder: str) -> Iterator[Output]:
+    """Opens a dataset folder without writing to it, unless it must first be upgraded or an update must be finished."""
+    state = output.read(dataset_folder)
+    if state is None or not upgrade.is_upgraded(state) or not output.is_settled(dataset_folder):
+        with open_for_writing(dataset_folder, keep_drafts=True) as target:
+            yield target
+        return
+
+    target = output.ReadOnlyOutput(state)
+    _check_manifest(target)
+    yield target
+
+
 def _check_manifest(target: Output) -> None:
     """Raises InputError if a dataset has labeled videos that its manifest (the list of its videos) has lost.
 

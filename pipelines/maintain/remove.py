@@ -11,7 +11,7 @@ from ...curate.verdicts import reviews
 from ...shared import files, output, tables
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
-from ...shared.output import kinds
+from ...shared.output import Output, kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
 from ...shared.shards import absent, current, selection
@@ -60,7 +60,12 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: was not written by worldreel annotate, so no clips can be removed from it")
 
-    with folder.open_for_writing(out, keep_drafts=True) as target:
+    with contextlib.ExitStack() as locks:
+        # Both locks come first, because a removal holds from the moment it is logged.
+        opened = folder.open_for_dry_run(out) if dry_run else folder.open_for_writing(out, keep_drafts=True)
+        target = locks.enter_context(opened)
+        curation = locks.enter_context(selection.write(out)) if selection.has_selection(out) and not dry_run else None
+
         stored = DatasetContents(target)
         matches = _find_matches(stored, names)
         full_ids = _expand_prefixes(stored, typed_names - matches.names)
@@ -84,7 +89,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
 
         if not dry_run:
             _prepare_removal(edit, stored, matches, footage)
-            with _updating_selection(out, {row["clip_id"] for row in rows}, copies):
+            with _updating_selection(curation, {row["clip_id"] for row in rows}, copies):
                 publications.clear_hub_copies(out, {row["clip_id"] for row in rows})
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
@@ -257,27 +262,28 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
 
 
 @contextlib.contextmanager
-def _updating_selection(dataset_folder: str, clip_ids: set[str], copies: dict[str, str]) -> Iterator[None]:
+def _updating_selection(target: Output | None, clip_ids: set[str], copies: dict[str, str]) -> Iterator[None]:
     """Keeps the curated training selection consistent while clips are deleted from the shards.
 
     On entry, it deletes the clips from the selection and the report, and rejects their `copies`, unless a review keeps
-    them. On exit, it points the remaining clips to their rewritten tars.
+    them. On exit, it points the remaining clips to their rewritten tars. `target` holds the results of `curate`, and
+    is None if the dataset has none.
     """
-    if not selection.has_selection(dataset_folder):
+    if target is None:
         yield
         return
 
-    with selection.write(dataset_folder) as target:
-        selected = selection.iter_row_groups(dataset_folder, ["clip_id"], with_removed=True)
-        stale_report_keys = gallery.keys_of(target, clip_ids)
-        if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
-            stale_report_keys.append("report/index.html")
-        target.commit(dict.fromkeys(stale_report_keys))
-        marks = reviews.read_stored(dataset_folder) or {}
-        rejected = {copy: original for copy, original in copies.items() if marks.get(copy) != "keep"}
-        selection.drop_clips(dataset_folder, clip_ids, rejected)
-        yield
-        selection.update_clip_locations(dataset_folder)
+    dataset_folder = target.folder
+    selected = selection.iter_row_groups(dataset_folder, ["clip_id"], with_removed=True)
+    stale_report_keys = gallery.keys_of(target, clip_ids)
+    if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
+        stale_report_keys.append("report/index.html")
+    target.commit(dict.fromkeys(stale_report_keys))
+    marks = reviews.read_stored(dataset_folder) or {}
+    rejected = {copy: original for copy, original in copies.items() if marks.get(copy) != "keep"}
+    selection.drop_clips(dataset_folder, clip_ids, rejected)
+    yield
+    selection.update_clip_locations(dataset_folder)
 
 
 def _warn_of_copies(dataset_folder: str) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from ...shared import files
 from ...shared.output import Output, RecordEntry
+from ...shared.output.record import FolderRecord
 from ...shared.shards.current import EDIT_PLAN, result_of
 from ..dataset import journal, manifest, tars
 from ..dataset.manifest import LabelingSetup
@@ -19,6 +20,11 @@ from .stored import DatasetContents
 
 _UNUSED = "unused"
 """The key under which files that only earlier releases needed are taken over, to be deleted."""
+
+
+def is_upgraded(state: FolderRecord) -> bool:
+    """Tells whether a dataset's record lists its shards, and no edit of an earlier release waits to be finished."""
+    return tars.RUN in state.results and not files.exists(files.join(state.folder, "shards", EDIT_PLAN))
 
 
 def upgrade_dataset(target: Output) -> None:

@@ -10,7 +10,7 @@ step, and then deletes what they supersede. A file that worldreel did not write 
 
 # ruff: noqa: F401
 
-from .commits import Content, Output, staged_files
+from .commits import Content, Output, ReadOnlyOutput, staged_files
 from .folders import check, check_file, is_busy, is_settled, read, write
 from .kinds import kind_of
 from .record import PackedFacts, RecordEntry

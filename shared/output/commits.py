@@ -336,6 +336,8 @@ class Output:
             self._record.save()
         files.remove_folder(files.join(self._record.place, _STAGED))
         files.sweep(self._record.place)
+        if self._record.working:  # files that are changed in place are written beside their final names
+            files.sweep(self.folder)
 
     def _is_working(self, name: str) -> bool:
         return any(f"{name}/".startswith(f"{working}/") for working in self._record.working)
@@ -352,6 +354,15 @@ class Output:
             return checksums.of_file(self.uri(name)) == checksum
         except NotFound:
             return True
+
+
+class ReadOnlyOutput(Output):
+    """An output folder for a dry run, which looks up its results, but neither locks it nor commits anything."""
+
+    def __init__(self, state: FolderRecord) -> None:
+        self.folder = state.folder
+        self._record = state
+        self._listings = Listings(self.folder)
 
 
 def staged_files(staging: str) -> dict[str, str]:

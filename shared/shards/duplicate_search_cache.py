@@ -65,6 +65,7 @@ def forget(dataset_folder: str, clip_ids: Collection[str]) -> None:
     removed_ids = set(clip_ids)
     for cache_name in files.list_folder(root):
         folder = files.join(root, cache_name.rstrip("/"))
+        files.sweep(folder)
         for uri in [files.join(folder, name) for name in files.sizes(folder)]:
             answers = _read(uri)
             remaining = [answer for answer in answers if removed_ids.isdisjoint(_clips_in(answer["key"]))]

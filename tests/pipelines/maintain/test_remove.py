@@ -1,7 +1,10 @@
 """`worldreel remove`."""
 
+import os
+import subprocess
 from collections import defaultdict
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -14,6 +17,8 @@ from worldreel.pipelines.export.publish.clips import publish
 from worldreel.pipelines.export.run import export_all
 from worldreel.pipelines.maintain.remove import remove
 from worldreel.shared import shards
+from worldreel.shared.files import temporary
+from worldreel.shared.shards import selection
 
 pytestmark = pytest.mark.usefixtures("with_cached_work")
 
@@ -176,3 +181,47 @@ def test_remove_does_not_expand_a_name_that_could_be_a_videos(tmp_path: Path, mo
     assert len(living.clips("out")) == 4
 
     assert "1 clip removed" in worldreel("remove", "out", "a001bcdf")
+
+
+def test_list_may_be_utf16_with_quoted_paths_and_comments(source: Path, out: Path, tmp_path: Path) -> None:
+    listed = tmp_path / "takedown.txt"
+    listed.write_text(f'# asked for in May\r\n"{source}/a.mp4"\r\n{source}/b.mp4\r\n', encoding="utf-16", newline="")
+
+    worldreel("remove", out, "--list", listed)
+
+    assert {name for name, _ in living.clips(out)} == {"c"}
+
+
+def test_remove_that_is_refused_because_curate_is_running_removes_nothing(source: Path, out: Path) -> None:
+    clips = living.clips(out)
+
+    with selection.write(out):
+        assert "another command" in refusal("remove", out, source / "a.mp4")
+
+    assert living.clips(out) == clips
+    assert not (out / "removed.jsonl").exists()
+
+
+def test_dry_run_writes_nothing_not_even_a_lock(source: Path, out: Path) -> None:
+    """Permissions would not stop root, so the test looks at the times, which a short-lived file changes too."""
+    paths = [out, *out.rglob("*")]
+    for path in paths:
+        os.utime(path, (0, 0))
+
+    assert "2 clips would be removed" in worldreel("remove", out, source / "a.mp4", "--dry-run")
+
+    assert [path for path in paths if path.stat().st_mtime] == []
+
+
+def test_remove_deletes_the_temporary_file_of_a_killed_one_but_not_that_of_a_running_process(
+    source: Path, out: Path
+) -> None:
+    with subprocess.Popen(["true"]) as ended, patch("os.getpid", return_value=ended.pid):
+        abandoned = out / temporary.name_for("selection.parquet")
+    in_use = out / temporary.name_for("notes.txt")
+    abandoned.touch()
+    in_use.touch()
+
+    remove(str(out), [str(source / "a.mp4")])
+
+    assert list(out.glob(".*.tmp-*")) == [in_use]
