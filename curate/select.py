@@ -28,7 +28,7 @@ from ..shared.shards.selection import CURATED, OPTIONS, write_selection
 from . import choices, frame_ranges
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
-from .corpus import facets
+from .corpus import facets, successors
 from .corpus.decisions import Corpus
 from .corpus.duplicates import stored
 from .corpus.ranking import rank_copies
@@ -185,8 +185,9 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
         *(SCORE + score for score in _COMPLEXITY),
     }
 
-    lists = clip_lists.read(dataset_folder, recipe)
-    removed_originals = removed_duplicates.read(dataset_folder)
+    marks = successors.inherit_marks(dataset_folder, marks)
+    lists = [successors.inherit_list(dataset_folder, listed) for listed in clip_lists.read(dataset_folder, recipe)]
+    removed_originals = successors.inherit_originals(dataset_folder, removed_duplicates.read(dataset_folder))
     for index in _rebatch(shards.iter_index(dataset_folder, columns)):
         timed_index = time_jumps.prepare(dataset_folder, index, marks, split=recipe.split_at_jumps)
         judged = rules.judge(timed_index, recipe, marks, lists, removed_originals)

@@ -28,6 +28,8 @@ for number, folder in enumerate(folders):
         index = shutil.copy(tar.with_suffix(".parquet"), link.with_suffix(".parquet"))
         for row in pq.read_table(index).to_pylist():
             assert row.get("source_sha256") not in removed_hashes, f"Remove {row['source']} from {folder} too."
+    for replaced in folder.glob(".worldreel/replaced"):  # reviews and lists may name the former IDs of clips
+        shutil.copytree(replaced, "merged/.worldreel/replaced", dirs_exist_ok=True)
     for file in folder.glob("selection.reviews.json"):
         for clip, mark in json.loads(file.read_text()).items():
             assert reviews.setdefault(clip, mark) == mark, f"The reviews of {clip} disagree."

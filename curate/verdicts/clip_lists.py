@@ -17,7 +17,7 @@ from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.process import messages, terminal
-from ...shared.shards import absent, removals
+from ...shared.shards import absent, removals, replaced
 from ...shared.shards.selection import selection_uri
 from ..config import CurateRecipe
 
@@ -70,7 +70,9 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
     ids, unknown = _resolve_clip_ids(dataset_folder, uri, names)
     example = f", such as {url_secrets.redact(min(unknown))[-200:]}" if unknown else ""
     advice = (
-        f"List clip IDs or videos as `worldreel clips` prints them, or stop using the list with `--set {option}=null`."
+        "Clip IDs depend on the path under which a video was first annotated, and on the cutting options, so they "
+        "differ between datasets. List the videos' file names, or the IDs that `worldreel clips` prints for this "
+        f"dataset, or stop using the list with `--set {option}=null`."
     )
     if not ids and option == "keep_list":
         raise InputError(f"{uri}: keeps no clip of {dataset_folder}{example}. {advice}")
@@ -92,12 +94,13 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
 def _resolve_clip_ids(dataset_folder: str, uri: str, names: frozenset[str]) -> tuple[set[str], set[str]]:
     """Resolves the entries of a user's list, which are clip IDs or video paths, to clip IDs.
 
-    Returns the IDs of the matching clips, and the entries that match neither a present nor a removed clip. Raises
-    InputError if a path fits several videos.
+    Returns the IDs of the matching clips, which may have been replaced since, and the entries that match neither such
+    a clip nor a removed one. Raises InputError if a path fits several videos.
     """
     ids = set[str]()
     for table in shards.iter_index(dataset_folder, ["clip_id"]):
         ids.update(names.intersection(table["clip_id"].to_pylist()))
+    ids |= replaced.find_ids(dataset_folder, names - ids)
     video_names = names - ids
     if not video_names:
         return ids, set()

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.process import terminal
-from ...shared.shards import absent, removals
+from ...shared.shards import absent, removals, replaced
 from ..check import DEPTH, GEOMETRY, MASKS, WHOLE_CLIP
 
 log = logging.getLogger(__name__)
@@ -69,6 +69,7 @@ def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) ->
     unknown = set(marks) - stored.keys() - removals.clip_ids(dataset_folder)
     for table in shards.iter_index(dataset_folder, ["clip_id"]):
         unknown.difference_update(table["clip_id"].to_pylist())
+    unknown -= replaced.find_ids(dataset_folder, [clip_id for clip_id in unknown if marks[clip_id] == "drop"])
     if not unknown:
         return
 

@@ -14,6 +14,7 @@ from typing import Any
 from ...shared import files, shards
 from ...shared.errors import InputError
 from ...shared.output import RecordEntry
+from ...shared.shards import replaced
 from ...shared.shards.row_types import ColumnValues, with_columns
 from ..dataset import manifest, tars
 from ..dataset.batch import failure_files, video_key
@@ -47,6 +48,8 @@ class DatasetEdit:
         self._dropped: dict[str, set[str]] = defaultdict(set)
         self._columns: dict[str, dict[str, ColumnValues]] = defaultdict(dict)
         """The IDs of the rows to drop, and new values by ID; both by the key of their tar."""
+        self._retired: dict[str, set[str]] = defaultdict(set)
+        """The dropped clips whose IDs no replacement has, by the key of their tar."""
         self._unwanted: dict[int, set[str]] = defaultdict(set)
         """For each batch, the clip IDs, video keys and video URIs whose intermediate files are deleted."""
         self._moved: dict[str, ColumnValues] = {}
@@ -85,11 +88,14 @@ class DatasetEdit:
             if "tar" in row:
                 self._columns[row["tar"]][row["clip_id"]] = columns
 
-    def drop_video(self, video: StoredVideo) -> None:
-        """Takes a video out of the manifest, with all its clips."""
+    def drop_video(self, video: StoredVideo, *, is_removed: bool = False) -> None:
+        """Takes a video out of the manifest, with all its clips. They are retired, unless `remove` has logged them."""
         self.entries[video.batch, video.entry.key] = None
         self._changed.pop(video_key(video.entry), None)
         self.drop_clips(video, self._stored.rows(video))
+        if not is_removed:
+            for row in filter(DatasetContents.is_current, self._stored.clips(video)):
+                self.retire(row)
 
     def drop_clips(self, video: StoredVideo, rows: Iterable[ColumnValues]) -> None:
         rows = list(rows)
@@ -101,6 +107,11 @@ class DatasetEdit:
         for row in rows:
             if "tar" in row:
                 self._dropped[row["tar"]].add(row["clip_id"])
+
+    def retire(self, row: ColumnValues) -> None:
+        """Drops a clip that is replaced under other IDs, and keeps its fingerprint so that its drop and split last."""
+        self.drop_rows([row])
+        self._retired[row["tar"]].add(row["clip_id"])
 
     def mark(self, rows: Iterable[ColumnValues], *, is_replaced: bool) -> None:
         """Marks clips as due to be replaced by relabeled versions, or unmarks them if `is_replaced` is False.
@@ -153,6 +164,10 @@ class DatasetEdit:
 
         They take effect only when `apply` is called. Calling this earlier frees the memory of the pending changes.
         """
+        while self._retired:
+            key, clip_ids = self._retired.popitem()
+            replaced.record(self._stored.out, self._target.uri(self._target.results[key].files[1]), clip_ids)
+
         changes = []
         for key in sorted(self._dropped.keys() | self._columns.keys()):
             result = self.result(key)

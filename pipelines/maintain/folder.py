@@ -9,6 +9,7 @@ from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from ...shared.shards import replaced
 from ..dataset import manifest, shard_statistics
 from ..dataset.tars import NAME, Tars
 from ..sources import left_out
@@ -32,6 +33,7 @@ def open_for_writing(dataset_folder: str, *, keep_drafts: bool = False) -> Itera
         upgrade.upgrade_dataset(target)
         _check_manifest(target)
         manifest.protect(target.folder)
+        replaced.sweep(target.folder)
         if not keep_drafts:
             target.commit(dict.fromkeys(rewriting.list_drafts(target)))
         if moved := target.set_aside_superseded("shards"):

@@ -136,6 +136,13 @@ def drop_replaced(stored: DatasetContents, edit: DatasetEdit, batch: int, new_ro
         problem = f"its clips could not be labeled again ({next(filter(None, failures))}), so its tar is kept"
         advice = "Restore this index, or add `--retry failed` to try again."
         raise InputError(f"{stored.find_missing_file(batch)}: is missing, and {problem}. {advice}")
+
+    new_ids = {row["clip_id"] for row in new_rows}
+    for key in keys:
+        with contextlib.suppress(InputError):  # a damaged tar names no clips
+            for row in _read_remaining_rows(*map(stored.target.uri, stored.target.results[key].files)):
+                if row["status"] == "annotated" and row["clip_id"] not in new_ids:
+                    edit.retire(row | {"tar": key})
     edit.results |= dict.fromkeys(keys)
 
 

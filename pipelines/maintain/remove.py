@@ -227,7 +227,7 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
     # A video is blocked by its hash: both the one that was labeled, and the one that its file has now.
     entries = (Entry(uri=video.entry.uri, dataset=video.entry.dataset) for video in matches.videos)
     for video, current_entry in zip(matches.videos, with_stamps(entries)):
-        edit.drop_video(video)
+        edit.drop_video(video, is_removed=True)
         stored_sha256 = stored.sha256(video)
         size_by_hash = {stored_sha256: _size(video.entry)} if stored_sha256 else {}
         may_have_changed = not stored_sha256 or current_entry.stamp != video.entry.stamp

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ....shared import files, shards
-from ....shared.shards import fingerprints, selection
+from ....shared.shards import fingerprints, replaced, selection
 from ....shared.shards.fingerprints import FINGERPRINTS
 from ...config import Duplicates
 from ..duplicates.stored import COLUMNS, StoredClips
@@ -40,7 +40,8 @@ def find_withheld(
     """
     removed = fingerprints.read_removed(other_folder)
     fates = _list_withheld(other_folder, held_out)
-    withheld = [*_read_clips(other_folder, fates), _Clips(removed)]
+    since_replaced = replaced.read(other_folder, fates, FINGERPRINTS.names)
+    withheld = [*_read_clips(other_folder, fates), _Clips(since_replaced), _Clips(removed)]
     fates |= dict.fromkeys(removed["clip_id"].to_pylist(), "was removed from")
 
     originals = _find_originals(dataset_folder, clip_ids, withheld)
@@ -64,17 +65,17 @@ def find_copies_within(dataset_folder: str, originals: pa.Table) -> dict[str, st
 
     `originals` has index rows with the `COLUMNS`.
     """
-    others = _list_clip_ids(dataset_folder).difference(originals["clip_id"].to_pylist())
+    others = list_clip_ids(dataset_folder).difference(originals["clip_id"].to_pylist())
     return _find_originals(dataset_folder, others, [_Clips(originals, dataset_folder)])
 
 
 def find_copies_of_removed(dataset_folder: str) -> dict[str, str]:
     """Finds a dataset's clips that show footage which was removed from it, for readers of an uncurated folder."""
     removed = fingerprints.read_removed(dataset_folder)
-    return find_copies(dataset_folder, _list_clip_ids(dataset_folder), removed) if len(removed) else {}
+    return find_copies(dataset_folder, list_clip_ids(dataset_folder), removed) if len(removed) else {}
 
 
-def _list_clip_ids(dataset_folder: str) -> set[str]:
+def list_clip_ids(dataset_folder: str) -> set[str]:
     tables = shards.iter_index(dataset_folder, ["clip_id"])
     return {clip_id for table in tables for clip_id in table["clip_id"].to_pylist()}
 
