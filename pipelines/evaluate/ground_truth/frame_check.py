@@ -22,6 +22,8 @@ _SIDE = 32
 """The height and width of the thumbnails that are compared. They are so small that compression hardly changes them."""
 _ERROR_RATIO, _NOISE = 2.0, 1.0
 """A frame is misnumbered if its error exceeds that to another true frame by this factor, plus these gray levels."""
+_MAX_COPY_ERROR = 4.0
+"""The thumbnails of a frame and of its resized or compressed copy differ by at most this many gray levels."""
 _REMEDY = "Label the sequence's own frames, or an excerpt of them under their original names."
 
 
@@ -37,6 +39,15 @@ def check_frames(source: str, clips: Iterable[Clip], truth: GroundTruth, labeled
     are_confirmed = [_check_images(clip, truth, original) for clip in clips] if original else [False]
     if not all(are_confirmed):
         _check_length(source, truth, labeled)
+
+
+def shows_same_frames(clip: Clip, truth: GroundTruth) -> bool:
+    """Tells whether the ground truth comes with images, and they are the clip's frames, under the same numbers."""
+    if not (truth.images or truth.video or truth.footage) or list(truth.frames) != clip.frames.tolist():
+        return False
+    errors = _compare_frames(clip, truth)
+    max_errors = np.minimum(_ERROR_RATIO * errors.min(axis=1) + _NOISE, _MAX_COPY_ERROR)
+    return bool((errors.diagonal() <= max_errors).all())
 
 
 def _check_images(clip: Clip, truth: GroundTruth, original: Path) -> bool:

@@ -49,7 +49,7 @@ def find_ground_truth(uri: str) -> Readers:
     if not is_npz_or_dataset_folder(uri) and not any(map(_has_packed_depth, packed)) and (found := find_benchmark(uri)):
         return found  # whatever else lies below a benchmark, such as labels or an export, is not its ground truth
 
-    readers = _group_by_video_name((path, partial(npz.read_packed, path)) for path in packed)
+    readers = _group_by_video_name(((path, partial(npz.read_packed, path)) for path in packed), _name_packed_file)
     if not readers and any(files.list_files(uri, (".tar", ".parquet"))):
         readers = _group_by_video_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
     readers = readers or find_benchmark(uri)
@@ -163,16 +163,24 @@ def _is_packed(uri: str) -> bool:
     return not is_in_sequence or _has_packed_depth(uri)
 
 
+def _name_packed_file(uri: str) -> str:
+    """Returns the name of a packed file's video. A `truth.npz` beside a `video.mp4` has the name of their folder."""
+    path = Path(uri).absolute()
+    return path.parent.name if path.name == "truth.npz" and path.with_name("video.mp4").exists() else video_name(uri)
+
+
 def _has_packed_depth(uri: str) -> bool:
     return zipfile.is_zipfile(uri) and zipfile.Path(uri, "depth_delta.npy").exists()
 
 
-def _group_by_video_name(uris_and_readers: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
+def _group_by_video_name(
+    uris_and_readers: Iterable[tuple[str, Callable[[], GroundTruth]]], name_of: Callable[[str], str] = video_name
+) -> Readers:
     """Groups ground-truth readers by the name of their video. Raises InputError if two videos share a name."""
     readers = Readers()
     uri_by_name = dict[str, str]()
     for uri, read in uris_and_readers:
-        name = video_name(uri)
+        name = name_of(uri)
         first_uri = uri_by_name.setdefault(name, uri)
         if first_uri != uri:
             raise InputError(

@@ -13,6 +13,7 @@ from ....shared.process.terminal import number
 from ....shared.shards import current, selection
 from .. import tables
 from ..ground_truth import sources
+from ..ground_truth.frame_check import shows_same_frames
 from ..ground_truth.truth import GroundTruth
 from . import by_protocol, imported
 from .compare import compare
@@ -111,10 +112,10 @@ def _print_errors_and_gain(pred: str, truth: str, plot: str | None) -> dict[str,
             f"Run {curate_command} again."
         )
     if not (gains := gain.summarize()):
-        messages.warning(
-            "The effect of curation on the label errors is not measured or plotted, "
-            "because no curated label has ground truth."
-        )
+        problem = "no curated label has ground truth, so the effect of curation cannot be measured"
+        if plot is not None:
+            raise InputError(f"--plot {plot}: {problem}. Curate clips that have ground truth, or leave out --plot.")
+        messages.warning(f"{dataset_folder}: {problem}.")
         return result
 
     messages.result("", *report.format_table(gains))
@@ -132,7 +133,7 @@ def evaluate_labels(
     """Compares the labels of every clip in a dataset folder with ground truth.
 
     A clip is matched with the ground truth that is named like its video and covers its frames. If no name matches and
-    both sides have equally many clips, they are matched in order. Each match is also added to `gain`.
+    both sides show the same clips, they are matched in order. Each match is also added to `gain`.
 
     Returns a text table, and {clips: {clip id: errors}, total, unmatched, unused_truth, matched_by}. Raises InputError
     if no clip has ground truth.
@@ -188,8 +189,8 @@ def _match_in_order(
 ) -> Iterator[tuple[AnnotatedClip, GroundTruth | None]]:
     """Pairs the n-th clip with the n-th ground truth, as a fallback when their names do not match.
 
-    A clip is paired with None if that ground truth has other frames. If there are more or fewer clips than ground
-    truths, every clip is paired with None.
+    A clip is paired with None unless that ground truth has the same images. If there are more or fewer clips than
+    ground truths, every clip is paired with None.
     """
     in_order = [read for video_readers in readers.values() for read in video_readers]
     if sum(1 for _ in sources.annotated_rows(dataset_folder)) != len(in_order):
@@ -198,7 +199,7 @@ def _match_in_order(
 
     for clip, read in zip(shards.read_clips(dataset_folder), in_order):
         truth = read()
-        yield clip, truth if len(truth.frames) == len(clip.frames) and truth.covers(clip) else None
+        yield clip, truth if shows_same_frames(clip, truth) else None
 
 
 def _format_table(result: dict[str, Any], names: Mapping[str, str]) -> str:
@@ -214,7 +215,7 @@ def _format_table(result: dict[str, Any], names: Mapping[str, str]) -> str:
 def _report_matching(result: dict[str, Any]) -> None:
     """Tells the user if clips were matched with ground truth by order, or if some on either side have no match."""
     if result["matched_by"] == "order":
-        messages.warning("No video is named like its ground truth, so the clips were compared in order.")
+        messages.note("No video is named like its ground truth, so clips with the same frames were paired in order.")
     if result["unmatched"]:
         messages.warning(f"These clips have no ground truth, and were not measured: {', '.join(result['unmatched'])}")
     if result["unused_truth"]:

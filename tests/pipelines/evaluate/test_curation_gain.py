@@ -166,6 +166,18 @@ def test_the_effect_of_curation_is_not_measured_on_uncurated_clips(tmp_path, cap
     assert "leaves out 1 clip" in capsys.readouterr().err
 
 
+def test_a_plot_is_refused_if_no_curated_clip_has_ground_truth(tmp_path):
+    dataset_folder, _ = _curated(tmp_path, _clip("a"))
+    true = write_run(tmp_path / "later", later := _clip("b"))
+    shards.write_shard(
+        f"{dataset_folder}/shards", "y", [("b", shards.encode(later, shards.Store()), shards.index_row(later))]
+    )
+
+    print_labels(dataset_folder, true)
+    with pytest.raises(InputError, match="leave out --plot"):
+        print_labels(dataset_folder, true, plot=str(tmp_path / "gain.png"))
+
+
 def test_ground_truth_is_matched_to_a_video_by_the_name_of_its_folder(tmp_path):
     true = _clip("a")
     for name in "ab":

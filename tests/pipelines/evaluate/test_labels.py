@@ -4,6 +4,7 @@ import json
 from dataclasses import replace
 from pathlib import Path
 
+import cv2
 import numpy as np
 import pytest
 
@@ -196,10 +197,39 @@ def test_clips_with_unknown_names_are_matched_in_order_only_if_the_counts_agree(
     _, result = evaluate_labels(run, write_run(tmp_path / "true", *clips))
     assert result["total"]["depth.median.abs_rel"] < 1e-6
     assert result["matched_by"] == "order"
-    assert "so the clips were compared in order" in capsys.readouterr().err
+    assert "clips with the same frames were paired in order" in capsys.readouterr().err
 
     with pytest.raises(InputError, match="none of 2 clips has ground truth"):
         evaluate_labels(run, write_run(tmp_path / "one", clips[0]))
+
+
+@pytest.mark.parametrize(("kind", "seed"), [("orbit", 1), ("dolly", 0)], ids=["another room", "another camera path"])
+def test_a_clip_with_another_name_and_other_frames_is_not_matched_in_order(
+    tmp_path: Path, kind: str, seed: int
+) -> None:
+    other = scene.clip(kind, frames=9, height=48, width=64, focal=60.0, seed=seed)
+    run = write_run(tmp_path / "run", replace(other, source="other.mp4"))
+
+    with pytest.raises(InputError, match="none of 1 clips has ground truth"):
+        evaluate_labels(run, write_run(tmp_path / "true", scene.tiny("orbit")))
+
+
+def test_ground_truth_without_images_is_not_matched_in_order(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit")
+    truth = write_packed_truth(tmp_path, clip)
+
+    with pytest.raises(InputError, match="must be named like the clip's video"):
+        evaluate_labels(write_run(tmp_path / "run", replace(clip, source="other.mp4")), str(truth))
+
+
+def test_a_renamed_and_compressed_copy_is_matched_in_order(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit")
+    jpegs = (cv2.imencode(".jpg", rgb, [cv2.IMWRITE_JPEG_QUALITY, 80])[1] for rgb in clip.rgb)
+    copy = replace(clip, source="other.mp4", rgb=np.stack([cv2.imdecode(jpeg, cv2.IMREAD_COLOR) for jpeg in jpegs]))
+
+    _, result = evaluate_labels(write_run(tmp_path / "run", copy), write_run(tmp_path / "true", clip))
+
+    assert list(result["clips"]) == [clip.id]
 
 
 def test_ground_truth_is_resized_and_cropped_to_match_the_prediction() -> None:
@@ -284,7 +314,7 @@ def test_depth_and_cameras_read_from_a_file_reproduce_its_flow_on_static_pixels(
 
 
 def test_a_packed_file_may_be_called_truth_beside_its_video(tmp_path: Path) -> None:
-    clip = replace(scene.tiny("orbit"), source="video.mp4")
+    clip = replace(scene.tiny("orbit"), source=str(tmp_path / "video.mp4"))
     path = write_packed_truth(tmp_path, clip).rename(tmp_path / "truth.npz")
     (tmp_path / "video.mp4").touch()
     assert evaluate_labels(write_run(tmp_path / "out", clip), str(path))[1]["total"]["dynamic.iou"] == 1
