@@ -30,7 +30,7 @@ def read_batches(
 ) -> Iterator[Batch]:
     """Yields the first `max_clips` distinct clips of a training stream for evaluation, each as a batch of one.
 
-    Unreadable clips are skipped with a warning. Raises InputError if no clip can be read.
+    Unreadable clips are skipped with a warning. Raises InputError if their share exceeds `reading.max_corrupt`.
     """
     count = min(max_clips, stream.num_clips)
     positions = dict[str, int]()
@@ -55,6 +55,11 @@ def read_batches(
             yield loaded.batch
     if len(failures) == count:
         raise InputError(f"{dataset_folder}: none of the {count} evaluation clips could be read")
+    if len(failures) > recipe.reading.max_corrupt * count:
+        raise InputError(
+            f"{dataset_folder}: {len(failures)} of the {count} evaluation clips could not be read, such as "
+            f"{failures[0]}. Restore them, or delete them with `worldreel remove` and curate again."
+        )
     if failures:
         log.warning(
             f"{dataset_folder}: these clips were not measured, because they could not be read: {', '.join(failures)}"

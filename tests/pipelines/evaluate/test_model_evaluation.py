@@ -211,6 +211,22 @@ def test_evaluation_batches_are_distinct_clips_and_their_number_is_logged(tmp_pa
     assert "4 of 6 clips" in capsys.readouterr().err
 
 
+def test_evaluation_refuses_to_leave_out_more_unreadable_clips_than_the_recipe_allows(tmp_path):
+    root = str(corpus.write(tmp_path, height=32, width=48))
+    stream = Stream(root, sizes=[Size(frames=9, height=32, width=48)])
+    row = shards.read_index(root).to_pylist()[0]
+    with next(tmp_path.rglob(row["shard"].rpartition("/")[2])).open("r+b") as tar:
+        for part in row["parts"]:
+            tar.seek(part["offset"])
+            tar.write(bytes(part["size"]))
+
+    with pytest.raises(InputError, match="1 of the 6 evaluation clips could not be read"):
+        list(decoder.read_batches(stream, root, recipes.train_recipe("tiny", []), 6))
+
+    tolerant = recipes.train_recipe("tiny", ["reading.max_corrupt=0.2"])
+    assert len(list(decoder.read_batches(stream, root, tolerant, 6))) == 5
+
+
 def test_evaluate_latents_names_its_device_first(tmp_path, capsys):
     root = str(corpus.write(tmp_path, height=32, width=48))
     errors = run.evaluate_latents(root, recipes.train_recipe("tiny", ["sizes=[{frames: 9, height: 32, width: 48}]"]), 1)
