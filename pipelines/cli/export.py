@@ -163,18 +163,17 @@ def publish(
     from ..export.publish import clips
 
     if output.kind_of(out) is kinds.TRAINING or kinds.holds_model(out):
-        if address is not None:
-            raise InputError(f"{out}: holds a model, which is published from this machine; leave out --address")
         dataset_options = {
             "--kept": kept is True,
             "--all": kept is False,
             "--commercial": commercial,
             "--codec": codec != "compact",
             "--redo": redo,
+            "--workers": workers is not None,
+            "--address": address is not None,
         }
-        for option, is_given in dataset_options.items():
-            if is_given:
-                messages.warning(f"{option} is ignored, because it applies only to datasets, and {out} holds a model.")
+        if given := ", ".join(option for option, is_given in dataset_options.items() if is_given):
+            raise InputError(f"{out}: holds a model, but some options apply only to datasets; leave out {given}")
 
         from ..export.publish import model  # it imports torch
 
@@ -182,7 +181,7 @@ def publish(
         _show_publication("the model", dest, card, dry_run=dry_run)
     else:
         if step is not None:
-            messages.warning("--step is ignored, because it applies only to training runs.")
+            raise InputError(f"{out}: is no run folder, so it has no checkpoints; leave out --step")
         clip_filter = ClipFilter.of(out, kept=kept, commercial=commercial)
         if dry_run:
             publication = clips.describe(out, dest, clip_filter, codec)

@@ -316,18 +316,19 @@ def test_publish_does_not_mistake_a_dataset_with_a_stray_model_file_for_a_model(
     assert len(list(shards.read_clips(tmp_path / "to", ()))) == 4
 
 
-def test_publishing_a_model_warns_about_dataset_options(tmp_path: Path) -> None:
-    options = ("--kept", "--commercial", "--codec=plain")
+@pytest.mark.parametrize("option", ["--kept", "--all", "--commercial", "--codec=plain", "--redo", "--workers=1"])
+def test_publishing_a_model_refuses_the_options_for_datasets(tmp_path: Path, option: str) -> None:
+    printed = refusal("publish", SHIPPED / "model", tmp_path / "to", option)
 
-    printed = terminal_output("publish", SHIPPED / "model", tmp_path / "to", "--dry-run", *options)
-
-    for option in ("--kept", "--commercial", "--codec"):
-        assert f"{option} is ignored" in printed
-
-
-def test_publishing_a_dataset_warns_about_step(out: str, tmp_path: Path) -> None:
-    assert "--step is ignored" in terminal_output("publish", out, tmp_path / "to", "--dry-run", "--step=1")
+    assert f"leave out {option.partition('=')[0]}" in printed
+    assert not (tmp_path / "to").exists()
 
 
-def test_publishing_a_model_does_not_warn_about_options_that_were_not_given(tmp_path: Path) -> None:
-    assert "is ignored" not in terminal_output("publish", SHIPPED / "model", tmp_path / "to", "--dry-run")
+def test_publishing_a_dataset_refuses_a_step(out: str, tmp_path: Path) -> None:
+    assert "leave out --step" in refusal("publish", out, tmp_path / "to", "--step=1")
+
+
+def test_publishing_a_model_accepts_the_default_codec(tmp_path: Path) -> None:
+    printed = terminal_output("publish", SHIPPED / "model", tmp_path / "to", "--dry-run", "--codec=compact")
+
+    assert "repeat the command without" in printed
