@@ -4,7 +4,6 @@ A stage gets the labels that it declares, read-only, and only what it declares i
 """
 
 import copy
-import logging
 import warnings
 from collections.abc import Callable, Collection
 from dataclasses import fields, is_dataclass, replace
@@ -29,8 +28,6 @@ from .labels import LABELS, Inputs, Labels, RawSceneFlow, fields_of
 from .plan import Plan
 from .provenance import ReadEarlier, StageOutput
 from .stage import Stage
-
-log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -217,19 +214,16 @@ class _ClipLabeling:
 def _extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:
     """Converts the output of an annotator that returns a changed copy of `clip` to `Labels`.
 
-    It keeps new scores, and the labels that the annotator declares. Other changes are dropped with a warning.
+    It keeps new scores, and the labels that the annotator declares. Raises InputError if it changed anything else.
     """
     names = [name for name in (*stage.provides, *stage.offers) if name in LABELS]
     declared_fields = {"scores", *(field_name for name in names for field_name in LABELS[name].slots)}
     changed_fields = {f.name for f in fields(AnnotatedClip) if getattr(output, f.name) is not getattr(clip, f.name)}
     changed_scores = {name for name, score in clip.scores.items() if output.scores.get(name, score) != score}
-    ignored = sorted(changed_fields - declared_fields | changed_scores)
-    if ignored:
-        log.warning(
-            "The annotator %s does not provide %s according to its class, "
-            "so its changes to that label are not stored. To store a label, add it to the class attribute `provides`.",
-            stage,
-            ", ".join(ignored),
+    if undeclared := ", ".join(sorted(changed_fields - declared_fields | changed_scores)):
+        raise InputError(
+            f"{clip.id}: {stage} changed {undeclared}, which it does not provide. "
+            "Add a label to its class attribute `provides`, give a score a new name, or leave them unchanged."
         )
 
     scores = {name: score for name, score in output.scores.items() if name not in clip.scores}

@@ -200,11 +200,12 @@ def test_a_stage_cannot_write_into_its_inputs(write: Any) -> None:
         with_stage(lambda clip, flow: write(clip), requires=("flow",))
 
 
-def test_undeclared_changes_by_a_legacy_annotator_are_dropped_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_annotator_that_returns_a_clip_may_add_scores_but_not_change_what_it_does_not_provide() -> None:
     def annotate(clip: AnnotatedClip, flow: Any) -> AnnotatedClip:
         return clip.with_(cameras=replace(clip.cameras, source="mine"), scores={"luminance": 2.0, "new": 3.0})
 
-    clip = with_stage(annotate, scores=None)
+    with pytest.raises(InputError, match="changed cameras, luminance, which it does not provide"):
+        with_stage(annotate, scores=None)
 
-    assert (clip.cameras.source, clip.scores) == ("truth", {"luminance": 1.0, "new": 3.0})
-    assert "mine (test) does not provide cameras, luminance" in caplog.text
+    clip = with_stage(lambda clip, flow: clip.with_(scores={"new": 3.0}), scores=None)
+    assert clip.scores == {"luminance": 1.0, "new": 3.0}
