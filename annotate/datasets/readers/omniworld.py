@@ -14,7 +14,7 @@ from jaxtyping import Bool, Float64, Int32, Int64
 from pydantic import Field
 
 from ....shared import files, tables
-from ....shared.errors import InputError, report_unread
+from ....shared.errors import InputError
 from ....shared.geometry import poses
 from .. import reading
 from ..dataset import About, Choice, Exclusion, Frame, Scene
@@ -190,15 +190,12 @@ class _OmniWorldScene(Scene):
     def _read_instances(self, number: int, shape: tuple[int, int]) -> Int32[np.ndarray, "H W"] | None:
         """Reads a frame's map of objects that may move: 1 for the main subject, and 2 for any other detected object.
 
-        Returns None if the recording has no masks at all.
+        Returns None if the recording has no masks, or if this frame lacks one, because its objects would seem static.
         """
         if not self._subjects and not self._detections:
             return None
         if any(masks and number not in masks for masks in (self._subjects, self._detections)):
-            report_unread(
-                f"{self.facts.uri}: some frames lack a mask of moving objects, so those objects are labeled as static "
-                "there"
-            )
+            return None
 
         ids = np.zeros(shape, np.int32)
         if number in self._detections:

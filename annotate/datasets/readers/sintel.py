@@ -10,7 +10,7 @@ from jaxtyping import Float64
 from pydantic import Field as Option
 
 from ....shared import files
-from ....shared.errors import InputError, report_unread
+from ....shared.errors import InputError
 from ....shared.geometry import poses
 from .. import reading
 from ..dataset import About, Choice, Field, Frame, Scene
@@ -36,8 +36,8 @@ class Sintel(Choice):
     fps: Annotated[float, Option(gt=0)] = 24.0
     """Frame rate of the film."""
     rendering: Literal["final", "clean"] = "final"
-    """The render pass: final has blur, fog and grain, clean does not. If the chosen pass is missing, the other is
-    used."""
+    """The render pass: final has blur, fog and grain, clean does not. A sequence without the final pass is read from
+    the clean one."""
     integer_centers: bool = True
     """Whether the principal point is measured from the center of the first pixel. The dataset does not document
     this."""
@@ -45,15 +45,12 @@ class Sintel(Choice):
     """Depth beyond this distance in meters is marked invalid."""
 
     def scenes(self, root: str) -> Iterator[str]:
-        """Yields the URI of each Sintel sequence, and warns about sequences that lack the chosen render pass."""
+        """Yields the URI of each Sintel sequence, and warns about sequences that lack the default render pass."""
         for split in reading.scenes_below(root, lambda names: "camdata_left/" in names):
             names = reading.folders_in(files.join(split, "camdata_left"))
-            if lacking := [name for name in names if not reading.frame_files(files.join(split, self.rendering, name))]:
-                problem = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
-                log.warning(
-                    f"{split}: {problem}, so the other render pass is read instead. "
-                    "The option source.rendering chooses the pass."
-                )
+            lacking = [name for name in names if not reading.frame_files(files.join(split, "final", name))]
+            if lacking and self.rendering == "final":
+                log.warning(f"{split}: lacks the final pass of {', '.join(lacking)}, so the clean pass is read.")
             yield from (files.join(split, name) for name in names)
 
     def open(self, uri: str) -> Scene:
@@ -68,7 +65,9 @@ class _SintelScene(Scene):
         split, _, name = uri.rpartition("/")
         kinds = ("final", "clean", "depth", "camdata_left", "flow", "occlusions", "invalid")
         self._files = {kind: reading.frame_files(files.join(split, kind, name)) for kind in kinds}
-        self._images = self._files[config.rendering] or self._files["clean"] or self._files["final"]
+        self._images = self._files[config.rendering] or self._files["clean"]
+        if not self._images and self._files["final"]:
+            raise InputError(f"{uri}: lacks the clean pass. Download it, or add `--set source.rendering=final`.")
         self._config = config
         numbers = reading.common_frames(
             uri, "an image, depth and a camera", self._images, self._files["depth"], self._files["camdata_left"]
@@ -89,8 +88,12 @@ class _SintelScene(Scene):
         )
 
     def flow(self, start: int, end: int) -> Field | None:
-        """Reads the optical flow to the next frame, with its validity and occlusion masks. Other pairs give None."""
-        if end != start + 1 or start not in self._files["flow"]:
+        """Reads the optical flow to the next frame, with its validity and occlusion masks.
+
+        Other pairs give None. So does a frame that lacks a mask which others have, because all its flow would count.
+        """
+        lacks_mask = any(self._files[kind] and start not in self._files[kind] for kind in ("invalid", "occlusions"))
+        if end != start + 1 or start not in self._files["flow"] or lacks_mask:
             return None
         values = _read_floats(self._files["flow"][start], 2)
         valid = np.all(np.isfinite(values) & (np.abs(values) < 1e9), axis=-1)
@@ -99,15 +102,8 @@ class _SintelScene(Scene):
         return Field.masked(values, valid, hidden=self._read_mask("occlusions", start))
 
     def _read_mask(self, kind: str, number: int) -> np.ndarray | None:
-        """Reads a frame's `occlusions` or `invalid` mask, or returns None. Warns if only some frames have one."""
-        if number in self._files[kind]:
-            return reading.read_mask(self._files[kind][number], above=127)
-        if self._files[kind]:
-            report_unread(
-                f"{self.facts.uri}: some frames lack their mask in {kind}/, so their optical flow is treated as valid "
-                "at every pixel"
-            )
-        return None
+        """Reads a frame's `occlusions` or `invalid` mask, or returns None if the sequence has no such masks."""
+        return reading.read_mask(self._files[kind][number], above=127) if self._files[kind] else None
 
 
 def _read_floats(uri: str, channels: int) -> np.ndarray:

@@ -93,7 +93,7 @@ def test_sintel_depth_cameras_and_flow_match_the_ground_truth(tmp_path: Path) ->
     np.testing.assert_allclose(unshifted_frame.intrinsics[2:] + 0.5, truth.clip.cameras.intrinsics[0, 2:])
 
 
-def test_sintel_warns_when_it_falls_back_to_the_other_render_pass(
+def test_sintel_replaces_only_the_default_render_pass_if_it_is_missing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     extras.sintel(tmp_path)
@@ -101,8 +101,26 @@ def test_sintel_warns_when_it_falls_back_to_the_other_render_pass(
 
     assert not capsys.readouterr().err
 
+    with pytest.raises(InputError, match="lacks the clean pass"):
+        imported.only_scene(Sintel(rendering="clean"), tmp_path)
+
+    final = next(tmp_path.rglob("final"))
+    final.rename(final.with_name("clean"))
     imported.only_scene(Sintel(rendering="clean"), tmp_path)
-    assert "lacks the clean pass of alley_1, so the other render pass is read" in capsys.readouterr().err
+    assert not capsys.readouterr().err
+
+    imported.only_scene(Sintel(), tmp_path)
+    assert "lacks the final pass of alley_1, so the clean pass is read" in capsys.readouterr().err
+
+
+def test_sintel_gives_no_flow_for_a_frame_that_lacks_its_occlusion_mask(tmp_path: Path) -> None:
+    extras.sintel(tmp_path)
+    next(tmp_path.rglob("occlusions/*/frame_0001.png")).unlink()
+
+    scene = imported.only_scene(Sintel(), tmp_path)
+
+    assert scene.flow(1, 2) is None
+    assert scene.flow(2, 3) is not None
 
 
 def test_tartanair_is_imported_as_a_static_scene_with_true_depth_cameras_and_flow(tmp_path: Path) -> None:

@@ -32,12 +32,15 @@ def test_omniworld_import_matches_the_ground_truth_in_both_folder_layouts(tmp_pa
     assert clip.motion.sky.sum() == 4 * drawing.FRAMES
 
 
-def test_omniworld_warns_about_a_frame_without_its_mask(tmp_path: Path) -> None:
+def test_omniworld_leaves_the_motion_of_a_clip_that_lacks_a_mask_to_the_annotators(tmp_path: Path) -> None:
     miniature.write(tmp_path)
     next(tmp_path.rglob("gdino_mask/000002.png")).unlink()
 
-    with pytest.warns(UnreadInput, match="some frames lack a mask"):
-        imported.clip(OmniWorld(), tmp_path, 24.0)
+    with pytest.warns(UnreadInput, match="only some frames have the label `instances`"):
+        clip = imported.clip(OmniWorld(), tmp_path, 24.0)
+
+    assert clip.motion is None
+    assert clip.depth is not None
 
 
 def test_omniworld_without_a_metric_scale_is_imported_in_scene_units(tmp_path: Path) -> None:

@@ -216,7 +216,6 @@ def test_annotate_warns_only_once_about_ground_truth_files_missing_for_some_fram
     assert summary.annotated == 2
     printed = "".join(capsys.readouterr())
     assert printed.count("alley_1: only some frames have the label `flow`") == 1
-    assert printed.count("alley_1: some frames lack their mask in occlusions/") == 1
 
 
 def test_source_check_announces_spot_checks_and_the_limit_on_point_tracks(
