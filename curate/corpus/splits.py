@@ -141,7 +141,8 @@ class Splitter:
         """Assigns every video to a split, keeping related videos together and earlier assignments stable.
 
         `duplicates` has the hashes of pairs of videos that mostly show the same footage, and `with_kept_clips` those
-        of the videos that have a clip which passed the checks. Raises InputError if `splits.group` matches no video.
+        of the videos that have a clip which passed the checks. Raises InputError if `splits.group` matches no video,
+        or contradicts the predefined splits.
         """
         source, group, recording, content, by_clip, by_source, given_splits, previous = np.concatenate(self._parts).T
         if self._config.group is not None and (group == source).all():
@@ -176,7 +177,9 @@ class Splitter:
             self.requested = {}
         splits = self.choose(source, given_splits)
         self._report_predefined_splits(source, given_splits, splits)
-        _warn_of_divided_groups(source, (group, recording), splits)
+        is_grouped = group != source
+        _refuse_divided_groups(source[is_grouped], group[is_grouped], splits[is_grouped])
+        _warn_of_divided_recordings(source, (source, recording), splits)
         is_moved = (by_clip != NONE) & (self._random_split(by_clip) != self._random_split(keys))
         if moved := len(set(source[is_moved])):
             log.warning(
@@ -259,15 +262,26 @@ class Splitter:
             )
 
 
-def _warn_of_divided_groups(source: Hashes, groupings: tuple[Hashes, ...], splits: Hashes) -> None:
-    """Warns of videos that were given the split `train`, although they are grouped with a held-out video.
+def _refuse_divided_groups(source: Hashes, group: Hashes, splits: Hashes) -> None:
+    """Raises InputError if `splits.group` links a held-out video with another that was given the split `train`."""
+    is_divided = (min_of_group(group, splits) < TRAIN) & (splits == TRAIN)
+    if count := len(np.unique(source[is_divided])):
+        raise InputError(
+            f"splits.group: links {number(count, 'training video')} with a held-out video, but your folder names or "
+            "metadata put them into different splits. Correct those, or add `--set splits.given=false` or "
+            "`--set splits.group=null`."
+        )
+
+
+def _warn_of_divided_recordings(source: Hashes, groupings: tuple[Hashes, ...], splits: Hashes) -> None:
+    """Warns of videos that were given the split `train`, although a part of their recording is held out.
 
     They show other moments or views, so the search for held-out footage does not drop them.
     """
     has_held_out = np.any([min_of_group(groups, splits) < TRAIN for groups in groupings], axis=0)
     if count := len(np.unique(source[has_held_out & (splits == TRAIN)])):
         log.warning(
-            f"A recording or `splits.group` links {number(count, 'training video')} with a held-out video, so tests "
+            f"A common recording links {number(count, 'training video')} with a held-out video, so tests "
             "may give results that are too good. These splits come from your folder names or metadata, so correct them "
             "there, or add `--set splits.given=false`."
         )

@@ -204,9 +204,20 @@ def test_related_videos_that_were_given_several_splits_are_reported(
     curate_splits(tmp_path / "new", recorded)
     assert "with a held-out video" not in caplog.text
 
-    parts = [video("walk_part1", split="train"), video("walk_part2", split="test")]
-    curate_splits(tmp_path / "given", parts, "splits.group=(.*)_part", "splits.given=true")
+    views = [video("left", split="train", recording="one take"), video("right", split="test", recording="one take")]
+    curate_splits(tmp_path / "given", views, "splits.given=true")
     assert "1 training video with a held-out video" in caplog.text
+
+
+def test_a_group_that_contradicts_the_given_splits_is_refused(tmp_path: Path) -> None:
+    options = "splits.group=(.*)_part", "splits.given=true"
+    parts = [video("walk_part1", split="train"), video("walk_part2", split="test")]
+    with pytest.raises(InputError, match="links 1 training video with a held-out video"):
+        curate_splits(tmp_path / "divided", parts, *options)
+
+    parts = [video("walk_part1", split="train"), video("ride_part1", split="test"), video("ride_part2")]
+    splits = curate_splits(tmp_path / "whole", parts, *options)
+    assert splits == {"walk_part1": "train", "ride_part1": "test", "ride_part2": "test"}
 
 
 def test_summary_warns_if_a_split_is_far_from_its_fraction(tmp_path: Path) -> None:
