@@ -70,7 +70,9 @@ def match_frames(
     elif step is None and named_seconds is not None and _shares_clock(labels, named_seconds, start):
         pose_seconds = _read_sorted_seconds(labels)
         video_seconds = named_seconds
-        notes = [] if start is None else ["has the clock of the frames' names, so `poses_start` is not used"]
+        notes = []
+        if start is not None:
+            _check_start(labels, pose_seconds[0], video_seconds, start)
     else:
         pose_seconds, notes = _place_poses(labels, video_seconds, start, step)
     positions = _find_positions(pose_seconds, video_seconds, MAX_SOLVED_SECONDS)
@@ -144,6 +146,15 @@ def _shares_clock(labels: LabelFile, seconds: np.ndarray, start: int | None) -> 
         return start is None and bool(np.isin(labels.seconds, seconds).all())
     is_covered = (seconds >= labels.seconds.min()) & (seconds <= labels.seconds.max())
     return bool(is_covered.any())
+
+
+def _check_start(labels: LabelFile, first_pose_seconds: float, named_seconds: np.ndarray, start: int) -> None:
+    """Raises InputError unless the first pose was recorded at the frame `start`, by the times in the frames' names."""
+    if start >= len(named_seconds) or abs(named_seconds[start] - first_pose_seconds) > usual_step(named_seconds):
+        raise InputError(
+            f"{labels.uri}: has the clock of the frames' names, by which its first pose is not at frame {start}. "
+            "Leave `poses_start` empty to match the poses by that clock, or also give `poses_step` to count frames."
+        )
 
 
 def _count_frames_in_gaps(is_labeled: np.ndarray) -> int:

@@ -114,16 +114,25 @@ def file_with_times(folder, frames, timestamps):
     return open_labels(str(writers.write_tum(folder / "a.txt", true_poses(frames), timestamps)))
 
 
-@pytest.mark.parametrize("start", [None, 0])
 @pytest.mark.parametrize(("pose_unit", "name_unit"), [(1, 1), (1e9, 1e9), (1, 1e9), (1e3, 1e6)])
-def test_frames_that_are_named_by_their_time_get_the_pose_of_that_time(tmp_path, pose_unit, name_unit, start):
+def test_frames_that_are_named_by_their_time_get_the_pose_of_that_time(tmp_path, pose_unit, name_unit):
     pose_frames = np.arange(-100, 90, 0.3)
     labels = file_with_times(tmp_path, pose_frames, (UNIX_TIME + pose_frames / FPS) * pose_unit)
     uneven_frames = np.arange(40) * 1.2 + [0.1, 0.25] * 20
 
-    match = match_frames(labels, VIDEO_SECONDS, start, name_numbers=(UNIX_TIME + uneven_frames / FPS) * name_unit)
+    match = match_frames(labels, VIDEO_SECONDS, name_numbers=(UNIX_TIME + uneven_frames / FPS) * name_unit)
 
     assert_allclose(labels.poses_at(match.positions), true_poses(uneven_frames), atol=1e-4)
+
+
+@pytest.mark.parametrize("wrong_start", [0, 99])
+def test_a_start_frame_must_agree_with_the_clock_of_the_names(tmp_path, wrong_start):
+    labels = tum_file(tmp_path, range(8, 30), UNIX_TIME)
+    names = UNIX_TIME + VIDEO_SECONDS
+
+    assert_covers(labels, range(8, 30), start=8, name_numbers=names)
+    with pytest.raises(InputError, match="Leave `poses_start` empty"):
+        match_frames(labels, VIDEO_SECONDS, wrong_start, name_numbers=names)
 
 
 @pytest.mark.parametrize(
