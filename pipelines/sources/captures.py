@@ -10,8 +10,8 @@ from ...annotate.datasets.readers.capture import is_capture
 from ...shared import files
 from ...shared.errors import InputError
 from ...shared.video import bit_depth, frame_folder, is_frame_folder
-from . import rows
 from .entry import Entry
+from .left_out import LeftOut
 
 CAMERA_FILES = (
     "transforms.json",
@@ -58,11 +58,22 @@ def read_as_capture(listed: Entry, root: str) -> Entry:
 
 
 def add_listed_values(capture: Entry, listed: Entry) -> Entry:
-    """Gives a capture the licence and the split from its row in a list, and warns if the row has other values."""
-    if listed != Entry(uri=listed.uri, licence=listed.licence, split=listed.split):
-        rows.warn_once("captures", f"{listed.uri}: is a capture, so only the licence and the split of its row are used")
+    """Gives a capture the licence and the split from its row in a list."""
     origins = {name: origin for name, origin in listed.origins.items() if name in ("licence", "split")}
     return replace(capture, licence=listed.licence, split=listed.split, origins=origins)
+
+
+def accept_row(listed: Entry, left_out: LeftOut) -> bool:
+    """Tells whether a capture can take all values of its row in a list, and reports a bad row if it cannot."""
+    own_caption = listed.caption if listed.origins.get("caption") == "*.txt" else ""  # the capture reads that file too
+    if listed == Entry(uri=listed.uri, licence=listed.licence, split=listed.split, caption=own_caption):
+        return True
+    problem = (
+        "is a capture, so its row may give only a licence and a split. Leave its other cells empty, "
+        f"and put its caption into {listed.uri.rpartition('/')[2]}.txt beside its folder"
+    )
+    left_out.add_bad_row(listed.uri, problem, [listed.uri])
+    return False
 
 
 def is_footage(folder: str, names: list[str]) -> bool:

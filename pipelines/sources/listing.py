@@ -160,7 +160,7 @@ def _list_footage(
     still_folders: set[str] = set()
     unread_tables = {uri.rpartition("/")[2]: uri for uri in left_out.better_reasons}
     if video_list:
-        for entry in _recognize_captures(_read_list(video_list, source, left_out, import_labels), source):
+        for entry in _recognize_captures(_read_list(video_list, source, left_out, import_labels), source, left_out):
             if entry.uri.lower().endswith(frame_folder.SUFFIXES):
                 left_out.add(entry.uri, _STILL)
                 still_folders.add(entry.uri.rpartition("/")[0])
@@ -224,14 +224,16 @@ def _read_list(video_list: lists.VideoList, source: str, left_out: LeftOut, impo
     return sidecars.apply(videos, source, left_out, prefers_text_files=video_list.uri.endswith(".json"))
 
 
-def _recognize_captures(listed: Iterator[Entry], source: str) -> Iterator[Entry]:
+def _recognize_captures(listed: Iterator[Entry], source: str, left_out: LeftOut) -> Iterator[Entry]:
     """Yields the entries of a list, of which those that name a capture are converted."""
     with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
         while group := list(itertools.islice(listed, _EXAMINED_AT_ONCE)):
             if all(entry.uri.lower().endswith(VIDEO_SUFFIXES) for entry in group):
                 yield from group
-            else:
-                yield from readers.map(captures.read_as_capture, group, itertools.repeat(source))
+                continue
+            for row, entry in zip(group, readers.map(captures.read_as_capture, group, itertools.repeat(source))):
+                if entry.dataset != "capture" or captures.accept_row(row, left_out):
+                    yield entry
 
 
 def _apply_metadata_table(
@@ -250,8 +252,9 @@ def _apply_metadata_table(
             unread_tables[table.uri.rpartition("/")[2]] = table.uri
 
     for scene in scenes:
-        if scene.uri in listed:
-            yield captures.add_listed_values(scene, listed.pop(scene.uri))
+        if row := listed.pop(scene.uri, None):
+            if captures.accept_row(row, left_out):
+                yield captures.add_listed_values(scene, row)
         elif scene.uri not in left_out.videos_of_bad_rows:
             left_out.add_unread_metadata(scene.uri, unread_tables)
             yield scene

@@ -15,7 +15,7 @@ from dataclasses import replace
 from ...shared import files, label_files, tables
 from ...shared.errors import InputError
 from ...shared.video import frame_folder
-from . import origins, rows, splits
+from . import origins, rows
 from .columns import meaning_of
 from .entry import Entry
 from .left_out import LeftOut
@@ -29,6 +29,8 @@ WithSidecars = tuple[Entry, list[str]]
 _IN_VIDEO_FOLDER = re.compile(r"(?P<parent>.*)/(videos?|clips)/(?P<path>.+)")
 FIELDS = ("caption", "licence", "split", "dataset_name", "scores", "camera", "fps")
 """The fields of an entry that a sidecar file can give."""
+_TEXT_FIELDS = ("caption", "licence", "split")
+_JSON_KEY = re.compile(r"""["'](\w+)["']\s*:""")
 _START_BYTES = 4096
 _READ_AT_ONCE = 64
 """The number of videos whose files are read in parallel. In a bucket each takes a round trip."""
@@ -36,6 +38,10 @@ _READ_AT_ONCE = 64
 
 class _OtherContentError(InputError):
     """A file can be read, but it does not describe its video."""
+
+
+class _LostValueError(InputError):
+    """A file gives its video a value, such as a caption or a split, that cannot be read."""
 
 
 def index(uris: Iterable[str]) -> dict[str, str]:
@@ -94,7 +100,7 @@ def apply(
                 pending.append((entry, origin_by_uri, futures))
 
             for entry, origin_by_uri, futures in pending:
-                if _has_unknown_split(entry, dict(zip(origin_by_uri, futures)), left_out):
+                if _has_lost_value(entry, dict(zip(origin_by_uri, futures)), left_out):
                     continue
                 for (uri, origin), future in zip(origin_by_uri.items(), futures):
                     sidecar = future.result()
@@ -106,10 +112,10 @@ def apply(
                 yield entry
 
 
-def _has_unknown_split(entry: Entry, sidecars: Mapping[str, Future[Entry | None]], left_out: LeftOut) -> bool:
-    """Tells whether one of a video's sidecar files hides its split, and reports that file as a bad row."""
+def _has_lost_value(entry: Entry, sidecars: Mapping[str, Future[Entry | None]], left_out: LeftOut) -> bool:
+    """Tells whether one of a video's sidecar files has an unreadable value, and reports that file as a bad row."""
     for uri, sidecar in sidecars.items():
-        if isinstance(error := sidecar.exception(), splits.UnknownSplitError | tables.EncodingError):
+        if isinstance(error := sidecar.exception(), _LostValueError):
             left_out.add_bad_row(uri, str(error), [entry.uri])
             return True
     return False
@@ -137,18 +143,16 @@ def _index_caption_folders(parent: str) -> dict[str, dict[str, str]]:
 def _read_sidecar(uri: str, video: str) -> Entry | None:
     """Reads a caption, camera pose or JSON metadata file that accompanies a video, such as `walk.txt` for `walk.mp4`.
 
-    If the file is invalid, it warns and returns None. If the file holds unrelated data, it warns and returns an entry
-    with only the video's URI. Errors that may hide a split are passed on: an unknown name, or JSON that is not UTF-8.
+    Raises `_LostValueError` for text in a legacy encoding, and for invalid JSON that names a known field. For any other
+    invalid file, it warns and returns None. For unrelated data, it warns and returns an entry with only the URI.
     """
     folder = uri.rpartition("/")[0]
     is_json = uri.lower().endswith(".json")
     try:
         return _read_metadata(uri, video) if is_json else _read_text_file(uri, video)
-    except splits.UnknownSplitError:
-        raise
+    except (_LostValueError, tables.EncodingError) as error:
+        raise _LostValueError(str(error)) from None
     except InputError as error:
-        if is_json and isinstance(error, tables.EncodingError):
-            raise
         purpose = "metadata" if is_json else "captions"
         rows.warn_once(f"{folder} {purpose}", f"{error}; such files are not used as {purpose}")
         return Entry(uri=video) if isinstance(error, _OtherContentError) else None
@@ -199,7 +203,13 @@ def _read_metadata(uri: str, video: str) -> Entry:
 
     If one of its numbers is invalid, only the caption, licence and split are used, with a warning.
     """
-    metadata = tables.read_json(uri)
+    text = tables.read_text(uri)
+    try:
+        metadata = tables.parse_json(text, uri)
+    except InputError as error:
+        if any(meaning_of(key) in _TEXT_FIELDS for key in _JSON_KEY.findall(text)):
+            raise _LostValueError(str(error)) from None
+        raise
     row = rows.metadata_to_row(uri, metadata if isinstance(metadata, dict) else {})
     if not row.cells:
         raise _OtherContentError(
@@ -212,7 +222,10 @@ def _read_metadata(uri: str, video: str) -> Entry:
     try:
         return rows.read_entry(folder, row, video)
     except InputError as error:  # the file was written for another tool, in which `fov` or `fx` may mean something else
-        texts = {name: cell for name, cell in row.cells.items() if meaning_of(name) in ("caption", "licence", "split")}
-        entry = rows.read_entry(folder, replace(row, cells=texts), video)
+        texts = {name: cell for name, cell in row.cells.items() if meaning_of(name) in _TEXT_FIELDS}
+        try:
+            entry = rows.read_entry(folder, replace(row, cells=texts), video)
+        except InputError as text_error:
+            raise _LostValueError(str(text_error)) from None
         rows.warn_once(f"{folder} numbers", f"{error}; only the caption, licence and split of such files are used")
         return entry

@@ -10,15 +10,11 @@ from ...shared.shards.index import SPLIT_NAMES
 _HOST = re.compile(r"^\w+://[^/]*")
 
 
-class UnknownSplitError(InputError):
-    """A video's metadata has a split of an unknown name. The video may be held out, so it must not be labeled."""
-
-
 def parse(where: str, cell: str) -> str:
     """Parses a table's `split` cell to `train`, `validation` or `test`. An empty cell gives ""."""
     name = unicodedata.normalize("NFKC", cell).strip().rstrip(".").lower()
     if name and name not in SPLIT_NAMES:
-        raise UnknownSplitError(
+        raise InputError(
             f"{where}: column split holds {url_secrets.redact(cell)[:40]}, expected train, validation or test. "
             "Correct the value, or rename the column if it means something else."
         )

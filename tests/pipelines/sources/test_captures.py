@@ -155,13 +155,21 @@ def test_table_gives_a_capture_its_licence_and_split(tmp_path: Path, source: str
     assert entry.user_metadata == {"licence": "own", "split": "test"}
 
 
-def test_values_that_a_capture_cannot_take_from_a_table_are_reported(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("source", ["{}", "capture:{}", "{}/metadata.csv"])
+@pytest.mark.parametrize(("column", "cell"), [("caption", "A kitchen."), ("end", "1"), ("fx", "90")])
+def test_a_value_that_a_capture_cannot_take_makes_a_bad_row(
+    tmp_path: Path, source: str, column: str, cell: str
 ) -> None:
     capture.write(tmp_path / "room")
-    drawing.text(tmp_path / "metadata.csv", "file_name,caption\nroom,A kitchen.\n")
-    list(sources.entries(str(tmp_path)))
-    assert "only the licence and the split" in " ".join(capsys.readouterr().err.split())
+    capture.write(tmp_path / "hall")
+    drawing.text(tmp_path / "hall.txt", "A hall.")
+    drawing.text(tmp_path / "metadata.csv", f"file_name,{column}\nroom,{cell}\nhall,\n")
+    left_out = LeftOut()
+
+    (entry,) = sources.entries(source.format(tmp_path), left_out=left_out)
+
+    assert entry.uri == f"{tmp_path}/hall"
+    assert "room: is a capture, so its row may give only a licence and a split" in left_out.main_problem
 
 
 @pytest.mark.parametrize(

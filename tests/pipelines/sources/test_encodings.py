@@ -26,6 +26,17 @@ def test_metadata_of_a_folder_must_be_saved_as_utf8(tmp_path: Path, name: str, t
     assert [(entry.caption, entry.split) for entry in sources.entries(str(tmp_path))] == [("A café", "test")]
 
 
+def test_video_is_left_out_if_its_caption_file_is_not_utf8(tmp_path: Path) -> None:
+    for name, encoding in {"a": "cp1252", "b": "utf-8"}.items():
+        (tmp_path / f"{name}.mp4").write_bytes(name.encode())
+        (tmp_path / f"{name}.txt").write_text("A café", encoding)
+
+    listing = sources.Listing(str(tmp_path))
+
+    assert [(Path(entry.uri).name, entry.caption) for entry in listing] == [("b.mp4", "A café")]
+    assert "save the file as UTF-8" in listing.left_out_table().decode()
+
+
 def test_video_is_left_out_if_the_json_beside_it_is_not_utf8(tmp_path: Path) -> None:
     for name, encoding in {"a": "cp1252", "b": "utf-8"}.items():
         (tmp_path / f"{name}.mp4").write_bytes(name.encode())

@@ -68,7 +68,7 @@ def annotate_folder(folder: Path, name: str, text: str) -> None:
 @pytest.mark.parametrize(
     ("name", "text", "broken_text"),
     [
-        ("a.json", ROW, ROW[:-1]),
+        ("a.json", ROW, "{"),
         ("a.txt", "A", "\0\0\0"),
         ("metadata.json", f"[{ROW}]", f"[{ROW}"),
         ("metadata.csv", "video,caption\na.mp4,A", "vidoe,caption\na.mp4,A"),
@@ -85,6 +85,17 @@ def test_annotate_fails_and_keeps_the_index_if_a_metadata_file_becomes_unreadabl
 
     with pytest.raises(InputError, match=rf"{name}: .*1 video could not be updated"):
         annotate_folder(tmp_path, name, broken_text)
+
+    assert shards.read_index(str(tmp_path / "out")) == index_before
+
+
+def test_annotate_fails_and_keeps_the_index_if_the_json_beside_a_video_is_truncated(tmp_path: Path) -> None:
+    quick.video(tmp_path / "in" / "b.mp4", 1)
+    annotate_folder(tmp_path, "a.json", ROW)
+    index_before = shards.read_index(str(tmp_path / "out"))
+
+    with pytest.raises(InputError, match="1 video could not be updated"):
+        annotate_folder(tmp_path, "a.json", ROW[:-1])
 
     assert shards.read_index(str(tmp_path / "out")) == index_before
 

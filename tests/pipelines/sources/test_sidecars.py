@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from worldreel.pipelines import sources
+from worldreel.pipelines.sources.left_out import LeftOut
 
 METADATA_JSON = '[{"file_path": "videos/a.mp4", "text": "A sofa.", "type": "video"}]'
 LAYOUTS = [
@@ -52,12 +53,28 @@ def test_json_beside_a_video_gives_its_licence_and_split(tmp_path: Path, source:
     assert (entry.licence, entry.split, entry.start) == ("CC-BY-NC-4.0", "test", 0)
 
 
-@pytest.mark.parametrize("text", ["{", "[1]", '{"text": "Hello!", "segments": [], "language": "en"}'])
+@pytest.mark.parametrize(
+    "text", ["{", "[1]", '{"box": 1}\n{"box": 2}', '{"text": "Hello!", "segments": [], "language": "en"}']
+)
 def test_other_json_beside_a_video_only_warns(tmp_path: Path, text: str, caplog: pytest.LogCaptureFixture) -> None:
     (entry,) = sources.entries(write_files(tmp_path, {"videos/a.json": text}))
 
     assert entry.caption == ""
     assert "such files are not used as metadata" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "text",
+    ['{"split": "test",}', "{'license': 'own'}", '{"caption": "A wa', '{"caption": "\\ud83d", "split": "test"}'],
+)
+def test_a_video_is_not_labeled_without_the_values_of_its_damaged_json(tmp_path: Path, text: str) -> None:
+    source = write_files(tmp_path, {"videos/a.json": text, "videos/b.mp4": "a video"})
+    left_out = LeftOut()
+
+    (entry,) = sources.entries(source, left_out=left_out)
+
+    assert entry.uri.endswith("b.mp4")
+    assert left_out.main_problem.startswith(f"{tmp_path}/videos/a.json: ")
 
 
 def test_a_large_metadata_json_may_have_a_single_line(tmp_path: Path) -> None:
