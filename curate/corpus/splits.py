@@ -28,6 +28,7 @@ from ...shared.shards.selection import read_split_keys
 from ..config import Splits
 from .lookup import NONE, MinLookup, label_components, min_of_group
 from .sorted_rows import Hashes, hash_texts
+from .successors import inherit_rows
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +58,7 @@ class Splitter:
         """The fraction that is asked for each held-out split. `decide` empties it if given splits take precedence."""
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
         """An odd factor, derived from the seed. Multiplying by it permutes the keys."""
-        previous = read_split_keys(dataset_folder)
+        previous = inherit_rows(dataset_folder, read_split_keys(dataset_folder))
         self._shared_paths = self._find_shared_paths()
         source = self._hash_paths(previous)
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))

@@ -165,7 +165,7 @@ def _replace_rows(edit: DatasetEdit, old_rows: list[StoredRow], new_rows: list[S
             if failure:
                 edit.correct([row], {"reason": failure["reason"]})
             else:
-                edit.drop_rows([row])
+                edit.retire(row)
         elif successor["status"] == "failed" or (row["is_valid"] and successor["status"] == "annotated"):
             edit.correct([row], {name: successor[name] for name in ("reason", "unused")})
             edit.drop_rows([successor])
