@@ -421,9 +421,11 @@ def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) 
     if name_or_file in (*TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
         base = precedence.as_defaults(load_train_recipe(saved_path))
         saved_options.log_on_first_rank(f"Using the options that are saved in {saved_path}. Change them with `--set`.")
+        requested = load_train_recipe(base, overrides)
     else:
-        base = _resolve_train_recipe(name_or_file, overrides)
-    recipe = saved_options.fill(load_train_recipe(base, overrides), run_folder)
+        requested = load_train_recipe(_resolve_train_recipe(name_or_file, overrides), overrides)
+        requested.check_limits(precedence.list_explicit_paths(requested), where=name_or_file)
+    recipe = saved_options.fill(requested, run_folder)
     path_options.check(recipe)
 
     previous_recipe = saved_options.read_recipe(run_folder)

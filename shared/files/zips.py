@@ -16,8 +16,6 @@ from .buckets import explain, explain_errors
 from .read_errors import blaming
 from .reading import open_input
 
-MAX_BYTES = 512 << 20
-"""The size of the largest member, or part of one, that is read at once. An 8K depth map has a quarter of that."""
 _BUFFER_BYTES = 32 << 10
 """The size of the first request after a seek. Requests grow as long as reads are sequential."""
 _SIGNS_OF_DAMAGE = (

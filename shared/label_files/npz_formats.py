@@ -7,6 +7,7 @@ from dataclasses import replace
 import numpy as np
 from jaxtyping import Float64
 
+from .. import limits
 from ..clip import SCENE_FLOW_STRIDES
 from ..errors import InputError
 from ..files.npz import NpzFile, open_npz
@@ -22,17 +23,14 @@ from .maps import SKY, FrameMaps, clear_unknown_depth
 
 _MEGASAM_DEPTH_RANGE = (float(np.float16(0.001)), 100.0)
 """MegaSaM clamps its depth to this range, so both ends mean that the depth is unknown."""
-_MAX_POSES = 1_000_000
-"""That is nine hours at 30 fps. Without a limit, a small compressed file could take gigabytes of memory."""
 _MASK_ARRAYS = ("instances", "masks", "sky")
 _KNOWN_ARRAYS = {
     *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames"),
     *npz_frames.ARRAY_NAMES,
     *_MASK_ARRAYS,
 }
-_MAX_INSTANCE_ID = 1 << 20
-_OTHER_DYNAMIC_ID = _MAX_INSTANCE_ID + 1
-_SKY_ID = _MAX_INSTANCE_ID + 2
+_OTHER_DYNAMIC_ID = limits.MAX_INSTANCE_ID + 1
+_SKY_ID = limits.MAX_INSTANCE_ID + 2
 
 
 class _NpzMaps(FrameMaps):
@@ -99,8 +97,10 @@ class _ExportedMasks(_NpzMaps):
 
     def _merge(self, maps: dict[str, np.ndarray]) -> np.ndarray:
         instances, dynamic, sky = (maps.get(name, np.zeros(self.size, bool)) for name in _MASK_ARRAYS)
-        if not 0 <= instances.min().item() <= instances.max().item() <= _MAX_INSTANCE_ID:
-            raise InputError(f"{self.uri}: `instances` has IDs outside of the range from 0 to {_MAX_INSTANCE_ID:,}")
+        if not 0 <= instances.min().item() <= instances.max().item() <= limits.MAX_INSTANCE_ID:
+            raise InputError(
+                f"{self.uri}: `instances` has IDs outside of the range from 0 to {limits.MAX_INSTANCE_ID:,}"
+            )
         ids = instances.astype(np.int32)
         return np.select((ids > 0, dynamic > 0, sky > 0), (ids, _OTHER_DYNAMIC_ID, _SKY_ID)).astype(np.int32)
 
@@ -208,9 +208,10 @@ def _read_cameras(
 
 def check_camera_count(uri: str, count: int) -> None:
     """Raises InputError if the header of an array announces more poses or intrinsics than are read into memory."""
-    if count > _MAX_POSES:
+    if count > limits.MAX_POSES:
         raise InputError(
-            f"{uri}: has cameras for {count:,} frames, expected {_MAX_POSES:,} at most. Split the video and its labels."
+            f"{uri}: has cameras for {count:,} frames, expected {limits.MAX_POSES:,} at most. "
+            "Split the video and its labels."
         )
 
 

@@ -10,6 +10,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from .. import limits
 from ..errors import InputError, report_unread
 from ..files import zips
 from ..process import heartbeat
@@ -78,7 +79,7 @@ class _ImageZip(FrameMaps):
 
         Raises InputError if an image is missing, or if its header states another size than the first image's.
         """
-        max_bytes = min(_MAX_HEADER_BYTES + 4 * _MAX_CHANNELS * math.prod(self.size), zips.MAX_BYTES)
+        max_bytes = min(_MAX_HEADER_BYTES + 4 * _MAX_CHANNELS * math.prod(self.size), limits.MAX_MEMBER_BYTES)
         with zips.open_zip(self.uri, self._directory) as archive:
             for number in numbers:
                 name = self._names.get(number, f"{number:05d}.{self._SUFFIX}")

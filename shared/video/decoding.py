@@ -20,16 +20,13 @@ import numpy as np
 from av.stream import Disposition
 from jaxtyping import Int64
 
-from .. import files
+from .. import files, limits
 from ..errors import InputError
 from ..files import buckets
 from ..process import heartbeat
 from . import colors
 from .metadata import Decoder, Video, even_times
 
-MAX_SIDE_PX = 8192
-MAX_PIXELS = 8192 * 4320
-"""Larger frames are refused before decoding: an 8K frame with its reference frames already takes a gigabyte."""
 ANY_METADATA: dict[str, Any] = {"metadata_errors": "replace"} if int(av.__version__.partition(".")[0]) < 19 else {}
 """The options with which `av.open` accepts metadata that is not UTF-8. From version 19 on, PyAV needs none."""
 
@@ -73,12 +70,8 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
         context = stream.codec_context
         if context is None:
             raise InputError(f"{uri}: no decoder for its video stream, expected a codec that PyAV supports")
-        if max(context.width, context.height) > MAX_SIDE_PX or context.width * context.height > MAX_PIXELS:
-            raise InputError(
-                f"{uri}: declares frames of {context.width} x {context.height}, "
-                f"expected at most {MAX_SIDE_PX} px per side and {MAX_PIXELS} px in all"
-            )
-        context.options = {"err_detect": "explode", "max_pixels": str(MAX_PIXELS)}
+        limits.check_video_size(uri, context.height, context.width)
+        context.options = {"err_detect": "explode", "max_pixels": str(limits.MAX_VIDEO_PIXELS)}
         context.thread_count = 1  # with more threads a truncated file ends without an error
         yield container, stream
 
@@ -408,7 +401,7 @@ def _open_container(uri: str, stack: contextlib.ExitStack) -> av.container.Input
         buckets.split(uri)[1] if has_path else stack.enter_context(files.open_input(uri)),
         mode="r",
         container_options={"format_whitelist": _FORMATS, "protocol_whitelist": "file"},
-        options={"max_pixels": str(MAX_PIXELS)},
+        options={"max_pixels": str(limits.MAX_VIDEO_PIXELS)},
         buffer_size=_LOCAL_BUFFER_BYTES if has_path else files.READ_AHEAD_BYTES,
         **ANY_METADATA,
     )

@@ -282,7 +282,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
     has_new_text = is_random or (uncached.text.kind == "bytes" and not (folder / "text_encoder").is_dir())
 
     with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(config.seed)
+        torch.manual_seed(config.seed % 2**64)
         vae, transformer = base.networks(source, uncached)
         if config.text.kind == "cached" and has_new_text:
             # Consume the same random numbers as a run without the cache, so that the later weights are equal.
