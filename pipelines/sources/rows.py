@@ -134,7 +134,7 @@ def _parse_literal(text: str) -> Any:
 
 
 def _read_split(row: tables.Row) -> str:
-    """Reads the split of a table row, or "" if it has none. Raises UnknownSplitError if it has any other value."""
+    """Reads the split of a table row, or "" if it has none. Raises InputError if it has any other value."""
     column = columns.columns_of(row).get("split")
     if column is None:
         return ""
