@@ -13,11 +13,20 @@ from .base import Describe, Describer, Frames
 Answer = Callable[[Frames], tuple[str, bool]]
 """Returns the model's answer to the prompt, and whether `max_tokens` cut it off."""
 
+_REFUSAL = re.compile(
+    r"((I'm|I am) sorry|Sorry|I apologi[sz]e)[,.]? (but )?(I|as an AI)\b"
+    r"|I( can't| cannot| won't|('m| am) (unable|not able) to) (help with|help you|assist|comply|fulfill?|provide)\b"
+    r"|I( can't| cannot|('m| am) (unable|not able) to) (describe|view|process|analy[sz]e) (\w+ ){0,2}"
+    r"(image|video|frame|content)s?\b"
+)
+"""Matches the start of an answer in which a model declines in English. A caption never speaks of the request."""
+
 
 class Captioner(Describer):
     """The base class of models that caption a clip from a few frames. Clips that have a caption are skipped."""
 
     provides: ClassVar = ("caption",)
+    version: ClassVar = 2
 
     prompt: Annotated[str, Field(min_length=1)] = (
         "These are frames of one video. Describe the video in one sentence: the subject, what it does, and the setting."
@@ -34,6 +43,12 @@ class Captioner(Describer):
     def failed(self) -> dict[str, Any]:
         return {"caption": "", "caption_source": ""}
 
+    def explain_refusal(self, answer: str) -> InputError:
+        """Returns the error for a clip that the model has declined to describe. `answer` quotes what it said."""
+        return InputError(
+            f"{self.model_name()} declined to describe the clip: {answer}. Change caption.prompt or caption.model."
+        )
+
     def load_model(self) -> Describe:
         """Loads the captioner, and returns a function from frames to a cleaned caption and the name of its source."""
         answer = self.load_answer()
@@ -44,6 +59,8 @@ class Captioner(Describer):
                 raise InputError(
                     f"{self.model_name()} answered with no text. Change caption.prompt, or raise caption.max_tokens."
                 )
+            if _REFUSAL.match(caption.replace("\u2019", "'")):
+                raise self.explain_refusal(repr(caption[:200]))
             return {"caption": caption, "caption_source": f"{self.model_name()} (licence: {self.terms()})"}
 
         return describe

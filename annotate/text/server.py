@@ -89,7 +89,7 @@ class _ChatClient:
     def __call__(self, frames: Frames) -> tuple[str, bool]:
         """Sends the frames and the prompt to the server. Returns the caption, and whether the token limit cut it off.
 
-        A failure raises InputError, whose message does not reveal the API key.
+        A failure or a refusal raises InputError, whose message does not reveal the API key.
         """
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
@@ -97,9 +97,16 @@ class _ChatClient:
 
         try:
             choice = json.loads(data)["choices"][0]
-            return (choice["message"]["content"] or "").strip(), choice.get("finish_reason") == "length"
+            refusal = choice["message"].get("refusal")
+            finish_reason = choice.get("finish_reason")
+            is_refused = bool(refusal) or finish_reason in ("content_filter", "refusal")
+            text = str(refusal or finish_reason) if is_refused else (choice["message"]["content"] or "").strip()
         except (ValueError, LookupError, TypeError, AttributeError):
             raise InputError(f"{self._url}: answered {self._excerpt(data)}, expected a chat completion") from None
+
+        if is_refused:
+            raise self._config.explain_refusal(self._excerpt(text.encode(errors="replace")))
+        return text, finish_reason == "length"
 
     def _request_completion(self, body: dict[str, Any]) -> bytes:
         """Requests a chat completion, and returns the response body.

@@ -1,5 +1,6 @@
 """Tests captioning with a chat server, and with local models of the transformers library."""
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -91,6 +92,11 @@ def test_caption_client_waits_only_once_for_a_server_that_stays_down_and_then_re
         ((200, "<html>"), "expected a chat completion"),
         (completion(None), "no text"),
         (completion("<think>Well, ", "length"), "no text"),
+        (completion("A man with a", "content_filter"), "declined to describe the clip: 'content_filter'"),
+        ((200, json.dumps({"choices": [{"message": {"content": None, "refusal": "Nein."}}]})), "declined .* 'Nein.'"),
+        (completion("I'm sorry, but I can't help with that."), "declined .*sorry"),
+        (completion("<think>Hm.</think>I can\u2019t assist with that request."), "declined"),
+        (completion("I am unable to describe these images."), "declined"),
     ],
 )
 def test_caption_client_does_not_retry_permanent_errors_and_masks_the_api_key(
@@ -102,6 +108,25 @@ def test_caption_client_does_not_retry_permanent_errors_and_masks_the_api_key(
     with pytest.raises(InputError, match=words):
         load(server)(FRAMES)
     assert len(server.requests) == 1
+
+
+@pytest.mark.parametrize(
+    "caption",
+    [
+        "A man holds a sign that says \"I'm sorry, but I can't help with that.\"",
+        "Sorry is written in the sand.",
+        "I can't help but smile as I ride down the hill.",
+        "I cannot see the road through the rain.",
+    ],
+)
+def test_caption_with_the_words_of_a_refusal_is_kept(server: ChatServer, caption: str) -> None:
+    server.script = [(200, json.dumps({"choices": [{"message": {"content": caption, "refusal": None}}]}))]
+    assert load(server)(FRAMES)["caption"] == caption
+
+
+def test_clip_that_the_model_declines_is_stored_without_a_caption(server: ChatServer) -> None:
+    server.script = [completion("Sorry, I can't do that.")]
+    assert labeling.runner(*server.options)(scene.tiny().with_(caption="")).caption == ""
 
 
 def test_truncated_caption_ends_with_its_last_complete_sentence(server: ChatServer) -> None:
