@@ -303,6 +303,8 @@ def load_frames(
     has_times = mapping.first_pts is not None and not video.is_folder  # earlier releases gave all folders even times
     if has_times and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
         video = videos.scan(video, lambda _: None)  # the decoder may show fewer frames than the packets announce
+        if first >= video.num_frames and video.unused:
+            raise InputError(f"{clip.source}: clip {clip.id} lies in a part that cannot be read ({video.unused})")
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
             video = video.without_lost()  # earlier releases did not count damaged frames
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:

@@ -106,7 +106,7 @@ def find_clips(
         cut: How to cut it.
         screen: Which clips to skip.
         on_clips: A function that is called with the next clips as soon as no later frame can change them.
-        start: The time in seconds at which to begin.
+        start: The time at which to begin, in seconds since the first frame.
         end: The time in seconds at which to stop, or None for the end of the video.
         camera: The calibration, if it is known.
         tag: The suffix of the clip IDs. By default, it is derived from `start` and `end`.
@@ -186,7 +186,8 @@ def find_clips(
     missing_seconds = duration - counted_seconds - _count_seconds([*spans, last])
     report([*spans, _add_missing_time(last, missing_seconds, scanned)])
     if end is not None and end > video.stated_seconds + _LATE_END_S and not scanned.unused:
-        return replace(scanned, unused=f"{video.stated_seconds:.2f} to {end:g} s: the list's end is after the video's")
+        missing = f"{video.start_seconds + video.stated_seconds:.2f} to {video.start_seconds + end:g} s"
+        return replace(scanned, unused=f"{missing}: the list's end is after the video's")
     return scanned
 
 

@@ -1,5 +1,6 @@
 """Applies the options that a list of videos gives for one video, such as its time range and its camera."""
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
@@ -15,6 +16,8 @@ from .sampling import ROUNDING_SECONDS, Frames
 
 ID_DIGITS = 32
 """The number of hex digits in the ID of a clip or video, without the suffix for a time range (see `range_tag`)."""
+_RATE_TOLERANCE = 0.02
+"""Frame rates that differ by at most this share are the same, because timestamps may be rounded to milliseconds."""
 
 
 def range_tag(start: float, end: float | None) -> str:
@@ -33,16 +36,38 @@ def tag_of(clip_id: str) -> str:
 
 
 def frames_between(video: Video, start: float, end: float | None) -> range:
-    """Returns the frames from `start` seconds until before `end` seconds. Raises InputError if there is none."""
+    """Returns the frames from `start` until before `end`, in seconds since the first frame.
+
+    Raises InputError if there is none. Its message gives the times as a player shows them.
+    """
     times = np.array((start, np.inf if end is None else end)) - ROUNDING_SECONDS
     frames = range(*np.searchsorted(video.seconds, times).tolist())
     if not frames:
-        range_text = f"from {start:g} s" + ("" if end is None else f" to {end:g} s")
-        length = f"{video.duration:.2f} s"
+        delay = video.start_seconds
+        range_text = f"from {start + delay:g} s" + ("" if end is None else f" to {end + delay:g} s")
+        length = f"{video.duration:.2f} s" + (f", which begin at {delay:g} s" if delay else "")
         raise InputError(
             f"{video.uri}: has no frame {range_text}, expected start and end in seconds within its {length}"
         )
     return frames
+
+
+def from_player_clock(video: Video, start: float, end: float | None) -> tuple[float, float | None]:
+    """Converts a time range in a player to seconds since the first frame. Raises InputError if it has no frame."""
+    start -= video.start_seconds
+    end = None if end is None else end - video.start_seconds
+    frames_between(video, start, end)
+    return max(start, 0.0), end
+
+
+def has_rate(video: Video, fps: float) -> bool:
+    """Tells whether `fps` is the video's frame rate, perhaps rounded or without its decimals.
+
+    If the rate varies, as in a phone's videos, both the mean and the usual rate count.
+    """
+    steps = np.diff(video.seconds)
+    rates = (video.fps, round(1 / float(np.median(steps)), 3)) if len(steps) else (video.fps,)
+    return any(math.isclose(fps, rate, rel_tol=_RATE_TOLERANCE) or fps in (int(rate), round(rate)) for rate in rates)
 
 
 def narrow_to_labels(video: Video, wanted: range, labeled_frames: Frames) -> range:
@@ -56,8 +81,18 @@ def narrow_to_labels(video: Video, wanted: range, labeled_frames: Frames) -> ran
     return range(int(inside[0]), int(inside[-1]) + 1)
 
 
-def frames_to_seconds(video: Video, start_frame: int, end_frame: int | None) -> tuple[float, float | None]:
-    """Converts a frame range to a time range. Raises InputError if it starts after the last frame."""
+def frames_to_seconds(
+    video: Video, start_frame: int, end_frame: int | None, fps: float | None = None
+) -> tuple[float, float | None]:
+    """Converts a frame range to a time range. Raises InputError if it starts after the last frame.
+
+    `fps` is the rate at which the frames were counted, if it is known. It may differ from that of the video.
+    """
+    if fps and not has_rate(video, fps):
+        start, end = start_frame / fps, None if end_frame is None else end_frame / fps
+        frames_between(video, start, end)
+        return start, end
+
     if start_frame >= video.num_frames:
         raise InputError(
             f"{video.uri}: has no frame {start_frame}, expected a range within its {video.num_frames} frames. "

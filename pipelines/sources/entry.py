@@ -43,7 +43,7 @@ class Entry:
     """The URI under which the entry was first annotated, if it was moved since. Its clips keep their IDs."""
     start: float = 0.0
     end: float | None = None
-    """`start` and `end` are the used range of the video in seconds; None: to its end."""
+    """`start` and `end` are the used range of the video in seconds, as a player shows them; None: to its end."""
     start_frame: int = 0
     end_frame: int | None = None
     """The used range, if a list gives it in frames instead of seconds. `end_frame` is the first frame after it."""
@@ -51,6 +51,8 @@ class Entry:
     """The list's column from which the range was read, for error messages."""
     fps: float | None = None
     """The rate of a folder of frames or of a raw stream; None: the recipe's or the stream's."""
+    listed_fps: float | None = None
+    """The rate that a list gives for a video that has its own. The row's frame range is counted at this rate."""
     camera: Mapping[str, Any] = field(default_factory=dict)
     """The fields of `annotate.ingest.video_options.KnownCamera`; empty if the camera is not known."""
     stamp: str = field(default="", compare=False)
@@ -154,19 +156,25 @@ class Entry:
         return self.start_frame > 0 or self.end_frame is not None
 
     def time_range(self, video: Video) -> tuple[float, float | None]:
-        """Returns the start and the end of the used range in seconds, once the video has been opened.
+        """Returns the start and the end of the used range in seconds since the first frame of the opened video.
 
-        Raises InputError if the video has no frame in that range.
+        Raises InputError if the video has no frame in that range, or if a rate without a frame range contradicts it.
         """
+        fps = self.listed_fps or self.fps
+        if fps and not self.has_frame_range and not video_options.has_rate(video, fps):
+            raise InputError(
+                f"{video.uri}: has {video.fps:.5g} fps, but its column fps says {fps:g}, expected the same rate. "
+                "If the column describes another version of the video, rename it. Otherwise, correct it or the video."
+            )
+
         try:
             if self.has_frame_range:
-                return video_options.frames_to_seconds(video, self.start_frame, self.end_frame)
-            video_options.frames_between(video, self.start, self.end)
+                return video_options.frames_to_seconds(video, self.start_frame, self.end_frame, fps)
+            return video_options.from_player_clock(video, self.start, self.end)
         except InputError as error:
             if not self.range_column:
                 raise
             raise InputError(f"{str(error).removesuffix('.')}. {advise_renaming(self.range_column)}") from None
-        return self.start, self.end
 
     @property
     def key(self) -> str:

@@ -19,7 +19,7 @@ from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.process.terminal import number
 from . import origins, own_output, ranges, row_parts, rows
-from .columns import MEANINGS, TIMES, meaning_of
+from .columns import MEANINGS, TIMES, columns_of, meaning_of, read_fps
 from .entry import Entry, IsRecorded
 from .imports.columns import PoseColumns
 from .imports.entries import warn_not_imported
@@ -197,7 +197,7 @@ class VideoList:
             try:
                 # A row of several parts may name another file for each.
                 uri = video if part is row else self._locate(rows.read_text(self.uri, part, "uri"))
-                entries.append(rows.read_entry(self.uri, part, uri))
+                entries.append(_add_listed_fps(rows.read_entry(self.uri, part, uri), part))
             except InputError as error:
                 errors.append(error)
 
@@ -319,3 +319,13 @@ def _folder_of(uri: str) -> str:
         login, address = url_secrets.split_login(url_secrets.signed(uri))
         uri = address.partition("?")[0].replace("://", f"://{login}@" if login else "://", 1)
     return uri.rpartition("/")[0]
+
+
+def _add_listed_fps(entry: Entry, row: tables.Row) -> Entry:
+    """Adds a row's frame rate to the entry of a video file, which is compared with it once the file is opened."""
+    if entry.fps or ("start_frame" in ranges.read_range(row) and not entry.has_frame_range):
+        return entry  # a range of all frames is the same at any rate
+    try:
+        return replace(entry, listed_fps=read_fps(row, columns_of(row)))
+    except InputError:
+        return entry  # a cell such as 0 or `variable` states no rate

@@ -24,7 +24,7 @@ from .. import files, limits
 from ..errors import InputError
 from ..files import buckets
 from ..process import heartbeat
-from . import colors
+from . import avi_chunks, colors
 from .metadata import Decoder, Video, even_times
 
 ANY_METADATA: dict[str, Any] = {"metadata_errors": "replace"} if int(av.__version__.partition(".")[0]) < 19 else {}
@@ -44,6 +44,8 @@ _PACKETS_UNTIL_A_FRAME = 300
 _ORDER_CHECK_FRAMES = 120
 """At most this many frames are decoded to find out whether a file's timestamps are in decoding order."""
 _FALLBACK_FPS = 25.0
+_ENCODER_DELAY_FRAMES, _ENCODER_DELAY_SECONDS = 2, 0.05
+"""B-frames and audio encoders delay the first frame of an ordinary file by up to the sum of these, which is ignored."""
 _LOCAL_BUFFER_BYTES = 1 << 15
 
 
@@ -119,6 +121,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
         is_indexed = len(pts) > 0 and len(np.unique(pts)) == len(pts)
         time_base = Fraction(stream.time_base or Fraction(1, 1_000_000))
         fps = _choose_fps(stream, num_frames - 1, float((pts[-1] - pts[0]) * time_base) if is_indexed else 0.0)
+        start_seconds = _find_start_seconds(container, float(int(pts[0]) * time_base), fps) if len(pts) else 0.0
         notes = [
             f"its video track {other.index} is left out, because only track {stream.index} is read. To label it, copy "
             f"it into a file of its own with `ffmpeg -i VIDEO -map 0:{other.index} -c copy track{other.index}.mkv`."
@@ -149,6 +152,9 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
             identity=hashlib.blake2b(f"{known_as} {packets.digest.hexdigest()}".encode(), digest_size=16).hexdigest(),
             sequential=not is_indexed,
             has_decoding_times=is_indexed and _has_decoding_times(uri, stream, packets.pts),
+            has_timestamps=is_indexed,
+            first_unlocated=_find_first_unlocated(uri, stream, packets) if container.format.name == "avi" else None,
+            start_seconds=start_seconds,
             decoder=decoder if is_plain else "pyav",
             pixel_aspect=1 / pixel_aspect if is_transposed else pixel_aspect,
             bits_per_second=8 * packets.num_bytes / seconds if seconds > 0 else 0.0,
@@ -161,7 +167,31 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
             time_base=time_base,
             pts=pts,
         )
-        return replace(video, stated_seconds=video.duration + max((packets.promised_seconds() or 0.0) - seconds, 0.0))
+        missing_seconds = (packets.promised_seconds(start_seconds) or 0.0) - seconds
+        return replace(video, stated_seconds=video.duration + max(missing_seconds, 0.0))
+
+
+def _find_start_seconds(container: av.container.InputContainer, first_frame_seconds: float, fps: float) -> float:
+    """Returns the time of the first frame on the clock of players and `ffmpeg -ss`, which starts with any stream."""
+    if container.start_time is None:
+        return 0.0
+    delay = round(first_frame_seconds - container.start_time / av.time_base, 6)
+    return delay if delay > _ENCODER_DELAY_FRAMES / fps + _ENCODER_DELAY_SECONDS else 0.0
+
+
+def _find_first_unlocated(uri: str, stream: av.VideoStream, packets: "_PacketScanner") -> int | None:
+    """Returns the first frame of an AVI file whose number is unknown because chunks are lost, or None if all are known.
+
+    A file that has all the frames that its header states is not searched. A truncated file has lost only its end.
+    """
+    if 0 < stream.frames <= len(packets.pts):
+        return None
+    num_before = avi_chunks.count_before_hole(uri, packets.offsets)
+    if num_before == len(packets.offsets):
+        return None
+
+    # A lost frame may be shown before the last frames that were stored ahead of it.
+    return max(num_before - stream.codec_context.reorder_depth, 0)
 
 
 def _has_decoding_times(uri: str, stream: av.VideoStream, packet_pts: list[int | None]) -> bool:
@@ -241,7 +271,7 @@ def _decode_skipping_damage(
         except av.FFmpegError:
             if has_started or key_pts is None or (packet.pts is not None and packet.pts >= key_pts):
                 on_damage()
-                if not resumes and key_pts is not None:
+                if not resumes and (has_started or key_pts is not None):
                     return
                 stream.codec_context.flush_buffers()
                 has_started = False
@@ -333,6 +363,7 @@ class _PacketScanner:
         self._container = container
         self._stream = stream
         self.pts: list[int | None] = []
+        self.offsets: list[int] = []
         self.num_bytes = 0
         self.closed_gops = True
         self.first_key_pts: int | None = None
@@ -359,6 +390,7 @@ class _PacketScanner:
                     self.first_key_pts = packet.pts
                 if packet.size and not packet.is_discard:
                     self.pts.append(packet.pts)
+                    self.offsets.append(packet.pos or 0)
                     self.num_bytes += packet.size
                     self.digest.update(f"{packet.pts} {packet.size};".encode())
                     if packet.is_keyframe:
@@ -374,11 +406,11 @@ class _PacketScanner:
             first, last = self._times.get(packet.stream_index, (start, end))
             self._times[packet.stream_index] = min(first, start), max(last, end)
 
-    def promised_seconds(self) -> float | None:
-        """Returns the duration that the stream declares, or else the container. It is None if neither does."""
+    def promised_seconds(self, start_seconds: float) -> float | None:
+        """Returns the duration that the stream declares, or else the container from `start_seconds` on, or None."""
         if self._stream.duration and self._stream.time_base:
             return float(self._stream.duration * self._stream.time_base)
-        return self._container.duration / av.time_base if self._container.duration else None
+        return self._container.duration / av.time_base - start_seconds if self._container.duration else None
 
     def actual_seconds(self) -> float:
         """Returns the duration in seconds that the packets cover, for comparison with the declared duration."""

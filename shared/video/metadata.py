@@ -31,13 +31,18 @@ class Video:
     has_decoding_times: bool = False
     """Whether the file gives its timestamps to the frames in decoding order, as AVI does for H.264 with B-frames.
 
-    The sorted timestamps are right, but a decoded frame may carry that of a neighbor. So frames are counted,
-    and those after damage can be read only once `scan` has estimated how many were lost.
+    The sorted timestamps are right, but a decoded frame may carry that of a neighbor. So frames are counted.
     """
+    has_timestamps: bool = True
+    """Whether the file gives each frame a timestamp of its own. Otherwise `pts` is evenly spaced."""
+    first_unlocated: int | None = None
+    """The first frame that cannot be read, because the file has lost an unknown number of frames at that place."""
     unused: str = ""
     """How much of the file is unreadable and why, such as "10.25 of 13.00 s: damaged at frame 33", or else ""."""
     stated_seconds: float = 0.0
     """The duration that the file states, or that of its packets if it is longer."""
+    start_seconds: float = 0.0
+    """The time at which a player shows the first frame. It is above 0 if the sound begins earlier."""
     decoder: Decoder = "pyav"
     pixel_aspect: float = 1.0
     """Width of a pixel over its height: not 1 only for anamorphic files."""
@@ -72,6 +77,11 @@ class Video:
     def is_seekable(self) -> bool:
         """Whether a decoded frame can be identified by its timestamp. Otherwise, frames are counted from the start."""
         return not self.sequential and not self.has_decoding_times
+
+    @property
+    def ends_at_damage(self) -> bool:
+        """Whether nothing is read after a decoding error, because the timestamps cannot say how many frames it cost."""
+        return self.has_decoding_times or not self.has_timestamps
 
     @property
     def duration(self) -> float:

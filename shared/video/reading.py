@@ -42,6 +42,8 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     lost = np.intersect1d(wanted, video.lost)
     if len(lost):
         raise InputError(f"{video.uri}: frame {lost[0]} is damaged")
+    if wanted.max() >= count_located(video):
+        raise InputError(add_damage_advice(video, f"{video.uri}: is damaged at frame {video.first_unlocated}"))
 
     from . import colors, decoding
 
@@ -79,11 +81,9 @@ def number_frames(
 ) -> "Iterator[tuple[int, av.VideoFrame]]":
     """Decodes a whole video, and yields (frame number, frame).
 
-    If the packets have timestamps, frames that are lost to damage leave a gap in the numbers. `on_damage` is called at
-    damaged data, and `rough` decodes faster at a quality that is enough for thumbnails.
-
-    With `has_decoding_times`, a gap can be a few frames too short or too long. Do not correct that: stored clips find
-    their source frames by these numbers.
+    Frames that are lost to damage leave a gap in the numbers. If the timestamps cannot say how many are lost, the video
+    ends there. `on_damage` is called at damaged data, and `rough` decodes faster at a quality that is enough for
+    thumbnails.
     """
     follows_damage = False
 
@@ -94,10 +94,13 @@ def number_frames(
 
     number = 0
     expected = video.num_leading
-    for frame in _decode_all(video, rough=rough, on_damage=note_damage):
+    for frame in _decode_all(video, rough=rough, on_damage=note_damage, resumes=not video.ends_at_damage):
         position = expected if video.sequential or frame.pts is None else int(np.searchsorted(video.pts, frame.pts))
         if follows_damage:
             number += max(position - expected, 0)
+        if video.first_unlocated is not None and video.num_leading + number >= video.first_unlocated:
+            on_damage()
+            return
         yield number, frame
         number += 1
         expected = position + 1
@@ -107,17 +110,17 @@ def number_frames(
 def count_frames(video: Video) -> "Iterator[tuple[int, av.VideoFrame]]":
     """Decodes a video from its start, and yields (frame number, frame) without looking at the frames' timestamps."""
     first = video.num_leading if video.has_decoding_times else 0
-    return zip(_undamaged_numbers(video, first), _decode_all(video, resumes=not _ends_at_damage(video)))
+    return zip(_undamaged_numbers(video, first), _decode_all(video, resumes=not video.ends_at_damage))
 
 
-def _ends_at_damage(video: Video) -> bool:
-    """Tells whether counting would go wrong after damage without notice, because no scan has listed the lost frames."""
-    return video.has_decoding_times and not video.sequential
+def count_located(video: Video) -> int:
+    """Returns the number of frames before the place at which the file has lost an unknown number of them, or of all."""
+    return video.num_frames if video.first_unlocated is None else video.first_unlocated
 
 
 def add_damage_advice(video: Video, problem: str) -> str:
     """Adds the remedy to a message about missing frames, if the video cannot be decoded beyond its first damage."""
-    if not _ends_at_damage(video):
+    if not video.ends_at_damage and video.first_unlocated is None:
         return problem
     return f"{problem}; this file's timestamps cannot identify frames after damage, so encode the video again"
 
@@ -145,8 +148,8 @@ def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
 
 
 def _undamaged_numbers(video: Video, first: int = 0) -> Iterator[int]:
-    """Counts up from `first`, skipping the frames that a scan has found to be damaged."""
-    return itertools.filterfalse(set(video.lost).__contains__, itertools.count(first))
+    """Counts the frames from `first` on, skipping the frames that a scan has found to be damaged."""
+    return itertools.filterfalse(set(video.lost).__contains__, range(first, count_located(video)))
 
 
 def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:

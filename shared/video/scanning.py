@@ -9,7 +9,7 @@ from jaxtyping import UInt8
 
 from ..errors import InputError
 from .metadata import Video, even_times
-from .reading import add_damage_advice, count_frames, number_frames, read_images
+from .reading import add_damage_advice, count_frames, count_located, number_frames, read_images
 
 if TYPE_CHECKING:
     import av
@@ -78,6 +78,8 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
     if not timestamps:
         raise InputError(f"{video.uri}: not one frame can be decoded. The file is damaged, or is not a video.")
     scanned = replace(_with_times(video, timestamps), lost=tuple(lost), num_leading=0)
+    if video.first_unlocated is not None:
+        scanned = replace(scanned, first_unlocated=scanned.num_frames)
     begins_late = not video.sequential and bool(timestamps[0] != video.pts[0])
     unused = _describe_loss(scanned, begins_late, damaged)
     return replace(scanned, unused=unused, decoder=video.decoder if has_plain_colors else "pyav")
@@ -93,6 +95,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
 
     shrink = colors.ThumbnailMaker(SCAN_PIXELS, video.rotation, video.is_mirrored)
     seconds = video.seconds
+    located = range(wanted.start, min(wanted.stop, count_located(video)))
     last = wanted.start - 1
     size = None
     num_shown = 0
@@ -100,7 +103,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
 
     def take(number: int, frame: "av.VideoFrame") -> None:
         nonlocal last, size, num_shown, has_plain_colors
-        if last < number < wanted.stop:  # a repeated attempt to decode the range sends some frames again
+        if last < number < located.stop:  # a repeated attempt to decode the range sends some frames again
             size_before = size
             size = _upright_size(video, frame)
             is_first = size != size_before or number != last + 1
@@ -112,10 +115,10 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     if video.is_folder:
         for number, frame in read_images(video, wanted):
             take(number, frame)
-    elif not video.is_seekable or not decoding.decode_window(video.uri, video.pts, wanted, take):
+    elif located and not (video.is_seekable and decoding.decode_window(video.uri, video.pts, located, take)):
         for count, frame in count_frames(video):
             number = int(np.searchsorted(video.pts, frame.pts or 0)) if video.is_seekable else count
-            if number >= wanted.stop:
+            if number >= located.stop:
                 break
             take(number, frame)
 
@@ -184,7 +187,7 @@ def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
         return ""
 
     if first_damaged is not None:
-        reason = f"damaged at frame {first_damaged}"
+        reason = add_damage_advice(video, f"damaged at frame {first_damaged}")
     else:
         reason = "begins between two key frames" if begins_late else f"breaks off after frame {video.num_frames - 1}"
     return f"{lost_seconds:.2f} of {video.stated_seconds:.2f} s: {reason}"

@@ -126,6 +126,17 @@ def test_load_frames_accepts_old_frame_numbers_that_skip_damaged_frames(tmp_path
     assert np.array_equal(load_frames(replace(last, frames=last.frames - num_lost), (96, 128)), last.rgb)
 
 
+@pytest.mark.parametrize("codec", ["libx264", "mpeg4"])
+def test_load_frames_refuses_a_clip_after_damage_that_cannot_be_located(tmp_path: Path, codec: str) -> None:
+    uri = videos.write(tmp_path / "a.avi", panning(48), codec=codec, options={"g": "12"})
+    first, *_, late, _, _ = clips_of(uri)
+    videos.blank_chunks(tmp_path / "a.avi", 14, 17)
+
+    assert np.array_equal(load_frames(first, (96, 128)), first.rgb)
+    with pytest.raises(InputError, match="damaged at frame"):
+        load_frames(late)
+
+
 def test_clip_after_a_gap_in_the_video_stores_its_timestamps(tmp_path: Path) -> None:
     times_ms = [40 * number for number in (*range(24), *range(48, 72))]
     first, *_, last = clips_of(videos.write(tmp_path / "a.mkv", panning(48), times_ms=times_ms))

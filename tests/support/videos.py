@@ -189,3 +189,12 @@ def cut_off(path: Path, share: float) -> None:
     """Keeps the first `share` of the file's bytes."""
     data = path.read_bytes()
     path.write_bytes(data[: int(len(data) * share)])
+
+
+def blank_chunks(path: Path, first: int, end: int) -> None:
+    """Zeroes the chunks of an AVI file from `first` until before `end`, with their headers, like a lost disk block."""
+    with av.open(str(path)) as container:
+        starts = [packet.pos - 8 for packet in container.demux(video=0) if packet.size and packet.pos]
+    data = bytearray(path.read_bytes())
+    data[starts[first] : starts[end]] = bytes(starts[end] - starts[first])
+    path.write_bytes(data)

@@ -54,7 +54,7 @@ def write(tmp_path: Path) -> Write:
     """Returns a function that encodes a video of numbered frames, in the format that `KINDS` gives for its name."""
 
     def write(name: str, **changes: object) -> Path:
-        options = {**KINDS[name], **changes}
+        options = {**(KINDS | {"h264_b_frames.avi": {"options": H264}})[name], **changes}
         if options.get("codec") not in (None, *av.codecs_available):
             pytest.skip(f"this build of PyAV has no encoder {options['codec']}")
         height, width = options.pop("size", (64, 96))
@@ -556,14 +556,70 @@ def test_scan_of_a_range_ends_at_damage_if_timestamps_are_in_decoding_order(
     assert "encode the video again" in partly_scanned.unused
 
 
-@pytest.mark.parametrize(("damaged_packet", "stored_number"), [(1, 30), (14, 29), (15, 33)])
-def test_scan_numbers_the_frames_after_damage_as_stored_clips_expect_if_timestamps_are_in_decoding_order(
-    with_decoding_times: video.Video, damaged_packet: int, stored_number: int
-) -> None:
-    """`stored_number` is the number that the release 0.2.2611 gave to frame 30."""
-    scanned = video.scan(destroy_packet(with_decoding_times, damaged_packet), lambda thumbnail: None)
+def test_scan_ends_at_damage_if_timestamps_are_in_decoding_order(damaged_with_decoding_times: video.Video) -> None:
+    scanned = video.scan(damaged_with_decoding_times, lambda thumbnail: None)
 
-    assert identify_frame(video.read(scanned, np.array([stored_number]))[0]) == 30
+    assert [identify_frame(rgb) for _, rgb in video.frames(scanned)] == list(range(12))
+    assert re.fullmatch(r"1\.5\d of 2\.0\d s: damaged at frame 12; .* encode the video again", scanned.unused)
+
+
+def test_scan_of_a_raw_stream_ends_at_damage(write: Write) -> None:
+    path = write("bare.h264")
+    with av.open(str(path)) as container:
+        packet = [bytes(packet) for packet in container.demux()][30]
+    path.write_bytes(path.read_bytes().replace(packet, packet[:6] + bytes(len(packet) - 6)))
+
+    scanned = video.scan(video.probe(str(path)), lambda thumbnail: None)
+
+    assert 20 <= scanned.num_frames <= 30
+    assert [identify_frame(rgb) for _, rgb in video.frames(scanned)] == list(range(scanned.num_frames))
+    assert "encode the video again" in scanned.unused
+
+
+@pytest.mark.parametrize("kind", ["h264_b_frames.avi", "mpeg4.avi", "mpeg4_b_frames.avi"])
+@pytest.mark.parametrize("num_lost", [1, 8])
+def test_nothing_is_read_after_lost_chunks_of_an_avi(write: Write, kind: str, num_lost: int) -> None:
+    path = write(kind)
+    videos.blank_chunks(path, 14, 14 + num_lost)
+    probed = video.probe(str(path))
+    of_range: list[video.Thumbnail] = []
+
+    scanned = video.scan(probed, lambda thumbnail: None)
+    partly_scanned = video.scan_range(probed, range(5, 50), of_range.append)
+
+    assert 12 <= scanned.num_frames <= 14
+    assert [identify_frame(rgb) for _, rgb in video.frames(probed)] == list(range(scanned.num_frames))
+    assert [thumbnail.number for thumbnail in of_range] == list(range(5, scanned.num_frames))
+    assert "encode the video again" in scanned.unused
+    assert "encode the video again" in partly_scanned.unused
+    with pytest.raises(InputError, match="encode the video again"):
+        video.read(probed, np.array([45]))
+    with pytest.raises(InputError, match="encode the video again"):
+        video.scan_range(probed, range(45, 50), of_range.append)
+
+
+def test_avi_with_dropped_frames_is_read_whole(tmp_path: Path) -> None:
+    """AVI stores an empty chunk for each dropped frame, so its header states more frames than it has."""
+    path = tmp_path / "a.avi"
+    with av.open(str(path), "w") as container:
+        stream = container.add_stream("mpeg4", rate=24, height=64, width=96)
+        for number in (*range(10), *range(15, 30)):
+            frame = av.VideoFrame.from_ndarray(videos.pattern(number, 64, 96), format="rgb24")
+            frame.pts = number
+            container.mux(stream.encode(frame))
+
+    scanned = video.scan(video.probe(str(path)), lambda thumbnail: None)
+
+    assert [identify_frame(rgb) for _, rgb in video.frames(scanned)] == [*range(10), *range(15, 30)]
+
+
+def test_truncated_avi_is_read_up_to_its_end(write: Write) -> None:
+    path = write("mpeg4.avi")
+    with av.open(str(path)) as container:
+        end = [packet.pos for packet in container.demux()][50] - 8
+    path.write_bytes(path.read_bytes()[:end])
+
+    assert video.scan(video.probe(str(path)), lambda thumbnail: None).num_frames == 50
 
 
 def test_frames_before_the_first_keyframe_are_counted_if_timestamps_are_in_decoding_order(
