@@ -504,7 +504,8 @@ class _SourceComparison:
             self._changes.moved[moves.strip_common_suffix(old_entry.uri, new_entry.uri)] += 1
         if new_entry.user_metadata != old_entry.user_metadata:
             self._changes.corrected.append(new_entry.uri)
-        if not label_changes.has_same_calibration(old_entry, new_entry) and self._stored.clips(video):
+        has_same_calibration = label_changes.has_same_calibration(old_entry, new_entry)
+        if not has_same_calibration and self._stored.clips(video):
             self._changes.with_unapplied_calibration.append(new_entry.uri)
 
         # Clip IDs depend on the URI under which the video was first labeled.
@@ -514,6 +515,7 @@ class _SourceComparison:
             known_as="" if new_entry.uri == original_uri else original_uri,
             camera=old_entry.camera,
             fps=old_entry.fps,
+            listed_fps=new_entry.listed_fps if has_same_calibration else old_entry.listed_fps,
         )
         # New origins alone are no reason to refuse a dataset that lacks a shard's file.
         has_new_origins = new_entry.origins != old_entry.origins and not self._stored.find_incomplete(video.batch)
@@ -613,9 +615,9 @@ def _fingerprint(entry: Entry) -> int:
 
 def _version(entry: Entry) -> str:
     """Returns a text that changes if the video, its calibration or its imported labels may have changed."""
-    if not (entry.label_file or entry.camera or entry.fps):
+    if not (entry.label_file or entry.camera or entry.fps or entry.listed_fps):
         return entry.stamp
-    labels = (entry.label_file, *entry.label_stamps, *entry.pose_options, entry.camera, entry.fps)
+    labels = (entry.label_file, *entry.label_stamps, *entry.pose_options, entry.camera, entry.fps, entry.listed_fps)
     return f"{entry.stamp} {labels!a}"
 
 

@@ -1,9 +1,11 @@
 """Decides whether the calibration or the label files of a recorded video have changed, or are lost."""
 
+import functools
 from dataclasses import replace
 
 from ...shared.errors import InputError
 from ...shared.files import stamps
+from ...shared.video import Video, probe
 from ..sources import Entry, origins, stamping
 from .stored import DatasetContents, StoredVideo
 
@@ -13,7 +15,23 @@ HASH_SEPARATOR = "-"
 
 def has_same_calibration(old_entry: Entry, new_entry: Entry) -> bool:
     """Checks whether the intrinsics, the distortion and the frame rate that the user gave for a video are unchanged."""
-    return (old_entry.camera, old_entry.fps) == (new_entry.camera, new_entry.fps)
+    if (old_entry.camera, old_entry.fps) != (new_entry.camera, new_entry.fps):
+        return False
+
+    # Most lists only repeat the rates of their videos, so a video is opened only if its frames may be others now.
+    is_only_added = old_entry.listed_fps is None and not new_entry.has_frame_range
+    if old_entry.listed_fps == new_entry.listed_fps or is_only_added:
+        return True
+    try:
+        video = _probe_version(new_entry.uri, new_entry.stamp)
+        return old_entry.time_range(video) == new_entry.time_range(video)
+    except InputError:
+        return False
+
+
+@functools.lru_cache(maxsize=1)  # a list may name many frame ranges of one video
+def _probe_version(uri: str, stamp: str) -> Video:
+    return probe(uri)
 
 
 def has_same_labels(stored: DatasetContents, video: StoredVideo, new_entry: Entry) -> bool:
