@@ -79,7 +79,7 @@ class LongShot:
             focal_source="self_calibrated",
         )
         depth = replace(clip.depth, z=(clip.depth.z * scales[:, None, None]).astype(np.float32), metric=False)
-        return clip.with_(cameras=cameras, depth=depth)
+        return clip.with_(cameras=cameras, depth=depth, provenance={"cameras": {"labels": ["cameras"]}})
 
     def estimated_clips(self, **errors: float) -> list[AnnotatedClip]:
         return [self.estimated_clip(index, **errors) for index in range(self.num_clips)]
