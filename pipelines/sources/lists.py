@@ -16,7 +16,7 @@ from dataclasses import replace
 
 from ...shared import files, tables
 from ...shared.errors import InputError
-from ...shared.files import stamps, url_secrets
+from ...shared.files import buckets, stamps, url_secrets
 from ...shared.process.terminal import number
 from . import origins, own_output, ranges, row_parts, rows
 from .columns import MEANINGS, TIMES, columns_of, meaning_of, read_fps
@@ -282,7 +282,9 @@ def _locate_path(folder: str, name: str) -> str:
         name = name.replace("\\", "/")
     if name.startswith("$"):
         name = os.path.expandvars(name)
-    return files.absolute(name if name.startswith("~") else files.join(folder, name))
+    uri = files.absolute(name if name.startswith("~") else files.join(folder, name))
+    buckets.refuse_overlong_name(uri)
+    return uri
 
 
 def _has_header(uri: str) -> bool:
