@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 
-from ...shared import files, label_files, tables
+from ...shared import files, label_files, limits, tables
 from ...shared.errors import InputError
 from ...shared.video import frame_folder
 from . import origins, rows
@@ -32,6 +32,8 @@ FIELDS = ("caption", "licence", "split", "dataset_name", "scores", "camera", "fp
 _TEXT_FIELDS = ("caption", "licence", "split")
 _JSON_KEY = re.compile(r"""["'](\w+)["']\s*:""")
 _START_BYTES = 4096
+_MAX_CAPTION_BYTES = 4 * (limits.MAX_CELL + 1)
+"""The size of the longest caption in any encoding. Of a larger text file, only the start is read."""
 _READ_AT_ONCE = 64
 """The number of videos whose files are read in parallel. In a bucket each takes a round trip."""
 
@@ -164,9 +166,10 @@ def classify_text(text: str, uri: str) -> tuple[str, str]:
     Returns `(text, "")` for a caption, and `("", uri)` for RealEstate10K poses. Poses in another format give a warning
     and two empty strings.
     """
-    if label_files.is_realestate10k_text(text):
+    start = text[: limits.MAX_CELL]
+    if label_files.is_realestate10k_text(start):
         return "", uri
-    if not label_files.is_pose_text(text):
+    if not label_files.is_pose_text(start):
         return text, ""
     rows.warn_once(
         f"{uri.rpartition('/')[0]} poses",
@@ -179,7 +182,7 @@ def classify_text(text: str, uri: str) -> tuple[str, str]:
 def _read_text_file(uri: str, video: str) -> Entry:
     """Reads the text file beside a video into an entry, either as its caption or as its camera pose file."""
     try:
-        content = tables.read_text(uri)
+        content = tables.read_text(uri, _MAX_CAPTION_BYTES)
     except InputError:
         if _begins_like_pose_file(uri):  # its video must fail, instead of getting estimated cameras
             return Entry(uri=video, label_file=uri)
@@ -192,7 +195,7 @@ def _read_text_file(uri: str, video: str) -> Entry:
 
 
 def _begins_like_pose_file(uri: str) -> bool:
-    """Tells whether a file that is not valid text is a damaged RealEstate10K file."""
+    """Tells whether a file that is large, or is not valid text, is a RealEstate10K file."""
     with files.open_input(uri) as file:
         start = file.read(_START_BYTES)
     return label_files.is_realestate10k_text(tables.decode_leniently(start))
