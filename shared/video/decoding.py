@@ -47,6 +47,8 @@ _FALLBACK_FPS = 25.0
 _ENCODER_DELAY_FRAMES, _ENCODER_DELAY_SECONDS = 2, 0.05
 """B-frames and audio encoders delay the first frame of an ordinary file by up to the sum of these, which is ignored."""
 _LOCAL_BUFFER_BYTES = 1 << 15
+_REMOTE_BUFFER_BYTES = 1 << 18
+"""The size of the first request after a seek. Further ones grow, so that a short time range costs few bytes."""
 
 
 @contextlib.contextmanager
@@ -430,11 +432,11 @@ def _open_container(uri: str, stack: contextlib.ExitStack) -> av.container.Input
     """Opens a local or remote file with PyAV, allowing only video formats. `stack` closes a remote file's stream."""
     has_path = files.has_path(uri)
     return av.open(
-        buckets.split(uri)[1] if has_path else stack.enter_context(files.open_input(uri)),
+        buckets.split(uri)[1] if has_path else stack.enter_context(files.open_input(uri, _REMOTE_BUFFER_BYTES)),
         mode="r",
         container_options={"format_whitelist": _FORMATS, "protocol_whitelist": "file"},
         options={"max_pixels": str(limits.MAX_VIDEO_PIXELS)},
-        buffer_size=_LOCAL_BUFFER_BYTES if has_path else files.READ_AHEAD_BYTES,
+        buffer_size=_LOCAL_BUFFER_BYTES if has_path else _REMOTE_BUFFER_BYTES,
         **ANY_METADATA,
     )
 
