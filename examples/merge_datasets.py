@@ -22,6 +22,7 @@ reviews = {}
 
 Path("merged/shards").mkdir(parents=True)
 for number, folder in enumerate(folders):
+    assert not (folder / "undecided.json").exists(), f"Keep or replace the clips of the changed videos in {folder}."
     for tar in folder.glob("shards/*.tar"):
         link = Path(f"merged/shards/{number}-{tar.name}")
         link.symlink_to(tar.resolve())

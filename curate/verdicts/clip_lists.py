@@ -17,7 +17,7 @@ from ...shared import files, shards, tables
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.process import messages, terminal
-from ...shared.shards import absent, removals, replaced
+from ...shared.shards import absent, removals, replaced, undecided
 from ...shared.shards.selection import selection_uri
 from ..config import CurateRecipe
 
@@ -107,7 +107,8 @@ def _resolve_clip_ids(dataset_folder: str, uri: str, names: frozenset[str]) -> t
 
     # An entry that is no clip ID may name a video.
     indexes = shards.iter_index(dataset_folder, ["source"])
-    present = (source for table in indexes for source in table["source"].drop_null().unique().to_pylist())
+    present = {source for table in indexes for source in table["source"].drop_null().unique().to_pylist()}
+    present |= set(map(undecided.path_of, present))
     videos = {}
     for name, matches in _find_videos(present, uri, video_names).items():
         if len(matches) > 1:
@@ -118,6 +119,8 @@ def _resolve_clip_ids(dataset_folder: str, uri: str, names: frozenset[str]) -> t
 
     if videos:
         sources = set(videos.values())
+        # A path also stands for the footage that its file held earlier, because the list may be older than the change.
+        sources |= {source for source in present if undecided.path_of(source) in sources}
         for table in shards.iter_index(dataset_folder, ["clip_id", "source"]):
             ids.update(row["clip_id"] for row in table.to_pylist() if row["source"] in sources)
 

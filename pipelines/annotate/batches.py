@@ -29,7 +29,7 @@ class OpenBatches:
     ) -> None:
         """Reads the dataset's progress, and prepares to group the source's new videos into batches of `size`.
 
-        `limit` is the largest number of videos in the dataset.
+        `limit` is the largest number of videos in the dataset, without the earlier footage of changed ones.
         """
         assert stored.run is not None
         self.run = stored.run
@@ -38,6 +38,7 @@ class OpenBatches:
         self.progress: Progress = stored.count()
         """The progress of the whole dataset, including the batches that are already finished."""
         self._changed = changed
+        limit = None if limit is None else limit + changed.num_earlier
         self._manifest = Manifest(
             stored.out, self.run, self._list_videos, videos_per_shard=size, limit=limit, is_finished=stored.is_finished
         )
@@ -69,7 +70,7 @@ class OpenBatches:
         If the input no longer exists but an earlier run has processed all of it, this warns instead of raising.
         """
         try:
-            return self._changed.without_left_out(iter(self.listing))
+            return self._changed.to_record(iter(self.listing))
         except files.NotFound:
             if not 0 < self._manifest.num_batches == self.progress.shards_committed:
                 raise

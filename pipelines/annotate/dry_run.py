@@ -6,6 +6,7 @@ from ...annotate.plan import Plan
 from ...annotate.stage import Stage
 from ...shared import files
 from ...shared.process import messages
+from ...shared.shards import undecided
 from .. import recipes, sources
 from . import forecast, given_labels, gpu_memory
 from .overview import size
@@ -44,6 +45,8 @@ def show(
             rows += [("", f"{size(num_bytes)} for {purpose}") for purpose, num_bytes in gpu_bytes.items()]
 
     with messages.warnings_last():
+        if question := undecided.describe(out):
+            messages.warning(question)
         try:
             estimates, basis = forecast.estimate(
                 source, files.absolute(out), recipe, limit=limit, address=address, video_folder=video_folder

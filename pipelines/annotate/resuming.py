@@ -42,7 +42,13 @@ def refuse_other_recipe(dataset_folder: str, recipe: AnnotateRecipe, has_clips: 
 
 
 def begin_run(
-    target: Output, listing: sources.Listing, recipe: AnnotateRecipe, *, redo: bool, retry: str | None
+    target: Output,
+    listing: sources.Listing,
+    recipe: AnnotateRecipe,
+    *,
+    redo: bool,
+    retry: str | None,
+    changed: str | None,
 ) -> tuple[LabelingSetup | None, changes.SourceChanges]:
     """Updates the dataset's records of its videos, and saves the recipe and the clips to retry.
 
@@ -60,9 +66,9 @@ def begin_run(
             f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
         )
 
-    source_changes = changes.sync_with_source(listing, target)
+    source_changes = changes.sync_with_source(listing, target, changed)
     if replaces_labels:
-        replacement.refuse_losing_clips(target, setup)
+        replacement.refuse_losing_clips(target, setup, replaces_changed=changed == "replace")
     replacement.begin_run(target, setup)
     if previous_setup is not None and not replaces_labels:
         # No reader needs the earlier setup meanwhile, so the new clips are visible at once, as in a new folder.

@@ -14,13 +14,14 @@ from ...shared.files import memo
 from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from ...shared.shards import undecided
 from .. import sources
 from ..dataset import manifest, shard_statistics
 from ..dataset.batch import Folders, artifacts_folder, artifacts_folders, remove_leftovers
 from ..dataset.journal import Journal
 from ..dataset.progress import Progress
 from ..engine.workers.pool import WorkerPool
-from ..maintain import changes, folder, replacement
+from ..maintain import changes, earlier_footage, folder, replacement
 from ..maintain.stored import DatasetContents
 from ..recipes import AnnotateRecipe
 from ..sources import left_out
@@ -42,6 +43,7 @@ def annotate(
     address: str | None = None,
     retry: str | None = None,
     redo: bool = False,
+    changed: str | None = None,
     limit: int | None = None,
     video_folder: str | None = None,
     start_pool: Callable[[], WorkerPool] | None = None,
@@ -54,6 +56,7 @@ def annotate(
         address: The address of a Ray cluster.
         retry: `failed` or `quarantined`, to try such clips again.
         redo: Whether to relabel a dataset that was made with another recipe.
+        changed: `keep` or `replace`, to decide about the earlier clips of the videos whose content has changed.
         limit: The largest number of videos in the dataset.
         video_folder: The folder at which the relative paths of a list start.
         start_pool: Creates a pool that replaces the recipe's workers.
@@ -64,6 +67,8 @@ def annotate(
     """
     if retry not in (None, "failed", "quarantined"):
         raise InputError(f"--retry {retry}: expected failed or quarantined")
+    if changed not in (None, "keep", "replace"):
+        raise InputError(f"--changed {changed}: expected keep or replace")
 
     started_at = time.monotonic()
     source = sources.canonical(source)
@@ -84,7 +89,9 @@ def annotate(
     with manifest.remembered(dataset_folder), folder.open_for_writing(dataset_folder) as target:
         # 2. Record the recipe and the changes of the source.
         earlier_recipe = EarlierRecipe(target, recipe)
-        previous_setup, source_changes = resuming.begin_run(target, listing, recipe, redo=redo, retry=retry)
+        previous_setup, source_changes = resuming.begin_run(
+            target, listing, recipe, redo=redo, retry=retry, changed=changed
+        )
         artifacts = artifacts_folder(dataset_folder, recipe.fleet.scratch, on_cluster=on_cluster)
         folders = Folders(out=dataset_folder, artifacts=artifacts)
         stored = DatasetContents(target)
@@ -108,6 +115,11 @@ def annotate(
 
         # 4. Replace the clips that were labeled again, count the results, and clean up.
         progress, problems = _replace_earlier_clips(target, batches, source_changes)
+        if changed == "replace" and undecided.read(dataset_folder):
+            problems += earlier_footage.delete_replaced(target)
+            progress = DatasetContents(target).count_again()
+        elif question := undecided.describe(dataset_folder):
+            problems.append(question)
         summary = _summarize(target, progress, listing, recipe, out, can_redo=not source_changes.missing)
         if limit is None:  # the videos after a trial may give clips
             earlier_recipe.forget_if_all_skipped(progress)

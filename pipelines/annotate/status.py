@@ -10,7 +10,7 @@ from ...shared.errors import InputError
 from ...shared.output import kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
-from ...shared.shards import absent, current
+from ...shared.shards import absent, current, undecided
 from .. import upgrade
 from ..dataset import manifest, shard_statistics, source_time, tars
 from ..dataset.progress import Progress, describe_left_out
@@ -64,8 +64,9 @@ def show(dataset_folder: str, *, as_json: bool = False) -> None:
         absent_shards = absent.describe(listing)
 
     if as_json:
+        num_undecided = sum(map(len, undecided.read(folder).values()))
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
-        print(json.dumps(facts | {"absent_shards": len(listing.absent)}, indent=1))
+        print(json.dumps(facts | {"absent_shards": len(listing.absent), "undecided_clips": num_undecided}, indent=1))
         return
 
     rows = [
@@ -168,6 +169,8 @@ def _list_problems(progress: Progress) -> Iterator[str]:
 
 def _print_advice(dataset_folder: str, progress: Progress, time: source_time.SourceTime, is_running: bool) -> None:
     """Prints the end of `worldreel status`: how to fix failed or missing footage, and which command to run next."""
+    if question := undecided.describe(dataset_folder):
+        messages.warning(question)
     if progress.failed:
         messages.warning(
             f"Some footage could not be labeled. The logs are in {files.join(dataset_folder, 'failures')}.",
@@ -188,6 +191,8 @@ def _print_advice(dataset_folder: str, progress: Progress, time: source_time.Sou
         return
     if not progress.complete:
         messages.next_step("repeat the `annotate` command to resume")
+    elif question:
+        messages.next_step("repeat the `annotate` command with `--changed keep` or `--changed replace`")
     elif is_curated(dataset_folder, progress.annotated):
         messages.next_step(f"{messages.command('clips', dataset_folder)} to see which clips `curate` has kept")
     else:

@@ -27,7 +27,7 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import LabelWeights
 from ...shared.process import heap
 from ...shared.process.terminal import number
-from ...shared.shards import exclusion_columns, kept
+from ...shared.shards import exclusion_columns, kept, undecided
 from ...shared.shards.distinct_rows import map_rows
 from ...shared.shards.removals import removed_uri
 from ...shared.shards.resizing import ResizeCounter
@@ -94,7 +94,8 @@ class ItemReader:
         self._partial_clips = partial_clips
         self._pixels = PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
-        self._identities = {uri: _identify(uri) for uri in (selection_uri(out), removed_uri(out))}
+        self._withholding_uris = (removed_uri(out), undecided.list_uri(out))
+        self._identities = {uri: _identify(uri) for uri in (selection_uri(out), *self._withholding_uris)}
         self._copy = ""
         """The path of a temporary file with the usable rows, if `keep_selection` has written one."""
 
@@ -121,7 +122,7 @@ class ItemReader:
         the file has changed and no copy of it is at hand.
         """
         has_copy = os.path.exists(self._copy)
-        uris = [removed_uri(self.dataset_folder)] if has_copy else self._identities
+        uris = self._withholding_uris if has_copy else self._identities
         if any(_identify(uri) != self._identities[uri] for uri in uris):
             raise InputError(
                 f"{self.dataset_folder}: was curated again after this dataset object was created, or lost clips. "

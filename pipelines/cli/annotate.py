@@ -40,6 +40,14 @@ def annotate(
             "are recomputed.",
         ),
     ] = False,
+    changed: Annotated[
+        str | None,
+        typer.Option(
+            metavar="WHAT",
+            help="What to do with the earlier clips of videos whose content has changed. `keep` them if the new files "
+            "are other footage, or `replace` them if these are corrected versions. It is not saved for later changes.",
+        ),
+    ] = None,
     limit: Annotated[
         int | None, typer.Option(help="Label only this many videos, counting those already in the dataset folder.")
     ] = None,
@@ -92,6 +100,7 @@ def annotate(
             inline=inline,
             address=address,
             retry=retry,
+            changed=changed,
             redo=redo,
             limit=limit,
             video_folder=video_folder,

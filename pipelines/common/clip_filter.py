@@ -2,6 +2,7 @@
 
 Once a folder is curated, a consumer gets what `curate` kept. On request, it also gets the clips whose labels failed a
 check. A clip that a person, a filter or a split dropped is not `allowed`, and passes only if the user names it.
+The `undecided` clips of changed videos never pass.
 """
 
 import functools
@@ -24,7 +25,7 @@ from ...shared.errors import InputError
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.output import kinds, record
 from ...shared.process import terminal
-from ...shared.shards import current, exclusion_columns, selection
+from ...shared.shards import current, exclusion_columns, selection, undecided
 from ...shared.shards.kept import EXCLUSION_COLUMNS, WEIGHTING, kept_exclusions, longest_kept_range, sampling_weights
 from ...shared.shards.read_ahead import map_ahead
 from ...shared.shards.row_types import ColumnValues, IndexRow, SelectionRow, with_columns
@@ -154,8 +155,11 @@ class ClipFilter:
         """Yields the index rows that pass, and finally warns about the clips that `curate` has not judged yet."""
         rule = Licences(commercial_ok=self.commercial)
         splits = Splits(dataset_folder)
+        undecided_ids = read_undecided_ids(dataset_folder)
         for row, id_hash in _iter_labeled(dataset_folder, verdicts.tars if verdicts else {}):
-            if row["clip_id"] in self.dropped_ids:
+            if row["clip_id"] in undecided_ids:
+                left_out[undecided.REASON] += 1
+            elif row["clip_id"] in self.dropped_ids:
                 left_out[NOT_ALLOWED] += 1
             elif reason := (verdicts and verdicts.find_reason(id_hash)) or _find_licence_refusal(rule, row):
                 left_out[reason] += 1
@@ -237,6 +241,11 @@ def read_allowed(dataset_folder: str) -> dict[str, bool]:
             for clip_id, is_allowed in zip(labeled["clip_id"].to_pylist(), labeled["allowed"].to_pylist()):
                 allowed[clip_id] = is_allowed or allowed.get(clip_id, False)  # a merge may have a clip twice
     return allowed
+
+
+def read_undecided_ids(dataset_folder: str) -> set[str]:
+    """Reads the IDs of the earlier clips of changed videos, which the user has not yet kept or replaced."""
+    return undecided.clip_ids(_locate(dataset_folder))
 
 
 def _locate(dataset_folder: str) -> str:

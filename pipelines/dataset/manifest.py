@@ -218,6 +218,12 @@ def signed_addresses(dataset_folder: str) -> dict[str, str]:
     return {entry.uri: entry.signed for uri in list_files(dataset_folder) for _, entry in read(uri) if entry.signed}
 
 
+def read_stamps(dataset_folder: str) -> dict[str, str]:
+    """Maps each of a dataset's videos to the size and change time that it had when `annotate` last saw it."""
+    entries = (entry for uri in list_files(dataset_folder) for _, entry in read(uri))
+    return {entry.uri: entry.stamp for entry in entries if entry.dataset == "video"}
+
+
 def remembered(dataset_folder: str) -> AbstractContextManager[None]:
     """Within this context, a dataset's manifest and other small files are read from its bucket only once."""
     return memo.remembered(dataset_folder, "manifest", record.FOLDER)

@@ -23,12 +23,13 @@ from ...shared.errors import InputError
 from ...shared.files import paths
 from ...shared.output import kinds
 from ...shared.process import messages, terminal
+from ...shared.shards import undecided
 from ...shared.shards.members import decode
 from ...shared.shards.row_types import IndexRow
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..annotate.summary import find_long_videos
-from ..common.clip_filter import read_allowed
+from ..common.clip_filter import read_allowed, read_undecided_ids
 from ..common.viewer import MAIN_PAGE, render_page, write_pages
 from ..dataset.batch import find_waiting
 from . import shots
@@ -137,6 +138,9 @@ def find_clip(dataset_folder: str, clip_id: str | None) -> tuple[IndexRow, Annot
             raise
         unpacked_id, members, row = shards.read_artifact(unpacked_clip)
         return row, decode(unpacked_id, members)
+
+    if row["clip_id"] in read_undecided_ids(dataset_folder):
+        raise InputError(f"{dataset_folder}: clip {row['clip_id']} is left out, because it was {undecided.REASON}")
     return row, shards.read_clip(shards.folder_of(dataset_folder), row)
 
 
@@ -257,9 +261,14 @@ def _choose_default_clip(dataset_folder: str) -> str:
             return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
 
     allowed = read_allowed(dataset_folder)
+    undecided_ids = read_undecided_ids(dataset_folder)
     for table in shards.iter_index(dataset_folder, ["clip_id", "status"]):
         for row in table.to_pylist():
-            if row["status"] == "annotated" and allowed.get(row["clip_id"], True):
+            if (
+                row["status"] == "annotated"
+                and allowed.get(row["clip_id"], True)
+                and row["clip_id"] not in undecided_ids
+            ):
                 return row["clip_id"]
     if allowed:
         raise InputError(

@@ -7,7 +7,7 @@ import cv2
 import numpy as np
 from jaxtyping import UInt8
 
-from ...shared import files, source_map, video
+from ...shared import files, shards, source_map, video
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
@@ -30,6 +30,9 @@ class SourceReader:
         """Prepares the reader. The signed URLs of web videos come from the manifest of `dataset_folder`."""
         self._probe = functools.lru_cache(maxsize=1)(video.probe)
         self._signed = functools.cache(functools.partial(manifest.signed_addresses, dataset_folder))
+        self._stamps = functools.cache(functools.partial(manifest.read_stamps, dataset_folder))
+        self._hashes = functools.cache(functools.partial(_read_hashes, dataset_folder))
+        self._has_changed = functools.lru_cache(maxsize=1)(self._compare_content)
 
     def stamp(self, source: str) -> str:
         """Returns a string that changes if the video is restored or replaced, or if its signed URL is renewed."""
@@ -41,18 +44,18 @@ class SourceReader:
     ) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads a clip's frames from its source video. `undistortion` is the one that was applied to the clip.
 
-        Raises InputError if the video cannot be read, or if the clip's first frame differs from the stored one.
+        Raises InputError if the video cannot be read, or if it has changed since the clip was cut from it.
         """
         self._sign(clip.source)
         rgb = source_map.load_frames(clip, size, probe=self._probe)
         if undistortion and clip.source_map is None:  # otherwise, the source map includes the undistortion
             rgb = undistortion.resample_rgb(rgb)
 
-        # Thumbnails of the first frame show whether the video was replaced.
+        # Not every dataset has the hashes of its videos, so thumbnails of the first frame are compared too.
         source_thumbnail, stored_thumbnail = (
             cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb)
         )
-        if cv2.absdiff(source_thumbnail, stored_thumbnail).mean() > _MAX_DIFFERENCE:
+        if cv2.absdiff(source_thumbnail, stored_thumbnail).mean() > _MAX_DIFFERENCE or self._has_changed(clip.source):
             raise InputError(f"{clip.source}: this video has changed since clip {clip.id} was cut from it")
         return rgb
 
@@ -72,6 +75,20 @@ class SourceReader:
         reframed = replace(clip, source_map=mapping.reframed(region, clip.shape[1:]))
         return source_map.load_frames(reframed, size, probe=self._probe)
 
+    def _compare_content(self, source: str) -> bool:
+        """Tells whether a video has other bytes than were labeled. It is hashed only if its stamp has changed."""
+        if source not in self._stamps() or stamps.read(source) == self._stamps()[source]:
+            return False
+        return source in self._hashes() and video.hash_content(source) != self._hashes()[source]
+
     def _sign(self, source: str) -> None:
         if files.is_web(source):
             url_secrets.remember(self._signed().get(source, source))
+
+
+def _read_hashes(dataset_folder: str) -> dict[str, str]:
+    """Returns the SHA-256 that each video had when it was labeled, where the index has it."""
+    rows = (
+        row for table in shards.iter_index(dataset_folder, ["source", "source_sha256"]) for row in table.to_pylist()
+    )
+    return {row["source"]: row["source_sha256"] for row in rows if row["source_sha256"]}

@@ -3,28 +3,32 @@
 A video with the same path and stamp (size and change time) counts as unchanged, without being read.
 
 * A video with the same bytes keeps its clips, wherever it is now. Its index rows get its new path and metadata.
-* A video with other bytes or label files is labeled again. Its old clips stay until that succeeds (`replacement`).
+* A file with other bytes is labeled as a new video. The user decides about its old clips (`earlier_footage`).
+* A video with other label files is labeled again. Its old clips stay until that succeeds (`replacement`).
 * A video that is missing, or whose label files are missing, keeps its clips.
 """
 
 import functools
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 from ...shared import files
+from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.files import stamps, url_secrets
 from ...shared.output import Output
 from ...shared.process import messages
 from ...shared.process.terminal import number
+from ...shared.shards import undecided
 from ...shared.shards.selection import has_selection
+from ...shared.video import npz_frames
 from .. import upgrade
 from ..dataset.batch import video_key
 from ..sources import Entry, Listing, captures, origins, splits
 from ..sources.lists import with_stamps
-from . import incomplete, label_changes, moves
+from . import earlier_footage, incomplete, label_changes, moves
 from .edit import DatasetEdit
 from .hashes import READERS, VideoHashCache
 from .moves import size_and_range
@@ -45,9 +49,11 @@ class SourceChanges:
     num_new: int = 0
     changed: list[str] = field(default_factory=list)
     replacing: dict[str, Entry] = field(default_factory=dict)
-    """The new entries of changed videos that have clips, by key. The manifest gets them after the relabeling."""
-    overwritten: Counter[str] = field(default_factory=Counter)
-    """The number of deleted clips of each video whose file now holds another labeled video, or a removed one."""
+    """The new entries of videos whose clips get new labels, by key. The manifest gets them after the relabeling."""
+    successors: dict[str, Entry] = field(default_factory=dict)
+    """The entries to record for new videos at the former paths of labeled ones, by key."""
+    num_earlier: int = 0
+    """The number of recorded videos that are the earlier footage of a changed file."""
     moved: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of moved videos for each pair of old and new location."""
     missing: list[str] = field(default_factory=list)
@@ -72,10 +78,10 @@ class SourceChanges:
     unproven: moves.FolderMove | None = None
     """A suspected move of a folder of videos, which the stored clips could not confirm."""
 
-    def without_left_out(self, entries: Iterator[Entry]) -> Iterator[Entry]:
-        """Filters out duplicates of labeled videos, and videos that the user has removed."""
+    def to_record(self, entries: Iterator[Entry]) -> Iterator[Entry]:
+        """Returns the source's entries for the manifest, without duplicates of labeled videos and removed videos."""
         left_out = {entry.key for entry in (*self.duplicates, *self.removed)}
-        return (entry for entry in entries if entry.key not in left_out)
+        return (self.successors.get(entry.key, entry) for entry in entries if entry.key not in left_out)
 
     def describe_outdated(self, source: str) -> list[str]:
         """Returns error messages for the videos whose metadata or imported labels could not be updated.
@@ -109,12 +115,6 @@ class SourceChanges:
         """Tells the user how the source videos have changed since the last run, with warnings where they must act."""
         self._show_updates(source)
 
-        if self.overwritten:
-            videos = _describe_videos(list(self.overwritten), "whose file now holds other footage")
-            messages.warning(
-                f"{source}: deleted {number(self.overwritten.total(), 'clip')} of {videos}. "
-                "To label the earlier footage again, restore it under another name."
-            )
         if self.missing:
             remove = messages.command("remove", dataset_folder, "--list", files.join(dataset_folder, MISSING))
             messages.warning(
@@ -131,7 +131,7 @@ class SourceChanges:
                 f"{self.unproven.now}: has videos with the same names as those in {self.unproven.before}. "
                 "Their content could not be matched with the stored clips, so they count as new videos."
             )
-        if (self.changed or self.overwritten or self.corrected) and has_selection(dataset_folder):
+        if (self.changed or self.corrected) and has_selection(dataset_folder):
             messages.warning(
                 f"{dataset_folder}: clips have changed, so the training selection is out of date; "
                 f"run {messages.command('curate', dataset_folder)} again."
@@ -145,7 +145,7 @@ class SourceChanges:
         duplicates = [entry.uri for entry in self.duplicates]
         removed = [entry.uri for entry in self.removed]
         for uris, what, effect in (
-            (self.changed, "changed since labeling", "The old clips stay until the new clips are finished."),
+            (self.changed, "changed since labeling", "No clip is deleted before its replacement is finished."),
             (self.withdrawn, "deleted before labeling", "No clips are affected."),
             (duplicates, "skipped", "The dataset already has an identical file under another name."),
             (removed, "skipped", "A video stays out of the dataset after `worldreel remove`."),
@@ -165,10 +165,11 @@ class SourceChanges:
             messages.status(f"{source}: updated the captions, licences, datasets, splits or scores of {count}")
 
 
-def sync_with_source(listing: Listing, target: Output) -> SourceChanges:
+def sync_with_source(listing: Listing, target: Output, changed: str | None = None) -> SourceChanges:
     """Updates a dataset after its source videos were moved, changed or deleted, and reports the differences.
 
-    Changed videos are marked for relabeling. Missing ones keep their clips, and are listed in `missing.txt`.
+    The clips of changed videos are withheld, unless `changed` is `keep`. Missing videos keep their clips, and are
+    listed in `missing.txt`.
     """
     stored = DatasetContents(target)
     dataset_folder = target.folder
@@ -177,16 +178,16 @@ def sync_with_source(listing: Listing, target: Output) -> SourceChanges:
     try:
         entries = iter(listing)
     except files.NotFound:  # `annotate` refuses it later, if anything is left to do
-        return _SourceComparison(stored, listing).apply_without_source()
+        return _SourceComparison(stored, listing, changed).apply_without_source()
 
-    changes = _SourceComparison(stored, listing).apply(with_stamps(entries))
+    changes = _SourceComparison(stored, listing, changed).apply(with_stamps(entries))
     if changes.has_moved_with_other_labels:
-        second_pass = _SourceComparison(DatasetContents(target), listing).apply(with_stamps(listing))
+        second_pass = _SourceComparison(DatasetContents(target), listing, changed).apply(with_stamps(listing))
         changes = replace(
             second_pass,
             moved=changes.moved,
             corrected=changes.corrected,
-            overwritten=changes.overwritten,
+            changed=[*changes.changed, *second_pass.changed],
             withdrawn=changes.withdrawn,
         )
 
@@ -205,8 +206,13 @@ class _SourceComparison:
     To save memory, it holds only hashes and the size of each video, and full entries only for those that differ.
     """
 
-    def __init__(self, stored: DatasetContents, listing: Listing) -> None:
-        """Prepares to compare the videos that a dataset has recorded (`stored`) with those now in its source."""
+    def __init__(self, stored: DatasetContents, listing: Listing, decision: str | None) -> None:
+        """Prepares to compare the videos that a dataset has recorded (`stored`) with those now in its source.
+
+        `decision` is the value of `--changed`.
+        """
+        self._decision = decision
+        self._undecided = undecided.read(stored.out)
         self._left_out = listing.left_out
         self._unread = UnreadMetadata(listing, stored.out)
         self._stored = stored
@@ -223,6 +229,8 @@ class _SourceComparison:
         """The current entries of the recorded videos whose file or metadata differ, by key."""
         self._unknown: list[Entry] = []
         """The files at new paths that may be moved, duplicated or removed videos."""
+        self._at_known_paths: dict[str, list[Entry]] = defaultdict(list)
+        """The new or differing entries at the present or former path of a recorded video, by that path."""
 
     def apply(self, entries: Iterator[Entry]) -> SourceChanges:
         """Finds out which source videos were moved, changed or deleted, and updates the dataset accordingly.
@@ -253,6 +261,7 @@ class _SourceComparison:
         }
 
         # A shard that has lost a file can be labeled again only if all of its videos are available.
+        self._refuse_overwriting_incomplete([video for video in present if video not in moved], replaced)
         located = {video: self._listed[video.entry.key] for video in same} | moved
         readable_keys = {
             video.entry.key for video, new_entry in located.items() if not self._find_lost_labels(video, new_entry)
@@ -272,13 +281,14 @@ class _SourceComparison:
         matched_keys |= {entry.key for entry in self._changes.removed}
         for video in replaced:
             if video not in moved:
-                self._mark_for_relabeling(video, is_taken=video.entry.key in matched_keys)
+                self._handle_changed_video(video, is_taken=video.entry.key in matched_keys)
         for video in gone:
             if video not in moved:
                 self._handle_missing_video(video)
 
         self._commit()
         self._count_new(replaced, moved, matched_keys)
+        self._prepare_successors()
         return self._changes
 
     def apply_without_source(self) -> SourceChanges:
@@ -296,7 +306,12 @@ class _SourceComparison:
                 if video_key(video.entry) in self._stored.changed and video.entry.key not in self._changes.replacing:
                     self._edit.cancel_change(video)
                     self._edit.reopen(video.batch)
+
+        # Clips are withheld before the commit and released after it, so that no interruption lets them out.
+        if self._undecided and self._decision != "keep":
+            undecided.write(self._stored.out, self._undecided)
         self._edit.apply()
+        earlier_footage.list_undecided(self._stored.target, () if self._decision == "keep" else self._undecided)
 
     def _find_differences(self, entries: Iterator[Entry]) -> list[StoredVideo]:
         """Returns the dataset's videos that are missing or look different in `entries`, the current list of inputs.
@@ -306,9 +321,12 @@ class _SourceComparison:
         """
         fingerprints: dict[int, int] = {}
         batches: set[int] = set()
+        paths: set[int] = set()
         for video in self._stored.videos():
+            paths |= {hash(undecided.path_of(video.entry.uri)), hash(video.entry.known_as)}
             fingerprints[hash(video.entry.key)] = _fingerprint(video.entry)
             self._sizes.add(size_and_range(video.entry))
+            self._changes.num_earlier += earlier_footage.is_earlier(video.entry)
             batches.add(video.batch)
         self._is_finished = all(map(self._stored.is_committed, batches))
 
@@ -319,6 +337,8 @@ class _SourceComparison:
             if key in is_same:  # the first entry counts, as in the manifest
                 continue
             is_same[key] = fingerprints.get(key) == _fingerprint(entry)
+            if not is_same[key] and hash(entry.uri) in paths:
+                self._at_known_paths[entry.uri].append(entry)
             if key not in fingerprints:
                 self._changes.num_new += 1
                 if has_no_sizes or size_and_range(entry) in self._sizes or self._may_be_removed(entry):
@@ -341,6 +361,22 @@ class _SourceComparison:
                 table_by_video[video.entry.uri] = unread_file
         if table_by_video:
             raise InputError(_describe_unread_metadata(table_by_video))
+
+    def _refuse_overwriting_incomplete(self, present: list[StoredVideo], replaced: list[StoredVideo]) -> None:
+        """Raises InputError if a shard that has lost a file would be rebuilt from a video that has changed since."""
+        if self._decision == "replace":
+            return
+        for video in present:
+            entry = self._listed[video.entry.key]
+            if entry.stamp == video.entry.stamp or not self._stored.find_incomplete(video.batch):
+                continue
+            hashes = incomplete.read_source_hashes(self._stored, video)
+            if (hashes and self._hashes.read(entry) not in hashes) or (video in replaced and self._stored.clips(video)):
+                raise InputError(
+                    f"{self._stored.find_missing_file(video.batch)}: is missing, and cannot be made again because "
+                    f"{files.printable(entry.uri)} has changed. Restore either file, or give up the earlier clips of "
+                    "all changed videos with `--changed replace`."
+                )
 
     def _restore_unread_values(self, old_entry: Entry, new_entry: Entry) -> Entry:
         """Returns `new_entry` with the values that came from a file which has become unreadable, and reports them."""
@@ -429,6 +465,32 @@ class _SourceComparison:
         # Save the hashes of the skipped files, so that the next run need not read them again.
         self._hashes.save([*changes.duplicates, *changes.removed])
 
+    def _prepare_successors(self) -> None:
+        """Completes the entries of the new videos that have taken the path of a labeled one.
+
+        A clip's ID depends on the path, but on little of the content, such as the file sizes in a folder of frames. If
+        the new clips would get the IDs of the old ones, the new video is given another identity.
+        """
+        if not self._at_known_paths:
+            return
+
+        changes = self._changes
+        stored = DatasetContents(self._stored.target)  # as it is after the edit
+        for video in stored.videos():
+            old_entry = video.entry
+            for path in {undecided.path_of(old_entry.uri), old_entry.known_as} - {old_entry.uri}:
+                for entry in self._at_known_paths.get(path, ()):
+                    entry = changes.successors.get(entry.key, entry)
+                    if path == old_entry.known_as and self._gives_same_ids(stored, video, entry):
+                        content_hash = self._hashes.read(entry) or digest(entry.stamp)
+                        entry = replace(entry, known_as=undecided.name_version(path, content_hash))
+                    changes.successors[entry.key] = _keep_split_of_folder(replace(old_entry, uri=path), entry)
+
+    @staticmethod
+    def _gives_same_ids(stored: DatasetContents, video: StoredVideo, new_entry: Entry) -> bool:
+        clip = stored.find_clip(video)
+        return clip is not None and moves.is_clip_from(clip, video.entry, new_entry.uri, stored.recipes)
+
     def _find_duplicates(self, entries: list[Entry]) -> list[Entry]:
         """Returns the new input files that are exact copies of a video in the dataset, and so need no labeling.
 
@@ -485,7 +547,7 @@ class _SourceComparison:
             else:
                 # With the same `known_as`, the video's clips keep their IDs.
                 self._listed[old_entry.key] = replace(new_entry, known_as=old_entry.known_as)
-                self._mark_for_relabeling(video, is_taken=False)
+                self._mark_for_relabeling(video)
 
     def _find_lost_labels(self, video: StoredVideo, new_entry: Entry) -> str | None:
         unread_file = (
@@ -522,19 +584,41 @@ class _SourceComparison:
         if new_entry != old_entry or _version(new_entry) != _version(old_entry) or has_new_origins:
             self._edit.update(video, new_entry)
 
-    def _mark_for_relabeling(self, video: StoredVideo, *, is_taken: bool) -> None:
-        """Schedules a changed video to be labeled again, so that new clips will replace its old ones.
+    def _handle_changed_video(self, video: StoredVideo, *, is_taken: bool) -> None:
+        """Sets aside the clips of a video whose file has other bytes now, so that the file is labeled as a new video.
 
-        If it has no finished clips, the video is dropped instead, so that its file is labeled as a new one. It is also
-        dropped with `is_taken`, which means that its file was overwritten by another video that the dataset knows.
+        `is_taken` means that the file now holds another video that the dataset knows, and so needs no labeling.
         """
         new_entry = self._listed[video.entry.key]
-        num_clips = sum(map(DatasetContents.is_current, self._stored.clips(video)))
-        if is_taken and num_clips:
-            self._changes.overwritten[video.entry.uri] += num_clips
+        has_clips = bool(earlier_footage.list_clip_ids(self._stored, video))
+
+        # An npz file may hold labels too. Its clip IDs include a checksum of the frames, so they prove the footage.
+        is_npz = new_entry.dataset == "video" and npz_frames.is_npz(new_entry.uri)
+        has_same_frames = is_npz and self._gives_same_ids(self._stored, video, new_entry)
+        if is_taken and not has_clips:
+            self._edit.drop_video(video)
+        elif not is_taken and has_same_frames:
+            self._listed[new_entry.key] = replace(new_entry, known_as=video.entry.known_as)
+            self._mark_for_relabeling(video)
+        elif not is_taken and (not has_clips or self._stored.find_incomplete(video.batch)):
+            self._mark_for_relabeling(video)
         else:
-            self._changes.changed.append(video.entry.uri)
-        if is_taken or not num_clips:
+            self._set_aside(video)
+
+    def _set_aside(self, video: StoredVideo) -> None:
+        self._changes.changed.append(video.entry.uri)
+        self._changes.num_earlier += 1
+        name = earlier_footage.set_aside(self._stored, self._edit, video)
+        self._undecided.setdefault(name, []).extend(earlier_footage.list_clip_ids(self._stored, video))
+
+    def _mark_for_relabeling(self, video: StoredVideo) -> None:
+        """Schedules a video to be labeled again, so that new clips will replace its old ones.
+
+        If it has no finished clips, the video is dropped instead, so that its file is labeled as a new one.
+        """
+        new_entry = self._listed[video.entry.key]
+        self._changes.changed.append(video.entry.uri)
+        if not earlier_footage.list_clip_ids(self._stored, video):
             self._edit.drop_video(video)
             return
 
@@ -551,6 +635,11 @@ class _SourceComparison:
         old_entry = video.entry
         listed = self._listed.get(video.entry.key)
         is_range = listed is None and bool(old_entry.tag)  # other rows may still use its file
+        if self._is_changed_in_other_row(video):
+            self._set_aside(video)
+            return
+        if old_entry.uri in self._undecided and self._decision != "keep":
+            return
 
         # A URL with an unknown kind of signature is listed as a new video once that signature is renewed.
         is_renewed = f"{url_secrets.DIGEST}=" in old_entry.uri
@@ -586,6 +675,14 @@ class _SourceComparison:
             self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)]
         else:
             self._changes.to_remove.append(old_entry.uri)
+
+    def _is_changed_in_other_row(self, video: StoredVideo) -> bool:
+        """Tells whether a video's clips are of a time range that is no longer listed, and its file has changed."""
+        for entry in self._at_known_paths.get(video.entry.uri, ()):
+            if entry.stamp != video.entry.stamp and earlier_footage.list_clip_ids(self._stored, video):
+                hashes = {self._stored.sha256(video), self._hashes.read(entry)}
+                return None not in hashes and len(hashes) == 2
+        return False
 
 
 def _keep_split_of_folder(old_entry: Entry, new_entry: Entry) -> Entry:

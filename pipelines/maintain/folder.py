@@ -9,7 +9,7 @@ from ...shared.errors import InputError
 from ...shared.output import Output, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ...shared.shards import replaced
+from ...shared.shards import replaced, undecided
 from ..dataset import manifest, shard_statistics
 from ..dataset.tars import NAME, Tars
 from ..sources import left_out
@@ -18,7 +18,7 @@ from .changes import MISSING
 
 _WORKING = (
     *("recipe.yaml", "manifest", "artifacts", "failures", "removed.jsonl", MISSING, left_out.FILE_NAME),
-    *("journal.jsonl", "journal", "progress.json", "metrics.prom"),
+    *("journal.jsonl", "journal", "progress.json", "metrics.prom", undecided.FILE_NAME),
 )
 
 

@@ -115,11 +115,21 @@ def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[S
     return dropped
 
 
+def read_source_hashes(stored: DatasetContents, video: StoredVideo) -> set[str]:
+    """Returns the hashes that a video had when its clips in incomplete shards were labeled, if they are known."""
+    rows = []
+    for key in stored.find_incomplete(video.batch):
+        with contextlib.suppress(InputError):  # a damaged file holds nothing to keep
+            rows += _read_remaining_rows(*map(stored.target.uri, stored.target.results[key].files))
+    clips = (row for row in rows if row["status"] == "annotated" and row["source"] == files.printable(video.entry.uri))
+    return {sha256 for row in clips if (sha256 := row.get("source_sha256"))}
+
+
 def _read_remaining_rows(index: str, tar: str) -> list[IndexRow]:
     """The rows of an incomplete shard, from whichever of its two files is left."""
     if not files.exists(index) and not files.exists(tar):
         return []
-    table = shards.read_stored_index(tar, ["clip_id", "status", "source"])
+    table = shards.read_stored_index(tar, ["clip_id", "status", "source", "source_sha256"])
     return table.to_pylist()
 
 

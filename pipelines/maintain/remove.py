@@ -14,7 +14,7 @@ from ...shared.files import stamps, url_secrets
 from ...shared.output import Output, kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
-from ...shared.shards import absent, current, selection
+from ...shared.shards import absent, current, selection, undecided
 from ...shared.shards.removals import clip_ids as read_removed_ids
 from ..dataset import journal
 from ..dataset.progress import Progress
@@ -72,6 +72,8 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         if full_ids:
             names = [full_ids.get(name, name) for name in names]
             matches = _find_matches(stored, names)
+
+        _check_earlier_footage(stored, names)
 
         edit = DatasetEdit(stored, is_resumable=True)
         rows = [*(row for video in matches.videos for row in stored.rows(video)), *(row for _, row in matches.clips)]
@@ -162,6 +164,21 @@ def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
                 else:
                     matches.clips.append((video, row))
     return matches
+
+
+def _check_earlier_footage(stored: DatasetContents, names: list[str]) -> None:
+    """Says if a path also has clips of an earlier file. Raises InputError if it is not decided which are meant."""
+    uris = set(map(files.absolute, names))
+    others = {video.entry.uri for video in stored.videos()} - uris
+    for name in sorted(name for name in others if undecided.path_of(name) in uris):
+        path = undecided.path_of(name)
+        if name in undecided.read(stored.out):
+            raise InputError(
+                f"{path}: has changed since it was labeled, so it could mean two videos, and nothing was removed. "
+                f"To remove the earlier one, or both, give its name: {name}. "
+                "To remove only the new one, first run `worldreel annotate` with `--changed keep`."
+            )
+        messages.note(f"The clips of an earlier file at {path} stay. To delete them too, remove {name}.")
 
 
 def _expand_prefixes(stored: DatasetContents, names: set[str]) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Replaces clips for `--retry`, `--redo` and changed videos, and deletes none before its replacement exists.
+"""Replaces clips for `--retry`, `--redo` and changed label files, and deletes none before its replacement exists.
 
 All three work alike. Old rows are marked for replacement, but stay readable. The scheduler labels their videos into
 staged tars, which readers do not see. Then `commit` makes those current in one step, and drops the marked rows, except
@@ -15,6 +15,7 @@ from ...shared.errors import InputError
 from ...shared.files import stamps
 from ...shared.output import Output, RecordEntry
 from ...shared.process import terminal
+from ...shared.shards import undecided
 from ..dataset import tars
 from ..dataset.batch import failure_files, read_failures, remove_leftovers, video_key
 from ..dataset.manifest import LabelingSetup, batch_name
@@ -81,18 +82,24 @@ def begin_run(target: Output, run: LabelingSetup) -> None:
     target.commit(results)
 
 
-def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
+def refuse_losing_clips(target: Output, run: LabelingSetup, *, replaces_changed: bool) -> None:
     """Checks that the source videos of a dataset's clips are still readable before `--redo` labels them again.
 
-    Raises InputError otherwise, because the existing clips of an unreadable video would be lost.
+    Raises InputError otherwise, because the existing clips of an unreadable video would be lost. With
+    `replaces_changed`, the user has given up the undecided clips of changed videos.
     """
+    undecided_names = undecided.read(target.folder).keys()
+    if undecided_names and not replaces_changed:
+        raise InputError(undecided.describe(target.folder))
+
     stored = DatasetContents(target)
     for batch, unreadable in incomplete.find_unreadable(stored).items():
         if unreadable:
             raise InputError(stored.describe_incomplete(batch))
 
     to_cut = (video for video in stored.videos() if not stored.is_finished(batch_name(run.name, video.batch)))
-    if unreadable_uri := _find_unreadable_input(stored, to_cut):
+    needed = (video for video in to_cut if video.entry.uri not in undecided_names)
+    if unreadable_uri := _find_unreadable_input(stored, needed):
         raise InputError(
             f"{files.printable(unreadable_uri)}: cannot be read, so --redo would lose its clips; restore it, "
             "or delete its clips with `worldreel remove`"
@@ -102,8 +109,8 @@ def refuse_losing_clips(target: Output, run: LabelingSetup) -> None:
 def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
     """Atomically replaces a dataset's old clips with their relabeled versions, once all labeling has finished.
 
-    `changed` describes the source videos whose files were modified, by their key. If such a video could not be labeled,
-    it keeps its old clips. Returns an error message for each of these failures.
+    `changed` describes the source videos whose labels were modified, by their key. If such a video could not be
+    labeled, it keeps its old clips. Returns an error message for each of these failures.
     """
     stored = DatasetContents(target)
     errors = []
@@ -120,11 +127,11 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
             staged += (row for row in new_rows if not row["is_current"])
 
             has_changed = video_key(video.entry) in stored.changed
-            if has_changed and (problem := _find_reason_to_keep_old_clips(old_rows, new_rows)):
+            if has_changed and (problem := find_reason_to_keep_old_clips(old_rows, new_rows)):
                 edit.cancel_change(video)  # it may be a copy in progress, so the next command looks at it again
                 if stored.is_redo:
                     edit.correct(_annotated(old_rows), {"reason": f"refused: {problem}"})
-                advice = "so its old clips are kept; restore the earlier file, or give the new file another name"
+                advice = "so its old clips are kept; correct its files, or restore the earlier ones"
                 errors.append(f"{video.entry.uri}: has changed and cannot be labeled ({problem}), {advice}")
                 continue
             if has_changed:
@@ -173,7 +180,7 @@ def _replace_rows(edit: DatasetEdit, old_rows: list[StoredRow], new_rows: list[S
             edit.drop_rows([row])
 
 
-def _find_reason_to_keep_old_clips(old_rows: list[StoredRow], new_rows: list[StoredRow]) -> str:
+def find_reason_to_keep_old_clips(old_rows: list[StoredRow], new_rows: list[StoredRow]) -> str:
     """Returns why the clips of a changed video file must not replace its old clips, or "" if they may.
 
     The new file is rejected if it gives no clip, or if it is more damaged than the old one.

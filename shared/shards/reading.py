@@ -10,7 +10,7 @@ import pyarrow as pa
 from .. import files, output
 from ..clip import AnnotatedClip
 from ..errors import InputError
-from . import absent, current, lone_tars, removals
+from . import absent, current, lone_tars, removals, undecided
 from .current import CurrentShard, folder_of, split_uri, uris_of
 from .index import INDEX, VERSION
 from .index_file import SHA256_KEY, read_index_metadata, read_table
@@ -118,12 +118,14 @@ def _select(table: pa.Table, columns: Collection[str] | None) -> pa.Table:
 def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
     """Yields every labeled clip of a folder of shards, a dataset folder or one tar, whether curation kept it or not.
 
-    `parts` names the labels to read, such as `depth` or `flow.forward`. None reads all of them.
+    `parts` names the labels to read, such as `depth` or `flow.forward`. None reads all of them. The `undecided` clips
+    of changed videos are left out.
     """
     folder = folder_of(shards_uri)
+    undecided_ids = undecided.clip_ids(current.locate(folder)[0])
     for table in iter_index(shards_uri):
         for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_EDITABLE_COLUMNS]).to_pylist():
-            if row["status"] == "annotated":
+            if row["status"] == "annotated" and row["clip_id"] not in undecided_ids:
                 yield read_clip(folder, row, parts)
 
 

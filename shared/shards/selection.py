@@ -4,6 +4,7 @@ The table says which clips are kept, how often they are sampled, and why the oth
 where it is used, so that commands and workers that need no selection start faster.
 
 The readers leave out the clips that `worldreel remove` has logged, even if it did not get to rewrite the table.
+They give the `undecided` clips of changed videos as dropped.
 """
 
 import functools
@@ -30,7 +31,7 @@ from ..labels.exclusions import Frames as Frames
 from ..labels.pixel_filter import PixelFilter
 from ..output import Output, kinds
 from ..process import terminal
-from . import absent, current, duplicate_search_cache, exclusion_columns, removals
+from . import absent, current, duplicate_search_cache, exclusion_columns, removals, undecided
 from .index import PARTS, TIMES, VERSION, WORDS, distinct_texts
 from .row_types import SelectionRow
 from .upgrade import upgrade_selection
@@ -316,6 +317,8 @@ def read_selection(dataset_folder: str | Path, columns: list[str] | None = None)
         return None
     with _open_selection(dataset_folder) as selection:
         table = _read_columns(selection.read, selection.schema_arrow, columns or SELECTION.names)
+        if undecided_ids := undecided.clip_ids(str(dataset_folder)):
+            table = undecided.reject_rows(table, selection.read(["clip_id"])["clip_id"], undecided_ids)
         if removed_ids := removals.clip_ids(str(dataset_folder)):
             table = table.filter(~removals.mark_rows(selection.read(removals.COLUMNS), removed_ids))
     return upgrade_selection(table)
@@ -347,9 +350,11 @@ def iter_row_groups(
     """Yields the row groups of a dataset's selection.parquet one at a time.
 
     `groups` and `columns` limit what is read (None: all that are stored). Any column of `CURATED` can be asked for,
-    whatever wrote the file. `with_removed` includes the rows that `worldreel remove` has yet to delete.
+    whatever wrote the file. `with_removed` gives the rows as they are stored: with those that `worldreel remove` has
+    yet to delete, and with the verdicts on undecided clips.
     """
     removed_ids = set() if with_removed else removals.clip_ids(dataset_folder)
+    undecided_ids = set() if with_removed else undecided.clip_ids(dataset_folder)
     with _open_selection(dataset_folder) as selection:
         if groups is None:
             groups = range(selection.num_row_groups)
@@ -357,6 +362,8 @@ def iter_row_groups(
             # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
             read = functools.partial(selection.read_row_group, group, use_threads=False)
             table = read() if columns is None else _read_columns(read, selection.schema_arrow, columns)
+            if undecided_ids:
+                table = undecided.reject_rows(table, read(["clip_id"])["clip_id"], undecided_ids)
             if removed_ids:
                 table = table.filter(~removals.mark_rows(read(removals.COLUMNS), removed_ids))
             table = upgrade_selection(table)

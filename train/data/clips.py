@@ -20,7 +20,7 @@ from ...shared.errors import InputError, StorageError
 from ...shared.files import stamps
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
-from ...shared.shards import current, removals
+from ...shared.shards import current, removals, undecided
 from ...shared.shards import selection as selections
 from ...shared.shards.distinct_rows import map_rows
 from ...shared.shards.exclusion_columns import fingerprints, further_fingerprints, map_unusable_labels
@@ -129,7 +129,7 @@ class Selection:
             self._own_table = self._parquet().read(self._schema.names).cast(self._schema)
 
     def _find_removed_ids(self) -> set[str]:
-        """Returns the IDs that `worldreel remove` has logged beside the selection, or beside its shards on a disk.
+        """Returns the removed and undecided clips that are listed beside the selection, or beside its shards on a disk.
 
         Other buckets are not asked, because merely opening a selection must not contact the addresses that it names.
         """
@@ -139,7 +139,7 @@ class Selection:
             tars = self._parquet().read(["shard"])["shard"].unique().drop_null().to_pylist()
             shard_folders = {posixpath.dirname(files.join(own_folder, tar)) for tar in tars}
             folders |= {current.locate(folder)[0] for folder in shard_folders if folder.startswith(("/", "file://"))}
-        return {clip_id for folder in folders for clip_id in removals.clip_ids(folder)}
+        return {clip_id for folder in folders for clip_id in removals.clip_ids(folder) | undecided.clip_ids(folder)}
 
     def without(self, clip_ids: Collection[str], splits: Sequence[str]) -> "Selection":
         """Returns a selection in which these clips have the sampling weight 0, where they are in one of `splits`."""

@@ -104,7 +104,9 @@ GENERATE_VALUES = {
 }
 CASES = {
     "annotate": Case(
-        ANNOTATE, ANNOTATION, {"--set": "cut.height=40", "--retry": "failed", "--limit": "1", "--video-folder": "."}
+        ANNOTATE,
+        ANNOTATION,
+        {"--set": "cut.height=40", "--retry": "failed", "--changed": "replace", "--limit": "1", "--video-folder": "."},
     ),
     "remove": Case("remove to videos/a.mp4", ANNOTATION, {"--list": "a.txt"}, first=ANNOTATE, removes="a.mp4"),
     "caption": Case("tools caption to --inline SERVER", ANNOTATION, {"--set": "caption.model=x"}, "--redo"),
@@ -489,13 +491,13 @@ def relabel_and_curate() -> None:
     succeed("curate out --set=report.previews=0")
 
 
-def replace_video() -> None:
-    living.put(Path("videos").absolute(), b=2)
+def add_video() -> None:
+    living.put(Path("videos").absolute(), c=2)
 
 
 def replace_video_and_annotate() -> None:
-    replace_video()
-    succeed(ANNOTATE)
+    living.put(Path("videos").absolute(), b=2)
+    succeed(f"{ANNOTATE} --changed=replace")
 
 
 def replace_image() -> None:
@@ -541,7 +543,7 @@ DATASET_CHANGES = (correct_statements, remove_clip, relabel)
 CURATED_CHANGES = tuple(map(then_curate, DATASET_CHANGES))
 OPTIONAL_INPUTS = "shot.mp4 out/selection.* out/shards/b.tar out/shards/b.parquet"
 HISTORIES = {
-    "annotate": History((replace_video,), "to/shards/*", "videos/a.mp4"),
+    "annotate": History((add_video, replace_video_and_annotate), "to/shards/*", "videos/a.mp4"),
     "remove": History((replace_video_and_annotate,), "to/shards/*", "videos/a.mp4"),
     "caption": History((replace_video_and_annotate,), "to/shards/*", "videos/b.mp4"),
     "embed": History((remove_clip,), "out/shards/*"),
@@ -792,7 +794,7 @@ def take_down_clip(decisions: Decisions) -> None:
 def blur_video(decisions: Decisions) -> None:
     name, clip_ids = decisions.take_video()
     living.put("videos", **{name: 9})
-    run_annotate("videos", "out")
+    run_annotate("videos", "out", changed="replace")
     decisions.unwanted_ids.update(clip_ids)
 
 

@@ -151,7 +151,7 @@ def test_dataset_that_was_rebuilt_with_other_cuts_replaces_its_clips_and_names_t
 def test_clips_of_a_changed_video_replace_its_earlier_clips(command: str) -> None:
     run(command)
     living.put("in", a=2)
-    run_annotate("in", "out")
+    run_annotate("in", "out", changed="replace")
 
     run(command)
 
@@ -340,7 +340,7 @@ def test_audit_replaces_the_repaired_clips_of_changed_videos(is_earlier: bool, s
     if is_earlier:
         forget_fact("dataset")
     living.put("in", **seeds)
-    run_annotate("in", "out")
+    run_annotate("in", "out", changed="replace")
 
     run(AUDIT)
 
@@ -475,7 +475,7 @@ def test_removal_of_one_clip_does_not_cost_the_other_if_a_later_video_at_its_pat
     removed_id, other_id = sorted(labeled_ids("a"))
     run(f"remove out {removed_id}")
     living.put("in", a=2)
-    run_annotate("in", "out")
+    run_annotate("in", "out", changed="replace")
     quick.video(Path("in/c.mp4"), 5, frames=20)
     run_annotate("in", "out", RECUT.changed(cut=RECUT.cut.changed(frames=13, min_frames=13)), redo=True)
 

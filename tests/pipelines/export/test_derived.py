@@ -60,7 +60,7 @@ def correct(video: str, **columns: object) -> None:
 
 def replace_video() -> None:
     living.put("in", a=2)
-    run_annotate("in", "out")
+    run_annotate("in", "out", changed="replace")
 
 
 def forget_lineage() -> None:

@@ -58,7 +58,7 @@ def test_annotate_relabels_an_overwritten_video_with_the_same_size_and_mtime(
     (source / "a.mp4").write_bytes(living.footage(2))
     os.utime(source / "a.mp4", ns=(times.st_atime_ns, times.st_mtime_ns))
 
-    assert run_annotate(source, out).videos == 2
+    assert run_annotate(source, out, changed="replace").videos == 2
     assert f"1 video changed since labeling ({source}/a.mp4)" in capsys.readouterr().err
 
     run_annotate(source, tmp_path / "fresh")
@@ -78,7 +78,7 @@ def test_changing_a_video_and_its_licence_together_replaces_the_old_clips(source
 
     listed.write_text("file_name,licence\na.mp4,CC0-1.0\n")
     living.put(source, a=2)
-    run_annotate(source, out)
+    run_annotate(source, out, changed="replace")
 
     cc0_clips = [clip for clip in shards.read_clips(out) if clip.licence == "CC0-1.0"]
     assert len(cc0_clips) == 2
@@ -136,18 +136,6 @@ def test_renamed_videos_keep_their_clips_even_if_one_takes_the_name_of_another(
 
     assert living.clips(out) == {({"a": "b", "b": "c"}[name], first): clip for (name, first), clip in before.items()}
     assert_clips_match_their_sources(out)
-
-
-def test_annotate_reports_the_deleted_clips_of_a_video_that_another_one_has_overwritten(
-    source: Path, out: Path, capsys: Capture
-) -> None:
-    (source / "a.mp4").rename(source / "b.mp4")
-
-    annotate_expecting_no_labeling(source, out)
-
-    stderr = capsys.readouterr().err
-    assert f"deleted 2 clips of 1 video whose file now holds other footage ({source}/b.mp4)" in stderr
-    assert "The old clips stay" not in stderr
 
 
 def test_export_warns_about_moved_source_videos_until_annotate_records_their_new_path(
@@ -246,7 +234,7 @@ def test_annotate_labels_a_corrupt_video_once_its_file_is_replaced(source: Path,
 
 
 def test_annotate_relabels_a_frame_folder_whose_images_change_but_keep_their_file_sizes(tmp_path: Path) -> None:
-    """The clip ID depends on the file sizes and stays the same, so only the content hash shows the change."""
+    """The file sizes stay the same, so only the content hash shows the change."""
     folder = tmp_path / "in" / "walk"
     out = tmp_path / "out"
     keys = set()
@@ -255,7 +243,7 @@ def test_annotate_relabels_a_frame_folder_whose_images_change_but_keep_their_fil
     for frames in (panning(5, 48, 64), panning(5, 48, 64)[::-1]):
         for number, rgb in enumerate(frames):
             cv2.imwrite(str(folder / f"{number}.bmp"), rgb[..., ::-1])
-        run_annotate(folder.parent, out)
+        run_annotate(folder.parent, out, changed="replace")
         (row,) = shards.read_index(out).to_pylist()
         assert row["source_sha256"] == video.hash_content(str(folder))
         keys.add(row["work_key"])

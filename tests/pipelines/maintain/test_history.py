@@ -90,7 +90,7 @@ class History:
             self.annotate()
 
     def annotate(self) -> None:
-        run_annotate(self.source, self.out, RECIPE)
+        run_annotate(self.source, self.out, RECIPE, changed="replace")
 
     def curate(self, out: str) -> None:
         ids = {(self.seeds[name], first): clip_id for (name, first), clip_id in self.ids(out).items()}

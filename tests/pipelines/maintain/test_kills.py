@@ -7,7 +7,7 @@ import contextlib
 import re
 import shutil
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -24,6 +24,7 @@ from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.shared import shards
 from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards import undecided
 
 pytestmark = pytest.mark.usefixtures("with_cached_work")
 
@@ -42,6 +43,8 @@ class Case:
     after: Clips
     refusal: str | None = None
     """What the finished command must say."""
+    withheld: Clips = field(default_factory=list)
+    """The clips of a changed video. Readers lose them at once, and then get its new clips one shard at a time."""
 
 
 def clips_of(names: str, *, height: int = 48, firsts: tuple[int, ...] = (0, 5), caption: str = "") -> Clips:
@@ -68,20 +71,8 @@ def changed_video(source: Path, out: Path) -> Case:
     run_annotate(source, out, RECIPE)
     quick.video(source / "a.mp4", 7, frames=15)
     after = clips_of("a", firsts=(0, 5, 10)) + clips_of("b")
-    return Case(clips_of("ab"), lambda out: run_annotate(source, out, RECIPE), after)
-
-
-def half_copied_video(source: Path, out: Path) -> Case:
-    """Prepares a case in which a labeled video is overwritten with a truncated copy, which must change no clip.
-
-    The listed time range ends after the video, so even the complete file counts as only partly usable.
-    """
-    quick.video(source / "a.mp4", 0, frames=30)
-    (listed := source / "list.csv").write_text("video,start,end\na.mp4,0,10\n")
-    run_annotate(listed, out, RECIPE)
-    quick.video(source / "a.mp4", 0, frames=12)  # the beginning of a stream can be read, and looks complete
-    clips = clips_of("a", firsts=tuple(range(0, 30, 5)))
-    return Case(clips, lambda out: run_annotate(listed, out, RECIPE), clips, "its old clips are kept")
+    command = lambda out: run_annotate(source, out, RECIPE, changed="replace")  # noqa: E731
+    return Case(clips_of("ab"), command, after, withheld=clips_of("a"))
 
 
 def corrected_captions(source: Path, out: Path) -> Case:
@@ -104,7 +95,10 @@ def read(out: Path) -> Clips:
     clips = list(shards.read_clips(out, ["rgb"]))
     ids = sorted(clip.id for clip in clips)
     assert sorted(clip.id for clip in worldreel.read_clips(out, labels=["rgb"])) == ids
-    assert select.curate(str(out), CurateRecipe(), dry_run=True).status["annotated"] == len(ids)
+    num_stored = len(ids) + len(
+        undecided.clip_ids(str(out)).intersection(shards.read_index(out)["clip_id"].to_pylist())
+    )
+    assert select.curate(str(out), CurateRecipe(), dry_run=True).status["annotated"] == num_stored
     return sorted((Path(clip.source).stem, int(clip.frames[0]), clip.shape[1], clip.caption) for clip in clips)
 
 
@@ -133,7 +127,7 @@ def all_points(changed: list[str]) -> Iterable[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("choose", [decisive_points, pytest.param(all_points, marks=pytest.mark.release)])
-@pytest.mark.parametrize("prepare", [retry, redo, changed_video, half_copied_video, corrected_captions, removal])
+@pytest.mark.parametrize("prepare", [retry, redo, changed_video, corrected_captions, removal])
 def test_dataset_update_is_atomic_when_killed_and_finishes_when_repeated(
     tmp_path: Path, prepare: Callable[[Path, Path], Case], choose: Callable[[list[str]], Iterable[int]]
 ) -> None:
@@ -164,8 +158,11 @@ def test_dataset_update_is_atomic_when_killed_and_finishes_when_repeated(
         with living.killed_after(writes) as kills:
             run(out)
         seen.append(read(out))
-        assert seen[-1] in (case.before, case.after), writes
+        if case.withheld and seen[-1] != case.before:
+            assert set(case.before) - set(case.withheld) <= set(seen[-1]) <= set(case.after), writes
+        else:
+            assert seen[-1] in (case.before, case.after), writes
         if kills:
             run(out)
         check_finished(out)
-    assert seen[0] == case.before
+    assert case.withheld or seen[0] == case.before

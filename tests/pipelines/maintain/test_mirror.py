@@ -30,6 +30,6 @@ def test_removed_video_is_not_curated_or_published_from_a_copy_with_stale_shards
 def test_dataset_copy_with_stale_shards_yields_only_the_current_clips(source: Path, tmp_path: Path) -> None:
     for seed in (0, 2, 3, 0):
         living.put(source, a=seed)
-        run_annotate(source, tmp_path / "out")
+        run_annotate(source, tmp_path / "out", changed="replace")
         shutil.copytree(tmp_path / "out", tmp_path / "mirror", dirs_exist_ok=True)
         assert living.clips(tmp_path / "mirror") == living.clips(tmp_path / "out")

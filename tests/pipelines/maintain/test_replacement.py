@@ -10,7 +10,6 @@ from tests.support import living
 from tests.support.videos import blank
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, failing, run_annotate
-from worldreel.pipelines.maintain.remove import remove
 from worldreel.pipelines.recipes import AnnotateRecipe
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
@@ -112,6 +111,7 @@ def test_annotate_keeps_old_clips_if_their_video_is_overwritten_by_an_incomplete
     out = tmp_path / "out"
     run_annotate(video.parent, out, RECIPE)
     before = labels(out)
+    old_ids = living.ids_in_tars(out)
     original_bytes = video.read_bytes()
     recipe = RELABELED if redo else RECIPE
 
@@ -120,37 +120,11 @@ def test_annotate_keeps_old_clips_if_their_video_is_overwritten_by_an_incomplete
     else:
         video.write_bytes(original_bytes[: len(original_bytes) // 2 * (damage == "half")])
     with pytest.raises(InputError, match=r"a\.mp4: has changed and cannot be labeled .* its old clips are kept"):
-        run_annotate(video.parent, out, recipe, redo=redo)
-    assert labels(out) == before
+        run_annotate(video.parent, out, recipe, redo=redo, changed="replace")
+    assert old_ids <= living.ids_in_tars(out)
 
     # The copy finishes.
     video.write_bytes(original_bytes)
     options = {"retry": "failed"} if redo else {"start_pool": lambda: pytest.fail("it is labeled again")}
-    summary = run_annotate(video.parent, out, recipe, **options)
+    summary = run_annotate(video.parent, out, recipe, changed="replace", **options)
     assert (summary.videos, summary.annotated, summary.failed) == (1, len(before), 0)
-
-
-def test_overwriting_a_video_with_a_removed_one_drops_the_clips_of_both(source: Path, out: Path) -> None:
-    remove(str(out), [str(source / "a.mp4")])
-    (source / "a.mp4").replace(source / "b.mp4")
-    living.put(source, c=5)
-    run_annotate(source, out, RECIPE)
-    assert {name for name, _ in living.clips(out)} == {"c"}
-
-
-@pytest.mark.parametrize("repair", ["retry", "remove"])
-def test_old_clip_of_a_changed_video_is_kept_until_its_failed_replacement_is_retried_or_it_is_removed(
-    source: Path, out: Path, repair: str
-) -> None:
-    before = living.clips(out)
-    living.put(source, a=2)
-
-    with pytest.raises(InputError, match="1 finished clip could not be labeled again"):
-        run_annotate(source, out, RECIPE, start_pool=failing(RECIPE, "annotate", 1))
-    assert {key for key, clip in living.clips(out).items() if clip != before[key]} == {("a", 0)}
-
-    if repair == "remove":
-        remove(str(out), [before["a", 5][0]])
-    summary = run_annotate(source, out, RECIPE, retry="failed" if repair == "retry" else None)
-    assert (summary.videos, summary.annotated) == (2, 4 if repair == "retry" else 3)
-    assert before["a", 5][0] not in living.ids_in_tars(out)

@@ -150,7 +150,7 @@ def test_annotate_detects_videos_that_were_changed_or_deleted_on_a_web_server(
 
     living.put(tmp_path / "site", a=2)
     (tmp_path / "site" / "b.mp4").unlink()
-    run_annotate(write_signed_list(site, listed, "SECRET", "a", "b"), dataset_folder)
+    run_annotate(write_signed_list(site, listed, "SECRET", "a", "b"), dataset_folder, changed="replace")
 
     printed = capsys.readouterr().err
     assert f"1 video changed since labeling ({site.address}/get?id=a.mp4)" in printed

@@ -90,7 +90,7 @@ def test_nerfstudio_capture_is_relabeled_only_if_its_images_or_cameras_change(
     room = tmp_path / "in" / "room"
 
     def annotate(folder: str = "in") -> tuple[bool, AnnotatedClip]:
-        run_annotate(f"{prefix}{tmp_path / folder}", out, quick.recipe())
+        run_annotate(f"{prefix}{tmp_path / folder}", out, quick.recipe(), changed="replace")
         (clip,) = shards.read_clips(out)
         return "changed since labeling" in capsys.readouterr().err, clip
 
@@ -109,13 +109,14 @@ def test_nerfstudio_capture_is_relabeled_only_if_its_images_or_cameras_change(
     # Change the intrinsics.
     poses = room / "transforms.json"
     poses.write_text(poses.read_text().replace('"cx": 32.0', '"cx": 32.1'))
-    assert annotate()[0]
+    is_changed, third = annotate()
+    assert is_changed
 
     # Move the capture.
     shutil.copytree(tmp_path / "in", tmp_path / "moved")
     shutil.rmtree(tmp_path / "in")
     is_changed, moved = annotate("moved")
-    assert (is_changed, moved.id, moved.source) == (False, second.id, f"{tmp_path}/moved/room")
+    assert (is_changed, moved.id, moved.source) == (False, third.id, f"{tmp_path}/moved/room")
 
 
 @pytest.mark.parametrize("prefix", ["", "capture:"])

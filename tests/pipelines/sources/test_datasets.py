@@ -131,7 +131,7 @@ def test_dataset_scene_is_relabeled_when_an_image_changes_but_not_when_it_is_mov
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def run(root: str) -> tuple[bool, str]:
-        run_annotate(f"spring:{tmp_path / root}", tmp_path / "out", _recipe("spring"))
+        run_annotate(f"spring:{tmp_path / root}", tmp_path / "out", _recipe("spring"), changed="replace")
         (row,) = shards.read_index(tmp_path / "out").to_pylist()
         return "changed since labeling" in capsys.readouterr().err, row["work_key"]
 
