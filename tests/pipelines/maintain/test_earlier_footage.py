@@ -186,7 +186,8 @@ def test_npz_file_with_the_same_frames_is_relabeled_without_a_question(tmp_path:
     path.parent.mkdir()
     out = tmp_path / "out"
     poses = np.tile(np.eye(4), (5, 1, 1))
-    arrays = {"video": panning(5, 48, 64), "fps": 8.0, "poses": poses, "intrinsics": np.diag([60.0, 60.0, 1.0])}
+    intrinsics = np.array([[60.0, 0, 32], [0, 60, 24], [0, 0, 1]])
+    arrays = {"video": panning(5, 48, 64), "fps": 8.0, "poses": poses, "intrinsics": intrinsics}
     clips = []
     for depth in (1.0, 2.0):
         np.savez(path, depth=np.full((5, 48, 64), depth), **arrays)

@@ -119,12 +119,15 @@ def test_annotate_keeps_old_clips_if_their_video_is_overwritten_by_an_incomplete
         blank(video, 0.6, 0.7)
     else:
         video.write_bytes(original_bytes[: len(original_bytes) // 2 * (damage == "half")])
-    with pytest.raises(InputError, match=r"a\.mp4: has changed and cannot be labeled .* its old clips are kept"):
+    refusal = "gave no annotated clip" if redo else r"a\.mp4: has changed and cannot be labeled .* old clips are kept"
+    with pytest.raises(InputError, match=refusal):
         run_annotate(video.parent, out, recipe, redo=redo, changed="replace")
     assert old_ids <= living.ids_in_tars(out)
 
     # The copy finishes.
     video.write_bytes(original_bytes)
     options = {"retry": "failed"} if redo else {"start_pool": lambda: pytest.fail("it is labeled again")}
-    summary = run_annotate(video.parent, out, recipe, changed="replace", **options)
+    summary = run_annotate(video.parent, out, recipe, redo=redo, changed="replace", **options)
     assert (summary.videos, summary.annotated, summary.failed) == (1, len(before), 0)
+    assert labels(out).keys() == before.keys()
+    assert redo or labels(out) == before
