@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import worldreel
-from tests.support import living
+from tests.support import living, scene
 from tests.support.command import terminal_output
 from tests.support.disturbances import panning
 from tests.support.workers import quick
@@ -185,12 +185,11 @@ def test_npz_file_with_the_same_frames_is_relabeled_without_a_question(tmp_path:
     path = tmp_path / "in" / "a.npz"
     path.parent.mkdir()
     out = tmp_path / "out"
-    poses = np.tile(np.eye(4), (5, 1, 1))
-    intrinsics = np.array([[60.0, 0, 32], [0, 60, 24], [0, 0, 1]])
-    arrays = {"video": panning(5, 48, 64), "fps": 8.0, "poses": poses, "intrinsics": intrinsics}
+    clip = scene.clip("lateral", frames=5, height=48, width=64, focal=60.0)
+    cameras = {"poses": clip.cameras.world_from_cam, "intrinsics": clip.cameras.intrinsics}
     clips = []
-    for depth in (1.0, 2.0):
-        np.savez(path, depth=np.full((5, 48, 64), depth), **arrays)
+    for scale in (1.0, 1.01):
+        np.savez(path, video=clip.rgb, fps=8.0, depth=clip.depth.z * scale, **cameras)
         run_annotate(f"npz:{path.parent}", out)
         clips += shards.read_index(out).select(["clip_id", "source_sha256"]).to_pylist()
 
