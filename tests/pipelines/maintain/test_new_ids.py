@@ -33,11 +33,12 @@ def out(source: Path, tmp_path: Path) -> Path:
     return tmp_path / "out"
 
 
-def annotate(folder: Path, fx: int, *, videos: str = "in", **cut: int) -> None:
+def annotate(folder: Path, fx: int, *, videos: str = "in", changed: str | None = None, **cut: int) -> None:
     """Annotates the videos `a` and `b` with this focal length, and with `--redo` if there are cutting options."""
     (folder / "list.csv").write_text(f"video,fx\n{videos}/a.mp4,{fx}\n{videos}/b.mp4,{fx}\n")
     recipe = quick.recipe()
-    run_annotate(folder / "list.csv", folder / "out", recipe.changed(cut=recipe.cut.changed(**cut)), redo=bool(cut))
+    recipe = recipe.changed(cut=recipe.cut.changed(**cut))
+    run_annotate(folder / "list.csv", folder / "out", recipe, redo=bool(cut), changed=changed)
 
 
 def ids(out: Path) -> dict[Place, str]:
@@ -183,7 +184,7 @@ def test_drop_outlasts_an_edit_of_the_video(source: Path, out: Path, tmp_path: P
     frames = decode(source / "a.mp4")
     frames[:, :6, :6] = 128
     (source / "a.mp4").write_bytes(codecs.encode_rgb(frames, 8.0))
-    annotate(tmp_path, fx=100)
+    annotate(tmp_path, fx=100, changed="replace")
 
     living.curate(out, **drop_list)
 
