@@ -71,11 +71,14 @@ class Magnitudes(NamedTuple):
 ANY_NUMBER = Magnitudes(1e-12, 10**9)
 FRAME_RATES = Magnitudes(0.001, 100_000)
 NUMBERS_BY_NAME = {
-    ("fps", "max_fps", "folder_fps"): FRAME_RATES,
+    ("fps", "max_fps"): Magnitudes(FRAME_RATES.least, 10_000),  # a much faster clip cannot be stored as an mp4
+    ("folder_fps",): FRAME_RATES,
     ("height", "width", "max_side_px"): Magnitudes(1, MAX_VIDEO_SIDE),
     ("edge_px",): Magnitudes(ANY_NUMBER.least, 1000),
     ("frames", "window", "overlap"): Magnitudes(1, 10_000),
     ("workers", "cpu_workers", "workers_per_gpu", "ranks", "at_once"): Magnitudes(1, 10_000),
+    ("cpus", "gpus"): Magnitudes(0.001, 1024),
+    ("min_shot_frames",): Magnitudes(1, 100_000),
     ("batch", "micro_batch"): Magnitudes(1, 100_000),
     ("threads", "prefetch", "ahead"): Magnitudes(1, 1024),
     ("sampling_steps", "descents", "refinements", "num_random_pairs", "depth"): Magnitudes(1, 1000),

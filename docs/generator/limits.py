@@ -14,8 +14,9 @@ decoded. In `annotate`, only that video or row fails."""
 _NUMBERS = """\
 Each option has its own range, which [Options](options.md) and [Commands](commands.md) show. In addition, a number
 in a recipe, in `--set` or on the command line must be 0 or have a magnitude in this table, so it cannot be infinite
-or NaN. The limit goes by the last part of the name: `fps` stands for `cut.fps`, `--fps` and the column `fps` of a
-list. These limits do not apply to a plug-in's own options, or to the options that a folder has stored."""
+or NaN. The limit goes by the last part of the name: `fps` stands for `cut.fps` and `--fps`. The column `fps` of a
+list has the limit of `folder_fps`. These limits do not apply to a plug-in's own options, or to the options that a
+folder has stored."""
 _OTHERS = """\
 `export --size` takes 16 to 9,999 pixels per side, and `generate --steps` at most 1,000 steps. The clips of
 `annotate` must fit on the free disk, and a generated video in main memory. JSON may be nested as deeply as Python's

@@ -101,7 +101,7 @@ def label(
         raise InputError(f"options is the text {options!r}, expected a list such as [{options!r}]")
     if fps is not None and not fps > 0:
         raise InputError(f"fps is {fps}, expected a frame rate above 0")
-    limits.check_number("fps", "fps", fps or 0)
+    limits.check_number("fps", "folder_fps", fps or 0)
     array_clips = [_clip_from_array(source, float(fps or video.FOLDER_FPS))] if isinstance(source, np.ndarray) else []
 
     threads = cv2.getNumThreads()

@@ -105,7 +105,7 @@ def read_fps(row: tables.Row, columns: Mapping[str, str]) -> float | None:
     if fps is not None and fps <= 0:
         raise InputError(f"{row.where}: fps is {fps:g}, expected a frame rate above 0")
     if fps is not None:
-        limits.check_number(f"{row.where}: fps", "fps", fps)
+        limits.check_number(f"{row.where}: fps", "folder_fps", fps)
     return fps
 
 

@@ -40,6 +40,8 @@ def fit_workers(
         InputError: If the cluster cannot grow, and no worker fits, or fewer than `fleet.workers`.
     """
     annotator = replace(annotator, cpus=fleet.cpus or annotator.cpus)
+    if annotator.cpus <= 0:
+        raise InputError(f"A worker would reserve {annotator.cpus:g} CPUs. Set the method's `cpus` to more than 0.")
     fit = _fit_groups if annotator.networks else _fit_unshared
     workers, cpus, all_fit = fit(annotator, fleet, machines, grows)
 
