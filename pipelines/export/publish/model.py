@@ -43,6 +43,10 @@ _IMAGE = "first.png"
 """The image for the example in the model card. It is synthetic, so it may be published with the model."""
 _CHECKED = (*integrity.LOADED, "model_index.json", "pipeline.py")
 _PROMPT = "a red ball rolls to the left, the camera pans right"
+_NEEDS_TEXT_CACHE = (
+    "The model has no text encoder, and its cache of prompts is not published. "
+    "Whoever uses it must set `text.folder` in its model.yaml to a copy of that cache."
+)
 
 
 def publish(run: str, dest: str, step: int | None = None, *, private: bool | None = None, dry_run: bool = False) -> str:
@@ -80,10 +84,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool | Non
         if licence.is_missing:
             log.warning(f"{ancestry.first_base}: has no licence file; add its licence to {dest} yourself")
         if (text := load_model_config(model / "model.yaml").text).kind == "cached":
-            log.warning(
-                f"The model has no text encoder, and its cache {text.folder} is not published. "
-                "Whoever uses it must set `text.folder` in its model.yaml to a copy of that cache."
-            )
+            log.warning(f"{_NEEDS_TEXT_CACHE} The model card says so. Yours is {text.folder}.")
 
         pipeline = Path(bases.__file__).with_name("pipeline.py")  # replaces the model's copy, which may be outdated
         extra_files = {
@@ -142,10 +143,11 @@ def _render_model_card(
     if model_files.is_on_hub(base, history):
         metadata["base_model"] = base.partition("@")[0]
 
+    cache_note = f" {_NEEDS_TEXT_CACHE}" if load_model_config(model / "model.yaml").text.kind == "cached" else ""
     size = stream.size_for(photo.read(str(SHIPPED / "room.png")).shape, recipe.sizes)  # as `generate` chooses it
     return f"""---
 {yaml.safe_dump(metadata, sort_keys=False)}---
-# {(repository or folder).rpartition("/")[2]}
+# {as_markdown((repository or folder).rpartition("/")[2])}
 
 {_render_summary(recipe, _describe_untrained(model))} It was trained with worldreel from `{base}`, for {history.step:,} steps;
 `recipe.yaml` holds every option.
@@ -156,7 +158,7 @@ def _render_model_card(
 {_render_shell_example(repository)}
 ```
 
-This generates the video with all labels, and a page that shows it in 3-D.
+This generates the video with all labels, and a page that shows it in 3-D.{cache_note}
 {_render_diffusers_example(index, size, repository) if index.exists() else ""}
 ## What it was trained on
 

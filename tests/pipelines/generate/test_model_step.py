@@ -48,3 +48,9 @@ def test_model_of_a_finished_run_is_named_without_a_warning(trained, tmp_path):
 
     assert "Model: step 3" in printed
     assert "newer" not in printed
+
+
+def test_model_card_does_not_render_the_name_of_its_folder_as_markup(trained, tmp_path):
+    printed = use_model("publish", trained / "run", tmp_path / "<img src=x> [a](b)", "--dry-run")
+
+    assert r"# \<img src=x\> \[a\](b)" in printed
