@@ -150,6 +150,8 @@ class Instances(ShortRepr):
     """The class name of the IDs 1, 2, ...; empty where it is not known."""
     sky: Bool[np.ndarray, "T H W"] | None = None
     source: str
+    unknown: Bool[np.ndarray, "T H W"] | None = None
+    """The pixels whose motion imported labels mark as unknown. They stay unknown."""
 
     @property
     def count(self) -> int:

@@ -113,6 +113,13 @@ class FindDynamic:
             overruled = overruled | by_model.moving
 
         unknown = None if is_measured else _find_unknown_motion(dynamic, doubtful, instances, logits) & ~excluded
+        if clip.instances is not None and clip.instances.unknown is not None:
+            imported = clip.instances.unknown & ~excluded
+            unknown = imported if unknown is None else unknown | imported
+            dynamic = dynamic & ~imported
+            attached = attached & ~imported
+            overruled = overruled | imported
+
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
         label = _build_motion_label(dynamic, unknown, instances, sky, source)
         return Labels(

@@ -23,7 +23,7 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Cameras
 from ...shared.errors import InputError, report_unread
 from ...shared.files import stamps
 from ...shared.files.read_errors import blaming
-from ...shared.label_files import LabelFile
+from ...shared.label_files import LabelFile, vipe
 from ...shared.scale import ScaleSource
 from ...shared.video import Video
 from ..sources import Entry
@@ -263,7 +263,10 @@ class LabelImporter:
 
     def _open_version(self, uri: str, convention: str, file_stamps: tuple[str, ...]) -> LabelFile:
         """`file_stamps` is only a cache key, so that changed files are opened again."""
-        return label_files.open_labels(uri, with_depth=self._options.depth).with_convention(convention)
+        labels = label_files.open_labels(uri, with_depth=self._options.depth).with_convention(convention)
+        if labels.format == "vipe" and (exported := self._exports.find(uri)) and exported.depth_encoding:
+            return vipe.with_depth_encoding(labels, *exported.depth_encoding)
+        return labels
 
     def _warn(self, message: str, *, summary: str) -> None:
         """Reports a problem of one file. Once several files have had that problem, it reports only the `summary`."""

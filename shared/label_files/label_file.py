@@ -69,6 +69,8 @@ class LabelFile:
     scale_source: ScaleSource | None = None
     scene_flow: Mapping[int, FrameMaps] = field(default_factory=dict)
     """The scene flow along the axes of the file's world, by the number of frames that each step spans."""
+    unknown: FrameMaps | None = None
+    """The masks of the pixels whose motion is unknown. They come only together with `masks`."""
     unread: Sequence[str] = ()
     """The names of the file's arrays that cannot be imported."""
 
@@ -82,7 +84,7 @@ class LabelFile:
 
     @property
     def all_maps(self) -> list[FrameMaps]:
-        return [maps for maps in (self.depth, self.masks) if maps is not None]
+        return [maps for maps in (self.depth, self.masks, self.unknown) if maps is not None]
 
     def with_convention(self, words: str) -> "LabelFile":
         """Reads the poses in the convention that words such as `opengl wxyz` state, and otherwise as before."""
@@ -114,8 +116,8 @@ class LabelFile:
         """
         if self.depth:
             self._check_aspect_ratio(f"{self.depth.uri}: has depth maps", self.depth.size, video_size)
-        if self.masks:
-            self._check_aspect_ratio(f"{self.masks.uri}: has masks", self.masks.size, video_size)
+        for masks in filter(None, (self.masks, self.unknown)):
+            self._check_aspect_ratio(f"{masks.uri}: has masks", masks.size, video_size)
         if size := self._settle_size(video_size):
             self._check_aspect_ratio(f"{self.intrinsics_uri or self.uri}: labels images", size, video_size)
 
@@ -165,9 +167,12 @@ class LabelFile:
         return self._read_maps(self.depth, positions, fit)
 
     def read_instances(self, positions: Positions, fit: FitMap | None = None) -> Instances:
-        """Reads the instance masks at these integer pose indices."""
+        """Reads the instance masks at these integer pose indices, and the pixels of unknown motion."""
         assert self.masks is not None
-        return to_instances(self._read_maps(self.masks, positions, fit), self.phrases, self.format)
+        instances = to_instances(self._read_maps(self.masks, positions, fit), self.phrases, self.format)
+        if self.unknown and (unknown := self._read_maps(self.unknown, positions, fit) > 0).any():
+            return replace(instances, unknown=unknown)
+        return instances
 
     def read_scene_flow(self, positions: Positions, stride: int, fit: FitMap) -> np.ndarray | None:
         """Reads the scene flow between every `stride`-th of these poses, or None if the file lacks those steps."""

@@ -25,7 +25,7 @@ _MEGASAM_DEPTH_RANGE = (float(np.float16(0.001)), 100.0)
 """MegaSaM clamps its depth to this range, so both ends mean that the depth is unknown."""
 _MASK_ARRAYS = ("instances", "masks", "sky")
 _KNOWN_ARRAYS = {
-    *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames"),
+    *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames", "seconds"),
     *npz_frames.ARRAY_NAMES,
     *_MASK_ARRAYS,
 }
@@ -105,6 +105,19 @@ class _ExportedMasks(_NpzMaps):
         return np.select((ids > 0, dynamic > 0, sky > 0), (ids, _OTHER_DYNAMIC_ID, _SKY_ID)).astype(np.int32)
 
 
+class _MaskArray(_NpzMaps):
+    """Reads binary masks frame by frame from an array in an npz file."""
+
+    def __init__(self, arrays: NpzFile, name: str, count: int) -> None:
+        self.uri = arrays.uri
+        self.names = [name]
+        self.numbers = np.arange(count)
+        self.size = read_map_size(arrays, name, count)
+
+    def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
+        return ((mask > 0).astype(np.int32) for (mask,) in self.read_arrays(numbers))
+
+
 def open_megasam(arrays: NpzFile) -> LabelFile:
     """Opens the cameras and depth in MegaSaM's final npz file, or in the one from before its depth optimization."""
     world_from_cam, intrinsics = _read_cameras(arrays, "cam_c2w", "intrinsic")
@@ -146,15 +159,20 @@ def open_export(arrays: NpzFile) -> LabelFile:
         if expected and shapes in ([(*expected, 3)], [(*expected, 3), expected]) and name in maps.names:
             scene_flow[stride] = maps
 
+    masks = _ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None
+    unknown = _MaskArray(arrays, "unknown", count) if masks and "unknown" in arrays.names else None
+    optional_maps = filter(None, (unknown, *scene_flow.values()))
+
     scale_source = arrays.read_scalar("scale_source")
     if scale_source is not None and scale_source not in SCALE_SOURCES:
         raise InputError(f"{arrays.uri}: `scale_source` is not one of {', '.join(SCALE_SOURCES)}")
     return replace(
         labels,
         depth=depth,
-        masks=_ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None,
+        masks=masks,
+        unknown=unknown,
         scene_flow=scene_flow,
-        unread=sorted(arrays.names.difference(_KNOWN_ARRAYS, *(maps.names for maps in scene_flow.values()))),
+        unread=sorted(arrays.names.difference(_KNOWN_ARRAYS, *(maps.names for maps in optional_maps))),
         phrases={_SKY_ID: SKY},
         fps=npz_frames.read_fps(arrays),
         caption=read_export_caption(arrays),
@@ -165,6 +183,17 @@ def open_export(arrays: NpzFile) -> LabelFile:
 
 def read_export_caption(arrays: NpzFile) -> str:
     return clean_caption(arrays.uri, str(arrays.read_scalar("prompt") or ""))
+
+
+def read_export_seconds(arrays: NpzFile) -> Float64[np.ndarray, " N"] | None:
+    """Reads the time of each frame of an exported npz file, or returns None if the file states no times."""
+    if "seconds" not in arrays.names:
+        return None
+    count = arrays.read_header(npz_frames.find_frames(arrays)).shape[0]
+    shape = arrays.read_header("seconds").shape
+    if shape != (count,):
+        raise InputError(f"{arrays.uri}: `seconds` has the shape {shape}, expected one time for each of {count} frames")
+    return arrays.read("seconds").astype(np.float64)
 
 
 def read_export_cameras(arrays: NpzFile) -> tuple[Float64[np.ndarray, "N 4 4"], Float64[np.ndarray, "N 4"]]:

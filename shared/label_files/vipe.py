@@ -37,6 +37,8 @@ class VipeFiles:
         self.depth = files.join(folder, "depth", f"{name}.zip")
         self.masks = files.join(folder, "mask", f"{name}.zip")
         self.phrases = files.join(folder, "mask", f"{name}.txt")
+        self.unknown = files.join(folder, "unknown", f"{name}.zip")
+        """The masks of unknown motion, which only `worldreel export` writes."""
 
     @classmethod
     def from_pose_file(cls, uri: str) -> "VipeFiles | None":
@@ -74,9 +76,18 @@ def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
         size=size,
         depth=depth,
         masks=masks,
+        unknown=MaskZip(paths.unknown) if masks and _exists(paths.unknown) else None,
         phrases=read_phrases(paths) if masks else {},
         scores=scores,
     )
+
+
+def with_depth_encoding(labels: LabelFile, length_factor: float, sky_depth: float) -> LabelFile:
+    """Reads files whose lengths `worldreel export` has multiplied by `length_factor`, and whose sky has `sky_depth`."""
+    world_from_cam = labels.world_from_cam.copy()
+    world_from_cam[:, :3, 3] /= length_factor
+    depth = labels.depth and DepthZip(labels.depth.uri, far=sky_depth, unit=1 / length_factor)
+    return replace(labels, world_from_cam=world_from_cam, depth=depth)
 
 
 def read_poses(arrays: NpzFile) -> tuple[Int64[np.ndarray, " N"], Float64[np.ndarray, "N 4 4"]]:

@@ -99,8 +99,11 @@ class DepthZip(_ImageZip):
 
     _SUFFIX = "exr"
 
-    def __init__(self, uri: str, *, is_strict: bool = False) -> None:
+    def __init__(self, uri: str, *, is_strict: bool = False, far: float = _FAR_DEPTH, unit: float = 1.0) -> None:
+        """Values from `far` on count as unknown, and the others are multiplied by `unit`."""
         super().__init__(uri)
+        self._far = far
+        self._unit = np.float32(unit)
         self._is_strict = is_strict
 
     def read(self, numbers: Sequence[int]) -> Iterator[np.ndarray]:
@@ -129,7 +132,7 @@ class DepthZip(_ImageZip):
         channels = exr.read(data, max_values=_MAX_CHANNELS * math.prod(self.size))
         if "Z" not in channels or channels["Z"].shape != self.size:
             raise InputError(f"an image with the channels {', '.join(channels)}, expected Z at full resolution")
-        return clear_unknown_depth(channels["Z"], far=_FAR_DEPTH)
+        return clear_unknown_depth(channels["Z"], far=self._far) * self._unit
 
     def _parse_size(self, data: bytes) -> Size | None:
         from ..video import exr

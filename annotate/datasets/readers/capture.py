@@ -334,7 +334,8 @@ def _read_export_record(uri: str) -> dict[str, Any]:
     Returns an empty dictionary for a capture from another tool.
     """
     parent, _, name = uri.rpartition("/")
-    if not files.exists(record := files.join(parent, "exported", f"{name}.json")):
+    first_clip_id = name.partition("-")[0]
+    if not files.exists(record := files.join(parent, "exported", f"{first_clip_id}.json")):
         return {}
     with reading.expect(record, "a record of `worldreel export`"):
         sequence = tables.read_json(record)["sequences"][0]

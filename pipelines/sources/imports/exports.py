@@ -1,6 +1,7 @@
 """Reads what `worldreel export` recorded beside its label files, because their formats cannot hold it."""
 
 import functools
+import math
 import os
 from dataclasses import dataclass, replace
 
@@ -14,6 +15,8 @@ from ..entry import Entry
 
 _POSE_FOLDERS = ("pose", "pose_files")
 _VIDEO_FOLDERS = ("rgb", "video_clips")
+_CONTROL_VIDEOS = ("video.mp4", "masked.mp4", "depth.mp4", "flow.mp4", "mask.mp4")
+"""The videos of the format `control`, which lie in a folder with the name of their sequence."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,6 +28,10 @@ class ExportedSequence:
     footage_licence: str
     label_licences: list[str]
     scale_source: ScaleSource
+    seconds: list[float]
+    """The time of each frame. It is empty if the frames are evenly spaced."""
+    depth_encoding: tuple[float, float] | None
+    """The factor of all lengths and the depth of the sky, which only the format `vipe` has."""
 
 
 class ExportRecords:
@@ -53,6 +60,13 @@ class ExportRecords:
         sequences = _read_export_metadata(description) if files.exists(description) else self._read_all(descriptions)
         return sequences.get(name)
 
+    def find_footage(self, entry: Entry) -> ExportedSequence | None:
+        """Returns the metadata of a video or capture that `worldreel export` wrote, or None for any other footage."""
+        folder, _, file_name = entry.uri.rpartition("/")
+        if entry.dataset == "capture" or os.path.basename(folder) in _VIDEO_FOLDERS:
+            return self.find(entry.uri)
+        return self.find(folder) if file_name in _CONTROL_VIDEOS else None
+
     def describe(self, entry: Entry) -> Entry:
         """Fills in a video's missing caption, licence and split from the metadata that `worldreel export` saved.
 
@@ -72,10 +86,9 @@ class ExportRecords:
 
     def hold_out(self, entry: Entry) -> Entry:
         """Gives an exported video or capture that comes without a label file its split, if it was held out."""
-        is_exportable = entry.dataset == "capture" or os.path.basename(os.path.dirname(entry.uri)) in _VIDEO_FOLDERS
-        if is_exportable and not entry.label_file and entry.split in ("", "train"):
+        if not entry.label_file and entry.split in ("", "train"):
             with left_to_worker():
-                if (sequence := self.find(entry.uri)) and sequence.split in ("validation", "test"):
+                if (sequence := self.find_footage(entry)) and sequence.split in ("validation", "test"):
                     return replace(entry, split=sequence.split)
         return entry
 
@@ -115,11 +128,19 @@ def _read_export_metadata(uri: str) -> dict[str, ExportedSequence]:
                 if not isinstance(text, str) or text != repair_unicode(text):
                     raise InputError(f"{uri}: has the licence or split {text!r:.80}, expected a text in valid Unicode")
 
+            depth_encoding = None
+            if "sky_depth" in sequence:
+                depth_encoding = float(sequence["length_factor"]), float(sequence["sky_depth"])
+                if not all(0 < value < math.inf for value in depth_encoding):
+                    raise InputError(f"{uri}: expected positive numbers as `length_factor` and `sky_depth`")
+
             sequences[sequence["name"]] = ExportedSequence(
                 caption=clean_caption(uri, sequence["caption"] or ""),
                 split=split,
                 footage_licence=" AND ".join(sorted(footage_licences)),
                 label_licences=sorted(label_licences),
                 scale_source=scale_source,
+                seconds=[float(time) for time in sequence.get("seconds", ())],
+                depth_encoding=depth_encoding,
             )
     return sequences

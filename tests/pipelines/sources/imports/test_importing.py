@@ -108,6 +108,22 @@ def test_a_held_out_clip_of_an_export_stays_held_out(tmp_path, export_format, so
     assert [entry.split for entry in sources.entries(source.format(export))] == ["test"]
 
 
+def test_the_control_videos_of_a_held_out_clip_stay_held_out(tmp_path):
+    clip = ground_truth()
+    row = shards.index_row(clip) | {"split": "test"}
+    shards.write_shard(f"{tmp_path}/out/shards", "a-00", [(clip.id, shards.encode(clip, shards.Store()), row)])
+    worldreel("export", tmp_path / "out", "--format=control", "--size=stored", "--to", tmp_path / "export")
+    label_writers.write_mp4(tmp_path / "export/own/video.mp4", clip.rgb, FPS)
+
+    entries = sources.entries(str(tmp_path / "export"))
+
+    assert sorted((entry.split, "/own/" in entry.uri) for entry in entries) == [
+        ("", True),
+        ("test", False),
+        ("test", False),
+    ]
+
+
 def test_a_pose_file_beside_a_video_gives_cameras_and_no_caption(tmp_path):
     write_video_with_pose_file(tmp_path / "videos")
 
