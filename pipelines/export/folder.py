@@ -40,6 +40,8 @@ class ExportFolder:
         self.queue = CommitQueue(target)
         self.has_other_settings = False
         """Whether the user has asked to replace an export that has other settings."""
+        self.keys_without_caption: set[str] = set()
+        """The exported clips or shots that the lists had to leave out, because their descriptions are unreadable."""
         self._is_claimed = False
         self._new_captions: dict[str, str] = {}
         """The captions that this command has written or confirmed, by the names of their sequences."""
@@ -223,7 +225,7 @@ class ExportFolder:
         return captions
 
     def _find_caption(self, key: str, sequence_name: str) -> str | None:
-        """Looks up a sequence's caption, or warns and returns None if its description is needed but unreadable."""
+        """Looks up a sequence's caption, or returns None if its description is needed but unreadable."""
         if sequence_name in self._new_captions:
             return self._new_captions[sequence_name]
         if sequence_name in self._listed_captions:  # this spares a request for each clip of the other datasets
@@ -231,7 +233,7 @@ class ExportFolder:
         try:
             return descriptions.captions(self.read_description(key))[sequence_name] or ""
         except (InputError, KeyError):
-            messages.warning(f"{self.target.uri(key)}: is missing or damaged, so no list names {sequence_name}.")
+            self.keys_without_caption.add(key)
             return None
 
     def _note_captions(self, description: Description) -> None:

@@ -2,8 +2,8 @@
 
 import functools
 import os
-from collections.abc import Collection, Iterable
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from ...shared import config, files, shards
@@ -23,6 +23,28 @@ _LABEL_FACTS = ("fps", "frames", "source_map", "slots", "crc32", "crc32_added")
 def has_index(row: ColumnValues) -> bool:
     """Returns False for a row that was rebuilt from a tar, and so lacks later corrections of captions and licences."""
     return lone_tars.UNKNOWN_LICENCE not in (row.get("annotator_licences") or ())
+
+
+@contextmanager
+def explaining_lost_shards(dataset_folder: str) -> Iterator[None]:
+    """Adds the remedy to an InputError of the `with` block, if another command has replaced shards meanwhile."""
+
+    def list_shards() -> set[str]:
+        with suppress(InputError):  # the block reports this
+            listing = current.list_shards(shards.folder_of(dataset_folder))
+            return {*listing.present, *listing.absent}
+        return set()
+
+    earlier_shards = list_shards()
+    try:
+        yield
+    except InputError as error:
+        if earlier_shards <= list_shards():
+            raise
+        raise InputError(
+            f"{dataset_folder}: another command, such as `worldreel remove`, has changed this dataset while it was "
+            f"being read. Repeat this command once that one has ended. It stopped with: {error}"
+        ) from None
 
 
 class SourceDataset:

@@ -50,7 +50,7 @@ def export(
     origin = SourceDataset(dataset_folder)
     options_hash = config.digest([size, shot])
     with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target:
-        _delete_export_of_removed_clips(target, origin)
+        edited_uris = _delete_export_of_removed_clips(target, origin)
         joined = look.find_shot(dataset_folder, clip_id, join=shot)
         sequence = ExportSequence(joined, size_choice, SourceReader(dataset_folder), even=False, undistort=False)
         rows = [origin.with_split(row) for row in sequence.shot.rows]
@@ -64,6 +64,8 @@ def export(
         provenance = replace(Provenance.from_rows(origin, rows), has_source_frames=has_source_frames)
         if not redo:
             _check_replacement(target, origin, options_hash, provenance)
+            if sequence.source_problem:
+                raise InputError(f"{to}: {sequence.name} was not exported, because {sequence.source_problem}.")
         result = output.RecordEntry(fingerprint=options_hash, files=sorted(contents), facts=vars(provenance))
         earlier = [upgrade.read_single_provenance(*entry, origin) for entry in target.results.items()]
         target.commit({**dict.fromkeys(target.results), key: result}, contents)
@@ -78,20 +80,26 @@ def export(
     if sequence.k1:
         show_distortion(len(rows))
     show_units({sequence.shot.scale_source: len(rows)})
+    if edited_uris:
+        raise InputError(f"{to}: still shows a removed clip, for example in {edited_uris[0]}. Delete those files.")
     return Path(to)
 
 
-def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> None:
-    """Deletes an earlier export if the user has since removed one of its clips, whatever becomes of the new one."""
+def _delete_export_of_removed_clips(target: Output, origin: SourceDataset) -> list[str]:
+    """Deletes an earlier export if the user has since removed one of its clips, whatever becomes of the new one.
+
+    Returns the URIs of the files that stay, because the user has edited them.
+    """
     evidence = Evidence(origin)
     for key, result in list(target.results.items()):
         existing = upgrade.read_single_provenance(key, result, origin)
         if any(evidence.is_removed(clip_id, VideoHashes(*existing.video)) for clip_id in existing.clip_ids):
             target.commit({key: None})
             show_deleted(existing.clip_ids, "this export")
-    if target.spared_files:
-        edited_uris = map(target.uri, sorted(target.spared_files))
+    edited_uris = [target.uri(name) for name in sorted(target.spared_files)]
+    if edited_uris:
         messages.warning("These files of a removed clip were not deleted, because they have been edited:", *edited_uris)
+    return edited_uris
 
 
 def _warn_if_dropped(origin: SourceDataset, clip_id: str) -> None:
@@ -147,7 +155,8 @@ def export_all(
         shot: Whether to join consecutive clips.
         size: `source`, `stored`, `whole`, WIDTHxHEIGHT, or whole:WIDTHxHEIGHT.
         motion: Whether `npz` files get flow, scene flow and tracks.
-        redo: Whether to replace files that came from other options, another dataset, or an input that is now missing.
+        redo: Whether to replace files that came from other options, another dataset, or an input that is now missing,
+            and whether the frames in the shards may stand in for larger ones of a missing video.
         workers: The number of worker processes. The default is one per CPU core, as far as memory allows.
         address: The address of a Ray cluster. By default, the workers run on this machine.
 

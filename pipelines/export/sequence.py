@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8
 
+from ...shared import privacy, video
 from ...shared.clip import AnnotatedClip, Depth
 from ...shared.errors import InputError
 from ...shared.geometry.resize import Resize
@@ -123,6 +124,8 @@ class ExportSequence:
         self.caption = first_clip.caption
         self.source = first_clip.source
 
+        self.format_facts: dict[str, float] = {}
+        """What a reader must know about the written files. A format adds it here, for the sequence's description."""
         self.notes: list[str] = []
         for row in shot.rows:
             if longest_kept_range(row):
@@ -134,7 +137,9 @@ class ExportSequence:
                 f"with `--format`, its file in {DESCRIPTIONS}/ lists their times as `seconds`"
             )
 
-        self._sources = None if size.is_stored else sources
+        self._has_video = _has_source_video(first_clip)
+        self._source_error: InputError | None = None
+        self._sources = None if size.is_stored or "generate" in first_clip.provenance else sources
         stored_size = first_clip.shape[1:]
         stored_map = first_clip.source_map or SourceMap.centered(stored_size, stored_size)
         try:
@@ -147,6 +152,20 @@ class ExportSequence:
         mapping = exported_map if size.is_whole else stored_map
         self.view = choose_view(size, stored_size, mapping if self._sources else None, even=even)
         self.cropping = measure_cropping(size, self.view, stored_map, exported_map)
+
+        wanted = choose_view(size, stored_size, stored_map, even=even).resized
+        has_larger_source = all(np.greater(other, stored_size).any() for other in (wanted, stored_map.full_size))
+        self._needs_source = has_larger_source or (size.is_whole and self.cropping.labeling > 0)
+
+    @property
+    def source_problem(self) -> str | None:
+        """Says why frames from the shards stand in for better ones of a video that the user may still have."""
+        if self._source_error is None or not (self._has_video and self._needs_source):
+            return None
+        return (
+            f"the source video cannot be read ({self._source_error}). Restore it or, to use the smaller frames in the "
+            "shards, add --size stored or --redo"
+        )
 
     @property
     def has_source_frames(self) -> bool:
@@ -194,10 +213,18 @@ class ExportSequence:
 
     def _fall_back_to_stored_frames(self, error: InputError) -> None:
         self._sources = None
+        self._source_error = error
+        advice = " Restore the video and repeat the command." if self._has_video else ""
         self.notes.append(
             "the frames come from the shards, which may have a lower resolution, because its source cannot be read "
-            f"again ({error}). Restore the video and repeat the command."
+            f"again ({error}).{advice}"
         )
+
+
+def _has_source_video(clip: AnnotatedClip) -> bool:
+    """Returns False for a generated clip, a scene of a dataset, and a published clip, whose video has no address."""
+    is_video = clip.source_map is not None or clip.source.lower().endswith(video.SUFFIXES)
+    return is_video and privacy.public_name(clip.source) != clip.source
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -160,6 +160,12 @@ class ExportUpdate:
                     unlisted[key] = names
 
         self._folder.commit_lists(dropped_keys, unlisted, is_complete=not report.failures)
+        for key in sorted(self._folder.keys_without_caption):
+            self._report.failures |= dict.fromkeys(
+                sorted(self._existing[key].clip_ids),
+                f"{self._folder.target.uri(key)}: is missing or damaged, so no list can name its clips. Export them "
+                "again, or delete their files",
+            )
         target = self._folder.target
         report.unwanted_files += map(target.uri, sorted(files_of_removed_clips & target.spared_files))
         report.edited_files += map(target.uri, sorted(target.spared_files))
@@ -295,7 +301,8 @@ class ExportUpdate:
         """Accepts or discards the files that a worker has exported into the temporary folder `staging`.
 
         Accepted files are queued to be moved into the export folder. They are discarded if the worker's machine could
-        not see a source video that exists here, or if overwriting the previous export would lose data.
+        not see a source video that exists here, if overwriting the previous export would lose data, or if they have
+        smaller frames than the user asked for.
         """
         description = answer["description"]
         plan.provenance = replace(
@@ -311,6 +318,9 @@ class ExportUpdate:
             self._fail(plan, f"{source}: a machine of the cluster does not see this video; {advice}")
             files.remove_folder(staging)
         elif self._decide_or_refuse(plan, has_same_metadata=False) is Action.REFUSE:
+            files.remove_folder(staging)
+        elif answer.get("source_problem") and not self._request.redo:
+            self._fail(plan, answer["source_problem"])
             files.remove_folder(staging)
         else:
             self._queue_result(plan, description, answer["staged_files"])

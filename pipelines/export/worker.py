@@ -82,8 +82,8 @@ class Exporter:
 
         Returns:
             The clips' JSON metadata as `description` and their `staged_files` by name, or an empty dict for a move.
-            An export adds the `label_hashes`, its `cropping`, and `is_source_missing`: whether this machine lacks a
-            local source video.
+            An export adds the `label_hashes`, its `cropping` and `source_problem`, and `is_source_missing`: whether
+            this machine lacks a local source video.
         """
         if commit_queue.is_move(task):
             commit_queue.move_files(task)
@@ -99,7 +99,7 @@ class Exporter:
         else:
             arguments = cast(ExportArguments, task.arguments)
             answer["label_hashes"] = self._origin.hash_labels_by_id(arguments["solved_rows"])
-            description, answer["cropping"] = self._export(arguments, stager)
+            description, answer["cropping"], answer["source_problem"] = self._export(arguments, stager)
             source = arguments["rows"][0]["source"]
             is_local_source = "source_stamp" in description and source.startswith("/")
             answer["is_source_missing"] = is_local_source and not files.exists(source)
@@ -110,16 +110,18 @@ class Exporter:
                 (scratch / descriptions.key_of(task.key)).write_bytes(descriptions.encode(description))
         return answer | {"description": description, "staged_files": stager.staged_files}
 
-    def _export(self, arguments: ExportArguments, stager: _Stager) -> tuple[Description, list[int]]:
+    def _export(self, arguments: ExportArguments, stager: _Stager) -> tuple[Description, list[int], str | None]:
         """Writes one clip, or several consecutive ones, in the export format.
 
-        Returns their JSON metadata, and the `Cropping` of the sequence that leaves out most of the source's image.
+        Returns their JSON metadata, the `Cropping` of the sequence that leaves out most of the source's image, and
+        the first `source_problem` of a sequence.
 
         Clips that lack a label which the format needs are skipped, and listed under `left_out`. If the original video
         is needed but unreadable, its fingerprint is recorded under `source_stamp`.
         """
         description: dict[str, Any] = {"sequences": []}
         cropping = Cropping()
+        source_problem = None
         for shot in shots.join_clips(arguments["solved_rows"], self._read, arguments["rows"]):
             sequence = ExportSequence(
                 shot, self._size, self._sources, even=self._format.has_video, undistort=self._format.undistorts
@@ -127,11 +129,12 @@ class Exporter:
             try:
                 description["sequences"].append(self._write_sequence(sequence, stager))
                 cropping = max(cropping, sequence.cropping, key=sum)
+                source_problem = source_problem or sequence.source_problem
             except MissingLabels as error:
                 description.setdefault("left_out", {}).update({row["clip_id"]: str(error) for row in shot.rows})
             if not self._size.is_stored and not sequence.has_source_frames:
                 description["source_stamp"] = self._sources.stamp(sequence.source)
-        return description, list(cropping)
+        return description, list(cropping), source_problem
 
     def _recaption(self, description: dict[str, Any], stager: _Stager) -> None:
         if self._format.recaption is None:
@@ -167,6 +170,7 @@ class Exporter:
             "clips": [{name: row[name] for name in columns} for row in shot.rows],
             "joins": [dict(seam) for seam in seams],
             "notes": [*shot.warnings, *sequence.notes],
+            **sequence.format_facts,
         }
         if not shot.is_evenly_timed:
             description["seconds"] = shot.seconds.round(6).tolist()

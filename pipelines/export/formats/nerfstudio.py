@@ -10,8 +10,8 @@ from ..sequence import ExportSequence, Format, Frame
 from . import colmap, ply, points, writers
 
 _INTRINSICS = ("fl_x", "fl_y", "cx", "cy")
-DEPTH_PNG_SCALE = 1000.0
-"""The factor from depth to 16-bit PNG values that nerfstudio expects. Depth that does not fit is written as 0."""
+_DEPTH_UNIT = 0.001
+"""nerfstudio multiplies the values of every depth file by this by default, also if they are floats."""
 
 
 def write(sequence: ExportSequence, root: Path) -> None:
@@ -34,10 +34,8 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
         colmap.write_image_and_mask(frame, folder)
         entry: dict[str, object] = {"file_path": f"images/{name}", "mask_path": f"masks/{name}"}
         if has_depth:
-            scaled_depth = np.rint(frame.depth * DEPTH_PNG_SCALE)
-            depth = np.where(scaled_depth <= np.iinfo(np.uint16).max, scaled_depth, 0).astype(np.uint16)
-            writers.new_file(folder / "depth" / name).write_bytes(writers.encode_png(depth))
-            entry["depth_file_path"] = f"depth/{name}"
+            entry["depth_file_path"] = depth_path = f"depth/{frame.number:05d}.npy"
+            np.save(writers.new_file(folder / depth_path), frame.depth / np.float32(_DEPTH_UNIT))
         if has_cameras:
             entry["transform_matrix"] = (frame.world_from_cam @ poses.BLENDER_FROM_OPENCV).tolist()
             entries.append(entry | dict(zip(_INTRINSICS, frame.intrinsics.tolist())))
@@ -47,6 +45,8 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
         height, width = sequence.view.size
         header = {"camera_model": "OPENCV", "w": width, "h": height, "ply_file_path": colmap.POINT_CLOUD}
         header["scale_source"] = sequence.shot.scale_source
+        if has_depth:
+            header["depth_unit_scale_factor"] = _DEPTH_UNIT
         if len(lenses) == 1:  # some readers look for the intrinsics only here, and others only in the frames
             header |= dict(zip(_INTRINSICS, lenses.pop()))
         if sequence.k1:
@@ -54,4 +54,4 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
         writers.write_json(folder / "transforms.json", header | {"frames": entries})
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=3)
+FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=4)

@@ -98,7 +98,7 @@ def test_whole_export_has_depth_and_static_pixels_only_where_the_clip_has_labels
 ) -> None:
     export(dataset, tmp_path, "--format=nerfstudio", "--size=whole")
 
-    depth = read_first_image(tmp_path, "depth") / 1000
+    depth = np.load(min(tmp_path.glob("*/depth/*"))) / 1000
     is_static = read_first_image(tmp_path, "masks") > 0
     assert np.quantile(np.abs(depth / truth.depth.z[0] - 1)[LABELED], 0.8) < 0.002
     assert (is_static != truth.motion.dynamic[0])[LABELED].mean() > 0.99
@@ -118,7 +118,7 @@ def test_whole_export_at_a_given_size_is_cropped_only_once(dataset: Path, clip: 
 def test_whole_export_without_the_video_has_the_stored_frames_and_says_so(clip: AnnotatedClip, tmp_path: Path) -> None:
     dataset = shot.store([clip.with_(source=str(tmp_path / "gone.mp4"))], tmp_path / "out")
 
-    printed = export(dataset, tmp_path / "to", "--format=colmap", "--size=whole")
+    printed = export(dataset, tmp_path / "to", "--format=colmap", "--size=whole", "--redo")
 
     assert read_first_image(tmp_path / "to").shape[:2] == STORED
     assert "25% was cropped for labeling. Only the source video has it" in printed

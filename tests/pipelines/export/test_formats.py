@@ -277,7 +277,8 @@ def test_nerfstudio_export_has_consistent_cameras_and_an_initial_point_cloud(exp
 
     poses = np.array([frame["transform_matrix"] for frame in frames]) * (1, -1, -1, 1)  # y is up, z is backward
     intrinsics = [[frame[name] for name in ("fl_x", "fl_y", "cx", "cy")] for frame in frames]
-    depth, mask = (read_image(folder / frames[0][name]) for name in ("depth_file_path", "mask_path"))
+    depth = np.load(folder / frames[0]["depth_file_path"])
+    mask = read_image(folder / frames[0]["mask_path"])
     assert_reprojects(
         [read_image(folder / frame["file_path"]) for frame in frames], poses, intrinsics, depth / 1000, mask > 0
     )

@@ -202,7 +202,7 @@ def test_new_filter_keeps_the_only_frames_of_a_lost_video_but_takes_them_off_the
     assert listed_names() == ["clip0", "clip1"]
 
     store([clips[0].with_(id="other")], "second")
-    export(POSES, "second")
+    export(f"{POSES} --redo", "second")
     assert listed_names() == ["clip0", "clip1", "other"]
 
 

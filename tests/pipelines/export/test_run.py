@@ -64,7 +64,7 @@ def test_exported_nerfstudio_poses_use_opengl_axes(truth: AnnotatedClip, folder:
     frame = transforms["frames"][7]
     t = 7
     v, u = np.argwhere(truth.depth.valid[t])[300]
-    z = cv2.imread(str(folder / frame["depth_file_path"]), cv2.IMREAD_UNCHANGED)[v, u] / 1000
+    z = float(np.load(folder / frame["depth_file_path"])[v, u]) / 1000
     x, y = (u + 0.5 - frame["cx"]) / frame["fl_x"], (v + 0.5 - frame["cy"]) / frame["fl_y"]
     p_world = np.array(frame["transform_matrix"]) @ (x * z, -y * z, -z, 1)
     assert p_world[:3] == pytest.approx(truth.pointmap()[t, v, u], abs=0.02 * z)
@@ -240,19 +240,50 @@ def test_export_probes_a_source_video_once_for_all_its_clips(
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_export_falls_back_to_stored_frames_if_the_source_video_is_missing_or_changed(
+def test_export_uses_the_smaller_stored_frames_of_a_missing_or_changed_video_only_on_request(
     clips: list[AnnotatedClip], tmp_path: Path, capsys: pytest.CaptureFixture[str], is_replaced: bool
 ) -> None:
     if is_replaced:
         (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(255 - shot.ground_truth().rgb, 8.0))
     out = shot.store([replace(clips[0], source=str(tmp_path / "a.mp4"))], tmp_path / "out")
 
-    exporting.export_all(str(out), str(tmp_path / "to"), "npz", workers=1)
+    with pytest.raises(InputError, match="add --size stored or --redo"):
+        exporting.export_all(str(out), str(tmp_path / "to"), "npz", workers=1)
+    with pytest.raises(InputError, match="add --size stored or --redo"):
+        exporting.export(str(out), None, str(tmp_path / "single"), size="source")
+    assert not list(tmp_path.glob("to/*.npz")) + list(tmp_path.glob("single/images"))
+    exporting.export_all(str(out), str(tmp_path / "to"), "npz", workers=1, redo=True)
 
     assert "clip0: the frames come from the shards" in capsys.readouterr().err
     with np.load(tmp_path / "to" / "clip0.npz") as arrays:
         assert (arrays["video"] == next(shards.read_clips(out)).rgb).all()
         assert arrays["intrinsics"] == pytest.approx(clips[0].cameras.intrinsics)
+
+
+@pytest.mark.parametrize("size", ["stored", "64x48"])
+def test_frames_no_larger_than_the_stored_ones_need_no_video(
+    clips: list[AnnotatedClip], tmp_path: Path, size: str
+) -> None:
+    out = shot.store([replace(clips[0], source=str(tmp_path / "gone.mp4"))], tmp_path / "out")
+    export(out, tmp_path / "to", f"--size={size}")
+    assert list(listed(tmp_path / "to")) == ["clip0"]
+
+
+@pytest.mark.parametrize("kind", ["generated", "published", "scene"])
+def test_a_clip_that_never_had_a_video_is_exported_without_advice_to_restore_it(
+    clips: list[AnnotatedClip], tmp_path: Path, kind: str
+) -> None:
+    fields = {
+        "generated": {"source": "generated", "source_map": None, "provenance": {"generate": {}}},
+        "published": {"source": "42d82e65/walk.mp4"},
+        "scene": {"source": str(tmp_path / "scene"), "source_map": None},
+    }
+    out = shot.store([replace(clips[0], **fields[kind])], tmp_path / "out")
+
+    printed = export(out, tmp_path / "to")
+
+    assert "Restore" not in printed
+    assert ("come from the shards" in printed) == (kind != "generated")
 
 
 def test_a_clip_without_the_needed_labels_is_left_out(clips: list[AnnotatedClip], tmp_path: Path) -> None:

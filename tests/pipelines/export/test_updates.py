@@ -4,6 +4,7 @@ import json
 import shutil
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -106,7 +107,7 @@ def test_reexport_drops_a_removed_clip_from_its_shot_even_after_the_dataset_was_
 
 @pytest.mark.parametrize("clip_id", ["clip0", "clip1"])
 def test_removed_clip_leaves_the_files_of_its_shot_even_if_the_source_video_is_gone(clips: Clips, clip_id: str) -> None:
-    """The other clips come back with the next command, from the frames in the shards."""
+    """The other clips come back with --redo, from the frames in the shards."""
     export(SHOTS)
     remove(clips, clip_id)
     Path("video.mp4").unlink()
@@ -115,8 +116,8 @@ def test_removed_clip_leaves_the_files_of_its_shot_even_if_the_source_video_is_g
     assert not list(Path("to").rglob("clip0-3*"))
     assert listed_names() == []
 
-    export(SHOTS)
-    assert exported_files() == fresh_files(SHOTS)
+    export(f"{SHOTS} --redo")
+    assert exported_files() == fresh_files(f"{SHOTS} --redo")
 
 
 @pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("edited")], ids=["lost", "edited"])
@@ -271,7 +272,7 @@ def test_reexport_of_a_shot_notices_new_labels_in_only_its_last_shard(clips: Cli
 
 def test_reexport_switches_to_the_original_frames_once_the_source_video_is_back() -> None:
     Path("video.mp4").rename("away")
-    export()
+    export(f"{POSES} --redo")
     Path("away").rename("video.mp4")
 
     export()
@@ -487,8 +488,49 @@ def test_reexport_of_a_single_shot_drops_a_removed_clip_even_if_the_video_is_gon
     remove(clips, "clip0")
     Path("video.mp4").unlink()
 
-    assert "its source cannot be read again" in export(options)
-    assert exported_files() == fresh_files(options)
+    assert "the source video cannot be read" in export(options, code=1)
+    assert not exported_files()
+    assert "its source cannot be read again" in export(f"{options} --redo")
+    assert exported_files() == fresh_files(f"{options} --redo")
+
+
+def test_reexport_of_a_single_shot_fails_while_an_edited_file_shows_a_removed_clip(clips: Clips) -> None:
+    export("clip2 --shot")
+    remove(clips, "clip0")
+    Path("to/images/00014.png").write_text("edited")
+
+    assert "still shows a removed clip" in export("clip2 --shot", code=1)
+
+
+def test_export_fails_if_the_lists_cannot_name_a_clip_of_another_dataset(clips: Clips) -> None:
+    export()
+    Path("to/annotations.json").unlink()
+    Path("to/exported/clip1.json").unlink()
+    store([clips[0].with_(id="other")], "second")
+
+    assert "no list can name its clips" in export(POSES, "second", code=1)
+    export()
+    assert listed_names() == ["clip0", "clip1", "clip2", "other"]
+
+
+@pytest.mark.parametrize("command", [f"export out {POSES} --to=to", "publish out to"])
+def test_a_command_asks_to_be_repeated_if_a_removal_replaces_the_shard_that_it_reads(
+    clips: Clips, command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record_event = journal.record
+
+    def remove_meanwhile(*arguments: Any, **facts: Any) -> None:
+        record_event(*arguments, **facts)
+        items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips[1:]]
+        shutil.rmtree("out/shards")
+        shards.write_shard("out/shards", "b-00", items)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(journal, "record", remove_meanwhile)
+        printed = terminal_output(*command.split(), "--workers=1", code=1)
+
+    assert "Repeat this command once that one has ended" in " ".join(printed.split())
+    terminal_output(*command.split(), "--workers=1")
 
 
 def test_reexport_applies_a_changed_pixel_filter_of_the_curation() -> None:
