@@ -35,6 +35,7 @@ from ..maintain.label_changes import HASH_SEPARATOR
 from ..maintain.removed import Blocklist
 from ..recipes import AnnotateRecipe
 from ..sources import Entry, datasets
+from ..sources.imports.frame_times import ExportedTimes
 from ..sources.imports.options import ImportOptions, NpzFolder
 from . import redo
 from .importer import LabelImporter, MatchedLabels
@@ -242,6 +243,7 @@ class TaskRunner:
         self._read_removed = functools.cache(Blocklist)
         self._clip_source = functools.cache(functools.partial(create_clip_source, recipe=self._recipe))
         self._importer = LabelImporter(self._recipe.source, can_refine_cameras=self._recipe.plan.can_refine_cameras)
+        self._exported_times = ExportedTimes(self._recipe.source)
         self._labeler = self._load(threads, skipped_stages) if annotates else None
 
     def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labeler":
@@ -320,7 +322,7 @@ class TaskRunner:
 
         clock = calls.CallerClock(calls.caller) if calls.caller else Clock()
         source = self._clip_source(video_entry.dataset)
-        clip = source.load(cut_uri, number)
+        clip = self._exported_times.restore(source.load(cut_uri, number), video_entry)
         work_key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], video_entry), self._recipe)
         licences: set[str] = set()
         if video_entry.label_file:
