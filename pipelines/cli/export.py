@@ -103,14 +103,16 @@ def export(
         raise InputError("--no-motion leaves arrays out of an npz file, so it needs --format npz")
 
     from ..export import run
+    from ..export.origin import explaining_lost_shards
 
-    if format_ is None:
-        run.export(out, clip, to, size=size or "stored", shot=shot, redo=redo)
-    else:
-        options = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion, "redo": redo}
-        run.export_all(
-            out, to, format_, clip_id=clip, size=size or "source", workers=workers, address=address, **options
-        )
+    with explaining_lost_shards(out):
+        if format_ is None:
+            run.export(out, clip, to, size=size or "stored", shot=shot, redo=redo)
+        else:
+            options = {"kept": kept, "commercial": commercial, "shot": shot, "motion": not no_motion, "redo": redo}
+            run.export_all(
+                out, to, format_, clip_id=clip, size=size or "source", workers=workers, address=address, **options
+            )
 
 
 @app.command(rich_help_panel=RESULTS, example="publish out hf://datasets/USER/NAME")
@@ -160,6 +162,7 @@ def publish(
     from ...shared.output import kinds
     from ..common.clip_filter import ClipFilter
     from ..export import report
+    from ..export.origin import explaining_lost_shards
     from ..export.publish import clips
 
     if output.kind_of(out) is kinds.TRAINING or kinds.holds_model(out):
@@ -182,17 +185,18 @@ def publish(
     else:
         if step is not None:
             raise InputError(f"{out}: is no run folder, so it has no checkpoints; leave out --step")
-        clip_filter = ClipFilter.of(out, kept=kept, commercial=commercial)
-        if dry_run:
-            publication = clips.describe(out, dest, clip_filter, codec)
-        else:
-            publication = clips.publish(
-                out, dest, clip_filter, codec=codec, private=private, redo=redo, workers=workers, address=address
-            )
-        _show_publication(number(publication.clips, "clip"), dest, publication.card, dry_run=dry_run)
-        report.show_filtered(publication.left_out)
-        report.show_units(publication.scale_sources)
-        clips.raise_if_incomplete(publication)
+        with explaining_lost_shards(out):
+            clip_filter = ClipFilter.of(out, kept=kept, commercial=commercial)
+            if dry_run:
+                publication = clips.describe(out, dest, clip_filter, codec)
+            else:
+                publication = clips.publish(
+                    out, dest, clip_filter, codec=codec, private=private, redo=redo, workers=workers, address=address
+                )
+            _show_publication(number(publication.clips, "clip"), dest, publication.card, dry_run=dry_run)
+            report.show_filtered(publication.left_out)
+            report.show_units(publication.scale_sources)
+            clips.raise_if_incomplete(publication)
 
     if dry_run:
         messages.next_step("repeat the command without `--dry-run` to publish.")
