@@ -10,7 +10,8 @@ from ..errors import InputError
 from ..version import version
 from .base import Config
 
-_LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+_DUMPER: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 """PyYAML's safe classes, in C where it has them: those are about ten times as fast."""
 _TIMESTAMP = "tag:yaml.org,2002:timestamp"
 _MAX_INTEGER_BITS = 1000

@@ -32,7 +32,7 @@ class Option(NamedTuple):
         return limits.magnitudes_of(self.name.rpartition(".")[2].removeprefix("--").replace("-", "_"))
 
     def beyond_limit(self) -> list[float]:
-        integers = [2 * int(self.limit.most), -(10**50)]
+        integers: list[float] = [2 * int(self.limit.most), -(10**50)]
         return integers if self.kind is int else [*integers, 1e308, 1e-300, math.inf, math.nan]
 
     def at_limit(self) -> list[float]:

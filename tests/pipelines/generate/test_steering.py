@@ -110,7 +110,7 @@ def test_generate_warns_about_each_camera_path_that_exceeds_the_training_range(p
     assert "synthetic rooms" not in caplog.text
 
 
-@pytest.mark.parametrize(("scale", "complaint"), [("nan", "expected a number"), ("0.5", "needs a camera path")])
+@pytest.mark.parametrize(("scale", "complaint"), [("nan", "is nan"), ("0.5", "needs a camera path")])
 def test_a_useless_camera_scale_is_refused(place, tmp_path, scale, complaint):
     assert complaint in refusal("generate", place / "run", tmp_path / "new", "--image", IMAGE, "--camera-scale", scale)
 

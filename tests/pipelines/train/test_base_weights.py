@@ -60,7 +60,7 @@ def test_disk_space_is_checked_before_and_after_the_download(hub, tmp_path, monk
     def has_weights() -> bool:
         return any((tmp_path / "cache").rglob("*.safetensors"))
 
-    assert "Use a larger disk" in refusal(*command, f"--set=checkpoints.keep={10**12}")
+    assert "Use a larger disk" in refusal(*command, f"--set=checkpoints.keep={10**9}")
     assert not has_weights()
 
     monkeypatch.setattr(checks, "disk_gib", lambda *_: (1.0, 0.0 if has_weights() else 2.0))
