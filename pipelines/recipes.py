@@ -1,8 +1,10 @@
 """Defines the built-in recipes of `annotate`, `curate` and `train`, and loads recipes with their `--set` options."""
 
 import logging
+import string
 from collections import defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -412,17 +414,21 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     return recipe
 
 
-def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
+def recipe_of_run(run_folder: str, name_or_file: str | None, overrides: Sequence[str]) -> TrainRecipe:
     """Loads the training options for a new or resumed run in `run_folder`.
 
-    `name_or_file` is a built-in preset or a YAML file. A resumed run starts from its saved options: a YAML file and
-    `overrides` can change them, but a preset is ignored.
+    `name_or_file` is a built-in recipe or a YAML file. None means the run's own recipe, or `tiny` for a new run. A
+    resumed run starts from its saved options, which a YAML file and `overrides` can change. Raises InputError for a
+    built-in recipe that is not the run's.
     """
-    if name_or_file in (*TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
+    if name_or_file in (None, *TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
         base = precedence.as_defaults(load_train_recipe(saved_path))
+        if name_or_file is not None:
+            _check_recipe_of_run(run_folder, base, name_or_file, overrides)
         saved_options.log_on_first_rank(f"Using the options that are saved in {saved_path}. Change them with `--set`.")
         requested = load_train_recipe(base, overrides)
     else:
+        name_or_file = name_or_file or "tiny"
         requested = load_train_recipe(_resolve_train_recipe(name_or_file, overrides), overrides)
         requested.check_limits(precedence.list_explicit_paths(requested), where=name_or_file)
     recipe = saved_options.fill(requested, run_folder)
@@ -430,6 +436,46 @@ def recipe_of_run(run_folder: str, name_or_file: str, overrides: Sequence[str]) 
 
     previous_recipe = saved_options.read_recipe(run_folder)
     return recipe if previous_recipe is None else path_options.with_saved_path_spelling(previous_recipe, recipe)
+
+
+def _check_recipe_of_run(run_folder: str, saved: TrainRecipe, name: str, overrides: Sequence[str]) -> None:
+    """Raises InputError unless an existing run was started with the built-in recipe `name`, or has its options."""
+    started_with = saved_options.read_recipe_name(run_folder)
+    if started_with == name:
+        return
+
+    # The base of `finetune` may be gone, and then its options cannot be derived.
+    if started_with is None and name == FINETUNE and _name_origin(saved) is None:
+        return
+    if name != FINETUNE:
+        with suppress(InputError):  # the overrides may fit only the run's own recipe
+            requested = load_train_recipe(TRAIN[name], overrides)
+            if requested.model_dump() == saved.model_dump() or (
+                started_with is None and _begin_alike(requested, saved)
+            ):
+                return
+
+    own_recipe = f"the recipe `{started_with}`" if started_with in (*TRAIN, FINETUNE) else "another recipe"
+    raise InputError(
+        f"{run_folder}: this run was started with {own_recipe}, and the command asks for `{name}`. To train with "
+        f"`{name}`, use a new run folder. To continue this run, leave out --recipe."
+    )
+
+
+def _begin_alike(left: TrainRecipe, right: TrainRecipe) -> bool:
+    """Compares two recipes by their kind of base and their first stage, for a run that did not record its recipe.
+
+    Their other options prove nothing, because they have changed between releases, and users may have changed them.
+    """
+    return _name_origin(left) == _name_origin(right) and left.phases[0].stage.kind == right.phases[0].stage.kind
+
+
+def _name_origin(recipe: TrainRecipe) -> str | None:
+    """Returns the built-in or published base that a recipe starts from, or None for a model of another origin."""
+    base = recipe.model.base
+    if base in NEW_BASES:
+        return base.rstrip(string.digits)  # `rooms2` is the second version of `rooms`
+    return base if base in (PAPER.model.base, WAN_2_1.model.base, WAN_2_2.model.base) else None
 
 
 def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]) -> str:

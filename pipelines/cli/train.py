@@ -19,13 +19,14 @@ def train(
         ),
     ],
     recipe: Annotated[
-        str,
+        str | None,
         typer.Option(
             help="The set of training options: a .yaml file, or a built-in recipe. `tiny` is a quick test. `paper`, "
             "`wan-2.1` and `wan-2.2` fine-tune a published video model. `finetune` continues a model that worldreel "
-            "trained. `decoder`, `small`, `medium` and `shipped` train small models from random weights."
+            "trained. `decoder`, `small`, `medium` and `shipped` train small models from random weights. "
+            "Default: the options of an existing run, or else `tiny`."
         ),
-    ] = "tiny",
+    ] = None,
     set_: SetTrain = [],  # noqa: B006
     address: Annotated[
         str | None,
@@ -66,6 +67,7 @@ def train(
     if not dataset_folders:
         raise UsageError("Missing argument 'run'.")
     config = recipes.recipe_of_run(run_folder, recipe, set_)
+    recipe = recipe or "tiny"
     for dataset_folder in dataset_folders:
         if not (rooms.source_of(dataset_folder) or config.unlabeled):
             clips.find(dataset_folder)

@@ -6,9 +6,19 @@ from ...shared import config, files, output
 from ...shared.errors import InputError
 from ...shared.output import kinds
 from ..models.world_model import Models
+from . import saved_options
 from .checkpoint import checkpoints, export, pins, record
 from .checkpoint.record import TrainingHistory
 from .request import Request
+
+_OUTPUT_OPTIONS = (
+    "validation.prompts",
+    "logging.sample_every",
+    "logging.validate_every",
+    "logging.tensorboard",
+    "logging.wandb",
+)
+"""The options that ask for a result besides the model. Others, such as `reading.workers`, only say how to train."""
 
 
 def update_model(request: Request, data_fps: float, working: Sequence[str]) -> str:
@@ -17,6 +27,7 @@ def update_model(request: Request, data_fps: float, working: Sequence[str]) -> s
     One process calls it, and needs no GPU. `data_fps` is the frame rate of the training samples, and `working` names
     the entries of the run folder that training may replace. Raises InputError if the model cannot be exported again.
     """
+    _check_no_new_outputs(request)
     run_folder = request.run
     repeated = "" if request.back_to is None else f" {request.describe_repetition()}"
     finished = f"The run in {run_folder} is finished, so there is nothing to train."
@@ -45,6 +56,22 @@ def update_model(request: Request, data_fps: float, working: Sequence[str]) -> s
         files.write_whole(run_folder / "recipe.yaml", config.save(recipe))
         export.replace_final_model(models, run_folder, history, locked_folder)
     return f"{finished} Its model was exported again to {run_folder}/model, because {changes}.{repeated}"
+
+
+def _check_no_new_outputs(request: Request) -> None:
+    """Raises InputError if the request asks for previews or logs, which only a further step could produce."""
+    saved = saved_options.read_recipe(request.run)
+    if saved is None:
+        return
+
+    changes = config.differences(saved.model_dump(mode="json"), request.recipe.model_dump(mode="json"))
+    for option, (_, value) in changes.items():
+        if option in _OUTPUT_OPTIONS and value:
+            raise InputError(
+                f"{request.run}: this run is finished, so no step remains to which {option}="
+                f"{config.to_inline_yaml(value)} could apply. Leave it out, or append a phase to train further. "
+                "To see what the model has learned, run `worldreel generate` on the run folder."
+            )
 
 
 def _load_last_checkpoint(request: Request, history: TrainingHistory) -> Models:

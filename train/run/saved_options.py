@@ -12,6 +12,7 @@ from ...shared.output import kinds
 from ...shared.process import messages
 from ..config import TrainRecipe
 from ..config.upgrade import load_train_recipe
+from .monitoring import log as run_log
 
 log = logging.getLogger(__name__)
 
@@ -28,6 +29,16 @@ def read_recipe(run_folder: str | AnyPath) -> TrainRecipe | None:
         with suppress(InputError):
             return load_train_recipe(path)
     return None
+
+
+def read_recipe_name(run_folder: str) -> str | None:
+    """Returns the built-in recipe that a run was started with, or a hash if it was a file or a Python object.
+
+    Returns None if the run's log does not say, as in those of early releases.
+    """
+    events = run_log.read(paths.of(run_folder) / "events.jsonl")
+    first_start = next((event for event in events if event.get("event") == "start"), {})
+    return first_start.get("request", {}).get("recipe") if first_start.get("step") == 0 else None
 
 
 def fill(recipe: TrainRecipe, run_folder: str) -> TrainRecipe:
