@@ -146,7 +146,7 @@ class Parallel(Config):
     """Keep weights, gradients and optimizer state in host memory, and run the optimizer there. A GPU holds only the
     blocks that it is computing, and with `mode=hybrid` also its share of the gradients."""
     precision: Literal["auto", "bfloat16", "float32", "float8"] = "auto"
-    """The precision of the computation; the trained weights keep `model.dtype`. auto is bfloat16 on GPUs of compute
+    """The precision of the computation; the trained weights are always float32. auto is bfloat16 on GPUs of compute
     capability 8 or higher, and otherwise float32. float8 is bfloat16 with 8-bit matrix products in the transformer, and
     needs torchao and an H100 or newer GPU."""
     activation_checkpointing: Literal["none", "full", "selective"] = "selective"
@@ -276,8 +276,8 @@ class TrainRecipe(Config):
     """The size limit of the latent cache, in GiB. With null, it grows as needed, but leaves room for the checkpoints
     and previews on its disk. Once the cache is full, other samples are encoded each time they are used."""
     preflight: Annotated[bool, FREE] = True
-    """Test a new run before its first step: read a sample of every dataset, check memory and disk space, compute a
-    gradient for every phase, save and load a checkpoint, and try a validation and a preview."""
+    """Test a run before it trains: read a sample of every dataset, and check memory and disk space. A new run also
+    computes a gradient for every phase, saves and loads a checkpoint, and tries a validation and a preview."""
     shards_elsewhere: Annotated[bool, FREE] = False
     """Allow the dataset's selection.parquet to refer to shards outside its folder, as the selections of `evaluate
     sweep` do. Enable this only for a selection that you made yourself."""
@@ -315,6 +315,10 @@ class TrainRecipe(Config):
             )
             for index, (phase, end) in enumerate(zip(self.phases, ends))
         )
+
+    def schedule_after(self, step: int) -> tuple[ScheduledPhase, ...]:
+        """Returns the phases that have steps left once `step` steps are done."""
+        return tuple(phase for phase in self.schedule if phase.steps.stop > step)
 
     def phase_at(self, step: int) -> ScheduledPhase:
         """Returns the phase to which a step belongs. Steps are counted from 0."""

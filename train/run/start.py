@@ -36,7 +36,7 @@ from .checkpoint import checkpoints, export, frozen, lineage, pins, seen, traine
 from .checkpoint.record import TrainingHistory
 from .data import Data, Loader
 from .monitoring import first_samples, predictions, waiting
-from .preflight import checks, layout, overview, trials
+from .preflight import checks, effects, layout, overview, trials
 from .preflight.needs import Needs
 from .request import WENT_BACK, Command, Request, StartingPoint
 from .state import RunState
@@ -146,7 +146,7 @@ def _build_trainer(
         if has_previews:
             earlier_sizes = start.record.used_sizes
             examples = previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data, earlier_sizes)
-    networks = _load_networks(start, request.run, data, world, examples)
+    networks = _load_networks(request, start, data, world, examples)
 
     state = RunState(request, start, world, locked_folder, stop, data.describe())
     world.on_first(lambda: _record_clips(state, data, elsewhere))
@@ -213,13 +213,14 @@ def _build_loader(state: RunState, data: Data, models: Models, preview_sizes: Se
 
 
 def _load_networks(
+    request: Request,
     start: StartingPoint,
-    run_folder: paths.AnyPath,
     data: Data,
     world: parallel.World,
     examples: Sequence[previews.PreviewInput],
 ) -> Networks:
-    """Builds the networks from the base model, then runs the preflight checks or restores the run's checkpoint."""
+    """Builds the networks from the base model, checks the run, and then tries its steps or restores its checkpoint."""
+    run_folder = request.run
     history = start.record
     recipe = history.recipe
     _record_base_and_data(history, run_folder, data, world)
@@ -235,22 +236,27 @@ def _load_networks(
     chosen = world.on_first(partial(layout.choose, recipe.changed(sizes=data.sizes), models, world, device_bytes))
     recipe = recipe.changed(parallel=world.gather(chosen)[0])
 
-    needs_preflight = recipe.preflight and start.checkpoint is None
+    with world.together():
+        effects.check(recipe, request.recipe, data, models, history.step, is_amended=bool(start.amendments))
+
     preview_sizes = [example.size for example in examples]
     needs = None
-    if needs_preflight:
-        checks.check_data(recipe.schedule, data, world)
+    remaining = recipe.schedule_after(history.step)
+    if recipe.preflight and remaining:
+        checks.check_data(remaining, data, world, history.damaged)
         with world.together():
-            needs = Needs.on_this_machine(recipe, data, models, world, preview_sizes)
+            phases = tuple(phase.options for phase in remaining)
+            needs = Needs.on_this_machine(recipe.changed(phases=phases), data, models, world, preview_sizes)
             checks.check_memory(needs)
-        checks.check_disk(recipe, models, run_folder, world, preview_sizes)
+    if recipe.preflight:
+        checks.check_disk(recipe, models, run_folder, world, preview_sizes, history.step)
     if is_on_hub:
         models = world.on_first(lambda: export.build(run_folder, history)) or models
-        if needs_preflight:  # the download may have used the same disk
-            checks.check_disk(recipe, models, run_folder, world, preview_sizes)
+        if recipe.preflight:  # the download may have used the same disk
+            checks.check_disk(recipe, models, run_folder, world, preview_sizes, history.step)
     history.frozen_weights = world.gather(world.on_first(lambda: frozen.identify(models, history, start.checkpoint)))[0]
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, world, history.frozen_weights)
-    if needs is not None:
+    if needs is not None and start.checkpoint is None:
         trials.try_all(needs, networks, examples, run_folder / "preflight")
 
     if recipe.adam.ema_decay is not None:

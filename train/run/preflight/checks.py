@@ -34,12 +34,13 @@ from ...step import parallel
 from ...step.costs import memory
 from ...step.parallel import World
 from ..cache_folder import find_sharing_ranks
+from ..checkpoint import checkpoints
 from ..data import Data
-from ..disk_space import disk_bytes
+from ..disk_space import missing_bytes
 from ..monitoring.log import check as check_trackers
 from ..withheld import Withheld
 from . import layout, remedies
-from .needs import Needs
+from .needs import Needs, has_previews
 
 log = logging.getLogger(__name__)
 
@@ -213,13 +214,22 @@ def check_sizes(recipe: TrainRecipe) -> None:
 
 
 def check_disk(
-    recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None, previews: Sequence[Size] = ()
+    recipe: TrainRecipe,
+    models: Models,
+    run_folder: AnyPath,
+    world: World | None = None,
+    previews: Sequence[Size] = (),
+    step: int = 0,
 ) -> None:
-    """Raises InputError if the checkpoints, the model and the previews of these sizes have no room.
+    """Raises InputError if the checkpoints after `step`, the model and the previews of these sizes have no room.
 
     With a `world`, every rank must call it.
     """
-    needed, free = disk_gib(recipe, models, run_folder, world, previews)
+    needed, free = disk_gib(recipe, models, run_folder, world, previews, step)
+
+    def fits(changed: TrainRecipe) -> bool:
+        return disk_gib(changed, models, run_folder, None, previews if has_previews(changed) else (), step)[0] <= free
+
     with world.together() if world else nullcontext():
         if needed <= free:
             return
@@ -232,48 +242,56 @@ def check_disk(
         contents = "the checkpoints, the previews and the model" if previews else "the checkpoints and the model"
         raise InputError(
             f"{run_folder}: {contents} need {describe_bytes(needed * 2**30)}, but only {describe_bytes(free * 2**30)} "
-            f"are free. {remedies.for_disk(recipe, models, previews, free * 2**30)}"
+            f"are free. {remedies.for_disk(recipe, fits)}"
         )
 
 
 def disk_gib(
-    recipe: TrainRecipe, models: Models, run_folder: AnyPath, world: World | None = None, previews: Sequence[Size] = ()
+    recipe: TrainRecipe,
+    models: Models,
+    run_folder: AnyPath,
+    world: World | None = None,
+    previews: Sequence[Size] = (),
+    step: int = 0,
 ) -> tuple[float, float]:
-    """Returns the disk space that a run needs, and the free space of that disk, in GiB.
+    """Returns the disk space that a run still needs after `step`, and the free space of that disk, in GiB.
 
     For a run in a bucket, that is the disk of this machine's cache folder, in which files wait for their upload.
     """
     if isinstance(run_folder, BucketPath):
-        needed_bytes = _upload_bytes(recipe, models, world)
+        needed_bytes = _upload_bytes(recipe, models, world, step)
         local_folder = local_copy.cache_folder()
     else:
-        needed_bytes = disk_bytes(recipe, models, previews)
+        saved = checkpoints.list_committed(run_folder / "checkpoints")
+        saved_bytes = {int(path.name): sum(files.sizes(path).values()) for path in saved}
+        needed_bytes = missing_bytes(recipe, models, previews, step, saved_bytes)
         local_folder = next(
             path for path in (run_folder / "checkpoints", run_folder, *run_folder.absolute().parents) if path.exists()
         )
     return needed_bytes / 2**30, shutil.disk_usage(local_folder).free / 2**30
 
 
-def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None) -> float:
+def _upload_bytes(recipe: TrainRecipe, models: Models, world: World | None, step: int) -> float:
     """Estimates the local disk space that this machine needs to stage a checkpoint or the model for upload."""
     ranks = find_sharing_ranks(local_copy.cache_folder(), world) if world else [0]
-    checkpoint = memory.checkpoint_bytes(recipe, models)
+    checkpoint = memory.checkpoint_bytes(recipe, models, step) if step < recipe.num_steps else 0.0
     num_writers = parallel.num_shards(recipe.parallel, world) if world else 1  # only the first replica writes
     checkpoint *= sum(rank < num_writers for rank in ranks) / num_writers
     return max(checkpoint, memory.model_bytes(models) if 0 in ranks else 0.0)
 
 
-def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World) -> None:
+def check_data(schedule: Sequence[ScheduledPhase], data: Data, world: World, damaged: Collection[str] = ()) -> None:
     """Checks that each dataset can be read at each of its video sizes. The ranks divide the work.
 
     Every rank raises InputError if the first `MAX_READ_ATTEMPTS` samples of a dataset at one size are all unreadable.
+    The clips in `damaged` do not count, because the run has already gone on without them.
     """
     parts = frozenset[str]().union(*(phase.stage.parts for phase in schedule))
     with world.together():
         for dataset, size in data.stream.sources()[world.rank :: world.size]:
             for number in range(MAX_READ_ATTEMPTS):
                 failures = data.read(data.stream, [data.stream.position_of(dataset, size, number)], parts).failures
-                if not failures:
+                if all(failure.clip_id in damaged for failure in failures):
                     break
             else:
                 raise InputError(

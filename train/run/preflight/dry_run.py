@@ -29,7 +29,7 @@ from ..checkpoint.record import TrainingHistory
 from ..data import Data
 from ..disk_space import disk_bytes
 from ..request import Command, Request
-from . import cache_plan, checks, duration, layout, overview
+from . import cache_plan, checks, duration, effects, layout, overview
 from .needs import Needs, has_previews
 
 MAX_CPU_PARAMETERS = 100_000_000
@@ -81,6 +81,7 @@ def report(
     data = checks.open_data(recipe, dataset_folders, selection, machine)
 
     back_to = typed.back_to if typed else None
+    requested = recipe
     recipe, history = _resolve_recipe(
         Request(
             recipe=recipe,
@@ -99,6 +100,8 @@ def report(
     checks.check_sizes(recipe)
     with torch.device("meta"):
         models = world_model.build(recipe.model)
+    if history is None or history.step == 0:
+        effects.check(recipe, requested, data, models, has_shards=has_shards)
 
     rows, findings = overview.describe(recipe, data, models, has_shards=has_shards)
     counts = supervision.count_pixels(recipe, dataset_folders[0], data.selection) if has_shards else {}

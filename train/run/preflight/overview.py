@@ -7,7 +7,7 @@ from typing import NamedTuple
 from ....shared.process import messages
 from ....shared.process.terminal import number
 from ....shared.shards.index import WORDS
-from ...config import Size, TrainRecipe
+from ...config import Size, Stage, TrainRecipe
 from ...data import coverage, prompts
 from ...encoding import text_encoders
 from ...models.world_model import Models
@@ -63,6 +63,19 @@ def describe_size(size: Size) -> str:
     return f"{size.frames} frames of {size.height}x{size.width} pixels"
 
 
+def describe_missing_labels(stage: Stage) -> str:
+    return f"The stage `{stage.kind}` will learn nothing, because no clip has the labels that it needs."
+
+
+def describe_missing_motion_words(recipe: TrainRecipe, data: Data) -> str:
+    """Says that the option `motion_words` is set in vain. Returns "" if it is off, or if the clips have such words."""
+    if not recipe.motion_words or any(data.selection.has(name, recipe.partial_clips) for name in WORDS.names):
+        return ""
+    return (
+        f"motion_words={recipe.motion_words:g} has no effect, because no selected clip has a description of its motion."
+    )
+
+
 def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
     """Yields warnings and notes about the training data, such as unused or upscaled clips and missing labels.
 
@@ -79,11 +92,7 @@ def _inspect_clips(recipe: TrainRecipe, data: Data) -> Iterator[Finding]:
 
     for phase in recipe.phases:
         if not stream.has_labels(phase.stage.needs(recipe.model)):
-            yield Finding(
-                "no_labels",
-                f"The stage `{phase.stage.kind}` will learn nothing, because no clip has the labels that it needs. "
-                "Add `--dry-run --verbose` to see which labels are missing.",
-            )
+            yield Finding("no_labels", describe_missing_labels(phase.stage))
     if recipe.logging.validate_every and data.open_validation_stream(recipe.sizes) is None:
         text = "No validation losses will be logged, because the validation split has no clip that is long enough."
         yield Finding("no_validation", text, is_warning=False)
@@ -99,12 +108,7 @@ def _inspect_prompts(recipe: TrainRecipe, data: Data, models: Models) -> Iterato
             "No clip has a caption, so the model will not learn to follow descriptions of a scene. To add captions, "
             f"run {messages.command('tools', 'caption', folder)}, then {messages.command('curate', folder)}.",
         )
-    if recipe.motion_words and not any(selection.has(name, recipe.partial_clips) for name in WORDS.names):
-        yield Finding(
-            "no_motion_words",
-            f"motion_words={recipe.motion_words:g} has no effect, "
-            "because no selected clip has a description of its motion.",
-        )
+    yield Finding("no_motion_words", describe_missing_motion_words(recipe, data))
 
     if isinstance(models.text, text_encoders.T5):  # `worldreel tools cache-text` has checked the prompts of a cache
         first_prompts = list(itertools.islice(prompts.of_selection(selection, recipe), MAX_COUNTED_PROMPTS))

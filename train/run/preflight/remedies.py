@@ -10,9 +10,8 @@ from ....shared import config
 from ....shared.errors import InputError
 from ....shared.process import terminal
 from ... import bases
-from ...config import Size, TrainRecipe
+from ...config import TrainRecipe
 from ...models.world_model import Models
-from ..disk_space import disk_bytes
 from . import layout
 from .needs import Needs, build_shapes, has_previews
 
@@ -49,14 +48,10 @@ def for_host(needs: Needs, gpu_bytes: float) -> str:
     return _advise_on_memory(needs, "a machine with more main memory", list(_list_host_remedies(needs)), fits)
 
 
-def for_disk(recipe: TrainRecipe, models: Models, previews: Sequence[Size], free_bytes: float) -> str:
-    """Says how the run fits a disk with this much free space."""
+def for_disk(recipe: TrainRecipe, fits: Callable[[TrainRecipe], bool]) -> str:
+    """Says how the run fits its disk. `fits` checks that for a changed recipe."""
     remedies: list[Remedy] = [("checkpoints.keep=1",)] if recipe.checkpoints.keep > 1 else []
     remedies += _list_preview_remedies(recipe)
-
-    def fits(changed: TrainRecipe) -> bool:
-        return disk_bytes(changed, models, previews if has_previews(changed) else ()) <= free_bytes
-
     return _advise(recipe, "a larger disk", remedies, fits)
 
 

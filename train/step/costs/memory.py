@@ -208,12 +208,12 @@ def on_disk(recipe: TrainRecipe, models: Models) -> float:
     return (recipe.checkpoints.keep + 1) * checkpoint_bytes(recipe, models) + model_bytes(models)
 
 
-def checkpoint_bytes(recipe: TrainRecipe, models: Models) -> float:
-    """Returns the size of the largest checkpoint.
+def checkpoint_bytes(recipe: TrainRecipe, models: Models, step: int = 0) -> float:
+    """Returns the size of the largest checkpoint after `step`.
 
     It holds the optimizer's state in float32, but neither gradients nor the weights that no phase updates.
     """
-    num_moments = max(_num_moments(phase, models) for phase in recipe.phases)
+    num_moments = max((_num_moments(phase.options, models) for phase in recipe.schedule_after(step)), default=0)
     return 4.0 * (_num_updated(recipe, models) + _num_averages(recipe, models) + num_moments)
 
 
