@@ -3,8 +3,7 @@
 from collections.abc import Iterable
 from pathlib import Path
 
-from ...shared.errors import InputError, StorageError
-from ...shared.process import messages
+from ...shared.errors import InputError
 from ...shared.process.terminal import number
 from ..config import Generator, Joint, ModelConfig, Rendering, TrainRecipe
 from ..data import prompts, sample
@@ -28,20 +27,18 @@ def list_all(selection: Selection, recipe: TrainRecipe) -> set[str]:
 
 
 def _read_preview_prompts(table: str) -> list[str]:
-    """Warns if the table cannot be read. It may be written later, or exist only on the machine that trains."""
     try:
         return ImageList(table).list_prompts()
-    except (InputError, StorageError) as error:
-        messages.warning(
-            "The prompts of the previews are not cached, because the table in `validation.prompts` cannot be read "
-            f"({error}). Training with previews needs them, so run this command again once it can be read."
-        )
-        return []
+    except InputError as error:
+        raise InputError(
+            f"The prompts of the previews cannot be cached, because the table in `validation.prompts` cannot be read "
+            f"({error}). Correct it, or cache only the clips' prompts with `--set 'validation.prompts=\"\"'`."
+        ) from None
 
 
 def check_samples(selection: Selection, recipe: TrainRecipe, step: int = 0) -> None:
     """Raises InputError if the text cache lacks a prompt of the training or validation samples from `step` on."""
-    stages = [phase.stage for phase in recipe.schedule if phase.steps.stop > step]
+    stages = [phase.stage for phase in recipe.schedule_after(step)]
     if any(isinstance(stage, Generator | Joint | Rendering) for stage in stages):
         splits = {*recipe.splits, "validation"} if recipe.logging.validate_every else recipe.splits
         check(recipe.model, prompts.of_selection(selection, recipe, splits), "the clips")

@@ -1,5 +1,6 @@
 """A text cache holds every prompt that a run needs, and a run is refused before its first step if it lacks one."""
 
+import shutil
 from pathlib import Path
 
 import pyarrow as pa
@@ -8,9 +9,9 @@ import pytest
 from PIL import Image
 
 from tests.support import living, scene, shot
-from tests.support.command import terminal_output
+from tests.support.command import refusal, worldreel
 from tests.support.training import ranks
-from tests.support.training.runs import only_steps, saved_steps, train
+from tests.support.training.runs import assert_equal, only_steps, saved_steps, train, weights
 from worldreel.pipelines.train.run import cache_text
 from worldreel.shared.errors import InputError
 from worldreel.train.data.clips import Selection
@@ -88,16 +89,30 @@ def test_training_and_its_dry_run_refuse_a_cache_without_the_prompts_of_the_clip
         train(mirrored, "out", "run")
 
 
-@pytest.mark.parametrize("table", ["later.csv", "unfinished.csv", "prompts.csv"])
-def test_table_of_previews_that_cannot_be_read_yet_is_left_out_with_a_warning(table):
+@pytest.mark.parametrize("table", ["later.csv", "unfinished.csv"])
+def test_table_of_previews_that_cannot_be_read_is_refused_until_the_advice_is_followed(table):
     Path("unfinished.csv").write_text("image,prompt\n,a kite rises\n")
+    command = "tools", "cache-text", "out", "texts", "--recipe=tiny", f"--set=validation.prompts={table}"
 
-    printed = terminal_output(
-        "tools", "cache-text", "out", "texts", "--recipe=tiny", f"--set=validation.prompts={table}"
-    )
+    assert """`--set 'validation.prompts=""'`""" in refusal(*command)
 
-    assert ("`validation.prompts`" in printed) == (table != "prompts.csv")
+    worldreel(*command, '--set=validation.prompts=""')
     cached_prompts.check_samples(Selection("out"), cached(live()))
+
+
+def test_finished_run_is_exported_again_after_its_text_cache_was_deleted():
+    cache_text("out", "texts", live())
+    train(cached(live()), "out", "run")
+    encoder = Path("run/model/text_encoder/model.safetensors")
+    before = encoder.read_bytes(), weights(Path("run"))
+    shutil.rmtree("texts")
+
+    assert "exported again" in worldreel("train", "out", "run", "--set=model.guidance=2")
+
+    assert encoder.read_bytes() == before[0]
+    assert_equal(weights(Path("run")), before[1])
+    assert "is finished" in worldreel("train", "out", "run")
+    worldreel("generate", "run", "clips", "--step=1", "--image=first.png", "--prompt=never cached")
 
 
 def test_prompts_of_validation_clips_are_needed_only_by_a_run_that_validates():

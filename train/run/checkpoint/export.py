@@ -25,6 +25,8 @@ from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import Output, RecordEntry, aside, checksums, kinds
 from ...bases import snapshot
+from ...config.upgrade import load_model_config
+from ...encoding.text_encoders import CachedText
 from ...models import integrity, world_model
 from ...models.world_model import Models
 from ...step import parallel, stages
@@ -127,7 +129,7 @@ def _find_checkpoint(run_folder: AnyPath, step: int | None) -> AnyPath:
 
 def load_checkpoint(run_folder: AnyPath, checkpoint: AnyPath, training: TrainingHistory) -> Models:
     """Builds a checkpoint's model, with the EMA weights if any. Raises InputError unless its base is unchanged."""
-    models = _build_from_verified_base(run_folder, training)
+    models = _build_from_verified_base(run_folder, _without_deleted_text_cache(run_folder, training))
     frozen.check_base(models, training, checkpoint)
 
     # Passing the parameters as the EMA tensors loads the averaged values into them.
@@ -136,6 +138,17 @@ def load_checkpoint(run_folder: AnyPath, checkpoint: AnyPath, training: Training
     averages = dict(nn.ModuleDict(trained).named_parameters()) if recipe.adam.ema_decay is not None else {}
     checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
     return models
+
+
+def _without_deleted_text_cache(run_folder: AnyPath, training: TrainingHistory) -> TrainingHistory:
+    """Returns the history with the finished model's text encoder in place of a text cache that no longer exists."""
+    model = training.recipe.model
+    finished_options = run_folder / "model" / "model.yaml"
+    if model.text.kind != "cached" or CachedText.exists(Path(model.text.folder)) or not finished_options.exists():
+        return training
+
+    recipe = training.recipe.changed(model=model.changed(text=load_model_config(finished_options).text))
+    return training.model_copy(update={"recipe": recipe})
 
 
 def _build_from_verified_base(run_folder: AnyPath, training: TrainingHistory) -> Models:
