@@ -2,10 +2,11 @@
 
 import errno
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TypeVar
 
 from ...shared.errors import InputError, NotFound, StorageError
+from ...shared.files.denials import http_status, walk_causes
 
 PAUSES_S = (1.0, 4.0, 15.0)
 """The pause before each further attempt."""
@@ -39,8 +40,8 @@ def retry(name: str, request: Callable[[], T]) -> T:
 
 def is_denied(error: BaseException) -> bool:
     """Checks whether a download failed because the server does not offer the file, or the user may not store it."""
-    for cause in _walk_causes(error):
-        if _http_status(cause) in _NOT_OFFERED:
+    for cause in walk_causes(error):
+        if http_status(cause) in _NOT_OFFERED:
             return True
         if isinstance(cause, OSError) and cause.errno in (errno.EACCES, errno.EROFS):
             return True
@@ -56,7 +57,7 @@ def explain(weights_name: str, error: BaseException) -> InputError:
     from huggingface_hub.errors import RevisionNotFoundError
 
     offline_advice = "or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
-    for cause in _walk_causes(error):
+    for cause in walk_causes(error):
         if isinstance(cause, RevisionNotFoundError):
             return InputError(
                 f"{weights_name}: the Hugging Face Hub has no such revision; "
@@ -67,7 +68,7 @@ def explain(weights_name: str, error: BaseException) -> InputError:
             return InputError(
                 f"{weights_name}: {fault}; set SSL_CERT_FILE to the file with your CA certificates, {offline_advice}"
             )
-        if status := _http_status(cause):
+        if status := http_status(cause):
             return NotFound(f"the Hugging Face Hub refused the download (HTTP status {status})")
     return NotFound(f"the Hugging Face Hub cannot be reached ({' '.join(str(error).split())[:160]})")
 
@@ -79,8 +80,8 @@ def _describe_transient_error(error: BaseException | None) -> str | None:
     """
     from huggingface_hub.utils import httpx
 
-    for cause in _walk_causes(error):
-        status = _http_status(cause)
+    for cause in walk_causes(error):
+        status = http_status(cause)
         if status in _BUSY or status >= 500:
             return f"answered with HTTP status {status}"
         if isinstance(cause, TimeoutError | httpx.TimeoutException):
@@ -88,20 +89,3 @@ def _describe_transient_error(error: BaseException | None) -> str | None:
         if isinstance(cause, ConnectionResetError | httpx.RemoteProtocolError):
             return "closed the connection"
     return None
-
-
-def _http_status(error: BaseException) -> int:
-    """Returns the HTTP status code of an error, or 0 if it has none."""
-    from ...shared.files import web
-
-    if isinstance(error, web.Refused | web.Unavailable):
-        return error.status
-    response = getattr(error, "response", None)
-    return getattr(response, "status_code", 0)
-
-
-def _walk_causes(error: BaseException | None) -> Iterator[BaseException]:
-    """Yields the error and the chain of errors that caused it, because the hub's client wraps most of them."""
-    while error is not None:
-        yield error
-        error = error.__cause__ or error.__context__

@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Protocol, runtime_checkable
 from ...shared import files
 from ...shared.config import Config
 from ...shared.errors import InputError, NotFound, StorageError
-from ...shared.files import url_secrets
+from ...shared.files import denials, url_secrets
 from ...shared.process import device, heartbeat
 from . import download_errors
 
@@ -300,6 +300,8 @@ def get(network: Network, fetch_command: str = "worldreel tools weights fetch") 
         raise StorageError(network.with_alternative(error)) from None
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
         reason = " ".join(str(error).split()).split(". ")[0][:160]
+        if not network.is_url and (denial := denials.explain_hub_denial(network.source, error)):
+            reason = str(denial)
         hub_files = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
         server, wanted_files = ("its server", network.source) if network.is_url else ("the hub", hub_files)
         problem = f"{network.name}: not on this machine, and {server} did not provide it"

@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from ...shared.config import digest
 from ...shared.errors import InputError
-from ...shared.files import paths
+from ...shared.files import denials, paths
 from ...shared.output import kinds, record
 from ...shared.process import messages
 from ...shared.process.terminal import number
@@ -141,7 +141,10 @@ def model_folder(run: str) -> paths.AnyPath:
         from huggingface_hub import snapshot_download
 
         with _explain_errors(name, f"{run} is not a folder on this machine either"):
-            folder = Path(snapshot_download(name))
+            try:
+                folder = Path(snapshot_download(name))
+            except OSError as error:
+                raise denials.explain_hub_denial(name, error) or error from None
     if not (folder / "recipe.yaml").exists() and not kinds.holds_model(str(folder)):
         raise InputError(f"{folder}: holds no recipe.yaml and no model, expected a folder that `worldreel train` wrote")
     return folder

@@ -12,7 +12,7 @@ from typing import Any
 
 from ...shared import files, output, tables
 from ...shared.errors import InputError, StorageError
-from ...shared.files import local_copy, paths
+from ...shared.files import denials, local_copy, paths
 
 PARTS = ("transformer", "vae", "text_encoder", "tokenizer", "image_encoder", "image_processor")
 """Subfolders that training reads. Only Wan 2.1 has the last two."""
@@ -24,7 +24,7 @@ PATTERNS = (*(f"{part}/*" for part in PARTS), INDEX, SCHEDULER, *LICENCES, "READ
 
 
 def find_file(base: str | Path, name: str) -> Path | None:
-    """Returns the local path of a base model's optional file, or None if it is absent or cannot be downloaded."""
+    """Returns the local path of a base model's optional file, or None if it is absent or the hub is unreachable."""
     try:
         path = fetch(base, [name]) / name
     except OSError:
@@ -33,7 +33,7 @@ def find_file(base: str | Path, name: str) -> Path | None:
 
 
 def read_json(base: str | Path, name: str) -> dict[str, Any]:
-    """Reads an optional JSON file of a base model. Returns {} if it is absent or cannot be downloaded."""
+    """Reads an optional JSON file of a base model. Returns {} if it is absent or the hub is unreachable."""
     path = find_file(base, name)
     return tables.read_json(str(path)) if path else {}
 
@@ -51,7 +51,8 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
     """Returns a local folder with a model's files that match `patterns`, and downloads those that are missing.
 
     `base` is a folder, a bucket URL, or a hub name with an optional `@revision`. Without a network, the hub's cached
-    snapshot is used. Raises OSError if there is none, and StorageError if a download breaks off.
+    snapshot is used. Raises OSError if there is none, `Denied` if the hub refuses, and StorageError if a download
+    breaks off.
     """
     if files.is_remote(base):
         return _download(paths.of(base), patterns)
@@ -59,7 +60,7 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
         return Path(base)
 
     from huggingface_hub import snapshot_download
-    from huggingface_hub.errors import HFValidationError
+    from huggingface_hub.errors import HFValidationError, RepositoryNotFoundError
     from huggingface_hub.utils import httpx
 
     logging.getLogger(snapshot_download.__module__).addFilter(_is_worth_logging)
@@ -73,6 +74,14 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
             return Path(snapshot_download(name, revision=revision or None, **options))
     except HFValidationError:
         raise FileNotFoundError("it is neither a folder nor a name on the hub") from None
+    except OSError as error:
+        if denial := denials.explain_hub_denial(name, error):
+            raise denial from None
+        if isinstance(error, RepositoryNotFoundError):
+            raise FileNotFoundError(
+                "it is no folder, and the hub has no such model or denies it to you: log in if it is private"
+            ) from None
+        raise
     except (httpx.TransportError, RuntimeError) as error:  # Xet, which transfers large files, raises RuntimeError
         raise StorageError(
             f"{base}: the download has failed ({error}). Check the network connection and the free space of the "

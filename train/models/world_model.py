@@ -20,6 +20,7 @@ from torch.distributed.tensor import DTensor
 from ...shared import config as configs
 from ...shared import files
 from ...shared.errors import InputError
+from ...shared.files.denials import Denied
 from .. import bases
 from ..bases import snapshot
 from ..bases.base import Base, pretrained
@@ -225,13 +226,14 @@ class Models:
         files.make_weights_readable(folder)
 
     def _save_scheduler(self, folder: Path) -> None:
-        """Saves the noise scheduler, with the number of steps and the guidance scale that the pipeline defaults to."""
+        """Saves the noise scheduler, with the pipeline's defaults: steps, guidance, frame rate and prompt length."""
         scheduler = self.base.scheduler(self.dit)
         guidance = self.config.guidance or self.base.guidance
         sampler = {"num_inference_steps": self.config.sampling_steps, "guidance_scale": guidance}
+        prompt = {"fps": self.config.fps or FPS, "length": getattr(self.text, "length", None)}
 
         # Diffusers keeps an unknown key without a warning if it begins with an underscore.
-        scheduler.register_to_config(_sampler=sampler)
+        scheduler.register_to_config(_sampler=sampler, _prompt=prompt)
         scheduler.save_pretrained(folder)
 
     def _save_index(self, folder: Path) -> None:
@@ -376,6 +378,8 @@ def encoder_behind_cache(config: ModelConfig) -> text_encoders.T5 | None:
     uncached = text_cache.without_cache(config)
     try:
         encoder = text_encoder(uncached)
+    except Denied:
+        raise
     except InputError:
         return None
     assert isinstance(encoder, text_encoders.T5)

@@ -6,6 +6,7 @@ import time
 import pytest
 from huggingface_hub import constants, hf_api
 
+from tests.released.add import HERE
 from tests.support.command import refusal, terminal_output, worldreel
 from tests.support.servers import hub_server
 from tests.support.training import tiny_bases
@@ -80,6 +81,34 @@ def test_a_connection_that_breaks_during_the_download_is_explained(hub, monkeypa
     monkeypatch.setattr(time, "sleep", lambda _: None)
 
     assert "repeat the command" in refusal("tools", "weights", "fetch", "--recipe=wan-2.2")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("status", [401, 403])
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("tools", "weights", "fetch", "--recipe=wan-2.2"),
+        ("train", "rooms:1", "run", "--recipe=wan-2.2", "--set=sizes=[{frames: 9, height: 32, width: 32}]"),
+        ("train", "rooms:1", "run", "--recipe=finetune", f"--set=model.base={WAN.base}"),
+        ("generate", WAN.base, "clips", "--image", HERE / "first.png"),
+    ],
+    ids=["weights", "train", "finetune", "generate"],
+)
+def test_a_denied_download_says_so(hub, tmp_path, monkeypatch, command, status):
+    monkeypatch.chdir(tmp_path)
+    headers = {"X-Error-Code": "GatedRepo"} if status == 401 else {}
+    monkeypatch.setattr(hub_server._Request, "do_GET", lambda request: request.send(status, b"", headers))
+
+    assert f"denied the download (HTTP status {status})" in refusal(*command)
+
+
+@pytest.mark.slow
+def test_a_downloaded_base_loads_although_the_hub_now_denies_it(hub):
+    snapshot.fetch(WAN.base)
+    hub.faults = [403] * 1000
+
+    assert "transformer" not in world_model.build(WAN.changed(decoder="tiny")).new_parts
 
 
 @pytest.mark.slow
