@@ -1,5 +1,6 @@
 """Reads the table of images and prompts that `generate --list` and the previews of training take."""
 
+import difflib
 import logging
 import os
 import re
@@ -26,6 +27,8 @@ log = logging.getLogger(__name__)
 CAMERA_SCALE = "camera_scale"
 """The name of the column and of the Python keyword, unless a plug-in's condition has that name."""
 _BASIC_COLUMNS = ("image", "prompt", "name")
+_PROMPT_NAMES = ("prompt", "caption", "text", "description")
+"""What people call the column with their prompts."""
 _MAX_NAME_BYTES = 200
 _FILE_SUFFIX = re.compile(r"\w\.[a-z][a-z0-9]{1,6}$", re.IGNORECASE)
 """Matches the end of a file name such as `left.json`, but not of a note such as `f/2.8` or `pan left.`."""
@@ -80,6 +83,10 @@ class ImageList:
 
     def list_prompts(self) -> list[str]:
         return [_text(row, "prompt") for row in self._rows]
+
+    @cached_property
+    def _has_prompts(self) -> bool:
+        return any(self.list_prompts())
 
     @cached_property
     def has_camera_paths(self) -> bool:
@@ -143,6 +150,8 @@ class ImageList:
     def _read_row(self, row: tables.Row, name: str, unread: tuple[str, ...]) -> GenerationInput:
         """Parses a table row into the inputs for generating one clip, ignoring the columns in `unread`."""
         refusal = _explain_lost_path(row) if "camera" in unread else ""
+        if not self._has_prompts:
+            refusal = refusal or _explain_lost_prompt(row, unread)
         row = replace(row, cells={column: cell for column, cell in row.cells.items() if column not in unread})
         conditions = requests.texts_of_row(row.cells, self._uri)
 
@@ -172,6 +181,17 @@ def _explain_lost_path(row: tables.Row) -> str:
         f"{row.where}: the column `camera` has {cell!r}, but there is no such file. Give a pose file or an "
         "npz file, relative to the list, or rename the column if it holds your own notes."
     )
+
+
+def _explain_lost_prompt(row: tables.Row, unread: tuple[str, ...]) -> str:
+    """Returns an error message if a row seems to have its prompt in a column that is not read, and otherwise ""."""
+    for column in unread:
+        if _text(row, column) and difflib.get_close_matches(column.lower(), _PROMPT_NAMES, cutoff=0.8):
+            return (
+                f"{row.where}: has the column `{column}`, which is not read, and no row has a prompt. Rename it to "
+                "`prompt`, or to `notes` to generate without prompts."
+            )
+    return ""
 
 
 def without_hash(name: str) -> str:

@@ -108,14 +108,14 @@ def test_previews_warn_about_an_edited_table_and_earlier_videos_keep_their_promp
     """The new table also has a name that no file can have, and a scale without a path. Previews need neither."""
     folder = Path(shutil.copytree(finished[0], tmp_path / "copy"))
     Image.new("RGB", (16, 16)).save(folder / "square.png")
-    (folder / "prompts.csv").write_text("image,caption,name,camera_scale\nsquare.png,a kite,a/b,-1\n")
+    (folder / "prompts.csv").write_text("image,notes,name,camera_scale\nsquare.png,a kite,a/b,-1\n")
     phases = ranks.BASE.phases[0], ranks.BASE.phases[1].changed(steps=2)
 
     with only_steps():
         train(recipe(folder, phases=phases), folder / "out", folder / "run")
 
     printed = capsys.readouterr().err
-    assert "these columns are not read: caption" in printed
+    assert "these columns are not read: notes" in printed
     assert "the column `prompt` is empty in 1 row" in printed
     assert "the column `camera_scale` is not read" in printed
     assert "cuts off 67% of a/b" in events(folder / "run", "preview_input")[-1]["message"]

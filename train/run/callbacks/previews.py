@@ -204,6 +204,8 @@ def _read_table(table: str, sizes: Sequence[Size], data: Data) -> list[PreviewIn
 
     examples = []
     for number, item in enumerate(image_list.items(ignores_scale=ignores_scale)):
+        if item.refusal:
+            raise InputError(item.refusal)
         image = item.read_image()
         size = size_for(image.shape, sizes)
         values = {
