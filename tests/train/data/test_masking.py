@@ -16,6 +16,7 @@ from worldreel.pipelines.export.publish import model as publishing_model
 from worldreel.pipelines.train import run as training
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.config import precedence
 from worldreel.shared.errors import InputError
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.shards.index import WORDS
@@ -323,7 +324,8 @@ def test_the_model_card_counts_the_licences_of_partial_clips(tmp_path):
 @pytest.mark.slow
 def test_training_warns_if_clips_lack_captions_or_motion_descriptions(tmp_path):
     root = _write_dataset(tmp_path / "out", _clip(), {"caption": ""})
-    loop.train(ranks.generator(1, batch=1, motion_words=0.5), root, str(tmp_path / "run"))
+    # Motion words that come from a base's recipe, and not from the user, are no reason to refuse the run.
+    loop.train(precedence.as_defaults(ranks.generator(1, batch=1, motion_words=0.5)), root, str(tmp_path / "run"))
 
     events = (tmp_path / "run" / "events.jsonl").read_text()
     assert f"worldreel tools caption {root}" in events
