@@ -2,6 +2,7 @@
 
 import logging
 from contextlib import suppress
+from typing import Any
 
 from ...shared import output
 from ...shared.config import precedence
@@ -36,7 +37,7 @@ def read_recipe_name(run_folder: str) -> str | None:
 
     Returns None if the run's log does not say, as in those of early releases.
     """
-    events = run_log.read(paths.of(run_folder) / "events.jsonl")
+    events: list[Any] = run_log.read(paths.of(run_folder) / "events.jsonl")
     first_start = next((event for event in events if event.get("event") == "start"), {})
     return first_start.get("request", {}).get("recipe") if first_start.get("step") == 0 else None
 
