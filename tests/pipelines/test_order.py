@@ -82,7 +82,7 @@ def run(tmp_path: Path) -> str:
 
 def test_resumed_run_keeps_saved_options_that_the_user_omits(run: str, tmp_path: Path) -> None:
     file = save(tmp_path / "my.yaml", {"phases": PHASES})
-    for recipe in recipes.recipe_of_run(run, file, []), recipes.recipe_of_run(run, "tiny", [f"phases={PHASES}"]):
+    for recipe in recipes.recipe_of_run(run, file, []), recipes.recipe_of_run(run, None, [f"phases={PHASES}"]):
         assert (recipe.phases[0].stage.decoding.scene_flow.foreground, recipe.logging.every) == (9, 3)
     assert not recipes.recipe_of_run(run, file, []).allow_other_selection
 
