@@ -96,6 +96,11 @@ class ClipGenerator:
         self._parallel = parallel.for_inference(self._recipe.parallel, self._device)
         self._models = placement.place(models, self._parallel, self._recipe.sizes, self._device)
         self._sampler = sampler.resolve(models)
+        if sampler.negative_prompt and self._sampler.guidance == 1:
+            raise InputError(
+                "The negative prompt would have no effect, because guidance is 1. "
+                "Raise --guidance, or leave out --negative-prompt."
+            )
 
         self._then = list(then)
         self._frames = frames
@@ -241,8 +246,6 @@ class ClipGenerator:
             notes.append(
                 "This model was not trained for classifier-free guidance, which may give artifacts; use --guidance 1."
             )
-        if self._sampler.guidance == 1 and self._sampler.negative_prompt:
-            notes.append("The negative prompt has no effect, because guidance is 1. Raise --guidance to use it.")
 
         all_prompts = [*prompts, *((None, later) for later in self._then)]
         for note in (*notes, *input_warnings.describe_prompts(self._models, self._sampler, all_prompts)):
