@@ -3,7 +3,7 @@
 import hashlib
 import re
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import chain, zip_longest
@@ -12,10 +12,10 @@ from typing import cast
 from ...shared import privacy, shards
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, RecordEntry
-from ...shared.shards import codecs, exclusion_columns
+from ...shared.shards import codecs, exclusion_columns, undecided
 from ...shared.shards.index import VERSION, WORDS
 from ...shared.shards.row_types import SelectionRow
-from ...shared.shards.selection import USABILITY, iter_selection
+from ...shared.shards.selection import USABILITY, iter_row_groups, iter_selection
 from ..config import CurateRecipe
 from ..find import read_index_rows
 from ..verdicts import explain
@@ -84,10 +84,14 @@ def build_cards(target: Output, recipe: CurateRecipe) -> list[Card]:
     ]
 
 
-def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
-    """Returns the keys under which the output folder tracks these clips' preview videos and pages."""
+def withdraw(target: Output, clip_ids: set[str]) -> None:
+    """Deletes these clips' preview videos and pages, and the report's main page if the selection has one of them."""
     stems = {_FOLDER + _stem(clip_id) for clip_id in clip_ids}
-    return [key for key in target.results if key.rpartition("-")[0] in stems]
+    keys = [key for key in target.results if key.rpartition("-")[0] in stems]
+    selected = iter_row_groups(target.folder, ["clip_id"], with_removed=True)
+    if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
+        keys.append("report/index.html")
+    target.commit(dict.fromkeys(keys))
 
 
 def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
@@ -120,14 +124,16 @@ def _build_card(row: SelectionRow, preview: str | None, damage: str) -> Card:
 def _sample_clips(dataset_folder: str, number: int) -> list[SelectionRow]:
     """Picks `number` clips for the report's gallery: half that curation kept, and half that it dropped.
 
-    If there are too few of one kind, it takes more of the other.
+    If there are too few of one kind, it takes more of the other. The `undecided` clips of changed videos are left out.
     """
+    undecided_ids = undecided.clip_ids(dataset_folder)
     rows: list[SelectionRow] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
     columns += ["caption", "num_frames", VERSION, *WORDS.names, *USABILITY.names]
     for batch in iter_selection(dataset_folder, columns):
+        decided = (row for row in batch if row["clip_id"] not in undecided_ids)
         # The selection of an audit lacks some columns.
-        rows += [cast(SelectionRow, dict.fromkeys(columns) | row) for row in batch]
+        rows += [cast(SelectionRow, dict.fromkeys(columns) | row) for row in decided]
         num_kept = sum(row["keep"] for row in rows)
         if len(rows) >= MOST_ROWS or min(num_kept, len(rows) - num_kept) >= number // 2:
             break

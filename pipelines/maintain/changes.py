@@ -309,7 +309,7 @@ class _SourceComparison:
 
         # Clips are withheld before the commit and released after it, so that no interruption lets them out.
         if self._undecided and self._decision != "keep":
-            undecided.write(self._stored.out, self._undecided)
+            earlier_footage.withhold(self._stored.out, self._undecided)
         self._edit.apply()
         earlier_footage.list_undecided(self._stored.target, () if self._decision == "keep" else self._undecided)
 

@@ -5,14 +5,14 @@ new file is then simply a new video, and the earlier one is recognized if it eve
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from ...shared.config import digest
 from ...shared.output import Output
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ...shared.shards import undecided
+from ...shared.shards import selection, undecided
 from ..sources import Entry
 from .edit import DatasetEdit
 from .replacement import find_reason_to_keep_old_clips
@@ -41,6 +41,17 @@ def set_aside(stored: DatasetContents, edit: DatasetEdit, video: StoredVideo) ->
         edit.reopen(video.batch)
     edit.update(video, renamed)
     return name
+
+
+def withhold(dataset_folder: str, ids_by_name: Mapping[str, Collection[str]]) -> None:
+    """Lists these clips as undecided, and takes those that were not yet listed out of the report, which gets shared."""
+    added_ids = set[str]().union(*ids_by_name.values()).difference(*undecided.read(dataset_folder).values())
+    if added_ids and selection.has_selection(dataset_folder):
+        from ...curate.report import gallery  # it is slow to import, and few commands need it
+
+        with selection.write(dataset_folder) as curation:
+            gallery.withdraw(curation, added_ids)
+    undecided.write(dataset_folder, ids_by_name)
 
 
 def list_undecided(target: Output, names: Collection[str]) -> None:

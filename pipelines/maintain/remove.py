@@ -291,11 +291,7 @@ def _updating_selection(target: Output | None, clip_ids: set[str], copies: dict[
         return
 
     dataset_folder = target.folder
-    selected = selection.iter_row_groups(dataset_folder, ["clip_id"], with_removed=True)
-    stale_report_keys = gallery.keys_of(target, clip_ids)
-    if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
-        stale_report_keys.append("report/index.html")
-    target.commit(dict.fromkeys(stale_report_keys))
+    gallery.withdraw(target, clip_ids)
     marks = reviews.read_stored(dataset_folder) or {}
     rejected = {copy: original for copy, original in copies.items() if marks.get(copy) != "keep"}
     selection.drop_clips(dataset_folder, clip_ids, rejected)

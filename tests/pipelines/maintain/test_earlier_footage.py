@@ -121,6 +121,19 @@ def test_no_consumer_gets_undecided_clips(source: Path, out: Path, old_ids: set[
     assert all(old_ids < consume() for consume in consumers)
 
 
+def test_report_shows_no_undecided_clip(source: Path, out: Path, old_ids: set[str]) -> None:
+    def shown_ids() -> set[str]:
+        return {clip_id for clip_id in living.ids_in_tars(out) if living.files_with(clip_id, out / "report")}
+
+    terminal_output("curate", out)
+    assert old_ids < shown_ids()
+
+    change(source, out)
+    assert shown_ids() == ids_of(out, "b.mp4")
+    terminal_output("curate", out)
+    assert shown_ids() == living.ids_in_tars(out) - old_ids
+
+
 def test_export_never_takes_the_frames_of_the_new_file(source: Path, out: Path, old_ids: set[str]) -> None:
     """The new file differs only in its padding, so no comparison of pixels could tell."""
 
