@@ -567,7 +567,8 @@ class _SourceComparison:
         if new_entry.user_metadata != old_entry.user_metadata:
             self._changes.corrected.append(new_entry.uri)
         has_same_calibration = label_changes.has_same_calibration(old_entry, new_entry)
-        if not has_same_calibration and self._stored.clips(video):
+        is_corrected = not has_same_calibration and not label_changes.adds_only_listed_fps(old_entry, new_entry)
+        if is_corrected and self._stored.clips(video):
             self._changes.with_unapplied_calibration.append(new_entry.uri)
 
         # Clip IDs depend on the URI under which the video was first labeled.

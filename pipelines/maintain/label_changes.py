@@ -29,6 +29,11 @@ def has_same_calibration(old_entry: Entry, new_entry: Entry) -> bool:
         return False
 
 
+def adds_only_listed_fps(old_entry: Entry, new_entry: Entry) -> bool:
+    """Checks whether the calibration has merely gained a list's frame rate, which earlier releases did not record."""
+    return old_entry.listed_fps is None and (old_entry.camera, old_entry.fps) == (new_entry.camera, new_entry.fps)
+
+
 @functools.lru_cache(maxsize=1)  # a list may name many frame ranges of one video
 def _probe_version(uri: str, stamp: str) -> Video:
     return probe(uri)

@@ -101,6 +101,22 @@ def test_correction_for_a_missing_video_fails_until_the_video_is_back(source: Pa
     assert focal_lengths(out) == {60}
 
 
+def test_rate_that_an_earlier_release_did_not_record_is_no_correction(source: Path, tmp_path: Path) -> None:
+    def annotate_list(fps: object) -> None:
+        (tmp_path / "list.csv").write_text(f"video,start_frame,end_frame,fps\nin/a.mp4,2,9,{fps}\n")
+        run_annotate(tmp_path / "list.csv", tmp_path / "out")
+
+    annotate_list("")
+    hidden = (source / "a.mp4").rename(tmp_path / "hidden")
+    annotate_list(8)
+
+    hidden.rename(source / "a.mp4")
+    annotate_list(8)
+    (source / "a.mp4").unlink()
+    with pytest.raises(InputError, match="could not get a new calibration or frame rate"):
+        annotate_list(16)
+
+
 def test_calibration_of_an_unreadable_sidecar_is_kept(source: Path, tmp_path: Path) -> None:
     (source / "a.json").write_text('{"fx": 100}')
     run_annotate(source, tmp_path / "out")
