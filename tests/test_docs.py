@@ -47,7 +47,7 @@ def test_documented_commands_use_only_existing_subcommands_and_options(page: Pat
 
         params = command.make_context("worldreel", arguments).params  # raises for an option that there is not
         if load_recipe := RECIPES.get(command.name):
-            recipe = params["recipe"] or "default"
+            recipe = params["recipe"] or ("tiny" if command.name == "train" else "default")
             recipe = "embedded" if recipe == "auto" else recipe
             recipe = "tiny" if recipe == "finetune" else recipe  # it has the same options, and needs no trained model
             source = [params["source"]] if command.name == "annotate" else []

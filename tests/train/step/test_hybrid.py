@@ -180,7 +180,7 @@ def test_the_second_machine_needs_disk_space_only_for_shards_that_the_first_lack
     monkeypatch.setattr(checks, "find_sharing_ranks", lambda *_: [2, 3])
     models = examples.built()
 
-    needed_bytes = checks._upload_bytes(with_parallel(BASE, mode=mode), models, WORLD)
+    needed_bytes = checks._upload_bytes(with_parallel(BASE, mode=mode), models, WORLD, step=0)
 
     assert needed_bytes == share * memory.checkpoint_bytes(BASE, models)
 
