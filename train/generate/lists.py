@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 CAMERA_SCALE = "camera_scale"
 """The name of the column and of the Python keyword, unless a plug-in's condition has that name."""
 _BASIC_COLUMNS = ("image", "prompt", "name")
-_PROMPT_NAMES = ("prompt", "caption", "text", "description")
+_PROMPT_NAMES = ("prompt", "caption", "text", "texts", "description")
 """What people call the column with their prompts."""
 _MAX_NAME_BYTES = 200
 _FILE_SUFFIX = re.compile(r"\w\.[a-z][a-z0-9]{1,6}$", re.IGNORECASE)
@@ -186,7 +186,8 @@ def _explain_lost_path(row: tables.Row) -> str:
 def _explain_lost_prompt(row: tables.Row, unread: tuple[str, ...]) -> str:
     """Returns an error message if a row seems to have its prompt in a column that is not read, and otherwise ""."""
     for column in unread:
-        if _text(row, column) and difflib.get_close_matches(column.lower(), _PROMPT_NAMES, cutoff=0.8):
+        words = re.findall("[a-z]+", column.lower())
+        if _text(row, column) and any(difflib.get_close_matches(word, _PROMPT_NAMES, cutoff=0.9) for word in words):
             return (
                 f"{row.where}: has the column `{column}`, which is not read, and no row has a prompt. Rename it to "
                 "`prompt`, or to `notes` to generate without prompts."

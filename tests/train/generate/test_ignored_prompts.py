@@ -15,6 +15,9 @@ from worldreel.train.generate.sampling import Sampler
         ("image,promt\na.png,a kite", True),
         ("image,caption,prompt\na.png,a kite,a ball", False),
         ("image,notes\na.png,a kite", False),
+        ("image,location\na.png,Paris", False),
+        ("image,ext\na.png,png", False),
+        ("image,text_prompt\na.png,a kite", True),
         ("image\na.png", False),
     ],
 )
