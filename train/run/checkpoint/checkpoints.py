@@ -426,6 +426,11 @@ def list_committed(folder: AnyPath) -> list[AnyPath]:
     return [path for path in complete if path not in abandoned]
 
 
+def list_half_written(folder: Path) -> list[Path]:
+    """Lists the checkpoints on a disk that are being written, or whose process was killed. A start deletes them."""
+    return list(folder.glob(f"{'[0-9]' * 8}.partial"))
+
+
 def list_kept_steps(folder: AnyPath) -> list[int]:
     """Lists the steps of the checkpoints that a `keep` file protects from pruning."""
     return [int(path.name) for path in list_committed(folder) if keep_file(folder, int(path.name)).exists()]
@@ -692,7 +697,7 @@ def _prepare_folder(folder: AnyPath, registered_steps: set[int]) -> None:
     """
     if isinstance(folder, Path):
         folder.mkdir(parents=True, exist_ok=True)
-        for path in folder.glob(f"{'[0-9]' * 8}.partial"):
+        for path in list_half_written(folder):
             files.remove_folder(path)
     else:
         # A new random ID for each start of the run ensures that outdated local checkpoints are never uploaded.

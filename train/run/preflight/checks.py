@@ -265,6 +265,10 @@ def disk_gib(
         saved = checkpoints.list_committed(run_folder / "checkpoints")
         saved_bytes = {int(path.name): sum(files.sizes(path).values()) for path in saved}
         needed_bytes = missing_bytes(recipe, models, previews, step, saved_bytes)
+        leftovers = checkpoints.list_half_written(run_folder / "checkpoints")
+        if step == recipe.num_steps:  # a half-written model is deleted only by the export
+            leftovers += run_folder.glob("model.partial")
+        needed_bytes -= sum(sum(files.sizes(path).values()) for path in leftovers)
         local_folder = next(
             path for path in (run_folder / "checkpoints", run_folder, *run_folder.absolute().parents) if path.exists()
         )

@@ -51,6 +51,19 @@ def test_full_disk_stops_only_a_run_that_cannot_finish(small, run, models, monke
         assert runs.train(EXTENDED, small, run).finished
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("recipe", "leftover"), [(EXTENDED, "checkpoints/00000002.partial"), (FIRST, "model.partial")])
+def test_what_a_killed_process_left_half_written_counts_as_free(small, run, models, monkeypatch, recipe, leftover):
+    shutil.rmtree(run / "model")
+    (run / leftover).mkdir()
+    size = memory.checkpoint_bytes(recipe, models) + memory.model_bytes(models)
+    (run / leftover / "weights.safetensors").write_bytes(bytes(int(size)))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**12, free=0))
+
+    assert runs.train(recipe.changed(preflight=True), small, run).finished
+    assert not (run / leftover).exists()
+
+
 @pytest.mark.parametrize(
     ("step", "saved", "num_checkpoints", "num_models"),
     [
