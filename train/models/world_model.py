@@ -352,10 +352,18 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         alpha_bar=alpha_bar,
         renderer=renderer,
         extra_parts=base.load_extra_parts(source),
-        licences={} if is_random else snapshot.read_licences(source),
+        licences={} if is_random else _read_licences(source),
         new_parts=tuple(part for part, new in is_new.items() if new),
         new_conditions=tuple(name for name in config.conditions.active if name not in condition_weights),
     )
+
+
+def _read_licences(source: str | Path) -> dict[str, bytes]:
+    """Reads the licence files of a base whose weights have loaded. If the Hub denies them, `publish` asks again."""
+    try:
+        return snapshot.read_licences(source)
+    except Denied:
+        return {}
 
 
 def text_encoder(config: ModelConfig) -> text_encoders.TextEncoder:

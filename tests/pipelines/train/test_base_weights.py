@@ -112,6 +112,18 @@ def test_a_downloaded_base_loads_although_the_hub_now_denies_it(hub):
 
 
 @pytest.mark.slow
+def test_a_base_that_was_downloaded_without_its_documents_trains_although_the_hub_denies_them(hub, tmp_path):
+    for name in ("README.md", "LICENSE"):
+        (hub.folder / "models" / WAN.base / name).write_text("license: mit")
+    snapshot.fetch(WAN.base, ["*/*", snapshot.INDEX])  # as diffusers does
+    hub.faults = [403] * 10_000
+    options = ("--recipe=wan-2.2", "--set=sizes=[{frames: 9, height: 32, width: 32}]", "--set=model.decoder=tiny")
+    phases = "--set=phases=[{stage: {kind: decoder}, steps: 1}]"
+
+    worldreel("train", "rooms:1", tmp_path / "run", *options, phases, "--set=batch=1", "--set=reading.workers=0")
+
+
+@pytest.mark.slow
 def test_looking_for_an_optional_file_prints_nothing(hub, capsys, caplog):
     assert snapshot.find_file(WAN.base, "model.yaml") is None
     assert "Fetching" not in capsys.readouterr().err

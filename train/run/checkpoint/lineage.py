@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from ....shared import config, files, shards
 from ....shared.errors import InputError
 from ....shared.files import paths, stamps
+from ....shared.files.denials import Denied
 from ....shared.files.paths import AnyPath
 from ....shared.shards import current
 from ... import bases
@@ -194,7 +195,10 @@ def _stated_licence(base: str) -> str | None:
     """Reads the licence from a base's model card. Returns "other" if it states none, and None for random weights."""
     if not bases.is_published(base):
         return None
-    card = snapshot.find_file(base, "README.md")
+    try:
+        card = snapshot.find_file(base, "README.md")
+    except Denied:  # the weights may be cached without their card
+        card = None
     stated = card and re.search(r"^license: *['\"]?([\w.-]+)", card.read_text(errors="replace"), re.MULTILINE)
     return stated[1] if stated else "other"
 
