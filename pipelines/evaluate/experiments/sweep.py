@@ -281,7 +281,7 @@ def _run_point(
     """Curates the data with one setting of the sweep, trains a model on it, and returns the model's row of results.
 
     `done` holds the rows of the earlier settings. If one of them has the same training data and seed, its metrics are
-    copied instead. If curation keeps no clip, nothing is trained, and the row has no metrics.
+    copied instead. If curation leaves no clip or no labels, nothing is trained, and the row has no metrics.
     """
     sweep_folder = point_folder.parent.parent
     curation = curate_recipe(recipe, point)
@@ -311,7 +311,11 @@ def _run_point(
     kept = kept.replace_schema_metadata(curation.pixels.metadata())
     write_selection(point_folder, [kept, held_out.validation], kept.schema)
 
-    selection_hash = Stream(kept, sizes=training.sizes, partial_clips=training.partial_clips).hash
+    stream = Stream(kept, sizes=training.sizes, partial_clips=training.partial_clips)
+    if not all(stream.has_labels(phase.stage.needs(training.model)) for phase in training.phases):
+        return row | {"note": "no clip has the labels to train on"}
+
+    selection_hash = stream.hash
     for other in done:
         if (other.get("selection"), other["seed"]) == (selection_hash, point.seed):
             reused_results = {name: other[name] for name in ("run", "measures", "selection", "held_out")}

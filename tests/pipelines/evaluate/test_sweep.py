@@ -243,6 +243,15 @@ def test_resuming_a_sweep_is_refused_after_the_datasets_reviews_selection_or_sha
 
 
 @pytest.mark.slow
+def test_sweep_goes_on_after_a_setting_that_leaves_clips_but_no_labels(out: str, tmp_path: Path) -> None:
+    options = "strictness=[1000000]", "train.partial_clips=true", f"held_out={Path(out).parent / 'true'}"
+
+    (row,) = sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*FAST, *options]))
+
+    assert row["clips"] and row["note"] == "no clip has the labels to train on" and not row["measures"]
+
+
+@pytest.mark.slow
 def test_sweep_skips_training_for_settings_that_select_the_same_clips_or_none(out: str, tmp_path: Path) -> None:
     recipe = sweep_recipe("default", [*FAST, "strictness=[1,0.9,1000000]", f"held_out={Path(out).parent / 'true'}"])
 
