@@ -37,7 +37,8 @@ def check(
         if not data.stream.has_labels(phase.stage.needs(recipe.model)):
             raise InputError(
                 f"{overview.describe_missing_labels(phase.stage)} Leave phase {phase.index} out of `phases`, or train "
-                "on other clips. `worldreel clips` shows which labels each clip of a dataset has."
+                "on other clips. `worldreel config train --recipe NAME` prints a recipe file to edit, and `worldreel "
+                "clips` shows which labels each clip of a dataset has."
             )
 
     # `finetune` takes over its base's value, which the user has not asked for.
