@@ -248,7 +248,9 @@ def test_sweep_goes_on_after_a_setting_that_leaves_clips_but_no_labels(out: str,
 
     (row,) = sweep.sweep(out, str(tmp_path), sweep_recipe("default", [*FAST, *options]))
 
-    assert row["clips"] and row["note"] == "no clip has the labels to train on" and not row["measures"]
+    assert row["clips"]
+    assert row["note"] == "no clip has the labels to train on"
+    assert not row["measures"]
 
 
 @pytest.mark.slow
