@@ -99,6 +99,12 @@ def hash_content(uri: str) -> str:
     return digest.hexdigest()
 
 
+def list_images(uri: str) -> dict[int, str]:
+    """Returns the URI of each posed image of a capture, by its frame number."""
+    shots, _ = _number_views(uri, _read_views(uri))
+    return {number: view.image for shot in shots for number, view in shot.items()}
+
+
 def _read_views(uri: str) -> list[View]:
     has_transforms = files.exists(files.join(uri, capture_transforms.NAME))
     return capture_transforms.read(uri) if has_transforms else capture_colmap.read(uri)

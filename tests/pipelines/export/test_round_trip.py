@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 import pytest
 
-from tests.support import shot
+from tests.support import label_writers, shot
 from tests.support.command import terminal_output
 from tests.support.labeled_videos import SIZE, annotate, ground_truth, index_rows, only_clip
 from tests.support.miniatures import imported
@@ -128,3 +128,32 @@ def test_times_that_do_not_fit_the_frames_of_an_npz_file_are_refused(tmp_path: P
 
     with pytest.raises(InputError, match="`seconds`"):
         ExportedTimes(None).restore(clip, Entry(uri=str(tmp_path / "a.npz")))
+
+
+def export_with_uneven_times(name: str, folder: Path) -> AnnotatedClip:
+    clip = ground_truth().with_(source_map=replace(SourceMap.centered(SIZE, SIZE), seconds=SECONDS), fps=6.4)
+    export(clip, name, folder)
+    return clip
+
+
+def test_frames_of_an_exported_capture_keep_their_times_if_others_are_deleted(tmp_path: Path) -> None:
+    clip = export_with_uneven_times("nerfstudio", tmp_path)
+    folder = tmp_path / "to" / clip.id
+    transforms = json.loads((folder / "transforms.json").read_text())
+    (folder / transforms["frames"].pop(1)["file_path"]).unlink()
+    (folder / "transforms.json").write_text(json.dumps(transforms))
+
+    restored = ExportedTimes(None).restore(ground_truth(4), Entry(uri=str(folder), dataset="capture"))
+
+    assert restored.uneven_seconds == pytest.approx([0, 0.25, 0.5, 0.625])
+
+
+def test_a_trimmed_video_does_not_get_the_times_of_its_export(tmp_path: Path) -> None:
+    clip = export_with_uneven_times("realestate10k", tmp_path)
+    path = tmp_path / "to" / "video_clips" / f"{clip.id}.mp4"
+    entry = Entry(uri=str(path))
+    assert ExportedTimes(None).restore(ground_truth(4), entry).uneven_seconds == pytest.approx(SECONDS[:4])
+
+    label_writers.write_mp4(path, clip.rgb[1:], 8)
+    with pytest.raises(InputError, match="has 4 frames, but was exported with 5"):
+        ExportedTimes(None).restore(ground_truth(4), entry)
