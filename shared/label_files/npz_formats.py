@@ -25,7 +25,7 @@ _MEGASAM_DEPTH_RANGE = (float(np.float16(0.001)), 100.0)
 """MegaSaM clamps its depth to this range, so both ends mean that the depth is unknown."""
 _MASK_ARRAYS = ("instances", "masks", "sky")
 _KNOWN_ARRAYS = {
-    *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames", "seconds"),
+    *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames"),
     *npz_frames.ARRAY_NAMES,
     *_MASK_ARRAYS,
 }
@@ -160,8 +160,10 @@ def open_export(arrays: NpzFile) -> LabelFile:
             scene_flow[stride] = maps
 
     masks = _ExportedMasks(arrays, count) if arrays.names.intersection(_MASK_ARRAYS) else None
-    unknown = _MaskArray(arrays, "unknown", count) if masks and "unknown" in arrays.names else None
-    optional_maps = filter(None, (unknown, *scene_flow.values()))
+    unknown = _MaskArray(arrays, "unknown", count) if masks and _count_axes(arrays, "unknown") == 3 else None
+    optional_names = [name for maps in filter(None, (unknown, *scene_flow.values())) for name in maps.names]
+    if _has_frame_times(arrays):
+        optional_names.append("seconds")
 
     scale_source = arrays.read_scalar("scale_source")
     if scale_source is not None and scale_source not in SCALE_SOURCES:
@@ -172,7 +174,7 @@ def open_export(arrays: NpzFile) -> LabelFile:
         masks=masks,
         unknown=unknown,
         scene_flow=scene_flow,
-        unread=sorted(arrays.names.difference(_KNOWN_ARRAYS, *(maps.names for maps in optional_maps))),
+        unread=sorted(arrays.names.difference(_KNOWN_ARRAYS, optional_names)),
         phrases={_SKY_ID: SKY},
         fps=npz_frames.read_fps(arrays),
         caption=read_export_caption(arrays),
@@ -187,13 +189,22 @@ def read_export_caption(arrays: NpzFile) -> str:
 
 def read_export_seconds(arrays: NpzFile) -> Float64[np.ndarray, " N"] | None:
     """Reads the time of each frame of an exported npz file, or returns None if the file states no times."""
-    if "seconds" not in arrays.names:
+    if not _has_frame_times(arrays):
         return None
     count = arrays.read_header(npz_frames.find_frames(arrays)).shape[0]
     shape = arrays.read_header("seconds").shape
     if shape != (count,):
         raise InputError(f"{arrays.uri}: `seconds` has the shape {shape}, expected one time for each of {count} frames")
     return arrays.read("seconds").astype(np.float64)
+
+
+def _has_frame_times(arrays: NpzFile) -> bool:
+    """Tells whether a file has frames and a list of `seconds`. Other tools use that name for a video's duration."""
+    return _count_axes(arrays, "seconds") == 1 and not arrays.names.isdisjoint(npz_frames.ARRAY_NAMES)
+
+
+def _count_axes(arrays: NpzFile, name: str) -> int:
+    return len(arrays.read_shape(name) or ()) if name in arrays.names else 0
 
 
 def read_export_cameras(arrays: NpzFile) -> tuple[Float64[np.ndarray, "N 4 4"], Float64[np.ndarray, "N 4"]]:

@@ -19,6 +19,7 @@ from worldreel.pipelines.sources.imports.frame_times import ExportedTimes
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
+from worldreel.shared.label_files import open_labels
 from worldreel.shared.source_map import SourceMap
 
 SOURCES = {"npz": "npz:{}", "vipe": "vipe:{}", "nerfstudio": "capture:{}"}
@@ -157,3 +158,19 @@ def test_a_trimmed_video_does_not_get_the_times_of_its_export(tmp_path: Path) ->
     label_writers.write_mp4(path, clip.rgb[1:], 8)
     with pytest.raises(InputError, match="has 4 frames, but was exported with 5"):
         ExportedTimes(None).restore(ground_truth(4), entry)
+
+
+def test_other_arrays_with_the_names_seconds_and_unknown_are_reported_as_unread(tmp_path: Path) -> None:
+    clip = ground_truth()
+    path = str(tmp_path / "a.npz")
+    arrays = {"poses": clip.cameras.world_from_cam, "intrinsics": clip.cameras.intrinsics, "masks": clip.motion.dynamic}
+
+    np.savez(path, video=clip.rgb, seconds=0.625, unknown=np.zeros(5), **arrays)
+    assert open_labels(path).unread == ["seconds", "unknown"]
+    assert ExportedTimes(None).restore(clip, Entry(uri=path)) is clip
+
+    np.savez(path, seconds=SECONDS, **arrays)
+    assert open_labels(path).unread == ["seconds"]
+
+    np.savez(path, video=clip.rgb, seconds=SECONDS, unknown=clip.motion.dynamic, **arrays)
+    assert not open_labels(path).unread
