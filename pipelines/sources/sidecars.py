@@ -102,16 +102,25 @@ def apply(
                 pending.append((entry, origin_by_uri, futures))
 
             for entry, origin_by_uri, futures in pending:
-                if _has_lost_value(entry, dict(zip(origin_by_uri, futures)), left_out):
+                overriding_origin = "*.txt" if prefers_text_files and not entry.tag else None
+                needed = {
+                    uri: future
+                    for (uri, origin), future in zip(origin_by_uri.items(), futures)
+                    if _is_json(uri) or not entry.caption or origin == overriding_origin
+                }
+                if _has_lost_value(entry, needed, left_out):
                     continue
                 for (uri, origin), future in zip(origin_by_uri.items(), futures):
-                    sidecar = future.result()
+                    sidecar = None if isinstance(future.exception(), _LostValueError) else future.result()
                     if sidecar is None:
                         left_out.add_unread_metadata(entry.uri, {origin: uri})
                     else:
-                        replaces_caption = prefers_text_files and not entry.tag and origin == "*.txt"
-                        entry = _fill_in(entry, sidecar, origin, replaces_caption=replaces_caption)
+                        entry = _fill_in(entry, sidecar, origin, replaces_caption=origin == overriding_origin)
                 yield entry
+
+
+def _is_json(uri: str) -> bool:
+    return uri.lower().endswith(".json")
 
 
 def _has_lost_value(entry: Entry, sidecars: Mapping[str, Future[Entry | None]], left_out: LeftOut) -> bool:
@@ -149,7 +158,7 @@ def _read_sidecar(uri: str, video: str) -> Entry | None:
     invalid file, it warns and returns None. For unrelated data, it warns and returns an entry with only the URI.
     """
     folder = uri.rpartition("/")[0]
-    is_json = uri.lower().endswith(".json")
+    is_json = _is_json(uri)
     try:
         return _read_metadata(uri, video) if is_json else _read_text_file(uri, video)
     except (_LostValueError, tables.EncodingError) as error:
@@ -184,9 +193,10 @@ def _read_text_file(uri: str, video: str) -> Entry:
     try:
         content = tables.read_text(uri, _MAX_CAPTION_BYTES)
     except InputError:
-        if _begins_like_pose_file(uri):  # its video must fail, instead of getting estimated cameras
-            return Entry(uri=video, label_file=uri)
-        raise
+        # A pose file may be large. If it is damaged, its video must fail, instead of getting estimated cameras.
+        content = _read_start(uri)
+        if not (label_files.is_realestate10k_text(content) or label_files.is_pose_text(content)):
+            raise
 
     text, label_file = classify_text(content, uri)
     if sum(line.strip().lower().endswith(frame_folder.SUFFIXES) for line in text.splitlines()) > 1:
@@ -194,11 +204,10 @@ def _read_text_file(uri: str, video: str) -> Entry:
     return Entry(uri=video, caption=rows.check_caption(uri, text), label_file=label_file)
 
 
-def _begins_like_pose_file(uri: str) -> bool:
-    """Tells whether a file that is large, or is not valid text, is a RealEstate10K file."""
+def _read_start(uri: str) -> str:
+    """Returns what is readable at the start of a file that is large, or is not valid text."""
     with files.open_input(uri) as file:
-        start = file.read(_START_BYTES)
-    return label_files.is_realestate10k_text(tables.decode_leniently(start))
+        return tables.decode_leniently(file.read(_START_BYTES))
 
 
 def _read_metadata(uri: str, video: str) -> Entry:

@@ -46,3 +46,13 @@ def test_video_is_left_out_if_the_json_beside_it_is_not_utf8(tmp_path: Path) -> 
 
     assert [(Path(entry.uri).name, entry.split) for entry in listing] == [("b.mp4", "test")]
     assert "save the file as UTF-8" in listing.left_out_table().decode()
+
+
+def test_text_file_that_gives_no_caption_may_have_any_encoding(tmp_path: Path) -> None:
+    (tmp_path / "metadata.csv").write_text("file_name,caption\na.mp4,A bar\nb.mp4,\n")
+    trajectory = "# trajectoire générée\n" + "".join(f"{time} 0 0 0 0 0 0 1\n" for time in range(5))
+    for name, text in {"a": "A café", "b": trajectory}.items():
+        (tmp_path / f"{name}.mp4").write_bytes(name.encode())
+        (tmp_path / f"{name}.txt").write_text(text, "cp1252")
+
+    assert [entry.caption for entry in sources.entries(str(tmp_path))] == ["A bar", ""]

@@ -41,3 +41,8 @@ def test_a_large_file_of_poses_is_still_the_label_file(tmp_path: Path) -> None:
     lines = (f"{33333 * number} 0.5 0.9 0.5 0.5 0 0 1 0 0 0 0 1 0 0 0 0 1 0\n" for number in range(10_000))
     entry = read_entry(tmp_path, "https://www.youtube.com/watch?v=x\n" + "".join(lines))
     assert entry.label_file == str(tmp_path / "walk.txt")
+
+
+def test_a_large_trajectory_is_recognized_as_poses(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    read_entry(tmp_path, "".join(f"{number / 100} 1.35 0.63 1.63 0 0 0 1\n" for number in range(20_000)))
+    assert "To import a TUM or KITTI trajectory" in caplog.text
