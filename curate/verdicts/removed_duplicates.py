@@ -8,14 +8,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ...shared import shards
-from ...shared.shards import removals
+from ...shared.shards import removals, replaced
 from ...shared.shards.selection import DUPLICATE_OF, DUPLICATE_OF_REMOVED, has_selection, iter_row_groups
 
 
 def read(dataset_folder: str) -> dict[str, str]:
     """Finds the clips that `curate` has marked as duplicates of a clip that the user removed from the dataset.
 
-    Returns {ID of the duplicate: ID of the removed clip}. Removed clips that were added again do not count.
+    Returns {ID of the duplicate: ID of the removed clip}. Removed clips that were added again do not count, nor
+    do those that were superseded by a corrected version.
     """
     if not has_selection(dataset_folder):
         return {}
@@ -33,7 +34,7 @@ def read(dataset_folder: str) -> dict[str, str]:
     if not originals:
         return {}
 
-    absent = set(originals.values())
+    absent = set(originals.values()) - replaced.find_ids(dataset_folder, originals.values())
     for table in shards.iter_index(dataset_folder, ["clip_id"]):
         absent.difference_update(table["clip_id"].to_pylist())
     return {duplicate: original for duplicate, original in originals.items() if original in absent}

@@ -14,18 +14,21 @@ from ...shared.files import stamps, url_secrets
 from ...shared.output import Output, kinds
 from ...shared.process import messages, terminal
 from ...shared.process.terminal import number
-from ...shared.shards import absent, current, selection, undecided
+from ...shared.shards import absent, current, replaced, selection, undecided
 from ...shared.shards.removals import clip_ids as read_removed_ids
 from ..dataset import journal
 from ..dataset.progress import Progress
 from ..sources import Entry
 from ..sources.lists import with_stamps
 from . import folder, incomplete, publications, removed
+from .changes import MISSING
+from .earlier_footage import is_earlier
 from .edit import DatasetEdit
 from .hashes import VideoHashCache
 from .removed import Blocklist, Removal
 from .removed_footage import RemovedFootage
 from .stored import DatasetContents, StoredRow, StoredVideo
+from .superseded import find_superseded
 
 _MAX_SHOWN = 20
 """The number of removed videos that the command lists."""
@@ -42,6 +45,8 @@ class _Matches:
     """Single clips, each with its video."""
     names: set[str] = field(default_factory=set)
     """The names that matched something."""
+    superseded: list[StoredVideo] = field(default_factory=list)
+    """The outdated videos and time ranges among them whose footage stays usable in its corrected version."""
 
 
 def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, dry_run: bool = False) -> None:
@@ -59,6 +64,9 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         raise InputError(f"{listed or out}: there is nothing to remove. Give the paths of videos or the IDs of clips.")
     if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: was not written by worldreel annotate, so no clips can be removed from it")
+
+    is_missing_list = listed is not None and files.absolute(listed) == files.join(out, MISSING)
+    missing_names = set(names) - typed_names if is_missing_list else set[str]()
 
     with contextlib.ExitStack() as locks:
         # Both locks come first, because a removal holds from the moment it is logged.
@@ -82,17 +90,21 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
             rows += incomplete.drop_videos(stored, edit, matches.videos)
         else:
             absent.check_whole(current.list_shards(stored.folder))
-        num_already_removed = _count_already_removed(out, [name for name in names if name not in matches.names])
+        known_names = matches.names | replaced.find_ids(out, missing_names)  # superseded ranges are not logged
+        num_already_removed = _count_already_removed(out, [name for name in names if name not in known_names])
         num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
         videos = list(dict.fromkeys(video.entry.uri for video in matches.videos))
 
-        footage = RemovedFootage(stored, rows)
-        copies = footage.find_copies()
+        removed_ids = {row["clip_id"] for row in rows}
+        matches.superseded = find_superseded(stored, _list_outdated(stored, matches, missing_names), removed_ids)
+        superseded_ids = {row["clip_id"] for video in matches.superseded for row in stored.clips(video)}
+        footage = RemovedFootage(stored, [row for row in rows if row["clip_id"] not in superseded_ids])
+        copies = {copy: original for copy, original in footage.find_copies().items() if copy not in removed_ids}
 
         if not dry_run:
             _prepare_removal(edit, stored, matches, footage)
-            with _updating_selection(curation, {row["clip_id"] for row in rows}, copies):
-                publications.clear_hub_copies(out, {row["clip_id"] for row in rows})
+            with _updating_selection(curation, removed_ids, copies):
+                publications.clear_hub_copies(out, removed_ids)
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
                 DatasetContents(target).count_again()  # an unfinished dataset is counted when it resumes
@@ -112,10 +124,17 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
             "Run `worldreel annotate` to label the remaining videos of those shards again."
         )
 
+    if matches.superseded:
+        path = undecided.path_of(matches.superseded[0].entry.uri)
+        messages.warning(
+            f"The present clips of a corrected video or time range show the same footage, and stay usable ({path}). "
+            "To delete the footage completely, remove that path too."
+        )
     if copies:
         messages.warning(
             f"The same footage is also in {number(len(copies), 'other clip')}, such as {min(copies)}. Such clips are "
-            "left out from now on, but not deleted. To delete the footage completely, remove them too."
+            "left out from now on, but not deleted. To delete the footage completely, remove them too. "
+            "To use one anyway, mark it as `keep` in the report of `curate`."
         )
 
     _warn_of_copies(out)
@@ -164,6 +183,15 @@ def _find_matches(stored: DatasetContents, names: list[str]) -> _Matches:
                 else:
                     matches.clips.append((video, row))
     return matches
+
+
+def _list_outdated(stored: DatasetContents, matches: _Matches, missing_names: set[str]) -> list[StoredVideo]:
+    """Returns the matched earlier versions of changed files, and the time ranges that missing.txt names as a whole."""
+    ranges = dict.fromkeys(video for video, _ in matches.clips if video.entry.tag)
+    return [
+        *(video for video in matches.videos if is_earlier(video.entry)),
+        *(video for video in ranges if missing_names.issuperset(row["clip_id"] for row in stored.clips(video))),
+    ]
 
 
 def _check_earlier_footage(stored: DatasetContents, names: list[str]) -> None:
@@ -234,17 +262,18 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
     """Adds the deletion of the matched videos and clips to `edit`, a pending change of the dataset.
 
     It also lists them in the blocklist `removed.jsonl` at once, before anything is deleted, so that no reader
-    delivers them, and they are never labeled again.
+    delivers them, and they are never labeled again. Superseded clips count as replaced, so their footage is not barred.
     """
     hashes = VideoHashCache(stored.out)
     removals = list[Removal]()
+    superseded = set(matches.superseded)
     for video in (*matches.videos, *(video for video, _ in matches.clips)):
         url_secrets.remember(video.entry.signed)
 
     # A video is blocked by its hash: both the one that was labeled, and the one that its file has now.
     entries = (Entry(uri=video.entry.uri, dataset=video.entry.dataset) for video in matches.videos)
     for video, current_entry in zip(matches.videos, with_stamps(entries)):
-        edit.drop_video(video, is_removed=True)
+        edit.drop_video(video, is_removed=video not in superseded)
         stored_sha256 = stored.sha256(video)
         size_by_hash = {stored_sha256: _size(video.entry)} if stored_sha256 else {}
         may_have_changed = not stored_sha256 or current_entry.stamp != video.entry.stamp
@@ -254,12 +283,18 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
         for sha256, size in (size_by_hash or {None: None}).items():
             removals.append(Removal(video=current_entry.uri, sha256=sha256, size=size, clips=clips))
 
+    # A superseded time range is not blocked, because its corrected version has the same frames.
+    for video in superseded.difference(matches.videos):
+        edit.drop_video(video)
+
     # A clip is blocked by its frame range, with an exception for the existing clips that overlap it.
     rows_by_uri: dict[str, list[StoredRow]] = {video.entry.uri: [] for video, _ in matches.clips}
     for video in stored.videos():
         if video.entry.uri in rows_by_uri:  # one file may be listed with several time ranges
             rows_by_uri[video.entry.uri] += (row for row in stored.rows(video) if row["first_frame"] is not None)
     for video, row in matches.clips:
+        if video in superseded:
+            continue
         edit.drop_clips(video, [row])
         sha256 = stored.sha256(video) or hashes.read(video.entry)
         removal = Removal(

@@ -274,6 +274,56 @@ def test_remove_does_not_guess_which_video_a_changed_path_means(source: Path, ou
     assert old_ids.isdisjoint(living.ids_in_tars(out))
 
 
+def allowed_ids(out: Path, **options) -> set[str]:
+    living.curate(out, **options)
+    return {
+        row["clip_id"] for row in selection.read_selection(out, ["clip_id", "allowed"]).to_pylist() if row["allowed"]
+    }
+
+
+def test_removing_earlier_versions_leaves_the_corrected_one_usable_with_their_drops(
+    source: Path, out: Path, old_ids: set[str]
+) -> None:
+    (drop_list := out.with_name("drop.txt")).write_text(living.clips(out)["a", 0][0])
+    for correction in (b"x", b"y"):
+        (source / "a.mp4").write_bytes(living.footage(0)[:-1] + correction)
+        run_annotate(source, out, changed="keep")
+    run_annotate(source, out)
+    living.curate(out)
+
+    remove(str(out), listed=str(out / "missing.txt"))
+
+    assert old_ids.isdisjoint(living.ids_in_tars(out))
+    assert allowed_ids(out) == living.ids_in_tars(out) == ids_of(out, "a.mp4") | ids_of(out, "b.mp4")
+    assert allowed_ids(out, drop_list=str(drop_list)) == ids_of(out) - {living.clips(out)["a", 0][0]}
+
+
+def test_removing_an_earlier_card_bars_its_copies(source: Path, out: Path) -> None:
+    (source / "copy.mp4").write_bytes(living.footage(0)[:-1] + b"x")
+    change(source, out)
+
+    remove(str(out), [earlier_name(out)])
+
+    assert allowed_ids(out) == ids_of(out, "a.mp4") | ids_of(out, "b.mp4")
+
+
+@pytest.mark.parametrize("by_id", [False, True])
+def test_missing_list_leaves_a_corrected_time_range_usable(source: Path, tmp_path: Path, by_id: bool) -> None:
+    out = tmp_path / "out"
+    for time_range in ("0,0.75", "0.125,0.875"):
+        (listed := source / "list.csv").write_text(f"video,start,end\na.mp4,{time_range}\n")
+        run_annotate(listed, out)
+
+    for _ in range(2):  # an interrupted command is repeated
+        if by_id:
+            remove(str(out), (out / "missing.txt").read_text().split())
+        else:
+            remove(str(out), listed=str(out / "missing.txt"))
+
+    (present_id,) = living.ids_in_tars(out)
+    assert allowed_ids(out) == (set() if by_id else {present_id})
+
+
 def test_lost_index_is_not_rebuilt_from_a_changed_video(source: Path, out: Path, old_ids: set[str]) -> None:
     next(out.glob("shards/*.parquet")).unlink()
     living.put(source, a=2)
