@@ -13,6 +13,9 @@ from ..process import heartbeat
 
 _HEADER = struct.Struct("<4sI")
 _NAME = re.compile(rb"[\w ]{4}")
+_FRAME_LIST = re.compile(rb"LIST.{4}movi", re.DOTALL)
+"""Matches the header of the list that holds the chunks of the frames and the sound."""
+_SEARCHED_BYTES = 1 << 20
 
 
 def count_before_hole(uri: str, packet_offsets: Sequence[int]) -> int:
@@ -20,8 +23,9 @@ def count_before_hole(uri: str, packet_offsets: Sequence[int]) -> int:
 
     `packet_offsets` says where the data of each video packet begins in the file, which is after its chunk's header.
     """
-    offset = max(packet_offsets[0] - _HEADER.size, 0)
     with files.explain_errors(uri, "read"), files.open_input(uri) as file:
+        frame_list = _FRAME_LIST.search(file.read(min(packet_offsets[0], _SEARCHED_BYTES)))
+        offset = frame_list.end() if frame_list else max(packet_offsets[0] - _HEADER.size, 0)
         file.seek(offset)
         while len(header := file.read(_HEADER.size)) == _HEADER.size:
             heartbeat.report_progress()

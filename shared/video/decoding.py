@@ -154,7 +154,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
             identity=hashlib.blake2b(f"{known_as} {packets.digest.hexdigest()}".encode(), digest_size=16).hexdigest(),
             sequential=not is_indexed,
             has_decoding_times=is_indexed and _has_decoding_times(uri, stream, packets.pts),
-            has_timestamps=is_indexed,
+            has_timestamps=is_indexed and container.format.name not in _RAW_STREAMS,
             first_unlocated=_find_first_unlocated(uri, stream, packets) if container.format.name == "avi" else None,
             start_seconds=start_seconds,
             decoder=decoder if is_plain else "pyav",

@@ -34,7 +34,7 @@ class Video:
     The sorted timestamps are right, but a decoded frame may carry that of a neighbor. So frames are counted.
     """
     has_timestamps: bool = True
-    """Whether the file gives each frame a timestamp of its own. Otherwise `pts` is evenly spaced."""
+    """Whether the file gives each frame a timestamp of its own. Otherwise `pts` comes from counting them."""
     first_unlocated: int | None = None
     """The first frame that cannot be read, because the file has lost an unknown number of frames at that place."""
     unused: str = ""

@@ -75,6 +75,8 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
         show(Thumbnail(number, seconds, size, is_first, *shrink(frame), as_announced))
         has_plain_colors = has_plain_colors and colors.is_plain(frame)
 
+    if video.first_unlocated is not None and not timestamps:
+        raise InputError(add_damage_advice(video, f"{video.uri}: is damaged at its start"))
     if not timestamps:
         raise InputError(f"{video.uri}: not one frame can be decoded. The file is damaged, or is not a video.")
     scanned = replace(_with_times(video, timestamps), lost=tuple(lost), num_leading=0)
@@ -96,6 +98,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     shrink = colors.ThumbnailMaker(SCAN_PIXELS, video.rotation, video.is_mirrored)
     seconds = video.seconds
     located = range(wanted.start, min(wanted.stop, count_located(video)))
+    may_seek = video.is_seekable and not video.ends_at_damage  # a seek would not notice damage before the range
     last = wanted.start - 1
     size = None
     num_shown = 0
@@ -115,7 +118,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
     if video.is_folder:
         for number, frame in read_images(video, wanted):
             take(number, frame)
-    elif located and not (video.is_seekable and decoding.decode_window(video.uri, video.pts, located, take)):
+    elif located and not (may_seek and decoding.decode_window(video.uri, video.pts, located, take)):
         for count, frame in count_frames(video):
             number = int(np.searchsorted(video.pts, frame.pts or 0)) if video.is_seekable else count
             if number >= located.stop:

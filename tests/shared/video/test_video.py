@@ -576,6 +576,37 @@ def test_scan_of_a_raw_stream_ends_at_damage(write: Write) -> None:
     assert "encode the video again" in scanned.unused
 
 
+@pytest.mark.parametrize(("codec", "container_format"), [("mpeg2video", "mpeg2video"), ("mpeg4", "m4v")])
+def test_timestamps_that_are_made_up_for_a_raw_stream_locate_no_damage(
+    tmp_path: Path, codec: str, container_format: str
+) -> None:
+    path = tmp_path / "raw"
+    with av.open(str(path), "w", format=container_format) as container:
+        stream = container.add_stream(codec, rate=24, height=64, width=96)
+        for number in range(40):
+            container.mux(stream.encode(av.VideoFrame.from_ndarray(videos.pattern(number, 64, 96), format="rgb24")))
+        container.mux(stream.encode())
+    assert video.scan_range(video.probe(str(path)), range(25, 40), lambda thumbnail: None).unused == ""
+
+    with av.open(str(path)) as container:
+        middles = [packet.pos + packet.size // 2 for packet in container.demux() if packet.pos is not None]
+    data = path.read_bytes()
+    path.write_bytes(data[: middles[14]] + bytes(middles[19] - middles[14]) + data[middles[19] :])
+    probed = video.probe(str(path))
+
+    assert [identify_frame(rgb) for _, rgb in video.frames(probed)] in (list(range(13)), list(range(14)))
+    with pytest.raises(InputError, match="encode the video again"):
+        video.scan_range(probed, range(25, 30), lambda thumbnail: None)
+
+
+def test_nothing_is_read_if_the_first_chunks_of_an_avi_are_lost(write: Write) -> None:
+    path = write("mpeg4.avi")
+    videos.blank_chunks(path, 0, 8)
+
+    with pytest.raises(InputError, match="encode the video again"):
+        video.scan(video.probe(str(path)), lambda thumbnail: None)
+
+
 @pytest.mark.parametrize("kind", ["h264_b_frames.avi", "mpeg4.avi", "mpeg4_b_frames.avi"])
 @pytest.mark.parametrize("num_lost", [1, 8])
 def test_nothing_is_read_after_lost_chunks_of_an_avi(write: Write, kind: str, num_lost: int) -> None:
