@@ -327,6 +327,8 @@ def _add_listed_fps(entry: Entry, row: tables.Row) -> Entry:
     """Adds a row's frame rate to the entry of a video file, which is compared with it once the file is opened."""
     if entry.fps or ("start_frame" in ranges.read_range(row) and not entry.has_frame_range):
         return entry  # a range of all frames is the same at any rate
+    if {"first_frame", "last_frame"} <= row.cells.keys() and row.cells.keys() & {"clip_id", "num_frames"}:
+        return entry  # a row of a dataset's index has the rate of its clip, but the frame numbers of the video
     try:
         return replace(entry, listed_fps=read_fps(row, columns_of(row)))
     except InputError:

@@ -81,6 +81,14 @@ def test_frame_range_is_counted_at_the_rate_of_its_row(tmp_path: Path) -> None:
     assert select_frames(path, start_frame=0, end_frame=-1, fps=30) == range(NUM_FRAMES)
 
 
+def test_rate_in_a_row_of_the_index_is_that_of_the_clip_and_not_of_its_frame_range(tmp_path: Path) -> None:
+    path = write_video(tmp_path / "a.mp4", fps=60)
+
+    assert select_frames(path, first_frame=6, last_frame=22, num_frames=5, fps=15) == range(6, 23)
+    assert select_frames(path, first_frame=6, last_frame=22, clip_id="0a", fps=15) == range(6, 23)
+    assert select_frames(path, first_frame=6, last_frame=22, fps=30) == range(12, 46)
+
+
 @pytest.mark.parametrize("cells", [{}, {"start": 1}])
 def test_rate_that_contradicts_the_video_is_refused_without_a_frame_range(tmp_path: Path, cells: dict) -> None:
     with pytest.raises(InputError, match="has 25 fps, but its column fps says 24"):
@@ -112,6 +120,27 @@ def test_new_rate_in_a_list_replaces_clips_only_if_it_selects_other_frames(tmp_p
 
     assert annotate("") == annotate("8")
     assert annotate("4")[0] == 10
+
+
+@pytest.mark.slow
+def test_rate_that_was_never_recorded_is_compared_once_a_missing_video_is_back(tmp_path: Path) -> None:
+    """Earlier releases recorded no rate for a video file, so their unchanged lists look as if it had been added."""
+    path = quick.video(tmp_path / "a.mp4", 0, frames=20)
+
+    def annotate(fps: str) -> int:
+        (tmp_path / "list.csv").write_text(f"video,start_frame,end_frame,fps\na.mp4,5,10,{fps}\n")
+        run_annotate(tmp_path / "list.csv", tmp_path / "out")
+        return min(int(clip.frames[0]) for clip in shards.read_clips(str(tmp_path / "out")))
+
+    assert annotate("") == 5
+    path.rename(tmp_path / "away")
+    assert annotate("4") == 5
+    (tmp_path / "away").rename(path)
+    assert annotate("4") == 10
+
+    path.unlink()
+    with pytest.raises(InputError, match="could not get a new calibration or frame rate"):
+        annotate("8")
 
 
 def test_row_that_failed_for_its_rate_is_labeled_once_it_is_corrected(tmp_path: Path) -> None:
