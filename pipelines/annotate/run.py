@@ -123,6 +123,8 @@ def annotate(
         summary = _summarize(target, progress, listing, recipe, out, can_redo=not source_changes.missing)
         if limit is None:  # the videos after a trial may give clips
             earlier_recipe.forget_if_all_skipped(progress)
+        else:
+            summary = replace(summary, rows_of_trial=listing.num_listed + summary.bad_rows)
         for written_folder in (dataset_folder, folders.shards, target.uri("manifest")):
             files.sweep(written_folder)  # partial files of killed workers and schedulers
 

@@ -44,6 +44,8 @@ class Summary:
     out: str
     bad_rows: int = 0
     """The rows of a list that could not be read. They have no row in the index."""
+    rows_of_trial: int = 0
+    """With a limit on the videos, the number of rows that were read. The bad rows may be any of those."""
     leftover_note: str = ""
     """The text of `describe_leftover`."""
     formats: list[tuple[str, str]] = field(default_factory=list, compare=False)
@@ -97,8 +99,10 @@ class Summary:
         caption or embedding, counts as a failed clip. Skipped clips do not count at all.
         """
         unlabeled_clips = self.failed - self.videos_failed
+        bad_videos = 0 if self.rows_of_trial else self.bad_rows
         counts = {
-            "video": (self.videos_failed + self.bad_rows, self.videos + self.bad_rows),
+            "video": (self.videos_failed + bad_videos, self.videos + bad_videos),
+            "row": (self.bad_rows - bad_videos, self.rows_of_trial),
             "clip": (unlabeled_clips + undescribed_clips, unlabeled_clips + self.annotated),
         }
         shares = [

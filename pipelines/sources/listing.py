@@ -308,7 +308,7 @@ class Listing:
         self._cache_file = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._cache_file.raw.close)  # the buffer would seek, also in a forked process
-        self._num_cached = 0
+        self.num_listed = 0
         self._unlisted_entries: Iterator[Entry] | None = None
         self.left_out = LeftOut()
         self._is_complete = False
@@ -337,7 +337,7 @@ class Listing:
         """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._unlisted_entries is None:
             self.left_out = LeftOut()
-            self._unlisted_entries = itertools.islice(self._start_listing(self.left_out), self._num_cached, None)
+            self._unlisted_entries = itertools.islice(self._start_listing(self.left_out), self.num_listed, None)
         return self._iterate_entries()
 
     def _start_listing(self, left_out: LeftOut) -> Iterator[Entry]:
@@ -356,7 +356,7 @@ class Listing:
         """Yields all input videos: first those that are cached already, and then the rest as they are found."""
         offset = 0
         for num_read in itertools.count():
-            if num_read < self._num_cached:
+            if num_read < self.num_listed:
                 self._cache_file.seek(offset)
                 entry = Entry(**json.loads(self._cache_file.readline()))
             else:
@@ -379,7 +379,7 @@ class Listing:
         if entry is not None:
             self._cache_file.seek(0, os.SEEK_END)
             self._cache_file.write(json.dumps(entry.to_json()).encode() + b"\n")
-            self._num_cached += 1
+            self.num_listed += 1
         return entry
 
 

@@ -12,6 +12,7 @@ from tests.support.command import KNOWN_FOCAL, TINY, terminal_output
 from tests.support.curation import row, write
 from tests.support.miniatures import drawing
 from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 from worldreel.pipelines import recipes
 from worldreel.pipelines.annotate import options, pools
 from worldreel.pipelines.annotate.summary import Summary
@@ -49,6 +50,20 @@ def test_one_percent_of_the_videos_and_of_the_clips_may_fail(counts: dict, undes
     summary = Summary(**{"screened": 0, "failed": 0} | counts, videos_partly_used=0, out="out")
     with pytest.raises(InputError, match=f"^out: {refused} failed") if refused else contextlib.nullcontext():
         summary.refuse_many_failures(undescribed)
+
+
+@pytest.mark.parametrize(("num_rows", "refused"), [(99, ""), (98, "1 of 99 rows")])
+def test_bad_rows_of_a_trial_are_compared_with_all_rows_that_were_read(
+    tmp_path: Path, num_rows: int, refused: str
+) -> None:
+    quick.video(tmp_path / "a.mp4", 0, frames=5)
+    rows = "".join(f"a.mp4,0,{end}\n" for end in range(5, 5 + num_rows))
+    (tmp_path / "list.csv").write_text(f"video,start_frame,end_frame\na.mp4,5,1\n{rows}")
+
+    summary = run_annotate(tmp_path / "list.csv", tmp_path / "out", limit=1)
+
+    with pytest.raises(InputError, match=f": {refused} failed") if refused else contextlib.nullcontext():
+        summary.refuse_many_failures()
 
 
 def test_annotate_exits_with_1_until_its_failed_video_is_repaired(
