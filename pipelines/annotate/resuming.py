@@ -21,6 +21,8 @@ from .redo import find_conflicts, label_keys
 log = logging.getLogger(__name__)
 
 _REVISIONS = "revisions"
+_CUT_VERSION = 2
+"""Raise it when the same input and options select other frames, so that `--redo` cuts the videos again."""
 
 
 def find_changed_options(dataset_folder: str, recipe: AnnotateRecipe) -> dict[str, tuple[Any, Any]]:
@@ -127,7 +129,8 @@ def _choose_setup(
     """
     tars = Tars(target)
     options = label_options(recipe)
-    versions = recipe.plan.versions()
+    stage_versions = recipe.plan.versions()
+    versions = stage_versions | {"cut": _CUT_VERSION}
     current = tars.current_run
     if current is None:
         return LabelingSetup.of(source, options, versions, label_keys(recipe)), None
@@ -139,7 +142,7 @@ def _choose_setup(
         resumable = [setup for setup in existing if not find_conflicts(setup.recipe, recipe)]
     setup = resumable[0] if resumable else LabelingSetup.of(existing[0].source, options, versions, label_keys(recipe))
 
-    changed_stages = ", ".join(name for name, version in versions.items() if setup.versions.get(name) != version)
+    changed_stages = ", ".join(name for name, version in stage_versions.items() if setup.versions.get(name) != version)
     if changed_stages:
         advice = "Finished clips keep their labels. To update them, add `--redo`."
         log.warning(f"{target.folder} was labeled with other versions of these stages: {changed_stages}. {advice}")

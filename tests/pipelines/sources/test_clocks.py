@@ -14,6 +14,7 @@ from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.annotate.ingest import video_options
 from worldreel.pipelines import sources
+from worldreel.pipelines.annotate import resuming
 from worldreel.shared import shards, video
 from worldreel.shared.errors import InputError
 
@@ -141,6 +142,22 @@ def test_rate_that_was_never_recorded_is_compared_once_a_missing_video_is_back(t
     path.unlink()
     with pytest.raises(InputError, match="could not get a new calibration or frame rate"):
         annotate("8")
+
+
+@pytest.mark.slow
+def test_redo_corrects_a_range_that_was_cut_on_another_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    quick.video(tmp_path / "a.mp4", 0, frames=20)
+    (tmp_path / "list.csv").write_text("video,start,end\na.mp4,0.5,1.1\n")
+
+    def annotate(*, redo: bool) -> list[int]:
+        run_annotate(tmp_path / "list.csv", tmp_path / "out", redo=redo)
+        return [int(clip.frames[0]) for clip in shards.read_clips(str(tmp_path / "out"))]
+
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(resuming, "_CUT_VERSION", 1)
+        earlier_release.setattr(video_options, "from_player_clock", lambda _, start, end: (start + 1, end + 1))
+        assert annotate(redo=False) == [12]
+    assert annotate(redo=True) == [4]
 
 
 def test_row_that_failed_for_its_rate_is_labeled_once_it_is_corrected(tmp_path: Path) -> None:
