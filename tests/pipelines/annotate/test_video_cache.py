@@ -72,3 +72,12 @@ def test_the_cache_gives_what_reading_gives_also_after_the_file_has_changed(tmp_
 
             assert cache.hash_content() == entry.hash_content()
             np.testing.assert_equal(asdict(cache.probe(**options)), asdict(video.probe(entry.uri, **options)))
+
+
+def test_videos_with_the_same_size_and_time_share_nothing(tmp_path: Path) -> None:
+    film = quick.video(tmp_path / "film.mp4", 0, frames=5)
+    os.link(film, tmp_path / "link.mp4")
+
+    for uri in (str(film), str(tmp_path / "link.mp4")):
+        cache = VideoCache(Entry(uri=uri), str(tmp_path / "cache"))
+        assert cache.probe(caption="", licence="").identity == video.probe(uri).identity

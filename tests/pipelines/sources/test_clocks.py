@@ -96,7 +96,7 @@ def test_rate_that_contradicts_the_video_is_refused_without_a_frame_range(tmp_pa
         select_frames(write_video(tmp_path / "a.mp4", fps=25), fps=24, **cells)
 
 
-@pytest.mark.parametrize("fps", [30, 29, 29.97, "30000/1001", 0, "variable"])
+@pytest.mark.parametrize("fps", [30, 29, 29.9, 29.97, "30000/1001", 0, "variable"])
 def test_rounded_or_unknown_rate_changes_nothing(tmp_path: Path, fps: Any) -> None:
     path = write_video(tmp_path / "a.mp4", fps=Fraction(30000, 1001))
 

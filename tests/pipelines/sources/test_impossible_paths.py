@@ -1,6 +1,7 @@
 """A path that can lead to no file costs only its own row of a list, and never counts as trouble with storage."""
 
 import contextlib
+import errno
 import json
 import os
 import socket
@@ -13,6 +14,7 @@ from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.pipelines import sources
 from worldreel.shared import files, shards
+from worldreel.shared.errors import StorageError
 
 RECIPE = quick.recipe(storage_patience_s=0.1, videos_per_shard=64)
 
@@ -85,3 +87,9 @@ def test_a_video_with_the_longest_key_is_labeled(bucket: str, tmp_path: Path) ->
     uri = f"{bucket}/{'a' * 1020}.mp4"
     files.write_whole(uri, quick.video(tmp_path / "short.mp4", 0, frames=5).read_bytes())
     assert run_annotate(uri, tmp_path / "out", RECIPE).annotated == 1
+
+
+@pytest.mark.parametrize("code", [errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV, errno.EACCES])
+def test_an_error_of_a_mount_or_of_permissions_is_trouble_with_storage(code: int) -> None:
+    with pytest.raises(StorageError), files.explain_errors("/mnt/a.mp4", "read"):
+        raise OSError(code, os.strerror(code))

@@ -17,7 +17,7 @@ import pytest
 from tests.support import videos
 from worldreel.shared import files, video
 from worldreel.shared.errors import InputError
-from worldreel.shared.video import decoding
+from worldreel.shared.video import avi_chunks, decoding
 
 COUNT = 72
 H264 = {"preset": "veryfast", "g": "20", "bf": "3"}
@@ -642,6 +642,18 @@ def test_avi_with_dropped_frames_is_read_whole(tmp_path: Path) -> None:
     scanned = video.scan(video.probe(str(path)), lambda thumbnail: None)
 
     assert [identify_frame(rgb) for _, rgb in video.frames(scanned)] == [*range(10), *range(15, 30)]
+
+
+def test_lost_chunks_are_found_in_a_further_part_of_a_large_avi(tmp_path: Path) -> None:
+    """Beyond a gigabyte, OpenDML goes on in another RIFF chunk."""
+    chunk = b"00dc\3\0\0\0abc\0"
+    start = b"RIFF\x34\0\0\0AVIXLIST\x28\0\0\0movi"
+    path = tmp_path / "a.avi"
+    offsets = [32, 44, 56, 92, 116]
+
+    for middle, count in ((b"JUNK\4\0\0\0abcd", 5), (bytes(12), 4)):
+        path.write_bytes(start + 3 * chunk + start + chunk + middle + chunk)
+        assert avi_chunks.count_before_hole(str(path), offsets) == count
 
 
 def test_truncated_avi_is_read_up_to_its_end(write: Write) -> None:
