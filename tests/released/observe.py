@@ -59,12 +59,14 @@ def observe_folders(*, begins: bool) -> dict[str, Any]:
     if begins:
         prepare("annotate", "others", "external", "--recipe=external.yaml", "--inline")
         shutil.copytree("out", "data")
+        shutil.copytree("out", "unsplit")  # a sweep does not train on what its dataset holds out
+        prepare("curate", "unsplit", "--recipe=curate.yaml", "--set=splits={validation: 0, test: 0}")
         shutil.copytree("external", "held_out")
         prepare("curate", "held_out", "--recipe=curate.yaml", "--set=splits={validation: 0, test: 0.999}")
     commands = {
         "run": ("train", "data", "run", "--recipe=train.yaml"),
         "tuned": ("train", "data", "tuned", "--recipe=tuned.yaml"),
-        "sweep/points/000/run": ("evaluate", "sweep", "data", "sweep", "--recipe=sweep.yaml"),
+        "sweep/points/000/run": ("evaluate", "sweep", "unsplit", "sweep", "--recipe=sweep.yaml"),
         "ablation/full-0": ("evaluate", "ablate", "held_out", "ablation", "--recipe=train.yaml", "--arms=full"),
     }
     for folder, command in commands.items():
