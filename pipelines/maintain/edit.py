@@ -68,6 +68,8 @@ class DatasetEdit:
         columns: dict[str, Any] = {}
         if new_entry.user_metadata != old_entry.user_metadata:  # a score that the source no longer has becomes null
             columns = dict.fromkeys(old_entry.user_metadata) | new_entry.user_metadata
+            if "caption" in columns:
+                columns["caption"] = new_entry.caption
         if new_entry.uri != old_entry.uri or (old_entry.known_as and not old_entry.stamp):
             source_columns = {"source": files.printable(new_entry.uri), "source_sha256": stored.sha256(video)}
             self._moved |= {row["artifact"]: source_columns for row in stored.rows(video) if "artifact" in row}

@@ -58,20 +58,19 @@ def read_as_capture(listed: Entry, root: str) -> Entry:
 
 
 def add_listed_values(capture: Entry, listed: Entry) -> Entry:
-    """Gives a capture the licence and the split from its row in a list."""
-    origins = {name: origin for name, origin in listed.origins.items() if name in ("licence", "split")}
-    return replace(capture, licence=listed.licence, split=listed.split, origins=origins)
+    """Gives a capture the caption, the licence and the split from its row in a list."""
+    values = {"licence": listed.licence, "split": listed.split}
+    if listed.origins.get("caption") != "*.txt":  # the capture reads that file itself
+        values["caption"] = listed.caption
+    origins = {name: origin for name, origin in listed.origins.items() if name in values}
+    return replace(capture, **values, origins=origins)
 
 
 def accept_row(listed: Entry, left_out: LeftOut) -> bool:
     """Tells whether a capture can take all values of its row in a list, and reports a bad row if it cannot."""
-    own_caption = listed.caption if listed.origins.get("caption") == "*.txt" else ""  # the capture reads that file too
-    if listed == Entry(uri=listed.uri, licence=listed.licence, split=listed.split, caption=own_caption):
+    if listed == Entry(uri=listed.uri, licence=listed.licence, split=listed.split, caption=listed.caption):
         return True
-    problem = (
-        "is a capture, so its row may give only a licence and a split. Leave its other cells empty, "
-        f"and put its caption into {listed.uri.rpartition('/')[2]}.txt beside its folder"
-    )
+    problem = "is a capture, so its row may give only a caption, a licence and a split. Leave its other cells empty"
     left_out.add_bad_row(listed.uri, problem, [listed.uri])
     return False
 

@@ -189,12 +189,12 @@ class Entry:
     def user_metadata(self) -> dict[str, Any]:
         """Returns the metadata that the user gave for this video: caption, licence, dataset name, scores and split.
 
-        It applies to all of the video's clips. A capture gives only its licence and split, and the scene of a dataset
-        only its split, because their readers provide the rest.
+        It applies to all of the video's clips. A capture gives only its licence, its split and any caption, and the
+        scene of a dataset only its split, because their readers provide the rest.
         """
         split = {"split": self.split} if self.split else {}
         if self.dataset == "capture":
-            return {"licence": self.licence} | split
+            return {"licence": self.licence} | ({"caption": self.caption} if self.caption else {}) | split
         if self.dataset != "video":
             return split
         metadata = {"caption": self.caption, "licence": self.licence, "dataset": self.dataset_name or "video"}

@@ -156,8 +156,18 @@ def test_table_gives_a_capture_its_licence_and_split(tmp_path: Path, source: str
     assert entry.user_metadata == {"licence": "own", "split": "test"}
 
 
+@pytest.mark.slow
+def test_clips_of_a_capture_follow_the_caption_in_its_row(tmp_path: Path) -> None:
+    capture.write(tmp_path / "in" / "room")
+
+    for caption in ("A kitchen.", "A hall.", ""):
+        drawing.text(tmp_path / "in" / "metadata.csv", f"file_name,caption\nroom,{caption}\n")
+        run_annotate(str(tmp_path / "in"), str(tmp_path / "out"), quick.recipe())
+        assert [clip.caption for clip in shards.read_clips(str(tmp_path / "out"))] == [caption]
+
+
 @pytest.mark.parametrize("source", ["{}", "capture:{}", "{}/metadata.csv"])
-@pytest.mark.parametrize(("column", "cell"), [("caption", "A kitchen."), ("end", "1"), ("fx", "90")])
+@pytest.mark.parametrize(("column", "cell"), [("end", "1"), ("fx", "90")])
 def test_a_value_that_a_capture_cannot_take_makes_a_bad_row(
     tmp_path: Path, source: str, column: str, cell: str
 ) -> None:
@@ -170,7 +180,7 @@ def test_a_value_that_a_capture_cannot_take_makes_a_bad_row(
     (entry,) = sources.entries(source.format(tmp_path), left_out=left_out)
 
     assert entry.uri == f"{tmp_path}/hall"
-    assert "room: is a capture, so its row may give only a licence and a split" in left_out.main_problem
+    assert "room: is a capture, so its row may give only a caption, a licence and a split" in left_out.main_problem
 
 
 @pytest.mark.parametrize(
