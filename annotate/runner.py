@@ -219,7 +219,11 @@ def _extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: Annotate
     names = [name for name in (*stage.provides, *stage.offers) if name in LABELS]
     declared_fields = {"scores", *(field_name for name in names for field_name in LABELS[name].slots)}
     changed_fields = {f.name for f in fields(AnnotatedClip) if getattr(output, f.name) is not getattr(clip, f.name)}
-    changed_scores = {name for name, score in clip.scores.items() if output.scores.get(name, score) != score}
+    changed_scores = {
+        name
+        for name, score in clip.scores.items()
+        if not np.array_equal(output.scores.get(name, score), score, equal_nan=True)
+    }
     if undeclared := ", ".join(sorted(changed_fields - declared_fields | changed_scores)):
         raise InputError(
             f"{clip.id}: {stage} changed {undeclared}, which it does not provide. "

@@ -14,7 +14,7 @@ from worldreel.annotate.labels import Labels
 from worldreel.annotate.motion import evidence
 from worldreel.annotate.motion.dynamic import FindDynamic
 from worldreel.annotate.plan import Plan
-from worldreel.annotate.runner import Runner
+from worldreel.annotate.runner import Runner, _extract_declared_labels
 from worldreel.annotate.stage import Stage
 from worldreel.curate import measure
 from worldreel.pipelines.recipes import annotate_recipe
@@ -209,3 +209,10 @@ def test_an_annotator_that_returns_a_clip_may_add_scores_but_not_change_what_it_
 
     clip = with_stage(lambda clip, flow: clip.with_(scores={"new": 3.0}), scores=None)
     assert clip.scores == {"luminance": 1.0, "new": 3.0}
+
+
+def test_a_score_that_is_not_a_number_does_not_count_as_changed() -> None:
+    clip = scene.tiny("orbit").with_(scores={"undefined": np.nan})
+    stage = annotate_recipe("embedded", []).plan.stages[0]
+
+    assert _extract_declared_labels(stage, clip, clip.with_(scores={"new": 3.0})).scores == {"new": 3.0}
