@@ -214,6 +214,15 @@ def test_a_clip_with_another_name_and_other_frames_is_not_matched_in_order(
         evaluate_labels(run, write_run(tmp_path / "true", scene.tiny("orbit")))
 
 
+def test_similar_frames_under_other_numbers_are_not_matched_in_order(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit")
+    faint = replace(clip, rgb=clip.rgb // 12)
+    backwards = replace(faint, source="other.mp4", rgb=faint.rgb[::-1].copy())
+
+    with pytest.raises(InputError, match="none of 1 clips has ground truth"):
+        evaluate_labels(write_run(tmp_path / "run", backwards), write_run(tmp_path / "true", faint))
+
+
 def test_ground_truth_without_images_is_not_matched_in_order(tmp_path: Path) -> None:
     clip = scene.tiny("orbit")
     truth = write_packed_truth(tmp_path, clip)

@@ -174,3 +174,17 @@ def test_other_arrays_with_the_names_seconds_and_unknown_are_reported_as_unread(
 
     np.savez(path, video=clip.rgb, seconds=SECONDS, unknown=clip.motion.dynamic, **arrays)
     assert not open_labels(path).unread
+
+
+def test_video_of_a_control_export_keeps_its_times(tmp_path: Path) -> None:
+    clip = export_with_uneven_times("control", tmp_path)
+    entry = Entry(uri=f"{tmp_path}/to/{clip.id}/video.mp4")
+
+    assert ExportedTimes(None).restore(ground_truth(), entry).uneven_seconds == pytest.approx(SECONDS)
+
+
+def test_a_given_frame_rate_overrules_the_times_of_an_exported_capture(tmp_path: Path) -> None:
+    clip = export_with_uneven_times("nerfstudio", tmp_path)
+    entry = Entry(uri=f"{tmp_path}/to/{clip.id}", dataset="capture")
+
+    assert ExportedTimes(Capture(fps=8)).restore(ground_truth(), entry).uneven_seconds is None
