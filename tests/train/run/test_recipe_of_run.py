@@ -45,6 +45,13 @@ def test_run_refuses_another_recipe(tmp_path, own, other, is_recorded):
         recipes.recipe_of_run(run, other, [])
 
 
+def test_recipe_of_a_later_start_is_not_taken_for_that_of_the_run(tmp_path):
+    run = write_run(tmp_path, "small", ["seed=5"])
+    (tmp_path / "events.jsonl").write_text('{"event": "start", "step": 7, "request": {"recipe": "tiny"}}\n')
+
+    assert recipes.recipe_of_run(run, "small", []).seed == 5
+
+
 def test_run_from_a_file_accepts_a_built_in_recipe_only_with_the_same_options(tmp_path):
     run = write_run(tmp_path, "small", ["seed=5"], ["the hash of a file"])
 

@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.training import runs
 from tests.support.training.ranks import quick
+from worldreel.shared.config import precedence
 from worldreel.shared.errors import InputError
 from worldreel.train.run.preflight import dry_run, effects
 
@@ -38,6 +39,13 @@ def test_request_without_effect_is_refused_before_the_run_exists(only_video, tmp
     with pytest.raises(InputError, match=message):
         runs.train(recipe, only_video, tmp_path / "run")
     assert not (tmp_path / "run/recipe.yaml").exists()
+
+
+def test_inherited_motion_words_are_no_request(only_video, tmp_path):
+    recipe = precedence.as_defaults(quick(("generator", 1), motion_words=0.5))
+
+    with runs.only_steps():
+        assert runs.train(recipe, only_video, tmp_path / "run").finished
 
 
 def test_new_condition_needs_a_phase_that_trains_the_transformer(small, tmp_path):

@@ -8,9 +8,11 @@ import pytest
 from tests.support.training import runs
 from tests.support.training.ranks import quick
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards import read_index
 from worldreel.train.models import world_model
 from worldreel.train.run import disk_space
 from worldreel.train.run.preflight import checks, trials
+from worldreel.train.step import parallel
 from worldreel.train.step.costs import memory
 
 FIRST = quick(("generator", 1))
@@ -105,3 +107,16 @@ def test_unreadable_data_is_refused_before_the_next_step(small, tmp_path):
 
     with pytest.raises(InputError, match="None of the first 3 samples"):
         runs.train(EXTENDED, data, tmp_path / "run")
+
+
+def test_clips_that_the_run_already_skips_do_not_count_as_unreadable_data(small, tmp_path):
+    folder = shutil.copytree(small, tmp_path / "data")
+    clip_ids = read_index(str(folder / "shards"))["clip_id"].to_pylist()
+    for shard in folder.rglob("*.tar"):
+        shard.write_bytes(bytes(shard.stat().st_size))
+    data = checks.open_data(FIRST, (str(folder),), checks.open_selection(FIRST, [str(folder)]))
+
+    with parallel.join() as world:
+        checks.check_data(FIRST.schedule, data, world, damaged=clip_ids)
+        with pytest.raises(InputError, match="None of the first 3 samples"):
+            checks.check_data(FIRST.schedule, data, world)
