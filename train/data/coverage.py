@@ -31,6 +31,8 @@ class Coverage:
     """The share of the samples that get each condition and augmentation, in words, by its title."""
     warnings: dict[str, str] = field(default_factory=dict)
     """Warnings with their remedies, by the name of their event in the run's log."""
+    rare_conditions: set[str] = field(default_factory=set)
+    """The conditions for which no inspected sample has the labels, although other samples may have them."""
 
 
 class _Sample(NamedTuple):
@@ -129,6 +131,8 @@ def _add_condition(
         remedy = (
             f"It needs {condition.requirement}. Run `worldreel clips` on the dataset folder to see what is missing."
         )
+        if stream.has_labels((condition.labels,)):
+            coverage.rare_conditions.add(name)
     coverage.warnings[f"condition_{name}"] = (
         f"None of {number(len(samples), 'inspected sample')} gets the condition `{name}`, so this run will not train "
         f"the model to follow it. {remedy}"

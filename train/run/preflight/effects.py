@@ -51,5 +51,5 @@ def check(
         dataset_folder = data.folders[0] if has_shards else None
         report = coverage.measure(data.stream, dataset_folder, recipe.model, recipe.phases, models.new_conditions)
         for name in models.new_conditions:
-            if problem := report.warnings.get(f"condition_{name}"):
+            if name not in report.rare_conditions and (problem := report.warnings.get(f"condition_{name}")):
                 raise InputError(f"{problem} To train without it, add `--set model.conditions.{name}=null`.")

@@ -9,6 +9,7 @@ from tests.support.training import runs
 from tests.support.training.ranks import quick
 from worldreel.shared.config import precedence
 from worldreel.shared.errors import InputError
+from worldreel.train.data import coverage
 from worldreel.train.run.preflight import dry_run, effects
 
 pytestmark = pytest.mark.slow
@@ -46,6 +47,13 @@ def test_inherited_motion_words_are_no_request(only_video, tmp_path):
 
     with runs.only_steps():
         assert runs.train(recipe, only_video, tmp_path / "run").finished
+
+
+def test_condition_that_only_the_inspected_samples_lack_is_not_refused(small, tmp_path, monkeypatch):
+    monkeypatch.setattr(coverage, "_find_available", lambda *_: set())
+
+    with runs.only_steps():
+        assert runs.train(quick(("generator", 1), model=CAMERA), small, tmp_path / "run").finished
 
 
 def test_new_condition_needs_a_phase_that_trains_the_transformer(small, tmp_path):
