@@ -219,7 +219,8 @@ def _read_metadata(uri: str, video: str) -> Entry:
     try:
         metadata = tables.parse_json(text, uri)
     except InputError as error:
-        if any(meaning_of(key) in _TEXT_FIELDS for key in _JSON_KEY.findall(text)):
+        keys = set(_JSON_KEY.findall(text)) - {"text"}  # transcripts and other tools' logs have that key too
+        if any(meaning_of(key) in _TEXT_FIELDS for key in keys):
             raise _LostValueError(str(error)) from None
         raise
     row = rows.metadata_to_row(uri, metadata if isinstance(metadata, dict) else {})

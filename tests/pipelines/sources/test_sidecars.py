@@ -54,7 +54,14 @@ def test_json_beside_a_video_gives_its_licence_and_split(tmp_path: Path, source:
 
 
 @pytest.mark.parametrize(
-    "text", ["{", "[1]", '{"box": 1}\n{"box": 2}', '{"text": "Hello!", "segments": [], "language": "en"}']
+    "text",
+    [
+        "{",
+        "[1]",
+        '{"box": 1}\n{"box": 2}',
+        '{"text": "EXIT"}\n{"text": "STOP"}',
+        '{"text": "Hello!", "segments": [], "language": "en"}',
+    ],
 )
 def test_other_json_beside_a_video_only_warns(tmp_path: Path, text: str, caplog: pytest.LogCaptureFixture) -> None:
     (entry,) = sources.entries(write_files(tmp_path, {"videos/a.json": text}))
