@@ -96,7 +96,8 @@ def delete_replaced(target: Output) -> list[str]:
             errors.append(
                 f"{path}: has changed and cannot be labeled ({problem}), so its old clips are kept. Repair the file, "
                 "or add `--retry failed`. "
-                f"To delete them anyway, run {messages.command('remove', target.folder, name)}."
+                "To delete them anyway, which also bars their footage in a repaired file, "
+                f"run {messages.command('remove', target.folder, name)}."
             )
             continue
         for video in videos:
