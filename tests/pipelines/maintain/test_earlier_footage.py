@@ -121,6 +121,16 @@ def test_no_consumer_gets_undecided_clips(source: Path, out: Path, old_ids: set[
     assert all(old_ids < consume() for consume in consumers)
 
 
+def test_open_stream_stops_when_its_clips_become_undecided(source: Path, out: Path) -> None:
+    keep_all(out)
+    stream = worldreel.stream_clips(out, split="all", labels=["rgb"])
+    assert len(list(stream)) == 4
+
+    change(source, out)
+    with pytest.raises(InputError, match="lost clips"):
+        list(stream)
+
+
 def test_report_shows_no_undecided_clip(source: Path, out: Path, old_ids: set[str]) -> None:
     def shown_ids() -> set[str]:
         return {clip_id for clip_id in living.ids_in_tars(out) if living.files_with(clip_id, out / "report")}

@@ -88,6 +88,16 @@ def test_corrected_frame_rate_of_a_folder_of_frames_is_applied(source: Path, tmp
         assert {clip.fps for clip in shards.read_clips(tmp_path / "out")} == {fps}
 
 
+def test_frame_range_is_labeled_again_if_its_row_gains_another_rate(source: Path, tmp_path: Path) -> None:
+    num_new_clips = []
+    for fps in ("", 4):
+        (tmp_path / "list.csv").write_text(f"video,start_frame,end_frame,fps\nin/a.mp4,1,7,{fps}\n")
+        num_new_clips.append(run_annotate(tmp_path / "list.csv", tmp_path / "out").new_clips)
+
+    assert num_new_clips == [1, 1]
+    assert set(ids(tmp_path / "out")) == {("a", 2)}
+
+
 def test_correction_for_a_missing_video_fails_until_the_video_is_back(source: Path, out: Path, tmp_path: Path) -> None:
     hidden = (source / "a.mp4").rename(tmp_path / "hidden")
     annotate(tmp_path, fx=100)
@@ -215,6 +225,21 @@ def test_removed_clip_does_not_return_under_a_new_id(out: Path, tmp_path: Path) 
 
     annotate(tmp_path, fx=60, frames=9, min_frames=9)
     assert set(ids(out)) == {("b", 0)}
+
+
+def test_copy_of_a_clip_removed_without_a_fingerprint_stays_out_under_a_new_id(source: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    (source / "b.mp4").write_bytes(living.footage(0)[:-1] + b"x")
+    annotate(tmp_path, fx=100)
+    living.curate(out)
+    worldreel("remove", out, source / "a.mp4")
+    logged = json.loads((out / "removed.jsonl").read_text())
+    (out / "removed.jsonl").write_text(json.dumps({key: logged[key] for key in ("video", "sha256", "size", "clips")}))
+
+    annotate(tmp_path, fx=60)
+    living.curate(out)
+
+    assert (set(ids(out)), allowed(out)) == ({("b", 0), ("b", 5)}, set())
 
 
 def test_split_outlasts_a_correction_together_with_a_move(source: Path, out: Path, tmp_path: Path) -> None:
