@@ -181,7 +181,7 @@ def test_a_resumed_stream_gives_the_epochs_of_an_uninterrupted_one(out: Path, ex
 @pytest.mark.slow
 def test_accelerate_loader_seeks_to_a_set_epoch_and_continues_after_an_unfinished_one(out: Path) -> None:
     def make() -> Any:
-        return prepared(worldreel.stream_clips(out, labels=["cameras"]).with_epoch(4))
+        return prepared(worldreel.stream_clips(out, split="all", labels=["cameras"]).with_epoch(4))
 
     resumed = make()
     resumed.set_epoch(2)
@@ -189,7 +189,7 @@ def test_accelerate_loader_seeks_to_a_set_epoch_and_continues_after_an_unfinishe
     assert list(resumed) == [["12", "0"], ["1", "2"]]
 
     # The epoch length of a batched stream counts batches.
-    batches = worldreel.stream_clips(out, labels=["cameras"]).listed(2).with_epoch(2)
+    batches = worldreel.stream_clips(out, split="all", labels=["cameras"]).listed(2).with_epoch(2)
     batches.set_epoch(2)
     assert list(map(ids, batches)) == [["8", "9"], ["10", "11"]]
 
