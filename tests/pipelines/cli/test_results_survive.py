@@ -744,6 +744,8 @@ def test_an_accident_deletes_no_result_and_cancels_no_removal(case: Case, accide
         lost_names = {name for _, name in before - after}
         if model.removed_ids and "previews.jpg" in printed:  # this image shows the removed clip
             lost_names.discard("previews")
+        if model.removed_ids and "1 image that showed removed clips" in printed:
+            lost_names.discard("targets")
         assert lost_names <= model.removed_ids, story
         if "clip2" not in case.line:  # a damaged clip does not hold back the others
             assert model.added_ids <= {name for _, name in after - before}, story
