@@ -45,8 +45,8 @@ class _Matches:
     """Single clips, each with its video."""
     names: set[str] = field(default_factory=set)
     """The names that matched something."""
-    superseded: list[StoredVideo] = field(default_factory=list)
-    """The outdated videos and time ranges among them whose footage stays usable in its corrected version."""
+    superseded_ids: set[str] = field(default_factory=set)
+    """The clips among them whose footage stays usable in its corrected version."""
 
 
 def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, dry_run: bool = False) -> None:
@@ -96,9 +96,10 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         videos = list(dict.fromkeys(video.entry.uri for video in matches.videos))
 
         removed_ids = {row["clip_id"] for row in rows}
-        matches.superseded = find_superseded(stored, _list_outdated(stored, matches, missing_names), removed_ids)
-        superseded_ids = {row["clip_id"] for video in matches.superseded for row in stored.clips(video)}
-        footage = RemovedFootage(stored, [row for row in rows if row["clip_id"] not in superseded_ids])
+        outdated = _list_outdated(stored, matches, missing_names)
+        matches.superseded_ids = find_superseded(stored, outdated, removed_ids)
+        corrected = [video for video in outdated if _list_superseded(stored, video, matches)]
+        footage = RemovedFootage(stored, [row for row in rows if row["clip_id"] not in matches.superseded_ids])
         copies = {copy: original for copy, original in footage.find_copies().items() if copy not in removed_ids}
 
         if not dry_run:
@@ -124,8 +125,8 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
             "Run `worldreel annotate` to label the remaining videos of those shards again."
         )
 
-    if matches.superseded:
-        path = undecided.path_of(matches.superseded[0].entry.uri)
+    if corrected:
+        path = undecided.path_of(corrected[0].entry.uri)
         messages.warning(
             f"The present clips of a corrected video or time range show the same footage, and stay usable ({path}). "
             "To delete the footage completely, remove that path too."
@@ -192,6 +193,10 @@ def _list_outdated(stored: DatasetContents, matches: _Matches, missing_names: se
         *(video for video in matches.videos if is_earlier(video.entry)),
         *(video for video in ranges if missing_names.issuperset(row["clip_id"] for row in stored.clips(video))),
     ]
+
+
+def _list_superseded(stored: DatasetContents, video: StoredVideo, matches: _Matches) -> list[StoredRow]:
+    return [row for row in stored.clips(video) if row["clip_id"] in matches.superseded_ids]
 
 
 def _check_earlier_footage(stored: DatasetContents, names: list[str]) -> None:
@@ -266,14 +271,17 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
     """
     hashes = VideoHashCache(stored.out)
     removals = list[Removal]()
-    superseded = set(matches.superseded)
-    for video in (*matches.videos, *(video for video, _ in matches.clips)):
+    corrected = set[StoredVideo]()
+    for video in dict.fromkeys((*matches.videos, *(video for video, _ in matches.clips))):
         url_secrets.remember(video.entry.signed)
+        for row in filter(stored.is_current, _list_superseded(stored, video, matches)):
+            edit.retire(row)
+            corrected.add(video)
 
     # A video is blocked by its hash: both the one that was labeled, and the one that its file has now.
     entries = (Entry(uri=video.entry.uri, dataset=video.entry.dataset) for video in matches.videos)
     for video, current_entry in zip(matches.videos, with_stamps(entries)):
-        edit.drop_video(video, is_removed=video not in superseded)
+        edit.drop_video(video, is_removed=True)
         stored_sha256 = stored.sha256(video)
         size_by_hash = {stored_sha256: _size(video.entry)} if stored_sha256 else {}
         may_have_changed = not stored_sha256 or current_entry.stamp != video.entry.stamp
@@ -283,9 +291,9 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
         for sha256, size in (size_by_hash or {None: None}).items():
             removals.append(Removal(video=current_entry.uri, sha256=sha256, size=size, clips=clips))
 
-    # A superseded time range is not blocked, because its corrected version has the same frames.
-    for video in superseded.difference(matches.videos):
-        edit.drop_video(video)
+    # Of a corrected time range, only the clips that its present version does not show are blocked.
+    for video in corrected.difference(matches.videos):
+        edit.drop_video(video, is_removed=True)
 
     # A clip is blocked by its frame range, with an exception for the existing clips that overlap it.
     rows_by_uri: dict[str, list[StoredRow]] = {video.entry.uri: [] for video, _ in matches.clips}
@@ -293,7 +301,7 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
         if video.entry.uri in rows_by_uri:  # one file may be listed with several time ranges
             rows_by_uri[video.entry.uri] += (row for row in stored.rows(video) if row["first_frame"] is not None)
     for video, row in matches.clips:
-        if video in superseded:
+        if row["clip_id"] in matches.superseded_ids or (video in corrected and row["status"] != "annotated"):
             continue
         edit.drop_clips(video, [row])
         sha256 = stored.sha256(video) or hashes.read(video.entry)

@@ -18,7 +18,7 @@ from worldreel.pipelines.export.source import SourceReader
 from worldreel.pipelines.maintain.remove import remove
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
-from worldreel.shared.shards import selection
+from worldreel.shared.shards import codecs, selection
 from worldreel.shared.shards.kept import sampling_weights
 from worldreel.train.data.clips import Selection
 
@@ -315,6 +315,27 @@ def test_removing_an_earlier_card_bars_its_copies(source: Path, out: Path) -> No
     remove(str(out), [earlier_name(out)])
 
     assert allowed_ids(out) == ids_of(out, "a.mp4") | ids_of(out, "b.mp4")
+
+
+@pytest.mark.parametrize("shortened", ["file", "time range"])
+def test_footage_that_a_corrected_version_leaves_out_is_barred(tmp_path: Path, shortened: str) -> None:
+    texture = np.random.default_rng(0).integers(0, 256, (6, 30, 3), dtype=np.uint8).repeat(8, axis=0).repeat(8, axis=1)
+    frames = np.stack([texture[:, 6 * t : 6 * t + 64] for t in range(20)])
+    (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(frames, 8.0))
+    (tmp_path / "end.mp4").write_bytes(codecs.encode_rgb(frames[10:], 8.0))
+    (listed := tmp_path / "list.csv").write_text("video,start,end\na.mp4,0,2.4\nend.mp4,,\n")
+    run_annotate(listed, out := tmp_path / "out")
+
+    listed.write_text("video,start,end\na.mp4,0,1.2\nend.mp4,,\n")
+    if shortened == "file":
+        (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(frames[:10], 8.0))
+    run_annotate(listed, out, changed="keep")
+    run_annotate(listed, out)
+    for _ in range(2):  # an interrupted command is repeated
+        remove(str(out), listed=str(out / "missing.txt"))
+
+    assert len(ids_of(out, "a.mp4")) == 2
+    assert allowed_ids(out) == ids_of(out, "a.mp4") == living.ids_in_tars(out) - ids_of(out, "end.mp4")
 
 
 @pytest.mark.parametrize("by_id", [False, True])
