@@ -145,7 +145,9 @@ def test_rate_that_was_never_recorded_is_compared_once_a_missing_video_is_back(t
 
 
 @pytest.mark.slow
-def test_redo_corrects_a_range_that_was_cut_on_another_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_redo_corrects_a_range_that_was_cut_on_another_clock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=20)
     (tmp_path / "list.csv").write_text("video,start,end\na.mp4,0.5,1.1\n")
 
@@ -157,6 +159,8 @@ def test_redo_corrects_a_range_that_was_cut_on_another_clock(tmp_path: Path, mon
         earlier_release.setattr(resuming, "_CUT_VERSION", 1)
         earlier_release.setattr(video_options, "from_player_clock", lambda _, start, end: (start + 1, end + 1))
         assert annotate(redo=False) == [12]
+    assert annotate(redo=False) == [12]
+    assert "other versions" not in caplog.text
     assert annotate(redo=True) == [4]
 
 
