@@ -29,7 +29,7 @@ _FAILURE_TITLES = {
 }
 _ADVICE_FOR_MISSING_FOOTAGE = {
     r"s: (damaged|breaks off)": (
-        "Some videos are damaged. Replace them with intact files, then repeat `annotate --retry failed`."
+        "Some videos are damaged. Replace them with intact files, then repeat `annotate --changed replace`."
     ),
     r"the list's end is after": "Some rows of the list end later than their videos. Check the ends of these rows.",
     r"begins between two key frames": (

@@ -308,9 +308,9 @@ def test_damaged_range_of_a_video_is_reported_in_the_index_log_status_and_curati
     assert select.curate(str(out), CurateRecipe(duplicates=None), dry_run=True).partly_used == {str(damaged): reported}
     assert run_annotate(one_video, out) == summary
 
-    # After the file is repaired, a retry labels all of it.
+    # A repaired file is a changed video, which is labeled whole.
     damaged.write_bytes(intact_bytes)
-    repaired = run_annotate(one_video, out, retry="failed")
+    repaired = run_annotate(one_video, out, changed="replace")
     assert (repaired.videos_partly_used, repaired.annotated) == (0, 6)
 
 
