@@ -340,8 +340,9 @@ def _read_export_record(uri: str) -> dict[str, Any]:
     Returns an empty dictionary for a capture from another tool.
     """
     parent, _, name = uri.rpartition("/")
-    first_clip_id = name.partition("-")[0]
-    if not files.exists(record := files.join(parent, "exported", f"{first_clip_id}.json")):
+    clip_ids = dict.fromkeys((name, name.partition("-")[0]))  # the name of a shot begins with its first clip's ID
+    record = next(filter(files.exists, (files.join(parent, "exported", f"{id_}.json") for id_ in clip_ids)), None)
+    if record is None:
         return {}
     with reading.expect(record, "a record of `worldreel export`"):
         sequence = tables.read_json(record)["sequences"][0]
