@@ -266,7 +266,7 @@ def run_random_commands(seed: int, trainer, num_commands: int, monkeypatch) -> C
                 patch.setattr(request.Request, "remember", kill)
             try:
                 message = trainer.train(
-                    recipes.recipe_of_run(str(run), "tiny", command.options), typed, event, event_step
+                    recipes.recipe_of_run(str(run), None, command.options), typed, event, event_step
                 )
                 if "is finished" in message:
                     outcome = "finished before"
