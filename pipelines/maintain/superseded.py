@@ -2,6 +2,7 @@
 
 A removal is usually about the footage, and so bars all its copies. But a clip of a changed file's earlier content, or
 of a time range that is no longer listed, is superseded if another clip of the same path shows its footage and stays.
+That does not hold if another file shows it too, because that copy has not been corrected.
 """
 
 from collections.abc import Collection
@@ -12,7 +13,7 @@ from .stored import DatasetContents, StoredVideo
 
 
 def find_superseded(stored: DatasetContents, videos: Collection[StoredVideo], removed_ids: set[str]) -> set[str]:
-    """Returns the IDs of these outdated videos' clips whose footage the present video at their path still shows.
+    """Returns the IDs of these outdated videos' clips whose footage only the present video at their path shows.
 
     `removed_ids` are all clips that the command deletes.
     """
@@ -35,6 +36,7 @@ def find_superseded(stored: DatasetContents, videos: Collection[StoredVideo], re
         found = {row["clip_id"] for row, path in remaining if (row["clip_id"], path) in shown}
         if not found:
             break
-        superseded |= found
+        uncorrected = copies.keys() - path_by_id.keys() - removed_ids
+        superseded |= found - {copies[copy] for copy in uncorrected}
         remaining = [(row, path) for row, path in remaining if row["clip_id"] not in found]
     return superseded

@@ -308,6 +308,18 @@ def test_removing_earlier_versions_leaves_the_corrected_one_usable_with_their_dr
     assert allowed_ids(out, drop_list=str(drop_list)) == ids_of(out) - {living.clips(out)["a", 0][0]}
 
 
+def test_an_uncorrected_copy_in_another_file_is_barred_with_the_earlier_version(source: Path, out: Path) -> None:
+    (source / "copy.mp4").write_bytes(living.footage(0)[:-1] + b"x")
+    (source / "a.mp4").write_bytes(living.footage(0)[:-1] + b"y")
+    run_annotate(source, out, changed="keep")
+    run_annotate(source, out)
+
+    remove(str(out), listed=str(out / "missing.txt"))
+
+    assert ids_of(out, "copy.mp4")
+    assert allowed_ids(out, duplicates=None).isdisjoint(ids_of(out, "copy.mp4"))
+
+
 def test_removing_an_earlier_card_bars_its_copies(source: Path, out: Path) -> None:
     (source / "copy.mp4").write_bytes(living.footage(0)[:-1] + b"x")
     change(source, out)
