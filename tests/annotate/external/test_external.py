@@ -345,10 +345,10 @@ def test_included_script_warns_if_it_leaves_a_gpu_unused(monkeypatch, caplog, sc
     assert ("--redo" in caplog.text) == warns
 
 
-def test_users_script_keeps_a_name_that_worldreel_now_uses_too(command, clip, tmp_path, monkeypatch):
+def test_users_script_with_the_name_of_an_included_one_is_given_by_its_path(command, clip, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("my_model.py").rename("pi3x.py")
-    model = External(command=(sys.executable, "pi3x.py"))
+    model = External(command=(sys.executable, "./pi3x.py"))
     assert model.load()(clip, FLOW).instances.classes == ["bird"]
     assert model.terms() == "unknown"
 

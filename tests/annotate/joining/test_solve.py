@@ -439,7 +439,8 @@ def test_joining_ground_truth_clips_gives_the_exact_path_and_depth():
     ],
 )
 def test_chained_clips_name_the_one_reason_that_they_keep_their_cameras(camera_source, reason):
-    clips = [WALK.measured_clip(index) for index in range(2)]
+    provenance = {} if camera_source == "rooms" else {"cameras": {"labels": ["cameras"]}}
+    clips = [WALK.measured_clip(index).with_(provenance=provenance) for index in range(2)]
 
     (piece,) = solve([clip.with_(cameras=replace(clip.cameras, source=camera_source)) for clip in clips])
 

@@ -58,6 +58,7 @@ def test_caption_command_reports_a_failed_clip_and_captions_it_when_repeated(
 ) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame")
     command = (
+        "tools",
         "caption",
         out,
         *as_set_flags(*server.options, "caption.weights_licence=CC-BY-NC-4.0", "fleet.workers=1"),
