@@ -50,7 +50,7 @@ COMMANDS = {
 }
 """The arguments with which each command works."""
 NO_PATHS = (
-    "set_ address retry explain reason search like clip size prompt negative_prompt "
+    "set_ address retry changed explain reason search like clip size prompt negative_prompt "
     "then static held_out protocol arms seeds"
 )
 NOT_OPENED_HERE = {"remove": ("names",), "tools datasets": ("name",), "tools check-cluster": ("source", "out")}

@@ -72,7 +72,7 @@ def remove_video() -> None:
 
 CHANGES: dict[str, tuple[Callable[[], object], str, bool]] = {
     "licence": (lambda: edit_list("CC-BY-4.0", "CC-BY-NC-4.0"), "", True),
-    "video": (lambda: write_video("a", "orbit"), "", True),
+    "video": (lambda: write_video("a", "orbit"), "--changed=replace", True),
     "caption": (lambda: edit_list("a street", "a park"), "", True),
     "recipe": (lambda: None, "--redo --set=cut.height=40", True),
     "added video": (add_video, "", False),
