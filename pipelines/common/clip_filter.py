@@ -70,6 +70,8 @@ class ClipFilter:
     """Only the clips that `curate` has judged and allowed, with all their frames and labels."""
     dropped_ids: frozenset[str] = frozenset()
     """Clips to leave out, without a need for a current selection."""
+    without_copies: bool = False
+    """Leaves out the copies of removed footage, which in a curated folder the selection does."""
     commercial: bool = False
     """Only clips whose pixels and annotators are known to allow commercial use."""
     split: str = "all"
@@ -87,8 +89,7 @@ class ClipFilter:
         is_curated = was_curated(dataset_folder)
         is_kept = is_curated if kept is None else kept
         if not is_curated and not is_kept:
-            dropped_ids = frozenset(find_copies_of_removed(_locate(dataset_folder)))
-            return cls(dropped_ids=dropped_ids, commercial=commercial, split=split)
+            return cls(without_copies=True, commercial=commercial, split=split)
         return cls(kept=is_kept, allowed=not is_kept, commercial=commercial, split=split)
 
     @classmethod
@@ -156,10 +157,11 @@ class ClipFilter:
         rule = Licences(commercial_ok=self.commercial)
         splits = Splits(dataset_folder)
         undecided_ids = read_undecided_ids(dataset_folder)
+        copy_ids = find_copies_of_removed(_locate(dataset_folder)) if self.without_copies else ()
         for row, id_hash in _iter_labeled(dataset_folder, verdicts.tars if verdicts else {}):
             if row["clip_id"] in undecided_ids:
                 left_out[undecided.REASON] += 1
-            elif row["clip_id"] in self.dropped_ids:
+            elif row["clip_id"] in self.dropped_ids or row["clip_id"] in copy_ids:
                 left_out[NOT_ALLOWED] += 1
             elif reason := (verdicts and verdicts.find_reason(id_hash)) or _find_licence_refusal(rule, row):
                 left_out[reason] += 1
