@@ -38,7 +38,7 @@ class _Tolerance(NamedTuple):
 
 _TO_READ_FRAMES = _Tolerance(mismatch=0.4, cropped_mismatch=0.4, brief_mismatch=0.1, distance=0.4, still_distance=0.2)
 _WITHOUT_FRAMES = _Tolerance(
-    mismatch=0.05, cropped_mismatch=0.2, brief_mismatch=0.02, distance=0.28, still_distance=0.03
+    mismatch=0.05, cropped_mismatch=0.2, brief_mismatch=0.02, distance=0.32, still_distance=0.03
 )
 
 
