@@ -75,6 +75,7 @@ NUMBERS_BY_NAME = {
     ("folder_fps",): FRAME_RATES,
     ("height", "width", "max_side_px"): Magnitudes(1, MAX_VIDEO_SIDE),
     ("edge_px",): Magnitudes(ANY_NUMBER.least, 1000),
+    ("learning_rate",): Magnitudes(1e-30, ANY_NUMBER.most),
     ("frames", "window", "overlap"): Magnitudes(1, 10_000),
     ("workers", "cpu_workers", "workers_per_gpu", "ranks", "at_once"): Magnitudes(1, 10_000),
     ("cpus", "gpus"): Magnitudes(0.001, 1024),
