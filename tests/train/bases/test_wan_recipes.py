@@ -58,7 +58,7 @@ def test_wan_recipe_trains_every_phase_resumes_and_generates(tmp_path, name, at_
     stop = threading.Event()
     stop.set()
     assert loop.train(recipes.train_recipe(name, options), str(dataset_folder), str(run_folder), stop).step == 1
-    worldreel("train", dataset_folder, run_folder, "--recipe", name)
+    worldreel("train", dataset_folder, run_folder)
     assert [step for step, _ in runs.losses(run_folder)] == [1, 2, 3]
 
     worldreel("generate", run_folder, tmp_path / "new", "--image", SHIPPED / "room.png", "--prompt", "a red ball")
