@@ -107,7 +107,7 @@ def find(uri: str, truth_uri: str, values_per_unit: float, convention: str, part
         for path in files.list_files(files.join(uri, DESCRIPTIONS), (".json",)):
             with reading.expect(path, "the description of an exported sequence"):
                 for sequence in json.loads(files.read_bytes(path))["sequences"]:
-                    source = originals.get(sequence["source"], sequence["source"])
+                    source: str = originals.get(sequence["source"]) or sequence["source"]
                     by_source[source].append(sequence | {"source": source})
         read = functools.partial(_read_export, uri, _check_export(uri))
     else:
