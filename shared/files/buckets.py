@@ -459,6 +459,8 @@ def explain(uri: Uri, verb: str, error: OSError) -> InputError | StorageError:
     """
     name = url_secrets.public(os.fspath(uri))
     text = " ".join(url_secrets.redact(str(error)).split())
+    if split(uri)[0] == "s3" and "HTTP status 400" in text and verb != "write" and _is_too_long_for_server(name):
+        return _make_overlong_error(name)
     if split(uri)[0] == "s3" and (_BAD_KEY_WORDS.search(text) or _REFUSED_HEAD.search(text)):
         return StorageError(f"{name}: no permission to {verb} it (check permissions, and whether the key has expired)")
 
@@ -466,7 +468,7 @@ def explain(uri: Uri, verb: str, error: OSError) -> InputError | StorageError:
         _MISSING_WORDS.search(text) and not _DENIED_WORDS.search(text)
     )
     if split(uri)[0] in ("s3", "gs") and is_missing:
-        if _has_no_bucket(name):  # unlike a missing file, a missing bucket says nothing about the data
+        if _look_up_bucket(name) == "NotFound":  # unlike a missing file, a missing bucket says nothing about the data
             return StorageError(f"{name}: there is no such bucket")
         return NotFound(f"{name}: no such file or folder")
     if isinstance(error, FileNotFoundError | NotADirectoryError | IsADirectoryError) and verb != "write":
@@ -483,9 +485,16 @@ def explain(uri: Uri, verb: str, error: OSError) -> InputError | StorageError:
     return StorageError(message)
 
 
-def _has_no_bucket(uri: str) -> bool:
+def _is_too_long_for_server(uri: str) -> bool:
+    """Whether a bad request is due to a name that MinIO cannot store. An expired key gives the same status."""
+    has_long_name = any(len(os.fsencode(name)) > _PORTABLE_NAME_BYTES for name in uri.split("/"))
+    return has_long_name and _look_up_bucket(uri) == "Directory"
+
+
+def _look_up_bucket(uri: str) -> str | None:
+    """Returns `Directory` if a file's bucket exists, `NotFound` if it does not, and None if the server does not say."""
     filesystem, path = resolve(uri)
     try:
-        return filesystem.get_file_info(path.partition("/")[0]).type.name == "NotFound"
+        return filesystem.get_file_info(path.partition("/")[0]).type.name
     except OSError:
-        return False
+        return None

@@ -75,6 +75,10 @@ def test_overlong_keys_in_a_bucket(column: str, suffix: str, bucket: str, tmp_pa
     check_that_only_bad_rows_are_lost(tmp_path, column, [f"{bucket}/{'я' * 511}{suffix}"], num_overlong=1)
 
 
+def test_a_name_that_only_some_servers_refuse(bucket: str, tmp_path: Path) -> None:
+    check_that_only_bad_rows_are_lost(tmp_path, "video", [f"{bucket}/{'a' * 300}.mp4"], num_overlong=0)
+
+
 def test_a_video_with_the_longest_name_is_labeled_although_no_sidecar_can_exist(tmp_path: Path) -> None:
     video = quick.video(tmp_path / "short.mp4", 0, frames=5).rename(tmp_path / f"{'a' * 251}.mp4")
     assert run_annotate(video, tmp_path / "out", RECIPE).annotated == 1
@@ -84,7 +88,7 @@ def test_a_video_with_the_longest_name_is_labeled_although_no_sidecar_can_exist(
 
 
 def test_a_video_with_the_longest_key_is_labeled(bucket: str, tmp_path: Path) -> None:
-    uri = f"{bucket}/{'a' * 1020}.mp4"
+    uri = f"{bucket}/{('a' * 199 + '/') * 5}{'a' * 20}.mp4"  # MinIO allows only 255 bytes between two slashes
     files.write_whole(uri, quick.video(tmp_path / "short.mp4", 0, frames=5).read_bytes())
     assert run_annotate(uri, tmp_path / "out", RECIPE).annotated == 1
 
