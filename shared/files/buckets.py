@@ -468,7 +468,8 @@ def explain(uri: Uri, verb: str, error: OSError) -> InputError | StorageError:
         _MISSING_WORDS.search(text) and not _DENIED_WORDS.search(text)
     )
     if split(uri)[0] in ("s3", "gs") and is_missing:
-        if _look_up_bucket(name) == "NotFound":  # unlike a missing file, a missing bucket says nothing about the data
+        # Unlike a missing file, a missing bucket says nothing about the data. It may be back when it is looked up.
+        if "NO_SUCH_BUCKET" in text or _look_up_bucket(name) == "NotFound":
             return StorageError(f"{name}: there is no such bucket")
         return NotFound(f"{name}: no such file or folder")
     if isinstance(error, FileNotFoundError | NotADirectoryError | IsADirectoryError) and verb != "write":

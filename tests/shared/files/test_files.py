@@ -483,3 +483,10 @@ def test_shards_are_written_and_read_in_a_bucket_as_on_a_disk(
 
     shards.write_artifact(f"{bucket}/artifacts/a0.tar", *items[0])
     assert shards.read_artifact(f"{bucket}/artifacts/a0.tar") == items[0]
+
+
+def test_a_bucket_that_was_gone_for_one_request_is_no_missing_file(bucket: str) -> None:
+    with pytest.raises(OSError, match="not-a-bucket") as refusal:
+        buckets.resolve(bucket)[0].open_output_stream("not-a-bucket/x").close()
+
+    assert isinstance(buckets.explain(f"{bucket}/x", "write", refusal.value), files.StorageError)
