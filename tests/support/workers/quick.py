@@ -19,6 +19,7 @@ from worldreel.annotate.networks import sharing
 from worldreel.annotate.provenance import ReadEarlier
 from worldreel.pipelines.annotate import pools, worker
 from worldreel.pipelines.annotate import run as annotation
+from worldreel.pipelines.engine import keys
 from worldreel.pipelines.engine.ray_pool import RayPool
 from worldreel.pipelines.engine.tasks import Task, Worker
 from worldreel.pipelines.engine.workers import calls
@@ -138,11 +139,18 @@ def pool(recipe: AnnotateRecipe, count: int = 2) -> Callable[[], LocalPool]:
     return lambda: LocalPool([quick_worker(recipe)] * count)
 
 
+def ray_pool(address: str, workers: list[Worker], *folders: str) -> RayPool:
+    """Starts a pool on a cluster, whose workers get the keys of these folders' buckets."""
+    started = RayPool(address, workers)
+    started.keys = keys.for_storage(*folders)
+    return started
+
+
 if __name__ == "__main__":
     source, out, options, address = *sys.argv[1:], *("{}", "")[len(sys.argv) - 3 :]
     chosen = recipe(**json.loads(options))
     workers = [quick_worker(chosen)] * (chosen.fleet.workers or (1 if address else 2))
-    start = (lambda: RayPool(address, workers)) if address else (lambda: LocalPool(workers))
+    start = (lambda: ray_pool(address, workers, source, out)) if address else (lambda: LocalPool(workers))
     try:
         print(annotation.annotate(source, out, chosen, address=address or None, start_pool=start))
     except Exception as error:
