@@ -114,7 +114,7 @@ class Reading(Config):
     always tolerated, unless they are most of the dataset."""
     keep: bool = False
     """Keep all decoded samples in the memory of the training device, which suits a small dataset with many epochs.
-    Only the first frames of a long clip are then used. It requires that `reading.workers` is 0 or null."""
+    A long clip gives a sample for every fourth frame. It requires that `reading.workers` is 0 or null."""
 
     @model_validator(mode="after")
     def _check_keep(self) -> "Reading":

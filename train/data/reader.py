@@ -215,9 +215,6 @@ class Samples(Dataset):
     def __getitem__(self, item: int) -> LoadedBatch:
         """Loads this rank's micro-batch number `item`, through the in-memory cache or from prefetched bytes."""
         sampled_windows = self._sampled_windows(item)
-        if self.config.keep:
-            sampled_windows = [self.stream.at_each_window(sampled)[0] for sampled in sampled_windows]
-
         if self._free_bytes > 0:
             loaded = _collate(sampled_windows, [self._load_through_memory(sampled) for sampled in sampled_windows])
             windows = () if loaded.failures else tuple(sampled.window for sampled in sampled_windows)
@@ -240,7 +237,7 @@ class Samples(Dataset):
 
         # Decoding costs most, so all frame windows of the clip are cut out at once.
         fetched = self._fetcher(sampled, self.stream.row(sampled))
-        siblings = [sampled] if self.config.keep else self.stream.at_each_window(sampled)
+        siblings = self.stream.at_each_window(sampled)
         frames = range(siblings[0].start, siblings[-1].start + sampled.size.frames)
         try:
             clip = _decode_clip(self.stream, sampled, fetched, frames)

@@ -112,12 +112,12 @@ MEDIUM = TrainRecipe(
         Phase(stage=Joint(), steps=400, learning_rate=1e-4),
     ),
     adam=Adam(warmup_steps=50),
-    reading=Reading(workers=0, keep=True),
+    reading=Reading(workers=0, memory_gb=8),
     parallel=Parallel(mode="ddp", micro_batch=16, activation_checkpointing="none"),
     checkpoints=Saving(every=1000, keep=1),
     logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
 )
-"""Trains medium-sized networks from random weights on one GPU, with a few hundred clips that fit in its memory."""
+"""Trains medium-sized networks from random weights on one GPU, with a few hundred clips."""
 
 ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
 
@@ -233,7 +233,7 @@ ROOMS_VAE = TrainRecipe(
     model=ModelConfig(base="rooms", text=ROOMS_TEXT),
     phases=(Phase(stage=Autoencoder(), steps=1700, learning_rate=2e-3, cooldown=0.6),),
     adam=Adam(warmup_steps=50),
-    reading=Reading(workers=0, keep=True),
+    reading=Reading(workers=0, memory_gb=8),
     parallel=Parallel(micro_batch=8, activation_checkpointing="none"),
     checkpoints=Saving(every=500, keep=2),
     logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),

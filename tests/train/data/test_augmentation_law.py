@@ -38,17 +38,13 @@ def stream(root):
 
 @pytest.fixture(scope="module")
 def by_hand(root, stream):
-    """Returns a function that builds the expected batch and latents for a sample, without the data loader.
-
-    Its argument `start` overrides the sample's first frame.
-    """
+    """Returns a function that builds the expected batch and latents for a sample, without the data loader."""
     models = examples.built()
 
     @cache
-    def make(position, start=None):
+    def make(position):
         sampled = stream[position]
-        start = sampled.start if start is None else start
-        clip = shards.read_clip(root, stream.row(sampled)).cut(start, start + SIZE.frames - 1)
+        clip = shards.read_clip(root, stream.row(sampled)).cut(sampled.start, sampled.start + SIZE.frames - 1)
         caption = sampled.motion_prompt or sample.prompt(clip.caption, clip.fps)
         for variant in sampled.variants:
             clip = variant.augmentation(clip, variant.number)
@@ -110,7 +106,7 @@ def test_augmented_samples_do_not_depend_on_caching_workers_ranks_or_resuming(ro
     )
     assert [position for position, _ in batches] == list(positions)
     for position, batch in batches:
-        expected, encoded = by_hand(position, 0) if way == "keep" else by_hand(position)
+        expected, encoded = by_hand(position)
         assert_same_labels(batch, expected)
         assert torch.equal(batch.rgb, expected.rgb)
         assert torch.equal(batch.flow, expected.flow)

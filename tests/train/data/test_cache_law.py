@@ -63,7 +63,7 @@ def test_latent_cache_changes_neither_losses_nor_trained_weights(trained_cases, 
     assert hash_last_checkpoint(cached) == hash_last_checkpoint(plain)
 
 
-def test_recipes_fill_the_latent_cache_unless_they_keep_samples_in_memory_or_need_pixels(trained_cases):
+def test_recipes_fill_the_latent_cache_unless_they_need_pixels(trained_cases):
     without_entries = {case.partition("+")[0] for case in CASES if not any((trained_cases / case).rglob("*.clip"))}
 
-    assert without_entries == {"medium", "rooms-vae", "rooms-renderer"}
+    assert without_entries == {"rooms-vae", "rooms-renderer"}

@@ -123,24 +123,20 @@ def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, e
 def count_kept_windows(recipe: TrainRecipe, data: Data) -> Counter[Size]:
     """Counts the distinct samples of a run by size, which `reading.keep` or `reading.memory_gb` keeps in memory."""
     ranges = [StreamRange(data.stream_of(phase), phase.steps) for phase in recipe.schedule]
-    return sum(_count_new_windows(ranges, only_first_frames=recipe.reading.keep), Counter[Size]())
+    return sum(_count_new_windows(ranges), Counter[Size]())
 
 
-def _count_new_windows(ranges: Sequence[StreamRange], *, only_first_frames: bool = False) -> list[Counter[Size]]:
+def _count_new_windows(ranges: Sequence[StreamRange]) -> list[Counter[Size]]:
     """Counts how many new entries each range of training steps would add to the latent cache, by video size.
 
     The cache needs one entry per window: a distinct combination of a clip's frame range and augmentations. For a large
-    dataset, the counts are extrapolated from a random subset of its clips. With `only_first_frames`, all frame ranges
-    of a clip count as one.
+    dataset, the counts are extrapolated from a random subset of its clips.
     """
     used = UsedWindows(ranges)
     counted_clips = np.random.default_rng(0).permutation(len(used))[:MAX_COUNTED_CLIPS].tolist()
     counts = [Counter[Size]() for _ in ranges]
     for index in counted_clips:
-        uses = used[index]
-        if only_first_frames:
-            uses = {(use.sample.size, use.sample.variants): use for use in reversed(uses)}.values()
-        for use in uses:
+        for use in used[index]:
             counts[use.range_index][use.sample.size] += 1
 
     scale = len(used) / len(counted_clips)

@@ -29,8 +29,8 @@ class _Measurements:
     """The activations of a step, by the mode of activation checkpointing and the size of a micro-batch."""
     validations: dict[tuple[Size, ...], dict[int, float]] = field(default_factory=dict)
     """The activations of each phase's validation, by the recipe's sizes."""
-    kept_samples: dict[bool, float] = field(default_factory=dict)
-    """The bytes of the samples that the loader could keep, by the option `reading.keep`."""
+    kept_samples: float | None = None
+    """The bytes of the samples that the loader could keep."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,11 +112,10 @@ class Needs:
 
     def _kept_bytes(self) -> float:
         """Returns the bytes of all distinct samples of the run."""
-        keep = self.recipe.reading.keep
-        if keep not in self._measured.kept_samples:
+        if self._measured.kept_samples is None:
             counts = cache_plan.count_kept_windows(self.recipe, self.data)
-            self._measured.kept_samples[keep] = sum(activations.of_sample(size) * n for size, n in counts.items())
-        return self._measured.kept_samples[keep]
+            self._measured.kept_samples = sum(activations.of_sample(size) * n for size, n in counts.items())
+        return self._measured.kept_samples
 
     def _kept_on_device(self) -> float:
         return self._kept_bytes() if self.recipe.reading.keep else 0.0
