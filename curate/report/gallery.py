@@ -19,7 +19,7 @@ from ...shared.shards.selection import USABILITY, iter_row_groups, iter_selectio
 from ..config import CurateRecipe
 from ..find import read_index_rows
 from ..verdicts import explain
-from . import clip_page
+from . import clip_page, score_table
 from .panels import WeightedClip, draw_panels, find_frames_with_depth, mosaic, weigh_depth
 
 MOST_ROWS = 20_000
@@ -85,12 +85,12 @@ def build_cards(target: Output, recipe: CurateRecipe) -> list[Card]:
 
 
 def withdraw(target: Output, clip_ids: set[str]) -> None:
-    """Deletes these clips' preview videos and pages, and the report's main page if the selection has one of them."""
+    """Deletes these clips' preview videos and pages, and the report's lists if the selection has one of them."""
     stems = {_FOLDER + _stem(clip_id) for clip_id in clip_ids}
     keys = [key for key in target.results if key.rpartition("-")[0] in stems]
     selected = iter_row_groups(target.folder, ["clip_id"], with_removed=True)
     if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
-        keys.append("report/index.html")
+        keys += ["report/index.html", score_table.PATH]
     target.commit(dict.fromkeys(keys))
 
 

@@ -80,9 +80,10 @@ def report(out: str, summary: Summary, recipe: CurateRecipe) -> str:
 
 
 def _write_report(target: Output, dataset_folder: str, summary: Summary, recipe: CurateRecipe) -> None:
-    """Writes report/index.html with its histograms and clip previews, and the statistics in report/summary.json."""
-    from ...curate.report import gallery, histograms, page
+    """Writes report/index.html with its histograms and clip previews, and the statistics and scores for programs."""
+    from ...curate.report import gallery, histograms, page, score_table
 
+    score_table.write(target)
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
     cards = gallery.build_cards(target, recipe)
     if damaged := [card.damage for card in cards if card.damage]:

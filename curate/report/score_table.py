@@ -1,0 +1,42 @@
+"""Writes report/scores.parquet, the scores of all clips in one file.
+
+An index has columns only for the scores of its own clips. Given several indexes, pandas and DuckDB keep the columns of
+the first, and polars refuses them.
+"""
+
+from typing import BinaryIO
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from ...shared import shards
+from ...shared.config import digest
+from ...shared.output import Output
+from ...shared.shards import current, removals
+from ...shared.shards.index import SCORE
+
+PATH = "report/scores.parquet"
+
+
+def write(target: Output) -> None:
+    """Collects the scores of a dataset folder's indexes, unless the table was made from the same indexes."""
+    listed = current.list_current(current.folder_of(target.folder))
+    versions = {name: shard.version for name, shard in listed.items()}
+    fingerprint = digest([versions, sorted(removals.clip_ids(target.folder))])
+    if all(versions.values()) and target.is_up_to_date(PATH, fingerprint):
+        return
+
+    def write_table(file: BinaryIO) -> None:
+        parquet.write_table(_read_scores(target.folder), file, compression="zstd")
+
+    target.put(PATH, fingerprint, {PATH: write_table})
+
+
+def _read_scores(dataset_folder: str) -> pa.Table:
+    """Returns each clip's ID, and a column for every score of any clip. It is null where a clip lacks that score."""
+    tables = [
+        index.select([name for name in index.column_names if name == "clip_id" or name.startswith(SCORE)])
+        for index in shards.iter_index(dataset_folder)
+    ]
+    scores = pa.concat_tables(tables, promote_options="default")
+    return scores.select(sorted(scores.column_names))
