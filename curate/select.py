@@ -39,6 +39,7 @@ from .verdicts import (
     clip_lists,
     evidence,
     jitter,
+    missing_scene_flow,
     motion_filters,
     quality,
     removed_duplicates,
@@ -178,6 +179,7 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
         *rules.columns(recipe),
         *jitter.COLUMNS,
+        *missing_scene_flow.COLUMNS,
         *quality.COLUMNS,
         *time_jumps.COLUMNS,
         *unjudged.COLUMNS,
@@ -232,6 +234,7 @@ def _build_preliminary_rows(
     failed_ranges = np.bitwise_or.reduce(judged.failed.clip(min=0), axis=1)
     jumps = table["jumps"].to_pylist()
     jumping_row = np.array([row if frames else -1 for row, frames in enumerate(jumps)])
+    excluded = missing_scene_flow.mark_absent(judged)
     untested = evidence.find_untested_in_use(judged)
 
     def encode_kept(num_frames: int, failed: int, row: int) -> dict[str, Any]:
@@ -252,7 +255,7 @@ def _build_preliminary_rows(
         weight=judged.sampling_weights(recipe.flagged_weight),
         reasons=judged.reasons(),
         **_map_distinct_rows(encode_kept, [CURATED.field("kept_frames")], num_frames, failed_ranges, jumping_row),
-        **_map_distinct_rows(_encode_label_exclusions, exclusion_columns.OF_LABELS, num_frames, judged.excluded()),
+        **_map_distinct_rows(_encode_label_exclusions, exclusion_columns.OF_LABELS, num_frames, excluded),
         **_map_distinct_rows(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
         **_map_distinct_rows(encode_untested, [CURATED.field("untested")], *untested.values()),
         usable=judged.is_chosen,

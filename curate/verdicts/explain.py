@@ -191,7 +191,7 @@ def verdict_of(selected: ColumnValues) -> str:
 
 
 def lacks_object_motion(selected: ColumnValues | None) -> bool:
-    """Returns whether a clip's depth and masks are usable, but its objects' scene flow is excluded in every frame."""
+    """Returns whether a clip's depth and masks are usable, but its objects have usable scene flow in no frame."""
     if selected is None or not (selected.get("kept_frames") or selected.get("partial_weight")):
         return False  # a dropped clip has lost more than that
     frames = selected.get("trusted_frames") or {}
@@ -201,7 +201,8 @@ def lacks_object_motion(selected: ColumnValues | None) -> bool:
 
 def list_reasons(selected: ColumnValues) -> list[str]:
     """Returns the stored reasons against a clip. If they cost the motion of all objects, that is said first."""
-    return ["Excluded: scene flow of all objects"] * lacks_object_motion(selected) + selected["reasons"]
+    is_excluded = lacks_object_motion(selected) and not exclusion_columns.lacks_label(selected, "scene_flow")
+    return ["Excluded: scene flow of all objects"] * is_excluded + selected["reasons"]
 
 
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
@@ -239,6 +240,8 @@ def describe_usable_labels(selected: SelectionRow) -> str:
         phrases.append(f"scene flow of {names} without its motion in depth")
     if usable[ACROSS] and not usable["scene_flow"]:
         phrases.append("scene flow without its motion in depth")
+    if usable["dynamic"] and exclusion_columns.lacks_label(selected, "scene_flow"):
+        phrases.append("the moving objects have no scene flow")
     if UNSURE_DEPTH in exclusions and usable["depth"]:
         phrases.append("without low-confidence depth")
     if BEHIND_SCENE in exclusions and usable["depth"]:

@@ -304,7 +304,9 @@ def _with_exclusions(dataset_folder: str, rows: Iterator[IndexRow]) -> Iterator[
 
 def _exclusions_of(selected: SelectionRow) -> ColumnValues:
     """Returns the columns of a selection row that tell `read_kept` which pixels to exclude."""
-    return exclusion_columns.for_index_row(selected, all_instances=kept_exclusions(selected).excludes_all_object_motion)
+    has_scene_flow = not exclusion_columns.lacks_label(selected, "scene_flow")
+    all_instances = has_scene_flow and kept_exclusions(selected).excludes_all_object_motion
+    return exclusion_columns.for_index_row(selected, all_instances=all_instances)
 
 
 def _add_exclusions(

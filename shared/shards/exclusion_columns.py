@@ -92,6 +92,12 @@ def excludes_behind_scene(row: ClipRow) -> bool:
     return bool(row.get("behind_scene"))
 
 
+def lacks_label(row: ColumnValues, label: str) -> bool:
+    """Checks whether a clip does not have a label at all, as opposed to one that curation has excluded."""
+    usable_frames = row.get("trusted_frames")
+    return usable_frames is not None and usable_frames[label] is None
+
+
 def unusable_labels(row: ColumnValues) -> frozenset[str]:
     """Returns the labels that a clip lacks, or that curation has excluded in at least one frame."""
     return frozenset() if row.get("trusted") is None else frozenset(LABELS).difference(row["trusted"])

@@ -118,7 +118,7 @@ def random_recipe(rng: random.Random, seed: int) -> dict[str, Any]:
 
 def random_scores(rng: random.Random) -> dict[str, float]:
     """Returns random scores for a clip. Some also have values per frame range (`@`) or per instance (`#`)."""
-    scores = {"dyn_ratio": rng.choice((0.01, 0.3)), "mask_detected": rng.random()}
+    scores = {"dyn_ratio": rng.choice((0.01, 0.3)), "sf_speed": 0.1, "mask_detected": rng.random()}
     for score in (gate.split(".")[1] for gate in COSTS if rng.random() < 0.3):
         sign = -1 if score == "fb_ok_worst" else 1
         scores[score] = rng.random()

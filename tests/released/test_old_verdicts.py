@@ -20,8 +20,8 @@ from worldreel.shared.shards import exclusion_columns, kept
 
 RELEASES = sorted(path.name[:7] for path in Path(__file__).parent.glob("???????.tar.xz"))
 CLIPS = {
-    "small": {"score_size_error": 3.0, "score_dyn_ratio": 0.01},
-    "large": {"score_size_error": 3.0, "score_dyn_ratio": 0.2},
+    "small": {"score_size_error": 3.0, "score_dyn_ratio": 0.01, "score_sf_speed": 0.1},
+    "large": {"score_size_error": 3.0, "score_dyn_ratio": 0.2, "score_sf_speed": 0.1},
     "mild": {"score_size_error": 0.4},
     "steady": {"score_unseen_share": 0.3},
     "dancer": {"score_unseen_share": 0.9},

@@ -1,18 +1,22 @@
 """The README.md of a published dataset. Its code runs as it stands, for somebody who has nothing but the card."""
 
 import json
+import math
 import re
 from collections import Counter
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import yaml
 
 from ....curate.config import Licences
+from ....curate.verdicts import missing_scene_flow
 from ....curate.verdicts.licences import refusal
 from ....shared import files, privacy, scale
 from ....shared.process import terminal
+from ....shared.shards.index import SCORE
 from ....shared.shards.row_types import IndexRow
 from ...common import hub
 from .content import Codec
@@ -43,6 +47,8 @@ class PublicationSummary:
     clip_ids: set[str] = field(default_factory=set)
     num_bytes: int = 0
     seconds: float = 0.0
+    without_scene_flow: int = 0
+    """The number of clips whose moving objects have no scene flow."""
     left_out: Counter[str] = field(default_factory=Counter)
     licences: Counter[str] = field(default_factory=Counter)
     annotators: Counter[str] = field(default_factory=Counter)
@@ -91,6 +97,7 @@ class PublicationSummary:
         self.clips += change
         self.num_bytes += change * sum(part["size"] for part in row["parts"])
         self.seconds += change * row["num_frames"] / row["fps"]
+        self.without_scene_flow += change * int(missing_scene_flow.is_missing(partial(_read_score, row)))
 
         _change_count(self.splits, (table_name, row["split"] or "train"), change)
         _change_count(self.licences, row["licence"] or "not stated", change)
@@ -128,13 +135,14 @@ class PublicationSummary:
         }
         units = {f"{name}: {scale.describe_unit(name)}": count for name, count in self.scale_sources.most_common()}
         left_out = privacy.anonymize(self.left_out)
+        no_scene_flow = f" In {self.without_scene_flow:,} of the clips, the moving objects have no scene flow."
         return f"""---
 {yaml.safe_dump(metadata, sort_keys=False)}---
 # {as_markdown(title)}
 
 {self.clips:,} video clips ({self.seconds / 60:,.1f} minutes) with depth, cameras, optical flow, scene flow and
 motion masks, labeled with worldreel. They take {self.num_bytes / 2**30:.2f} GiB in the compact codec.
-Plain arrays take about ten times as much.
+Plain arrays take about ten times as much.{no_scene_flow if self.without_scene_flow else ""}
 
 {f"![Frames with their depth and dynamic pixels]({hub.PREVIEWS})" if self.previewed else ""}
 
@@ -186,6 +194,11 @@ def _change_count(counts: Counter[Any], key: Hashable, change: int) -> None:
     counts[key] += change
     if not counts[key]:
         del counts[key]
+
+
+def _read_score(row: IndexRow, name: str) -> float:
+    score = row.get(SCORE + name)
+    return math.nan if score is None else score
 
 
 def _prefix(name: str, split: str) -> str:

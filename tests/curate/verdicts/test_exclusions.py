@@ -195,7 +195,7 @@ def test_widest_view_of_an_undistorted_fisheye_is_not_flagged(tmp_path: Path) ->
 def test_unreliable_scene_flow_rejects_a_clip_only_if_large_objects_have_large_errors(
     scores: dict, dynamic_share: float, weight: float, tmp_path: Path
 ) -> None:
-    clip = curated(write(tmp_path, [row("clip", score_dyn_ratio=dynamic_share, **scores)]))["clip"]
+    clip = curated(write(tmp_path, [row("clip", score_dyn_ratio=dynamic_share, score_sf_speed=0.1, **scores)]))["clip"]
     assert (clip["weight"], len(clip["kept_frames"])) == (weight, weight > 0)
     assert tuple(clip["trusted"]) == LABELS[:-1]
 
