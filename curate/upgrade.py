@@ -79,7 +79,7 @@ _CHANGED_DEFAULTS: dict[str, dict[str, dict[str, float | None]]] = {
     "53de6f2": {"checks.degenerate.is_focal_weak": {"note_above": 0}, "checks.focal.fov_deg": {"flag_above": 100}},
     "5667d73": {},
     "a1270cd": {},
-    "7c6b4e7": {},
+    "7c6b4e7": {"checks.degenerate.is_tracking_lost": {"flag_above": 0, "fail_above": None}},
 }
 """The releases that stored all options, oldest first. Each has the defaults that were changed after it, by group.
 

@@ -11,6 +11,7 @@ import numpy as np
 from pydantic import Field
 
 from ...shared.clip import Cameras
+from ...shared.labels.exclusions import LOST_BETWEEN
 from ..annotator import Annotate, Annotator, FlowModel
 from ..labels import Inputs, Labels
 from ..networks.weights import device_of
@@ -23,9 +24,9 @@ class FlowBA(Annotator):
     provides: ClassVar = ("cameras",)
     requires: ClassVar = ("flow", "attached")
     uses: ClassVar = ("raw_cameras", "raw_depth", "instances", "dynamic")
-    scores: ClassVar = ()
+    scores: ClassVar = LOST_BETWEEN
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 16
+    version: ClassVar[int] = 17
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"
@@ -84,4 +85,5 @@ def _estimate_cameras(config: FlowBA, clip: Inputs, flow: FlowModel) -> Labels:
         focal_rel_ci=estimated.focal.rel_sigma,
     )
     warn_if_tag_is_refuted(clip, cameras.focal_source, intrinsics[:, 0])
-    return Labels(cameras=cameras)
+    scores = {name: float(clip.frames[t]) for name, t in zip(LOST_BETWEEN, estimated.lost_between or ())}
+    return Labels(cameras=cameras, scores=scores)

@@ -2,7 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
+from ...shared.labels.exclusions import LOST_BETWEEN
 from ..check import FLOW, GEOMETRY, Check, NoteThresholds, Thresholds
+from ..frame_ranges import reduce_by_frame_range
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -43,10 +45,10 @@ class Degenerate(Check):
     """1 if too little of the optical flow between keyframes passes the forward-backward test."""
     is_depth_ambiguous: Thresholds | None = _REJECT
     """1 if swapping near and far explains the optical flow equally well, so the depth may be inverted."""
-    is_tracking_lost: Thresholds | None = Thresholds(flag_above=0)
+    is_tracking_lost: Thresholds | None = _REJECT
     """1 if no optical flow links two parts of the clip, or the poses between them are interpolated and uncertain, as
-    after a very fast turn or a long occlusion. Each part may be right, but the path from one to the other is a guess. A
-    flagged clip is still trained on; set `fail_above` to 0 to exclude its geometry."""
+    after a very fast turn or a long occlusion. The path from one part to the other is a guess, so the frame ranges
+    between them fail. If the place is unknown, as in clips of earlier releases, all frames do."""
     is_static_camera: Thresholds | None = None
     """1 if the camera does not move. This is not an error, but you can set `fail_above` to 0 to drop such clips."""
     is_rotation_only: Thresholds | None = None
@@ -62,4 +64,10 @@ class Degenerate(Check):
     def measure(view: "View") -> dict[str, float]:
         if view.clip.cameras is None:
             return {}
-        return {name: float(name.removeprefix("is_") in view.camera_flags) for name in Degenerate.model_fields}
+        scores = {name: float(name.removeprefix("is_") in view.camera_flags) for name in Degenerate.model_fields}
+        after, before = map(view.clip.scores.get, LOST_BETWEEN)
+        if not scores["is_tracking_lost"] or after is None or before is None:
+            return scores
+
+        is_lost = (view.clip.frames[1:] > after) & (view.clip.frames[:-1] < before)
+        return scores | reduce_by_frame_range("is_tracking_lost", is_lost.astype(float))

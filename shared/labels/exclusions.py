@@ -24,6 +24,8 @@ DEPENDENTS = {
 
 LOW_CONFIDENCE = 0.25
 """The confidence of depth below which a pixel is in the region `low_confidence`: a standard deviation of 30 %."""
+LOST_BETWEEN = ("cameras_lost_after", "cameras_lost_before")
+"""The scores in which the camera solver stores between which two frames of the source video it lost tracking."""
 
 
 class Frames(NamedTuple):

@@ -1,6 +1,7 @@
 """Measures how well cameras explain the flow, and how well the flow constrains them."""
 
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
 import torch
 from jaxtyping import Bool, Float
@@ -119,8 +120,8 @@ def measure_agreement(problem: Problem, state: State, sigma_px: float) -> Agreem
     )
 
 
-def loses_tracking(problem: Problem, state: State) -> bool:
-    """Returns whether camera tracking breaks at some keyframe, because too little flow links the keyframes around it.
+def find_tracking_gaps(problem: Problem, state: State) -> list[tuple[int, int]]:
+    """Lists the pairs of keyframes between which camera tracking breaks, because too little flow links them.
 
     The poses before and after such a gap are unrelated. Averages over the clip miss it, because they give no weight to
     flow that is not confident.
@@ -131,10 +132,15 @@ def loses_tracking(problem: Problem, state: State) -> bool:
     is_skipped = ((first < keys) & (keys < last)).any(1)
 
     # A keyframe without any link is no gap if a link skips it.
-    parts = DisjointSet(keys[:, 0][~is_skipped].tolist() + links.flatten().tolist())
+    needed_keys = sorted({*keys[:, 0][~is_skipped].tolist(), *links.flatten().tolist()})
+    parts = DisjointSet(needed_keys)
     for link in links.tolist():
         parts.merge(*link)
-    return parts.n_subsets > 1 or bool((find_blocked_keyframes(problem, state) & ~is_skipped).any())
+    gaps = [pair for pair in pairwise(needed_keys) if not parts.connected(*pair)]
+
+    # A keyframe beside a gap is blocked too, but does not widen that gap.
+    blocked_keys = keys[:, 0][find_blocked_keyframes(problem, state) & ~is_skipped].tolist()
+    return gaps + [(key - 1, key + 1) for key in blocked_keys if not any(key in gap for gap in gaps)]
 
 
 def find_blocked_keyframes(problem: Problem, state: State) -> Bool[Tensor, " K"]:

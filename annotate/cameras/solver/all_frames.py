@@ -43,8 +43,10 @@ class CameraEstimate:
     focal: Focal
     zoom: Float64[np.ndarray, " T"]
     """Each frame's focal length over `focal`."""
-    num_interpolated: int = 0
-    """The number of frames that could not be fitted to their keyframes."""
+    interpolated_frames: tuple[int, ...] = ()
+    """The frames that could not be fitted to their keyframes."""
+    lost_between: tuple[int, int] | None = None
+    """The last frame before tracking was first lost, and the first frame after it was last lost."""
     flags: tuple[str, ...] = ()
     """The problems that the solver noticed, as in `Cameras.flags`."""
 
@@ -57,7 +59,7 @@ def solve_all_frames(views: Views, model: CameraModel, pose_prior: PosePrior | N
     state = model.state
     keys = views.keys
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))
-    num_interpolated = 0
+    interpolated_frames = ()
     if between:
         edges = np.array([(k, len(keys) + b) for b, t in enumerate(between) for k in keyframes.find_neighbors(keys, t)])
         problem = views.problem([*keys, *between], edges, FINE if model.travels else COARSE)
@@ -68,7 +70,7 @@ def solve_all_frames(views: Views, model: CameraModel, pose_prior: PosePrior | N
         free = support >= MIN_SUPPORT * support[len(keys) :].quantile(0.9)
         free &= torch.tensor([t in between and t not in views.blocked_frames for t in (*keys, *between)])
         free[len(keys) :] |= pose_prior is not None
-        num_interpolated = len(between) - int(free.sum())
+        interpolated_frames = tuple(t for t, is_free in zip(between, free[len(keys) :].tolist()) if not is_free)
         resect = SolverSettings(iterations=8, free=free, translations=model.travels, depths=False)
         resect = replace(resect, zoom_frames=model.settings.zoom_frames and [*keys, *between])
         resect = replace(resect, pose_prior=pose_prior and pose_prior.only([*keys, *between]))
@@ -82,7 +84,7 @@ def solve_all_frames(views: Views, model: CameraModel, pose_prior: PosePrior | N
         world_from_cam=poses,
         focal=replace(model.focal, px=state.focal),
         zoom=state.log_focal.exp().cpu().numpy()[order] / state.focal,
-        num_interpolated=num_interpolated,
+        interpolated_frames=interpolated_frames,
     )
 
 

@@ -58,13 +58,15 @@ def estimate(views: Views, prior: Focal) -> CameraEstimate:
             cameras = solve_all_frames(views, model)
 
     # 8. Report what only the solver can know.
+    lost_between = _locate_lost_tracking(views, model, cameras)
     problems = {
-        "tracking_lost": _loses_tracking(views, model, cameras),
+        "tracking_lost": lost_between is not None,
         "depth_ambiguous": model.may_be_mirrored and cameras.world_from_cam[:, :3, 3].any(),
         "dynamic_dominated": not is_world_certain,
     }
     flags = tuple(flag for flag, applies in problems.items() if applies)
-    return replace(cameras, flags=flags, focal=cameras.focal.during_zoom(cameras.zoom.max() / cameras.zoom.min()))
+    focal = cameras.focal.during_zoom(cameras.zoom.max() / cameras.zoom.min())
+    return replace(cameras, flags=flags, focal=focal, lost_between=lost_between)
 
 
 def find_readout(views: Views, solution: Solution, model: CameraModel, cameras: CameraEstimate) -> float:
@@ -75,11 +77,16 @@ def find_readout(views: Views, solution: Solution, model: CameraModel, cameras: 
     return views.find_readout(cameras.world_from_cam, solution.state, settings)
 
 
-def _loses_tracking(views: Views, model: CameraModel, cameras: CameraEstimate) -> bool:
-    """Returns whether the path has a gap: between two keyframes, or in frames whose poses are only interpolated."""
-    blocked_turns = measure_turn_rates(cameras.world_from_cam)[list(views.blocked_frames)]
-    return (
-        cameras.num_interpolated > MAX_INTERPOLATED
-        or bool((blocked_turns.norm(dim=1) > MAX_BLOCKED_TURN).any())
-        or residuals.loses_tracking(views.fine if model.travels else views.coarse, model.state)
-    )
+def _locate_lost_tracking(views: Views, model: CameraModel, cameras: CameraEstimate) -> tuple[int, int] | None:
+    """Returns the two frames that enclose all gaps of the path, or None if it has none.
+
+    A gap lies between two keyframes, or in frames whose poses are only interpolated.
+    """
+    turn_rates = measure_turn_rates(cameras.world_from_cam).norm(dim=1)
+    guessed_frames = [t for t in views.blocked_frames if turn_rates[t] > MAX_BLOCKED_TURN]
+    if len(cameras.interpolated_frames) > MAX_INTERPOLATED:
+        guessed_frames += cameras.interpolated_frames
+
+    gaps = residuals.find_tracking_gaps(views.fine if model.travels else views.coarse, model.state)
+    ends = [views.keys[key] for gap in gaps for key in gap] + [t + step for t in guessed_frames for step in (-1, 1)]
+    return (max(min(ends), 0), min(max(ends), len(turn_rates) - 1)) if ends else None

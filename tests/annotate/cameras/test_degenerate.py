@@ -147,7 +147,7 @@ def test_tracking_is_lost_unless_the_links_connect_the_keyframes(links: list[tup
     target, weight = (torch.cat([values] * len(edges)) for values in (still.target, still.weight))
     problem = replace(still, edges=edges, target=target, weight=weight)
 
-    assert residuals.loses_tracking(problem, State.start(problem, 4, 300.0, inverse_depth=0.0)) == is_lost
+    assert bool(residuals.find_tracking_gaps(problem, State.start(problem, 4, 300.0, inverse_depth=0.0))) == is_lost
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ failure is.
 * `fit_rotating`: A camera that only turns is solved as one that travels.
 * `find_tripod`: A rock and the forest behind it get the same depth in a telephoto shot.
 * `find_readout`: The rotations of most shaky clips are worse.
-* `_loses_tracking`: Nothing warns of a false turn of 27°.
+* `_locate_lost_tracking`: Nothing warns of a false turn of 27°.
 * `is_planar`: A flat scene gets no flag, although many camera paths explain it equally well.
 * `is_graphic`: Slides and screen recordings keep the relief that the depth network invents.
 
@@ -74,7 +74,7 @@ RULES: dict[str, Callable[..., Any]] = {
     "solver.zoom.fit_while_moving": lambda *_: None,
     "solver.tripod.find_tripod": lambda *_: None,
     "solver.estimate.find_readout": lambda *_: 0.0,
-    "solver.estimate._loses_tracking": lambda *_: False,
+    "solver.estimate._locate_lost_tracking": lambda *_: None,
     "geometry.planar.is_planar": lambda *_: False,
     "drawings.is_graphic": lambda *_: False,
 }

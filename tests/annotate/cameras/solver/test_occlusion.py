@@ -155,7 +155,7 @@ def test_a_break_is_bridged_only_if_an_object_passes_there(seen_in, is_bridged):
     clip.instances.ids[seen_in, -12:] = 1
     views, state = solve(clip)
 
-    assert residuals.loses_tracking(views.coarse, state)
+    assert residuals.find_tracking_gaps(views.coarse, state)
     assert (12 in occlusion.bridge_blocked_frames(views, state).blocked_frames) == is_bridged
 
 
@@ -163,11 +163,11 @@ def test_tracking_is_lost_where_no_point_continues_through_a_keyframe():
     """Each step is well tracked, but the left half links one keyframe to the past, and the right half to the future."""
     views, state = solve(bare(cards.film(cards.ROOM, PATH)))
     problem = views.coarse.only((views.coarse.edges[:, 0] - views.coarse.edges[:, 1]).abs() == 1)
-    assert not residuals.loses_tracking(problem, state)
+    assert not residuals.find_tracking_gaps(problem, state)
 
     is_left = problem.points[:, 0] < problem.size[1] / 2
     is_hidden = (problem.edges[:, :1] == 2) & ((problem.edges[:, 1:] == 1) != is_left)
-    assert residuals.loses_tracking(replace(problem, weight=problem.weight * ~is_hidden), state)
+    assert residuals.find_tracking_gaps(replace(problem, weight=problem.weight * ~is_hidden), state)
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import cv2
 import numpy as np
@@ -19,6 +20,7 @@ from worldreel.annotate.flow.dis import Dis, DisFlow
 from worldreel.annotate.flow.pairs import PairFlows
 from worldreel.curate import measure, select
 from worldreel.shared.clip import AnnotatedClip, Cameras, RawDepth
+from worldreel.shared.shards import kept
 
 pytestmark = pytest.mark.slow
 
@@ -107,15 +109,36 @@ def test_jump_during_a_pan_is_flagged_as_lost_tracking() -> None:
     assert {"rotation_only", "tracking_lost"} <= set(cameras.flags)
 
 
-def test_curate_reports_lost_tracking(tmp_path: Path) -> None:
+def curate_only_cameras(clip: AnnotatedClip, folder: Path) -> dict[str, Any]:
+    """Curates a clip by the flags of its cameras alone, and returns its row of the selection."""
+    scores = {name: score for name, score in measure.scores(clip).items() if name.startswith("is_tracking_lost")}
+    out = write_run(folder, clip.with_(scores=scores))
+    select.curate(out, curate_recipe(ALL, []))
+    (row,) = parquet.read_table(f"{out}/selection.parquet").to_pylist()
+    return row
+
+
+def test_cameras_are_excluded_if_tracking_was_lost_at_an_unknown_place(tmp_path: Path) -> None:
     clip = scene.tiny("lateral")
-    clip = clip.with_(cameras=replace(clip.cameras, degenerate="tracking_lost"))
-    folder = write_run(tmp_path, clip.with_(scores=measure.scores(clip)))
 
-    select.curate(folder, curate_recipe(ALL, []))
+    row = curate_only_cameras(clip.with_(cameras=replace(clip.cameras, degenerate="tracking_lost")), tmp_path)
 
-    (row,) = parquet.read_table(f"{folder}/selection.parquet").to_pylist()
-    assert "degenerate: is_tracking_lost is 1, above 0" in row["reasons"]
+    assert row["reasons"] == ["degenerate: is_tracking_lost is 1, above 0"]
+    assert (row["keep"], row["trusted_frames"]["cameras"], "flow" in row["trusted"]) == (False, [], True)
+
+
+def test_no_sample_spans_lost_tracking_and_both_sides_keep_their_cameras(tmp_path: Path) -> None:
+    room = scene.recorded("lateral", frames=13, height=72, width=96, focal=90.0).rgb
+    rgb = np.concatenate((room, 255 - room[1:, ::-1]))
+    frames = 100 + 3 * np.arange(len(rgb))
+    clip = label(AnnotatedClip(id="clip", rgb=rgb, fps=8.0, source="rendered", frames=frames), until="camera_flags")
+
+    row = curate_only_cameras(clip, tmp_path)
+
+    assert kept.windows(row, (("cameras",),), 9, partial_clips=True) == [(0, 8), (16, 24)]
+    assert kept.windows(row, ((),), 13, partial_clips=False) == []
+    published = clip.cut(16, 24).with_(scores=clip.scores)
+    assert measure.scores(published)["is_tracking_lost"] == 0
 
 
 def test_traveling_camera_is_flagged_if_near_and_far_may_be_swapped(monkeypatch: pytest.MonkeyPatch) -> None:
