@@ -30,7 +30,7 @@ _NEEDS_SCORE = {
     **dict.fromkeys(("rigid_flow_px", "rigid_flow_worst_px"), "depth_cover"),
     **dict.fromkeys(("dolly", "truck", "pedestal"), "dist_level"),
     **dict.fromkeys(("behind_scene_share", "sf_speed", "mask_error"), "sf_kept"),
-    "depth_cover": "parallax",
+    **dict.fromkeys(("depth_cover", "relief"), "parallax"),
     "depth_error": "depth_held_out",
     "near_sky_share": "estimated_key_px",
 }
@@ -47,7 +47,7 @@ _NEVER_EXPECTED = {
     *("ground_cue", "static_cover", "doubted_cover", "is_without_parallax", "uncertainty", "uncertain"),
     *("rigid_key_px", "rigid_outliers", "rigid_patches", "estimated_key_px", "edge_outliers", "scale_drift"),
     *("depth_ratio_4", "depth_ratio_8", "focal_rel_ci", "pose_anomaly", "pose_jerk", "motion_strength", "mask_lost"),
-    *("sf_reproj_px", "sf_kept", "unseen_share", "size_error", "points_error"),
+    *("sf_reproj_px", "sf_kept", "unseen_share", "size_error", "points_error", "travel_relief"),
 }
 
 _ALSO_OVER_FOUR_FRAMES = ("sf_reproj_px", "sf_static", "size_error")

@@ -20,6 +20,7 @@ _FIRST = (
     "degenerate",
     "network_depth",
     "ground",
+    "relief",
     "coverage",
     "held_out",
     "flow_cycle",

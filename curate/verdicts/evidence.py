@@ -7,10 +7,11 @@ from jaxtyping import Bool
 from ...shared.labels.exclusions import ACROSS
 from ...shared.shards.index import SCORE
 from .. import frame_ranges
+from ..checks.relief import MIN_RELIEF
 from .rules import JUDGED, JudgedTable, column
 
 UNTESTED = {
-    "depth": "the camera travels too little to check the depth by parallax",
+    "depth": "the video has too little parallax to check the depth",
     "focal_length": "the video does not determine the focal length, so it is a guess",
     "scene_flow": "the optical flow loses the moving objects, so it cannot check the 4-D model's vectors",
 }
@@ -21,14 +22,14 @@ about a pixel during the whole clip."""
 MIN_TESTED_VECTORS = 0.1
 """The least share of a 4-D model's vectors that the video must test."""
 _WITHOUT_PARALLAX = ("is_static_camera", "is_rotation_only", "is_low_parallax")
-_SCORES = (*_WITHOUT_PARALLAX, "parallax", "static_cover", "is_focal_weak", "sf_model_tested")
+_SCORES = (*_WITHOUT_PARALLAX, "parallax", "relief", "static_cover", "is_focal_weak", "sf_model_tested")
 COLUMNS = tuple(SCORE + score for score in _SCORES)
 
 
 def find_untested(table: pa.Table) -> dict[str, Bool[np.ndarray, " N"]]:
     """Marks, for each name in `UNTESTED`, the clips in which that label is an estimate without evidence."""
     is_estimated = ~np.isnan(column(table, "static_cover"))  # ground truth and measured depth lack this score
-    lacks_parallax = column(table, "parallax") < MIN_PARALLAX
+    lacks_parallax = (column(table, "parallax") < MIN_PARALLAX) | (column(table, "relief") < MIN_RELIEF)
     for score in _WITHOUT_PARALLAX:
         lacks_parallax |= column(table, score) > 0
     return {

@@ -16,7 +16,7 @@ from .rules import JudgedTable
 
 _NEWER = {"depth_held_out": "depth_error", "num_dynamic_instances": "mask_detected"}
 """Maps a score to a newer one that is measured with it. A clip that has only the first is outdated."""
-_SCORES = (*_NEWER, *_NEWER.values(), "luminance", "transition_share")
+_SCORES = (*_NEWER, *_NEWER.values(), "luminance", "transition_share", "static_cover", "parallax", "relief")
 COLUMNS = tuple(SCORE + score for score in _SCORES)
 
 
@@ -26,7 +26,9 @@ def count_outdated(judged: JudgedTable) -> int:
     is_old = np.any([has[old] & ~has[new] for old, new in _NEWER.items()], axis=0)
     may_be_saved = is_old & (judged.levels() == rules.FAIL)
     may_hold_transition = has["luminance"] & ~has["transition_share"]  # only clips of videos have a luminance
-    return int((judged.is_chosen & (may_be_saved | may_hold_transition)).sum())
+    travels = rules.column(judged.table, "parallax") > 0
+    may_be_flat = travels & (rules.column(judged.table, "static_cover") > 0) & ~has["relief"]
+    return int((judged.is_chosen & (may_be_saved | may_hold_transition | may_be_flat)).sum())
 
 
 def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:

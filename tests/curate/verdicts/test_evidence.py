@@ -11,7 +11,7 @@ from tests.support.curation import ALL, curate_recipe, printed, row, write
 from worldreel.curate import select
 from worldreel.curate.verdicts.explain import explain
 
-TRAVELING = {"score_static_cover": 1.0, "score_parallax": 0.5, "score_depth_error": 0.07}
+TRAVELING = {"score_static_cover": 1.0, "score_parallax": 0.5, "score_relief": 0.4, "score_depth_error": 0.07}
 FIXED = {"score_static_cover": 1.0, "score_parallax": 0.0, "score_depth_error": 0.01}
 
 
@@ -27,12 +27,13 @@ def curated(folder: Path, rows: list[dict[str, Any]]) -> dict[str, dict[str, Any
         (FIXED, ["depth"]),
         (TRAVELING | {"score_parallax": 0.01}, ["depth"]),
         (TRAVELING | {"score_is_rotation_only": 1.0}, ["depth"]),
+        (TRAVELING | {"score_relief": 0.01}, ["depth"]),
         (TRAVELING | {"score_is_focal_weak": 1.0}, ["focal_length"]),
         (FIXED | {"score_is_focal_weak": 1.0}, ["depth", "focal_length"]),
         ({"score_parallax": 0.0, "score_is_static_camera": 1.0}, []),
         ({}, []),
     ],
-    ids=["traveling", "fixed", "swaying", "jittering pan", "straight drive", "both", "true depth", "no scores"],
+    ids=["traveling", "fixed", "swaying", "jittering pan", "wall", "straight drive", "both", "true depth", "no scores"],
 )
 def test_untested_labels_are_listed_without_flagging_the_clip(
     scores: dict[str, Any], untested: list[str], tmp_path: Path
@@ -62,10 +63,10 @@ def test_summary_explanation_and_report_name_the_untested_labels(tmp_path: Path)
     lines = printed(select.curate(out, ALL))
 
     assert "flagged" not in lines[0]
-    assert "In 1 of the 2 kept clips, the camera travels too little to check the depth by parallax." in lines
+    assert "In 1 of the 2 kept clips, the video has too little parallax to check the depth." in lines
     assert sum("focal length" in line for line in lines) == 1
     assert "untested labels: none" in explain(out, "tested", ALL)
-    assert "untested labels: depth (the camera travels too little" in explain(out, "fixed", ALL)
+    assert "untested labels: depth (the video has too little parallax" in explain(out, "fixed", ALL)
     cards = living.cards(out, curate_recipe(ALL, ["report.previews=0"]))
     assert [card.untested_labels for card in cards] == ["", "depth, focal length"]
 

@@ -80,3 +80,12 @@ def test_a_missing_score_drops_a_clip_only_if_the_user_supplies_it_and_filters_b
 def test_a_review_keeps_a_clip_that_lacks_a_score(out: str) -> None:
     select.curate(out, curate_recipe(ALL, [NSFW]), marks={"unknown": "keep"})
     assert find_selected(out, "unknown")["keep"]
+
+
+def test_traveling_clip_that_was_never_checked_for_relief_is_outdated(tmp_path: Path) -> None:
+    rows = [
+        row("old", score_static_cover=0.9, score_parallax=0.5),
+        row("new", score_static_cover=0.9, score_parallax=0.5, score_relief=0.4),
+        row("fixed", score_static_cover=0.9, score_parallax=0.0),
+    ]
+    assert select.curate(write(tmp_path, rows), curate_recipe({})).outdated == 1
