@@ -325,7 +325,8 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
         return labels
     if not scene_flow.valid.any():
         if dynamic.instances and not dynamic.mask.any():  # it is still undecided which of the instances move
-            labels = replace(labels, dynamic=None, instances=replace(dynamic.instances, sky=dynamic.sky))
+            instances = replace(dynamic.instances, sky=dynamic.sky, origin=clip.origins.cameras or Origin.ESTIMATED)
+            labels = replace(labels, dynamic=None, instances=instances)
         return replace(labels, scene_flow=None)
 
     has_gaps = scene_flow.key_vectors is None or (dynamic.mask[:-1] & ~scene_flow.valid).any()
@@ -337,14 +338,14 @@ def extract_dataset_labels(clip: AnnotatedClip) -> Labels:
 def _mark_as_unchecked(imported: Labels) -> Labels:
     """Marks cameras and depth imported from another tool as unverified, so that later stages assess their quality.
 
-    The cameras will then be tested for degenerate motion, and the depth will get a confidence map.
+    The cameras will then be tested for degenerate motion, and estimated depth will get a confidence map.
     """
     # Cameras without flags are tested for degenerate motion.
     labels = replace(imported, camera_flags=None)
     if REFINED in imported.scores and imported.cameras is not None:
         labels = replace(labels, cameras=None, raw_cameras=RawCameras(cameras=imported.cameras, refine=True))
     depth = imported.depth
-    if depth is None:
+    if depth is None or depth.origin is Origin.MEASURED:
         return labels
 
     # The alignment stage computes the confidence of `raw_depth`.
@@ -371,7 +372,5 @@ def list_present(labels: Labels) -> set[str]:
 
 
 def has_measured_geometry(clip: AnnotatedClip | Labels) -> bool:
-    """Returns whether depth and cameras are a dataset's metric ground truth, the best evidence of what moves."""
-    depth = clip.depth
-    cameras = clip.cameras
-    return depth is not None and depth.metric and not depth.from_network and cameras is not None and cameras.metric
+    """Returns whether a dataset has brought measured depth with its cameras, the best evidence of what moves."""
+    return clip.depth is not None and clip.depth.origin is Origin.MEASURED and clip.cameras is not None

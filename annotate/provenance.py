@@ -44,7 +44,11 @@ def fingerprint(clip: AnnotatedClip, dataset_labels: Labels) -> str:
         [clip.rgb, clip.fps, clip.uneven_seconds, clip.overlay, lens, replace(dataset_labels, embedding=None)]
     )
     numbers = (np.ascontiguousarray(value) for value in values if isinstance(value, np.ndarray | float | bool))
-    return digest([[value.shape, zlib.crc32(value.data)] for value in numbers])
+    hashes: list[Any] = [[value.shape, zlib.crc32(value.data)] for value in numbers]
+    if clip.cameras is not None:
+        hashes.append(clip.cameras.focal_source)
+    origins = [label.origin for label in (clip.cameras, clip.depth) if label is not None]
+    return digest([*hashes, *origins])
 
 
 def _leaves(value: Any) -> Iterator[Any]:

@@ -8,12 +8,13 @@ import warnings
 from collections.abc import Callable, Collection
 from dataclasses import fields, is_dataclass, replace
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 import numpy as np
 import torch
 
-from ..shared.clip import AnnotatedClip
+from ..shared import scale
+from ..shared.clip import AnnotatedClip, Cameras
 from ..shared.errors import InputError
 from ..shared.origin import Origin
 from ..shared.process import heartbeat
@@ -21,6 +22,7 @@ from ..shared.process.clock import Clock
 from . import labels, provenance
 from .annotator import Annotate, FlowModel
 from .depth import scale_origin
+from .depth.stage import ALIGNMENT
 from .flow import stage as flow_stage
 from .flow.pairs import PairFlows
 from .flow.retrying import RetryingFlow
@@ -95,7 +97,9 @@ class Runner:
             all_labels, {stage: output.labels for stage, output in labeling.results.items()}
         )
         clip_provenance = provenance.import_of(clip) | provenance.record(labeling.results, keys)
-        return replace(labels.compose(clip, all_labels), provenance=clip_provenance)
+        labeled = replace(labels.compose(clip, all_labels), provenance=clip_provenance)
+        scale_source = scale.source_of_meters(labeled.scores)
+        return labeled.with_scale_source(scale_source) if scale_source else labeled
 
     def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
         """Returns the names of the labeling stages that this clip needs, but whose models this runner did not load."""
@@ -171,7 +175,7 @@ class _ClipLabeling:
         """Runs one stage on the clip, and stores its labels for the later stages."""
         inputs = self._collect_inputs(stage)
         heartbeat.report_stage(stage.name)
-        clip = replace(Inputs.from_labels(self._clip, inputs), provenance=self._list_sources(stage))
+        clip = Inputs.from_labels(self._clip, inputs)
         outputs = self._runner.call(stage, clip, self._flow)
 
         # A stage never replaces a label that the dataset or an earlier stage has provided.
@@ -187,7 +191,7 @@ class _ClipLabeling:
         # The stage may have returned one of its read-only inputs, which must be copied.
         make_writable = partial(np.require, requirements="W")
         new_labels = _map_arrays(make_writable, outputs.only(fields_of(new_names)))
-        self.keep(stage, StageOutput(new_labels))
+        self.keep(stage, StageOutput(_record_origins(new_labels, stage, clip)))
         self._clock.lap(stage.name)
 
     def _collect_inputs(self, stage: Stage) -> Labels:
@@ -205,10 +209,35 @@ class _ClipLabeling:
             inputs |= self._read_only_labels[producer].only(input_names)
         return inputs
 
-    def _list_sources(self, stage: Stage) -> dict[str, Any]:
-        """Returns the provenance of a stage's inputs, without which their origins could only be guessed."""
-        producers = [producer for producer in self._plan.sources(stage) if producer in self.results]
-        return {producer.name: {"labels": sorted(self.results[producer].names)} for producer in producers}
+
+def _record_origins(labels: Labels, stage: Stage, clip: Inputs) -> Labels:
+    """Returns the labels that a stage has computed from `clip`, with their origins.
+
+    They are estimates, except for the depth of a sensor, and for given labels that the stage has only adjusted.
+    """
+    depth_origin = Origin.MEASURED if stage.measures_scale else Origin.ESTIMATED
+    if stage.name == ALIGNMENT.name and clip.raw_depth is not None:
+        depth_origin = clip.raw_depth.origin
+    is_import = clip.raw_cameras is not None and clip.raw_cameras.cameras.origin is Origin.IMPORTED
+
+    origins = {
+        "raw_depth": depth_origin,
+        "depth": depth_origin,
+        "points": depth_origin,
+        "cameras": Origin.IMPORTED if is_import else Origin.ESTIMATED,
+    }
+    for name, label in labels.only(origins).by_name().items():
+        if label.origin is not origins[name]:
+            labels = replace(labels, **{name: replace(label, origin=origins[name])})
+
+    if labels.cameras is not None and _have_calibration(labels.cameras, clip):
+        labels = replace(labels, cameras=replace(labels.cameras, focal_source="given", focal_rel_ci=None))
+    return labels
+
+
+def _have_calibration(cameras: Cameras, clip: Inputs) -> bool:
+    """Returns whether cameras have the intrinsics that the user gave, which a plug-in need not say."""
+    return clip.known_intrinsics is not None and np.allclose(cameras.intrinsics, clip.known_intrinsics)
 
 
 def _extract_declared_labels(stage: Stage, clip: AnnotatedClip, output: AnnotatedClip) -> Labels:

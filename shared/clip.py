@@ -12,8 +12,8 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
 from .errors import InputError
-from .origin import Origin, Origins
-from .scale import ScaleSource, source_of_meters
+from .origin import Origin, Origins, is_from_stage
+from .scale import ScaleSource
 from .short_repr import ShortRepr
 from .source_map import SourceMap
 from .video import timing
@@ -47,8 +47,10 @@ class Scaled(ShortRepr):
     if TYPE_CHECKING:  # each label declares these itself, because cache keys depend on the order of its fields
         metric: bool
         source: str
+    origin: Origin = Origin.ESTIMATED
+    """`"measured"` by a sensor or a renderer, `"imported"` from another tool, or `"estimated"`."""
     _meters_from: ScaleSource | None = field(default=None, repr=False)
-    """The scale source that follows from the clip's scores and its other labels. It is not stored."""
+    """The source of the meters, if they are not simply those of the label's `origin`."""
 
     @property
     def scale_source(self) -> ScaleSource:
@@ -62,15 +64,16 @@ class Scaled(ShortRepr):
         """
         if not self.metric:
             return "arbitrary"
-        from_network = isinstance(self, Depth) and self.from_network
-        return self._meters_from or source_of_meters({"depth": self.source}, {}, from_network=from_network)
+        return self._meters_from or ("measured" if self.origin is Origin.MEASURED else "network")
 
     def _shown_values(self) -> dict[str, Any]:
-        return super()._shown_values() | {"scale_source": self.scale_source}
+        values = super()._shown_values()
+        origin = str(values.pop("origin"))  # the arrays come first
+        return values | {"origin": origin, "scale_source": self.scale_source}
 
     def with_scale_source(self: _ScaledLabel, source: ScaleSource) -> _ScaledLabel:
-        """Returns the label with this `scale_source`. A label that is not metric is returned as it is."""
-        if not self.metric or self.scale_source == source:
+        """Returns the label with this `scale_source`. It never changes whether the label is `metric`."""
+        if not self.metric or source in (self.scale_source, "arbitrary"):
             return self
         return replace(self, _meters_from=source)
 
@@ -98,6 +101,8 @@ class Depth(Scaled):
             raise ValueError(f"depth from {self.source}: valid is {self.valid.shape}, z is {self.z.shape}")
         if (bad := self.valid & (self.z <= 0)).any():
             raise ValueError(f"depth from {self.source} is {self.z[bad].min():g} at a valid pixel, expected above 0")
+        if self.origin is Origin.MEASURED and (self.from_network or self.confidence is not None):
+            object.__setattr__(self, "origin", Origin.ESTIMATED)  # ground truth is neither corrected nor uncertain
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
@@ -133,8 +138,9 @@ class RawDepth(Depth):
         return cls(z=full_z, valid=full_z > 0, frames=frames, **facts)
 
     def plain(self) -> Depth:
-        """Converts this to a `Depth` with the same arrays, unit and source. Its `from_network` is False."""
-        return Depth(z=self.z, valid=self.valid, metric=self.metric, source=self.source, confidence=self.confidence)
+        """Converts this to a `Depth` with the same arrays, unit, source and origin. Its `from_network` is False."""
+        arrays = {"z": self.z, "valid": self.valid, "confidence": self.confidence}
+        return Depth(**arrays, metric=self.metric, source=self.source, origin=self.origin)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
@@ -152,6 +158,7 @@ class Instances(ShortRepr):
     source: str
     unknown: Bool[np.ndarray, "T H W"] | None = None
     """The pixels whose motion imported labels mark as unknown. They stay unknown."""
+    origin: Origin = Origin.ESTIMATED
 
     @property
     def count(self) -> int:
@@ -195,9 +202,9 @@ class Cameras(Scaled):
     degenerate: str | None = None
     """Reasons why the cameras may be poorly determined, such as `rotation_only`, joined by commas. None if there are
     none."""
-    focal_source: str = "given"
-    """Where the focal length comes from: `given` by the user or a dataset, the file's `metadata`, straight `lines`, a
-    `network` or external model, `self_calibrated` from the camera's motion, or `prior` for a default guess."""
+    focal_source: str = "network"
+    """Where the focal length comes from: `given` by a calibration or a renderer, the file's `metadata`, straight
+    `lines`, a `network` or another tool, `self_calibrated` from the camera's motion, or `prior` for a default guess."""
     focal_rel_ci: float | None = None
     """The relative standard deviation of the focal length; None if it is given or unknown."""
 
@@ -479,18 +486,17 @@ class AnnotatedClip(Clip):
     def has_given_cameras(self) -> bool:
         """True if the cameras were imported or are a dataset's ground truth, and False if an annotator estimated
         them."""
-        return self.cameras is not None and self.origins.cameras is not Origin.ESTIMATED
+        return self.cameras is not None and self.cameras.origin is not Origin.ESTIMATED
 
     @property
     def origins(self) -> Origins:
-        # A docstring would make this part of the documented API. See `Origins` for why it is not.
-        labels = {name: getattr(self, name) for name in ("cameras", "raw_depth", "depth", "instances")}
-        return Origins.derive(
-            {name: label.source for name, label in labels.items() if label is not None},
-            self.scores,
-            self.provenance,
-            may_correct_raw_depth=self.raw_depth is not None and self.raw_depth.from_network,
-            has_depth_confidence=self.depth is not None and self.depth.confidence is not None,
+        # A docstring would make this part of the documented API, in which each label has its own `origin`.
+        stored_raw_depth = Origin.ESTIMATED if is_from_stage("raw_depth", self.provenance) else None
+        return Origins(
+            cameras=self.cameras and self.cameras.origin,
+            raw_depth=self.raw_depth.origin if self.raw_depth else stored_raw_depth,
+            depth=self.depth and self.depth.origin,
+            instances=self.instances and self.instances.origin,
         )
 
     @classmethod
@@ -566,6 +572,11 @@ class AnnotatedClip(Clip):
             valid = self.depth.valid
             p_world = camera.pointmap(z, world_from_cam, torch.from_numpy(self.cameras.intrinsics))
         return np.where(valid[..., None], p_world.float().numpy(), np.float32(0))
+
+
+def focal_sigma(cameras: Cameras) -> float:
+    """Returns the relative standard deviation of the focal length. An estimate that nothing has tested is a guess."""
+    return cameras.focal_rel_ci or (GUESSED_FOCAL_SIGMA if cameras.focal_source in ("prior", "network") else 0.0)
 
 
 def depth_maps(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "T H W"], Bool[np.ndarray, "T H W"]] | None:

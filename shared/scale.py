@@ -1,6 +1,6 @@
 """Determines where the scale of a clip's depth and cameras comes from, and describes its unit in words.
 
-The scale source is derived from a clip's scores and from the names of its annotators, so shards do not store it.
+Whatever gives a clip its meters records their source in its scores. Only a dataset's measured meters need no score.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,11 +18,11 @@ _UNITS = {
     "network": "meters as guessed by a network; the scale may be off by 3x or more",
     "arbitrary": "an arbitrary unit, which depth and cameras share",
 }
-_SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed", *origin.SCORES_OF_ESTIMATES)
+_SCORES = ("depth_size_ratio", "is_scale_checked", "is_scale_guessed")
 
-COLUMNS = ("metric", "annotators", *(f"score.{name}" for name in _SCORES))
+COLUMNS = ("metric", *(f"score.{name}" for name in _SCORES))
 """The columns of a shard's index that `source_of_row` reads."""
-EXPLAINING_COLUMNS = (*COLUMNS, "degenerate", f"score.{origin.IMPORTED}")
+EXPLAINING_COLUMNS = (*COLUMNS, "annotators", "degenerate", f"score.{origin.IMPORTED}")
 
 
 def describe_unit(source: ScaleSource) -> str:
@@ -81,28 +81,14 @@ def source_of_row(row: Mapping[str, Any]) -> ScaleSource:
     if not row["metric"]:
         return "arbitrary"
     scores = {name: value for name in _SCORES if (value := row.get(f"score.{name}")) is not None}
-    return source_of_meters(dict(row["annotators"] or ()), scores)
+    return source_of_meters(scores) or "measured"
 
 
-def source_of_meters(
-    annotators: Mapping[str, str], scores: Mapping[str, float], *, from_network: bool = False
-) -> ScaleSource:
-    """Decides whether a clip's metric scale was measured, checked against object sizes, or guessed by a network.
-
-    Args:
-        annotators: The name of the method or dataset that provided each label, such as `depth` and `cameras`.
-        scores: The clip's scores, some of which record how the scale was obtained.
-        from_network: Whether the depth is known to be a network's estimate.
-    """
+def source_of_meters(scores: Mapping[str, float]) -> ScaleSource | None:
+    """Returns the source of a metric clip's scale that its scores record, or None if they record none."""
     # These scores imply that the check against object sizes passed, because a clip that fails it is not metric.
     if "depth_size_ratio" in scores or ("is_scale_checked" in scores and not scores.get("is_scale_guessed")):
         return "checked"
-    if origin.is_metric_network(annotators.get("cameras", "")):
-        return "network"
     if "is_scale_guessed" in scores:
         return "network" if scores["is_scale_guessed"] else "measured"
-
-    # Ground truth lacks that score, and so do all clips of early releases. These did not record whether metric cameras
-    # confirmed a network's depth, so it counts as a guess.
-    is_estimate = from_network or origin.seems_to_have_network_depth(annotators, scores)
-    return "network" if is_estimate else "measured"
+    return None

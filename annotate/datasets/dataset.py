@@ -21,6 +21,7 @@ from ...shared.config import Config
 from ...shared.errors import InputError
 from ...shared.geometry import poses
 from ...shared.label_files.captions import clean_caption
+from ...shared.origin import Origin
 from ...shared.video import Video
 
 
@@ -58,15 +59,22 @@ class Facts:
     width: int
     shots: tuple[Int64[np.ndarray, " _"], ...]
     """Numbers of the existing frames, in ascending order. A clip lies within one shot; a missing number is a gap."""
-    metric: bool = True
+    metric: bool = False
+    """True if lengths are in meters. Otherwise their unit is arbitrary."""
     is_scale_guessed: bool = False
-    """True if the meters are a network's estimate, as in an export of estimated labels."""
-    is_estimated: bool = False
-    """True if cameras and depth are another tool's estimates, which are checked like worldreel's own."""
+    """True if the meters are an estimate, as in an export of estimated labels."""
+    is_measured: bool = False
+    """True if a renderer or calibrated sensors gave the cameras and the depth. Otherwise they count as another tool's
+    estimates, which are checked like worldreel's own."""
+    depth_origin: Origin | None = None
+    """The origin of the depth, if it differs from that of the cameras."""
+    focal_source: str | None = None
+    """See `Cameras.focal_source`. With None, the focal length is `given` only if the cameras are measured."""
+    focal_rel_ci: float | None = None
     refines_depth: bool = False
     """True if triangulation may correct the estimated depth."""
-    trusts_poses: bool = False
-    """True if estimated poses are kept even if they seem not to fit the frames."""
+    trusts_poses: bool = True
+    """True if estimated poses that seem not to fit the frames cause only a warning, and are left to `curate`."""
     is_turned: bool = False
     """True if the frames were rotated upright. Their clips then get other IDs than without the rotation."""
     static: bool = False

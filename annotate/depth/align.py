@@ -71,7 +71,8 @@ def _choose_depth(clip: Inputs, raw: RawDepth, flow: FlowModel) -> tuple[Depth, 
 
     pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
     triangulation = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
-    if clip.origins.raw_depth is Origin.IMPORTED or (raw.metric and cameras.metric):
+    is_imported_with_cameras = cameras.origin is Origin.IMPORTED and raw.source == cameras.source
+    if is_imported_with_cameras or (raw.metric and cameras.metric):
         triangulation = _preserve_scale(clip, raw, triangulation)
 
     if not raw.from_network:
@@ -112,14 +113,20 @@ def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tupl
     assert clip.cameras is not None
     assert clip.motion is not None
     depth = raw.plain() if clip.motion.sky is None else _invalidate(raw.plain(), clip.motion.sky)
-    pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
-    triangulation = triangulate(pairs, clip.cameras, clip.shape[1:], _JUDGING_SPACING_PX)
-
-    sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _find_static_points(clip, triangulation))
+    depth, triangulation, scores = judge(clip, depth, flow)
     scores["depth_gap_frames"] = 1.0
     if flags.WITHOUT_PARALLAX.isdisjoint(clip.cameras.flags):
         scores |= depth_scores.score_depth_order(raw, triangulation, find_reliable_points(clip, triangulation))
-    return replace(depth, confidence=confidence(sigma, depth.valid)), scores
+    return depth, scores
+
+
+def judge(clip: AnnotatedClip, depth: Depth, flow: FlowModel) -> tuple[Depth, Triangulation, dict[str, float]]:
+    """Tests depth in the unit of the cameras. Returns it with a new confidence, the triangulation, and scores."""
+    assert clip.cameras is not None
+    pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
+    triangulation = triangulate(pairs, clip.cameras, clip.shape[1:], _JUDGING_SPACING_PX)
+    sigma, scores = uncertainty.estimate_sigma(clip, depth, triangulation, _find_static_points(clip, triangulation))
+    return replace(depth, confidence=confidence(sigma, depth.valid)), triangulation, scores
 
 
 def _invalidate(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:

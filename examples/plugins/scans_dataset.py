@@ -31,7 +31,14 @@ class Scan(Scene):
             self.arrays = dict(np.load(file))
         frames, height, width = self.arrays["rgb"].shape[:3]
         self.facts = Facts(
-            uri=uri, licence=MyScans.licence, fps=8.0, height=height, width=width, shots=(np.arange(frames),)
+            uri=uri,
+            licence=MyScans.licence,
+            fps=8.0,
+            height=height,
+            width=width,
+            shots=(np.arange(frames),),
+            metric=True,
+            is_measured=True,  # leave this out if the cameras are estimates, such as those of COLMAP
         )
 
     def frame(self, number):

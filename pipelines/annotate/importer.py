@@ -24,6 +24,7 @@ from ...shared.errors import InputError, report_unread
 from ...shared.files import stamps
 from ...shared.files.read_errors import blaming
 from ...shared.label_files import LabelFile, vipe
+from ...shared.label_files.stated_origins import StatedOrigins
 from ...shared.scale import ScaleSource
 from ...shared.video import Video
 from ..sources import Entry
@@ -31,7 +32,6 @@ from ..sources.imports.exports import ExportRecords
 from ..sources.imports.options import ImportOptions
 from ..sources.imports.resampling import LabelResampler
 
-_FORMATS_WITH_ESTIMATED_FOCAL = ("vipe", "megasam", "depth_anything_3")
 _MAX_TRAVEL_PER_DEPTH = 1e12
 """Depth counts as unknown if the camera travels this many times as far, because its parallax could overflow."""
 _SAME_CALIBRATION = 1e-3
@@ -62,6 +62,7 @@ class MatchedLabels:
     has_intrinsics: bool
     """Whether the file's intrinsics count. They do not if the user gave a calibration."""
     scale_source: ScaleSource
+    origins: StatedOrigins
     licences: list[str]
     content_hash: str
 
@@ -104,7 +105,8 @@ class MatchedLabels:
 @functools.lru_cache(maxsize=_VIDEOS_KEPT)
 def _read_matched(uri: str, stamp: str) -> MatchedLabels:
     """`stamp` is only a cache key, so that a changed file is read again."""
-    return MatchedLabels(**json.loads(files.read_bytes(uri)))
+    values = json.loads(files.read_bytes(uri))
+    return MatchedLabels(**values | {"origins": StatedOrigins.parse(uri, values.get("origins", {}))})
 
 
 class LabelImporter:
@@ -143,12 +145,15 @@ class LabelImporter:
             )
 
         scale_source = labels.scale_source or "arbitrary"
+        origins = labels.origins or StatedOrigins()
         licences = [Vipe.licence if labels.format == "vipe" else "unknown"]
         if exported := self._exports.find(entry.label_file):
             scale_source = labels.scale_source or exported.scale_source
+            origins = labels.origins or exported.origins
             licences = exported.label_licences
         if self._options.metric:
             scale_source = "measured"
+            origins = replace(origins, has_measured_depth=True)
         elif labels.metric and scale_source == "arbitrary":
             self._warn(
                 f"{labels.uri}: `metric` does not say whether the meters were measured, so the unit counts as "
@@ -161,6 +166,7 @@ class LabelImporter:
             keyframes=match.keyframes.tolist(),
             has_intrinsics=not is_calibrated,
             scale_source=scale_source,
+            origins=origins,
             licences=[self._options.licence] if self._options.licence else licences,
             content_hash=entry.hash_labels(),
         )
@@ -208,7 +214,8 @@ class LabelImporter:
                 refine_cameras = True
                 report_unread("Your calibration replaces the intrinsics in the label files, and refines their poses.")
             else:
-                cameras = replace(cameras, intrinsics=np.tile(calibration, (len(clip.rgb), 1)), focal_source="given")
+                intrinsics = np.tile(calibration, (len(clip.rgb), 1))
+                cameras = replace(cameras, intrinsics=intrinsics, focal_source="given", focal_rel_ci=None)
 
         if labels.depth and z is not None:
             travel = np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).max()
@@ -226,6 +233,7 @@ class LabelImporter:
             file_id=matched.content_hash,
             z=z,
             scale_source=matched.scale_source,
+            depth_origin=matched.origins.depth_origin(matched.scale_source),
             refine=self._options.refine,
             refine_cameras=refine_cameras,
         )
@@ -316,7 +324,9 @@ def _read_cameras(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip
     source_map = clip.source_map
     assert source_map is not None
     source_intrinsics = labels.intrinsics_at(positions, source_map.source_size)
+    origins = matched.origins
     if source_intrinsics is None:
+        origins = StatedOrigins(focal_source="given")
         assert source_map.intrinsics is not None
         source_intrinsics = np.tile(source_map.intrinsics, (len(positions), 1))
 
@@ -325,7 +335,8 @@ def _read_cameras(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip
         intrinsics=np.stack([source_map.clip_intrinsics(tuple(row), clip.shape[1:]) for row in source_intrinsics]),
         metric=False,
         source=labels.format,
-        focal_source="network" if labels.format in _FORMATS_WITH_ESTIMATED_FOCAL else "given",
+        focal_source=origins.focal_source,
+        focal_rel_ci=origins.focal_rel_ci,
     )
 
 

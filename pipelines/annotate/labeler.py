@@ -19,7 +19,7 @@ from ...annotate.runner import Runner
 from ...curate import measure
 from ...shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from ...shared.errors import InputError
-from ...shared.origin import IMPORTED
+from ...shared.origin import IMPORTED, Origin
 from ...shared.process import heartbeat
 from ...shared.process.clock import Clock
 from ..engine.tasks import StagesNotLoaded
@@ -139,12 +139,13 @@ def _add_placeholder_labels(clip: AnnotatedClip, labels: set[str]) -> AnnotatedC
     """
     if not labels:
         return clip
-    clip = clip.with_(cameras=_make_static_cameras(clip), scores={IMPORTED: 1.0})
+    imported = {"source": "trial", "origin": Origin.IMPORTED}
+    clip = clip.with_(cameras=replace(_make_static_cameras(clip), **imported), scores={IMPORTED: 1.0})
     if "raw_depth" in labels:
         z = np.ones(clip.shape, np.float32)
-        clip = clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, metric=False, source="trial"))
+        clip = clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, metric=False, **imported))
     if "instances" in labels:
-        clip = clip.with_(instances=Instances(ids=np.zeros(clip.shape, np.int32), source="trial"))
+        clip = clip.with_(instances=Instances(ids=np.zeros(clip.shape, np.int32), **imported))
     return clip
 
 
@@ -167,4 +168,5 @@ def _make_static_cameras(clip: AnnotatedClip) -> Cameras:
         metric=False,
         degenerate="trial",
         source="trial",
+        focal_source="given",
     )

@@ -183,7 +183,8 @@ class ExportSequence:
         for clip in self.shot.clips(parts if has_depth else (*parts, "points"), undistort=self._undistort):
             if clip.depth is None and (points := clip.points) is not None:
                 z = np.where(points.valid, points.p_cam[..., 2].clip(min=0), np.float32(0))
-                clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=points.metric, source=points.source))
+                depth = Depth(z=z, valid=z > 0, metric=points.metric, source=points.source, origin=points.origin)
+                clip = clip.with_(depth=depth)
             yield clip.with_scale_source(self.shot.scale_source)
 
     def frames(self, parts: Collection[str] = PARTS) -> Iterator[Frame]:
@@ -240,7 +241,7 @@ class Format:
     """Whether a shot's lens distortion is removed. A format that can store it, or has no cameras, keeps the frames."""
     allows_whole: bool = False
     """Whether the format is of use with frames whose margins have no labels, as with `--size whole`."""
-    version: int = 2
+    version: int = 3
     """A part of every sequence's fingerprint. Raise it if the same labels and options give other files than before."""
     lists: Mapping[str, Callable[[str, str], dict[str, Any]]] = field(default_factory=dict)
     """The JSON lists for training: by file name, a function that makes an entry from a name and a caption."""

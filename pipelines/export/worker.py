@@ -167,6 +167,7 @@ class Exporter:
             "fps": sequence.fps,
             "metric": shot.metric,
             "scale_source": shot.scale_source,
+            **vars(shot.origins),
             "clips": [{name: row[name] for name in columns} for row in shot.rows],
             "joins": [dict(seam) for seam in seams],
             "notes": [*shot.warnings, *sequence.notes],

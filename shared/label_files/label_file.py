@@ -17,6 +17,7 @@ from . import image_geometry
 from .conventions import PoseConvention
 from .image_geometry import Size
 from .maps import FrameMaps, to_instances
+from .stated_origins import StatedOrigins
 
 LabelFormat = Literal["vipe", "megasam", "depth_anything_3", "worldreel", "realestate10k", "tum", "kitti"]
 Positions = np.ndarray | Sequence[float | int]
@@ -67,6 +68,7 @@ class LabelFile:
     caption: str = ""
     metric: bool = False
     scale_source: ScaleSource | None = None
+    origins: StatedOrigins | None = None
     scene_flow: Mapping[int, FrameMaps] = field(default_factory=dict)
     """The scene flow along the axes of the file's world, by the number of frames that each step spans."""
     unknown: FrameMaps | None = None

@@ -8,6 +8,7 @@ from jaxtyping import Float32, Int32, Int64
 
 from ..clip import Instances
 from ..geometry.poses import MAX_LENGTH
+from ..origin import Origin
 
 SKY = "sky"
 """The class name that marks an instance as sky."""
@@ -59,4 +60,4 @@ def to_instances(masks: Int32[np.ndarray, "T H W"], phrases: Mapping[int, str], 
     new_ids[object_ids] = np.arange(1, len(object_ids) + 1)
     ids = new_ids[masks]
     classes = [phrases.get(file_id, "") for file_id in object_ids]
-    return Instances(ids=ids, classes=classes, sky=(masks > 0) & (ids == 0), source=source)
+    return Instances(ids=ids, classes=classes, sky=(masks > 0) & (ids == 0), source=source, origin=Origin.IMPORTED)

@@ -14,18 +14,20 @@ from ..files.npz import NpzFile, open_npz
 from ..geometry import poses
 from ..scale import SCALE_SOURCES
 from ..video import npz_frames
-from . import image_geometry
+from . import image_geometry, stated_origins
 from .captions import clean_caption
 from .conventions import PoseConvention
 from .image_geometry import Size
 from .label_file import LabelFile, LabelFormat
 from .maps import SKY, FrameMaps, clear_unknown_depth
+from .stated_origins import StatedOrigins
 
 _MEGASAM_DEPTH_RANGE = (float(np.float16(0.001)), 100.0)
 """MegaSaM clamps its depth to this range, so both ends mean that the depth is unknown."""
 _MASK_ARRAYS = ("instances", "masks", "sky")
 _KNOWN_ARRAYS = {
     *("poses", "intrinsics", "depth", "fps", "prompt", "metric", "scale_source", "source_frames"),
+    *stated_origins.NAMES,
     *npz_frames.ARRAY_NAMES,
     *_MASK_ARRAYS,
 }
@@ -168,6 +170,7 @@ def open_export(arrays: NpzFile) -> LabelFile:
     scale_source = arrays.read_scalar("scale_source")
     if scale_source is not None and scale_source not in SCALE_SOURCES:
         raise InputError(f"{arrays.uri}: `scale_source` is not one of {', '.join(SCALE_SOURCES)}")
+    stated = {name: arrays.read_scalar(name) for name in arrays.names.intersection(stated_origins.NAMES)}
     return replace(
         labels,
         depth=depth,
@@ -180,6 +183,7 @@ def open_export(arrays: NpzFile) -> LabelFile:
         caption=read_export_caption(arrays),
         metric=bool(arrays.read_scalar("metric")),
         scale_source=scale_source,
+        origins=StatedOrigins.parse(arrays.uri, stated) if stated else None,
     )
 
 

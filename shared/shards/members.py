@@ -14,10 +14,10 @@ from typing import Any
 
 import numpy as np
 
-from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
+from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Scaled, Tracks
 from ..config.store import Store
 from ..errors import InputError
-from ..origin import is_from_stage
+from ..origin import Origin, is_from_stage
 from ..scale import ScaleSource, source_of_meters
 from ..source_map import SourceMap
 from . import codecs
@@ -151,6 +151,9 @@ def encode(
         "licence": clip.licence,
         "scores": {name: float(score) for name, score in clip.scores.items()},
         "slots": {label_name: _scalar_fields(label_name, label) for label_name, label in labels.items()},
+        # They are not in `slots`, where earlier releases refuse a field that they do not know.
+        "origins": {label_name: label.origin for label_name, label in labels.items() if isinstance(label, Scaled)},
+        "scale_source": _find_scale_source(clip),
         "shapes": {name: list(array.shape) for name, array in {"rgb": clip.rgb, **arrays}.items()},
         "crc32": checksums({suffix: data for suffix, data in members.items() if _stem(suffix) not in _ADDED}),
     }
@@ -233,7 +236,7 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
             scores=metadata["scores"],
             provenance=metadata.get("provenance", {}),
             **labels,
-        ).with_scale_source(_source_of_meters(metadata))
+        ).with_scale_source(metadata["scale_source"])
     except KeyError as error:
         raise InputError(
             f"clip {clip_id}: its json lacks the field {error}. The shard is damaged, or was not written by worldreel."
@@ -260,17 +263,12 @@ def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.n
     return None
 
 
-def scale_source_of(metadata: Mapping[str, Any]) -> ScaleSource:
-    """Returns the scale source of a clip, given the content of its member `json`."""
-    labels = metadata["slots"]
-    is_metric = labels.get("depth", labels.get("cameras", {})).get("metric")
-    return _source_of_meters(metadata) if is_metric else "arbitrary"
-
-
-def _source_of_meters(metadata: Mapping[str, Any]) -> ScaleSource:
-    annotators = {name: label["source"] for name, label in metadata["slots"].items()}
-    from_network = metadata["slots"].get("depth", {}).get("from_network", False)
-    return source_of_meters(annotators, metadata["scores"], from_network=from_network)
+def _find_scale_source(clip: AnnotatedClip) -> ScaleSource:
+    """Returns where a clip's scale comes from. Its labels know that even if it was cut, and so has no scores."""
+    label = clip.depth or clip.cameras or clip.points
+    if label is None or not label.metric:
+        return "arbitrary"
+    return source_of_meters(clip.scores) or label.scale_source
 
 
 def sort_members(suffixes: Iterable[str]) -> list[str]:
@@ -453,8 +451,11 @@ def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:
         for f in fields(_LABEL_CLASSES[label_name])
         if f"{label_name}.{f.name}" not in _ADDED
     }
-    values.pop("_meters_from", None)
-    return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
+    return {
+        name: value
+        for name, value in values.items()
+        if not isinstance(value, np.ndarray) and name not in ("origin", "_meters_from")
+    }
 
 
 def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[str, Any]) -> Any:
@@ -470,6 +471,8 @@ def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[
             arrays[field.name] = _zeros(metadata["shapes"][f"{label_name}.{field.name}"], dtype)
 
     scalars = {name: tuple(value) if isinstance(value, list) else value for name, value in values.items()}
+    if issubclass(label_class, Scaled):
+        scalars["origin"] = Origin(metadata["origins"][label_name])
     return label_class(**scalars | arrays)
 
 
@@ -487,4 +490,5 @@ def _unproject_depth(depth: Depth, cameras: Cameras) -> Points:
     uv = camera.pixel_centers(z.shape[1], z.shape[2])
     p_cam = camera.unproject(uv, z, torch.from_numpy(cameras.intrinsics)[:, None, None]).float().numpy()
     p_cam = np.where(depth.valid[..., None], p_cam, np.float32(0))
-    return Points(p_cam=p_cam, valid=depth.valid, metric=depth.metric, source=f"{depth.source}, unprojected")
+    source = f"{depth.source}, unprojected"
+    return Points(p_cam=p_cam, valid=depth.valid, metric=depth.metric, source=source, origin=depth.origin)

@@ -1,7 +1,7 @@
 """Converts the indexes, the clip metadata and the selections' texts of earlier releases when they are read.
 
 Those releases had other names for some columns, scores and checks, stored URLs together with their signatures, and
-wrote several licences as a Python list.
+wrote several licences as a Python list. They did not store where labels come from, which is inferred here.
 """
 
 from collections.abc import Collection, Mapping
@@ -9,8 +9,9 @@ from typing import Any
 
 import pyarrow as pa
 
-from .. import tables
+from .. import scale, tables
 from ..files import url_secrets
+from ..origin import IMPORTED, Origin, is_from_stage
 from .index import INDEX, SCORE
 
 _OLD_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "largest_dynamic_share"}
@@ -20,12 +21,24 @@ _OLD_INSTANCE_FIELDS = {"number": "id", "way": "path_length", "turn_deg": "rotat
 _OLD_CHECKS = {"picture": "image", "things": "instances"}
 _CAMERA_ESTIMATORS = ("flow_ba", "vipe")
 """The name prefixes of the built-in annotators that estimated cameras before clips had a provenance."""
+_GENERATOR = "worldreel"
+"""The source of a generated clip's labels. Labels that were imported from an `npz` export have it too."""
+_DATASETS_OF_ESTIMATED_CAMERAS = ("omniworld", "realestate10k", "spatialvid")
+_DATASETS_OF_POSES = ("capture", "realestate10k", "spatialvid")
+"""The built-in dataset readers that may give cameras without depth."""
+_METRIC_NETWORKS = ("moge2", "transformers(", "map_anything", "depth_anything_3")
+"""The name prefixes of the built-in annotators whose networks predict metric scale."""
+_SCORES_OF_ESTIMATES = ("luminance", "depth_held_out", "depth_agreement", "network_agreement")
+"""Scores that ground truth never has. Only plain videos get the first, and only estimated depth gets the others."""
+_GUESSED = "is_scale_guessed"
+_SCALE_COLUMNS = (*scale.COLUMNS, "annotators", *(SCORE + name for name in (IMPORTED, *_SCORES_OF_ESTIMATES)))
 
 
 def list_needed_columns(columns: Collection[str]) -> list[str]:
     """Returns the columns that must be read from an index, so that `upgrade_index` can give `columns`."""
     old_names = [old for old, new in _OLD_COLUMNS.items() if new in columns]
-    return [*dict.fromkeys([*columns, *old_names, "source"])]
+    evidence = _SCALE_COLUMNS if SCORE + _GUESSED in columns else ()
+    return [*dict.fromkeys([*columns, *old_names, *evidence, "source"])]
 
 
 def upgrade_index(table: pa.Table, columns: Collection[str] | None) -> pa.Table:
@@ -46,6 +59,8 @@ def upgrade_index(table: pa.Table, columns: Collection[str] | None) -> pa.Table:
         joined = {text: _join_licences(text) for text in table["licence"].unique().to_pylist() if text}
         if any(text != new_text for text, new_text in joined.items()):
             table = _replace_column(table, "licence", [joined.get(text, text) for text in table["licence"].to_pylist()])
+    if columns is None or SCORE + _GUESSED in columns:
+        table = _mark_guessed_meters(table)
     return _without_secrets(table)
 
 
@@ -54,6 +69,8 @@ def upgrade_row(row: Mapping[str, Any]) -> dict[str, Any]:
     upgraded = _upgrade_texts(_rename(row, _OLD_COLUMNS))
     if upgraded.get("instances"):
         upgraded["instances"] = [_rename(instance, _OLD_INSTANCE_FIELDS) for instance in upgraded["instances"]]
+    if _row_hides_guess(upgraded):
+        upgraded[SCORE + _GUESSED] = 1.0
     return upgraded
 
 
@@ -63,10 +80,116 @@ def upgrade_metadata(metadata: Mapping[str, Any]) -> dict[str, Any]:
     if "scores" in metadata:
         upgraded["scores"] = _rename(metadata["scores"], _OLD_SCORES)
 
-    camera_source = metadata.get("slots", {}).get("cameras", {}).get("source", "")
-    if not metadata.get("provenance") and camera_source.startswith(_CAMERA_ESTIMATORS):
-        upgraded["provenance"] = {"cameras": {"labels": ["cameras"]}}
+    if "slots" in metadata and "origins" not in metadata:
+        upgraded["origins"] = _infer_origins(upgraded)
+        upgraded |= _infer_scale(upgraded)
+        if _has_unfounded_calibration(upgraded):
+            cameras = metadata["slots"]["cameras"] | {"focal_source": "network"}
+            upgraded["slots"] = metadata["slots"] | {"cameras": cameras}
     return upgraded
+
+
+def _infer_origins(metadata: Mapping[str, Any]) -> dict[str, Origin]:
+    """Infers the origins of a clip's cameras, depth and points from its scores, its provenance and their sources."""
+    labels = metadata["slots"]
+    provenance = metadata.get("provenance") or {}
+    camera_source = labels.get("cameras", {}).get("source", "")
+    is_import = IMPORTED in metadata["scores"] or "import" in provenance  # a cut clip has no scores
+
+    def infer_for_cameras() -> Origin:
+        if is_import or camera_source in _DATASETS_OF_ESTIMATED_CAMERAS:
+            return Origin.IMPORTED
+        is_estimated = camera_source.startswith((*_CAMERA_ESTIMATORS, _GENERATOR))
+        return Origin.ESTIMATED if is_estimated or is_from_stage("cameras", provenance) else Origin.MEASURED
+
+    def infer_for_depth(source: str) -> Origin:
+        if is_import:
+            return Origin.IMPORTED if source == camera_source else Origin.ESTIMATED
+        is_estimated = (
+            "depth.confidence" in metadata["shapes"]
+            or source.startswith(_GENERATOR)
+            or any(name in metadata["scores"] for name in _SCORES_OF_ESTIMATES)
+            or is_from_stage("raw_depth", provenance)
+        )
+        return Origin.ESTIMATED if is_estimated else Origin.MEASURED
+
+    depth_origin = infer_for_depth(labels.get("depth", labels.get("points", {})).get("source", ""))
+    origins = {"cameras": infer_for_cameras(), "depth": depth_origin, "points": depth_origin}
+    return {name: origin for name, origin in origins.items() if name in labels}
+
+
+def _infer_scale(metadata: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a clip's `scale_source`, and its scores with the one that marks guessed meters if that was missing."""
+    labels = metadata["slots"]
+    if not labels.get("depth", labels.get("cameras", {})).get("metric"):
+        return {"scale_source": "arbitrary"}
+
+    scores = metadata["scores"]
+    sources = {name: label["source"] for name, label in labels.items()}
+    if _hides_guess(sources, scores, from_network=labels.get("depth", {}).get("from_network", False)):
+        scores = scores | {_GUESSED: 1.0}
+    return {"scale_source": scale.source_of_meters(scores) or "measured", "scores": scores}
+
+
+def _mark_guessed_meters(table: pa.Table) -> pa.Table:
+    """Gives the score `is_scale_guessed` to the rows of an index whose meters would be mistaken for measured ones."""
+    name = SCORE + _GUESSED
+    guessed = table[name].to_pylist() if name in table.column_names else [None] * len(table)
+    suspects = [number for number, metric in enumerate(table["metric"].to_pylist()) if metric and not guessed[number]]
+    if not suspects:
+        return table
+
+    rows = table.select([column for column in _SCALE_COLUMNS if column in table.column_names]).take(suspects)
+    hidden = [number for number, row in zip(suspects, rows.to_pylist()) if _row_hides_guess(row)]
+    if not hidden:
+        return table
+    for number in hidden:
+        guessed[number] = 1.0
+    if name in table.column_names:
+        return _replace_column(table, name, guessed)
+    return table.append_column(name, pa.array(guessed, pa.float32()))
+
+
+def _row_hides_guess(row: Mapping[str, Any]) -> bool:
+    scores = {name.removeprefix(SCORE): row[name] for name in row if name.startswith(SCORE) and row[name] is not None}
+    return bool(row.get("metric")) and _hides_guess(dict(row.get("annotators") or ()), scores)
+
+
+def _hides_guess(sources: Mapping[str, str], scores: Mapping[str, float], *, from_network: bool = False) -> bool:
+    """Returns whether the scores of a metric clip fail to say that its meters are an estimate.
+
+    Early releases did not record whether metric cameras confirmed a network's depth, so it counts as a guess.
+    """
+    depth = sources.get("depth", "")
+    cameras = sources.get("cameras", "")
+    recorded = scale.source_of_meters(scores)
+    if recorded in ("checked", "network"):
+        return False
+    is_import = IMPORTED in scores  # the user has then said that its meters were measured
+    if cameras == "omniworld" or (_is_metric_network(cameras) and not is_import):
+        return True
+    if recorded == "measured":
+        return False
+
+    if from_network or any(name in scores for name in _SCORES_OF_ESTIMATES):
+        return True
+    if depth and cameras in _DATASETS_OF_POSES:
+        return not depth.startswith((cameras, "multiview"))
+    return _is_metric_network(depth)
+
+
+def _is_metric_network(source: str) -> bool:
+    return source.removeprefix("run_").startswith(_METRIC_NETWORKS)
+
+
+def _has_unfounded_calibration(metadata: Mapping[str, Any]) -> bool:
+    """Returns whether an estimated focal length is called `given`, which was the default of all cameras."""
+    cameras = metadata["slots"].get("cameras")
+    if cameras is None or cameras.get("focal_source") != "given" or "known_intrinsics" in metadata:
+        return False
+    if metadata["origins"]["cameras"] is Origin.IMPORTED:
+        return cameras["source"] in ("capture", *_DATASETS_OF_ESTIMATED_CAMERAS)
+    return metadata["origins"]["cameras"] is Origin.ESTIMATED and not cameras["source"].startswith(_CAMERA_ESTIMATORS)
 
 
 def upgrade_selection(table: pa.Table) -> pa.Table:

@@ -6,13 +6,15 @@ from typing import ClassVar
 import pytest
 
 from tests.support import labeling, scene
+from worldreel.annotate import provenance
 from worldreel.annotate.annotator import Annotator
 from worldreel.annotate.datasets.importing import estimates
 from worldreel.annotate.labels import Labels, RawCameras
 from worldreel.annotate.plan import Plan
 from worldreel.annotate.runner import Runner
 from worldreel.shared import shards
-from worldreel.shared.clip import Instances, RawDepth
+from worldreel.shared.clip import Cameras, Depth, RawDepth
+from worldreel.shared.origin import Origin
 
 
 def truth():
@@ -64,9 +66,16 @@ def with_external_model(**facts):
     return with_plug_in(video(), raw_cameras=cameras, raw_depth=raw_depth(metric=False, **facts))
 
 
-def generated():
-    depth = replace(truth().depth, source="worldreel", metric=False)
-    return labeling.bare(truth(), depth=depth, cameras=cameras_of("worldreel"), provenance={"generate": {}})
+def unstated():
+    """Returns a clip whose labels are built like those of a generated clip, but claim meters."""
+    depth, cameras = truth().depth, truth().cameras
+    return labeling.bare(
+        truth(),
+        depth=Depth(z=depth.z, valid=depth.valid, metric=True, source="mine"),
+        cameras=Cameras(
+            world_from_cam=cameras.world_from_cam, intrinsics=cameras.intrinsics, metric=True, source="mine"
+        ),
+    )
 
 
 # The columns are the origins of the cameras, the raw depth and the depth, and the source of the scale.
@@ -77,7 +86,15 @@ TABLE = {
     "ViPE": (lambda: with_external_model(in_unit_of_cameras=True), "estimated estimated estimated arbitrary"),
     "plug-in with accurate depth": (
         lambda: with_plug_in(video(), raw_depth=raw_depth(from_network=False)),
-        "estimated measured measured network",
+        "estimated estimated estimated network",
+    ),
+    "plug-in with a sensor that needs no correction": (
+        lambda: with_plug_in(video(), raw_depth=raw_depth(from_network=False), is_sensor=True),
+        "estimated measured measured measured",
+    ),
+    "plug-in that claims ground truth": (
+        lambda: with_plug_in(video(), depth=truth().depth, cameras=truth().cameras),
+        "estimated None estimated network",
     ),
     "plug-in with a sensor": (
         lambda: with_plug_in(video(), raw_depth=raw_depth(), is_sensor=True),
@@ -107,7 +124,7 @@ TABLE = {
         lambda: labeling.label(imported(z=truth().depth.z, scale_source="measured")),
         "imported imported imported measured",
     ),
-    "generated": (generated, "measured None measured arbitrary"),  # no stage estimated them, and no confidence
+    "labels that say nothing": (unstated, "estimated None estimated network"),
 }
 
 
@@ -150,8 +167,16 @@ def test_later_stage_sees_that_a_plug_in_estimated_the_cameras():
     assert seen == ["estimated"]
 
 
-@pytest.mark.parametrize(("source", "expected"), [("vipe", "imported"), ("sam2", "estimated")])
-def test_object_masks_are_imported_only_with_the_cameras_of_their_file(source, expected):
-    clip = imported().with_(instances=Instances(ids=truth().motion.instances, source=source))
+@pytest.mark.slow
+@pytest.mark.parametrize(("make_clip", "expected"), [(video, "given"), (lambda: labeling.bare(truth()), "network")])
+def test_focal_length_of_a_plug_in_is_an_estimate_unless_it_is_the_calibration(make_clip, expected):
+    cameras = with_plug_in(make_clip(), cameras=unstated().cameras).cameras
 
-    assert clip.origins.instances == expected
+    assert (cameras.focal_source, cameras.focal_rel_ci is None) == (expected, expected == "given")
+
+
+def test_redo_notices_that_only_the_origin_of_a_label_has_changed():
+    changes = [{}, {"focal_source": "network"}, {"origin": Origin.IMPORTED}]
+    clips = [truth().with_(cameras=replace(truth().cameras, **change)) for change in changes]
+
+    assert len({provenance.fingerprint(clip, Labels.from_clip(clip)) for clip in clips}) == len(clips)

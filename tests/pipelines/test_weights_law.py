@@ -80,6 +80,7 @@ def labels() -> AnnotatedClip:
             intrinsics=np.full((FRAMES, 4), 8.0),
             metric=False,
             source="x",
+            focal_source="given",
         ),
         flow=Flow(forward=vectors[1:, ..., :2], backward=vectors[1:, ..., :2], source="x"),
         motion=Motion(

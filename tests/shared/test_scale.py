@@ -11,6 +11,7 @@ import pytest
 
 import worldreel
 from tests.support import scene
+from tests.support.old_clips import encode_without_origins
 from worldreel.annotate.drivers import protocol
 from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
@@ -25,6 +26,7 @@ CASES = {
     "giants": ("moge2-S", SOLVED, {"depth_size_ratio": 3.0}, "arbitrary"),
     "a network": ("mine", SOLVED, {"is_scale_guessed": 1.0}, "network"),
     "poses of a network": ("multiview(dis)", "run_map_anything", {"is_scale_guessed": 0.0}, "network"),
+    "a game": ("omniworld", "omniworld", {}, "network"),
     "early release, triangulated": ("multiview(dis)", "capture", {}, "measured"),
     "early release, a plug-in on a capture": ("mine", "capture", {"depth_scale": 2.0}, "network"),
     "early release, people": ("moge2-S", SOLVED, {"depth_size_ratio": 1.1}, "checked"),
@@ -45,7 +47,7 @@ def test_every_clip_reader_reports_the_same_origin_of_the_metric_scale(
         cameras=replace(clip.cameras, source=cameras, metric=metric),
         scores=scores,
     )
-    members = shards.encode(clip, shards.Store())
+    members = encode_without_origins(clip)
     shards.write_shard(tmp_path / "shards", "x", [(clip.id, members, shards.index_row(clip))])
     select.curate(str(tmp_path), CurateRecipe())
 
@@ -58,7 +60,9 @@ def test_every_clip_reader_reports_the_same_origin_of_the_metric_scale(
     assert worldreel.ClipDataset(tmp_path, frames=5, labels=["cameras"])[0]["scale_source"] == expected
     assert worldreel.decode(".json", members["json"])["scale_source"] == expected
     assert scale.source_of_row(row) == expected
-    assert b"meters_from" not in shards.encode(whole, shards.Store())["json"]
+    stored_again = shards.encode(whole.cut(1, 4), shards.Store())
+    assert shards.decode(clip.id, stored_again).depth.scale_source == expected
+    assert b"meters_from" not in stored_again["json"]
 
 
 @pytest.mark.slow

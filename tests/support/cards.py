@@ -8,6 +8,7 @@ from scipy.spatial.transform import Rotation
 
 from worldreel.shared.clip import AnnotatedClip, Cameras, Depth
 from worldreel.shared.geometry import poses
+from worldreel.shared.origin import Origin
 
 HEIGHT, WIDTH, FOCAL = 96, 144, 120.0
 
@@ -83,6 +84,13 @@ def film(cards: tuple[Card, ...], world_from_cam: np.ndarray) -> AnnotatedClip:
         fps=24.0,
         source="cards",
         frames=np.arange(len(z)),
-        cameras=Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source="cards"),
-        depth=Depth(z=z, valid=z > 0, metric=False, source="cards"),
+        cameras=Cameras(
+            world_from_cam=world_from_cam,
+            intrinsics=intrinsics,
+            metric=False,
+            source="cards",
+            origin=Origin.MEASURED,
+            focal_source="given",
+        ),
+        depth=Depth(z=z, valid=z > 0, metric=False, source="cards", origin=Origin.MEASURED),
     )

@@ -12,6 +12,7 @@ from worldreel.annotate.datasets.synthetic import raycast
 from worldreel.annotate.joining.result import Piece
 from worldreel.annotate.joining.solve import solve_shot
 from worldreel.shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow
+from worldreel.shared.origin import Origin
 
 TEXELS_PER_METER = 32
 
@@ -48,14 +49,15 @@ class LongShot:
         poses = np.linalg.inv(self.stage_from_cam[frames[0]]) @ self.stage_from_cam[frames]
         poses[:, 3] = 0, 0, 0, 1
         intrinsics = np.array([self._intrinsics(t) for t in frames])
+        measured = {"metric": True, "source": "rooms", "origin": Origin.MEASURED}
         return AnnotatedClip(
             id=f"clip{index}",
             source="room.mp4",
             fps=8.0,
             frames=np.array(frames),
             rgb=np.stack([self._shade(hits[t]) for t in frames]),
-            cameras=Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source="rooms"),
-            depth=Depth(z=depth, valid=depth > 0, metric=True, source="rooms"),
+            cameras=Cameras(world_from_cam=poses, intrinsics=intrinsics, focal_source="given", **measured),
+            depth=Depth(z=depth, valid=depth > 0, **measured),
             flow=self._flow(hits, 1),
             key_flow=self._flow(hits, KEY_STRIDE),
         )
@@ -79,7 +81,7 @@ class LongShot:
             focal_source="self_calibrated",
         )
         depth = replace(clip.depth, z=(clip.depth.z * scales[:, None, None]).astype(np.float32), metric=False)
-        return clip.with_(cameras=cameras, depth=depth, provenance={"cameras": {"labels": ["cameras"]}})
+        return clip.with_(cameras=cameras, depth=depth)
 
     def estimated_clips(self, **errors: float) -> list[AnnotatedClip]:
         return [self.estimated_clip(index, **errors) for index in range(self.num_clips)]

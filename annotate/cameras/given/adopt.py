@@ -24,7 +24,7 @@ def adopt_cameras(clip: Inputs, flow: FlowModel, long_side_px: int = LONG_SIDE_P
     assert clip.attached is not None
     cameras = clip.raw_cameras.cameras
     own_depth = clip.raw_depth if clip.raw_depth and clip.raw_depth.source == cameras.source else None
-    if clip.origins.cameras is not Origin.IMPORTED:  # the import has tested them in the world frame of their file
+    if cameras.origin is not Origin.IMPORTED:  # the import has tested them in the world frame of their file
         tracked = TrackedClip.of(clip, cameras, z=own_depth and own_depth.z)
         check_poses([tracked], f"{clip.id}: {cameras.source}", is_trusted=clip.raw_cameras.is_trusted)
     if (cameras.world_from_cam[0] != np.eye(4)).any():

@@ -14,6 +14,7 @@ from ....shared.errors import InputError, report_unread
 from ....shared.geometry import poses
 from ....shared.label_files.captions import clean_caption
 from ....shared.label_files.image_geometry import MAX_OFF_CENTER, check_plausible
+from ....shared.origin import Origin
 from ....shared.video import Video
 from ...cameras.given.pose_fit import TrackedClip, check_poses
 from ...ingest import sampling
@@ -95,7 +96,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         scene: The open scene.
         span: The clip's ID and frame numbers.
         cut: The options that decide the clip's resolution.
-        source: The dataset's name, which is stored as the origin of each label.
+        source: The dataset's name, which is stored as the source of each label.
 
     Raises:
         InputError: If a file is unreadable or implausible. The message names the file.
@@ -115,24 +116,40 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
         licence=facts.licence,
         scores=span.scores,
     )
+    origin = Origin.MEASURED if facts.is_measured else Origin.IMPORTED
     if z is not None:
-        depth = Depth(z=z, valid=z > 0, metric=facts.metric, source=source, from_network=facts.refines_depth)
+        depth = Depth(
+            z=z,
+            valid=z > 0,
+            metric=facts.metric,
+            source=source,
+            origin=facts.depth_origin or origin,
+            from_network=facts.refines_depth,
+        )
         clip = clip.with_(depth=depth)
 
     world_from_cam = arrays["world_from_cam"]
     intrinsics = arrays["intrinsics"]
     if world_from_cam is not None and intrinsics is not None:
-        first_from_cam = poses.relative_to_first(world_from_cam)
-        cameras = Cameras(world_from_cam=first_from_cam, intrinsics=intrinsics, metric=facts.metric, source=source)
+        cameras = Cameras(
+            world_from_cam=poses.relative_to_first(world_from_cam),
+            intrinsics=intrinsics,
+            metric=facts.metric,
+            source=source,
+            origin=origin,
+            focal_source=facts.focal_source or ("given" if facts.is_measured else "network"),
+            focal_rel_ci=facts.focal_rel_ci,
+        )
         clip = clip.with_(cameras=cameras)
-        if facts.is_estimated:
+        if not facts.is_measured:
             clip = estimates.mark_imported(clip, world_from_cam[0], file_id=source)
-        if facts.is_estimated and z is None:  # with depth, the scene's self-check detects inverted poses
+        if not facts.is_measured and z is None:  # with depth, the scene's self-check detects inverted poses
             tracked = TrackedClip.of(clip, replace(cameras, world_from_cam=world_from_cam))
             check_poses([tracked], facts.uri, is_trusted=facts.trusts_poses)
-    elif intrinsics is not None and not facts.is_estimated:
+    elif intrinsics is not None:
         clip = clip.with_(known_intrinsics=_as_calibration(facts.uri, intrinsics, clip.shape[1:]))
 
+    clip = clip.with_scale_source("network" if facts.is_scale_guessed else "measured")
     flows = flows.complete(clip, static=facts.static)
     return _add_motion_labels(flows.store(clip, source), arrays, flows, scene, source)
 

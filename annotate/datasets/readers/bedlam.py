@@ -117,7 +117,7 @@ class BedlamSequence(Scene):
         numbers = reading.common_frames(uri, "both an image and depth", images, depths)
         step = max(np.gcd.reduce(np.diff(numbers)), 1)  # depth is published for every frame, or for every fifth
         expected = {number: image for number, image in images.items() if (number - numbers[0]) % step == 0}
-        self.facts = reading.build_facts(uri, config, expected, numbers, labeled=depths)
+        self.facts = reading.build_facts(uri, config, expected, numbers, labeled=depths, metric=True, is_measured=True)
 
         self._cameras = cameras
         self._rows = list(tables.rows(cameras, _COLUMNS))

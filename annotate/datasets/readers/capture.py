@@ -16,6 +16,7 @@ from ....shared import files, tables, video
 from ....shared.errors import InputError
 from ....shared.label_files.captions import clean_caption
 from ....shared.label_files.maps import clear_unknown_depth
+from ....shared.label_files.stated_origins import StatedOrigins
 from ....shared.source_map import Size, SourceMap
 from ....shared.video import frame_folder
 from ...ingest.options import Cut
@@ -135,6 +136,7 @@ class _CaptureScene(Scene):
         steps = np.concatenate([np.diff(list(shot)) for shot in shots])
         metric = exported.get("metric", False) if config.metric is None else config.metric
         is_scale_guessed = config.metric is None and exported.get("scale_source") in ("network", "checked")
+        stated = exported.get("origins", StatedOrigins(focal_source="given" if config.metric else "network"))
         self.facts = Facts(
             uri=uri,
             licence=config.licence,
@@ -144,7 +146,10 @@ class _CaptureScene(Scene):
             shots=tuple(np.array(list(shot), np.int64) for shot in shots),
             metric=metric,
             is_scale_guessed=is_scale_guessed,
-            is_estimated=not metric or is_scale_guessed or config.refine,
+            is_measured=bool(config.metric) and not config.refine,
+            depth_origin=None if config.metric else stated.depth_origin(exported.get("scale_source", "arbitrary")),
+            focal_source=stated.focal_source,
+            focal_rel_ci=stated.focal_rel_ci,
             refines_depth=config.refine,
             trusts_poses=config.trust_poses,
             is_turned=self._usual_orientation != AS_STORED,
@@ -335,7 +340,7 @@ def _find_sequences(posed: Iterable[str]) -> Iterator[tuple[list[str], set[str]]
 
 
 def _read_export_record(uri: str) -> dict[str, Any]:
-    """Reads the frame rate, scale and caption that `worldreel export` saved when it wrote this capture folder.
+    """Reads the frame rate, scale, origins and caption that `worldreel export` saved when it wrote this capture folder.
 
     Returns an empty dictionary for a capture from another tool.
     """
@@ -350,6 +355,7 @@ def _read_export_record(uri: str) -> dict[str, Any]:
             "fps": float(sequence["fps"]),
             "metric": bool(sequence["metric"]),
             "caption": str(sequence["caption"]),
+            "origins": StatedOrigins.of_record(record, sequence),
             # earlier releases did not record it, and most of their meters are a guess
             "scale_source": sequence.get("scale_source") or ("network" if sequence["metric"] else "arbitrary"),
         }

@@ -111,6 +111,8 @@ class _DynamicReplicaScene(Scene):
             height=height,
             width=width,
             shots=(numbers,),
+            metric=True,
+            is_measured=True,
             max_tracks=config.max_tracks,
             recording=name.rpartition("_")[0],
         )

@@ -142,7 +142,15 @@ class _KubricScene(Scene):
         fps = stored.fps or config.fps
         unused = reading.describe_unused(range(numbers[0], num_cameras), [numbers])
         self.facts = Facts(
-            uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=(numbers,), unused=unused
+            uri=uri,
+            licence=config.licence,
+            fps=fps,
+            height=height,
+            width=width,
+            shots=(numbers,),
+            unused=unused,
+            metric=True,
+            is_measured=True,
         )
 
     def frame(self, number: int) -> Frame:

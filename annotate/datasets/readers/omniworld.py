@@ -16,6 +16,7 @@ from pydantic import Field
 from ....shared import files, tables
 from ....shared.errors import InputError
 from ....shared.geometry import poses
+from ....shared.origin import Origin
 from .. import reading
 from ..dataset import About, Choice, Exclusion, Frame, Scene
 
@@ -40,7 +41,7 @@ class OmniWorld(Choice):
         layout="{annotations,videos}/OmniWorld-Game/UID/, unpacked: color/000000.png, "
         "depth/000000.png, camera/split_0.json, subject_masks/split_0.json, gdino_mask/000000.png, text/*.json, "
         "fps.txt, split_info.json; metadata/OmniWorld-Game_metadata.csv",
-        brings="depth (metric if the metadata gives a scale), estimated cameras, instances, motion masks, captions",
+        brings="depth, an estimated scale and cameras, instances, motion masks, captions",
     )
     fps: Annotated[float, Field(gt=0)] = 24.0
     """Frame rate to assume if fps.txt does not give one."""
@@ -116,7 +117,15 @@ class _OmniWorldScene(Scene):
             raise InputError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
         fps = _read_fps(self._paths.get("fps.txt"), config.fps)
         self.facts = reading.build_facts(
-            uri, config, self._images, *shots, labeled=self._depths, fps=fps, metric=self._scale is not None
+            uri,
+            config,
+            self._images,
+            *shots,
+            labeled=self._depths,
+            fps=fps,
+            metric=self._scale is not None,
+            is_scale_guessed=self._scale is not None,  # a game's depth buffer does not say how long a meter is
+            depth_origin=Origin.MEASURED,
         )
 
     def _load_shots(self) -> list[Int64[np.ndarray, " N"]]:

@@ -96,7 +96,15 @@ class _PointOdysseyScene(Scene):
         numbers = reading.common_frames(uri, "an image, depth and a mask", self._images, self._depths, *masks)
         animation = _CAMERA.sub("", uri.rpartition("/")[2])
         self.facts = reading.build_facts(
-            uri, config, self._images, numbers, labeled=self._depths, max_tracks=config.max_tracks, recording=animation
+            uri,
+            config,
+            self._images,
+            numbers,
+            labeled=self._depths,
+            max_tracks=config.max_tracks,
+            recording=animation,
+            metric=True,
+            is_measured=True,
         )
 
         rows = np.arange(numbers[-1] + 1)

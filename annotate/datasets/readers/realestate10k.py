@@ -67,7 +67,6 @@ class _RealEstateScene(Scene):
             labeled=timestamps,
             fps=1e6 / step,
             step=step,
-            metric=False,
             static=True,
             recording=_read_address(table),
         )

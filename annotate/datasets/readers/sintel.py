@@ -31,7 +31,7 @@ class Sintel(Choice):
         where="http://sintel.is.tue.mpg.de",
         size="23 sequences at 1024 x 436",
         layout="training/{final,clean,depth,camdata_left,flow,occlusions,invalid}/alley_1/frame_0001.{png,dpt,cam,flo}",
-        brings="metric depth, cameras, forward flow, and the motion masks and scene flow derived from them",
+        brings="depth, cameras, forward flow, and the motion masks and scene flow derived from them",
     )
     fps: Annotated[float, Option(gt=0)] = 24.0
     """Frame rate of the film."""
@@ -42,7 +42,7 @@ class Sintel(Choice):
     """Whether the principal point is measured from the center of the first pixel. The dataset does not document
     this."""
     max_range_m: Annotated[float, Option(gt=0)] = 1000.0
-    """Depth beyond this distance in meters is marked invalid."""
+    """Depth beyond this distance, in the dataset's nominal meters, is marked invalid."""
 
     def scenes(self, root: str) -> Iterator[str]:
         """Yields the URI of each Sintel sequence, and warns about sequences that lack the default render pass."""
@@ -72,7 +72,10 @@ class _SintelScene(Scene):
         numbers = reading.common_frames(
             uri, "an image, depth and a camera", self._images, self._files["depth"], self._files["camdata_left"]
         )
-        self.facts = reading.build_facts(uri, config, self._images, numbers, labeled=self._files["depth"])
+        # The film's sets were built to look right, and not to one scale, so their unit does not count as meters.
+        self.facts = reading.build_facts(
+            uri, config, self._images, numbers, labeled=self._files["depth"], is_measured=True
+        )
 
     def frame(self, number: int) -> Frame:
         """Reads a Sintel frame with its depth and camera. Depth that is out of range becomes 0."""

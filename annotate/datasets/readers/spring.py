@@ -73,7 +73,9 @@ class _SpringScene(Scene):
 
         required = "both an image and disparity (disp1_left); the test split has no disparity"
         numbers = reading.common_frames(uri, required, self._images, self._disparities)
-        self.facts = reading.build_facts(uri, config, self._images, numbers, labeled=self._disparities)
+        self.facts = reading.build_facts(
+            uri, config, self._images, numbers, labeled=self._disparities, metric=True, is_measured=True
+        )
 
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
         self._k = tables.numbers(intrinsics)

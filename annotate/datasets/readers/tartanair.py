@@ -68,7 +68,9 @@ class TartanAirTrajectory(Scene):
         self._world_from_cam = _read_trajectory(trajectory)
         frames = (images, depths, range(len(self._world_from_cam)))
         numbers = reading.common_frames(uri, "an image, depth and a pose", *frames)
-        self.facts = reading.build_facts(uri, config, images, numbers, labeled=depths, static=True)
+        self.facts = reading.build_facts(
+            uri, config, images, numbers, labeled=depths, static=True, metric=True, is_measured=True
+        )
 
     @abstractmethod
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]: ...

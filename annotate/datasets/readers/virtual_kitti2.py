@@ -73,7 +73,9 @@ class _VirtualKittiScene(Scene):
             uri, "an image, depth and a camera", self._images, self._depths, self._cam_from_world, self._k
         )
         drive = variation.split("/")[-2]
-        self.facts = reading.build_facts(uri, config, self._images, numbers, labeled=self._depths, recording=drive)
+        self.facts = reading.build_facts(
+            uri, config, self._images, numbers, labeled=self._depths, recording=drive, metric=True, is_measured=True
+        )
 
     def frame(self, number: int) -> Frame:
         """Reads a Virtual KITTI 2 frame with its depth in meters, its sky and instance masks, and its camera."""

@@ -16,6 +16,7 @@ from itertools import pairwise
 import numpy as np
 
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion
+from ....shared.origin import Origin
 
 FPS = 8.0
 BLOCK = 1 << 15
@@ -118,12 +119,14 @@ def build_annotated_clip(
         frames=np.arange(frames),
         caption=caption,
         licence="CC0-1.0",
-        depth=Depth(z=z * ~sky, valid=~sky, metric=True, source=dataset),
+        depth=Depth(z=z * ~sky, valid=~sky, metric=True, source=dataset, origin=Origin.MEASURED),
         cameras=Cameras(
             world_from_cam=world_from_cam,
             intrinsics=np.tile(np.array(world.intrinsics), (frames, 1)),
             metric=True,
             source=dataset,
+            origin=Origin.MEASURED,
+            focal_source="given",
         ),
         flow=_flow(world, hits, pairs, 1, dataset),
         key_flow=_flow(world, hits, key_pairs, KEY_STRIDE, dataset),

@@ -104,7 +104,16 @@ class _RoomScene(Scene):
         self._hits = [cast(self._world, t, centers(height, width)) for t in range(frames)]
         self._rgb = _render(self._world, appearance, self._hits)
         shots = (np.arange(frames),)
-        self.facts = Facts(uri=uri, licence=config.licence, fps=FPS, height=height, width=width, shots=shots)
+        self.facts = Facts(
+            uri=uri,
+            licence=config.licence,
+            fps=FPS,
+            height=height,
+            width=width,
+            shots=shots,
+            metric=True,
+            is_measured=True,
+        )
 
     def frame(self, number: int) -> Frame:
         """Returns a rendered frame with its exact depth, instance IDs and camera."""

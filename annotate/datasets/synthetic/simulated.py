@@ -137,6 +137,8 @@ class _MujocoScene(Scene):
             height=config.height,
             width=config.width,
             shots=(np.arange(config.frames),),
+            metric=True,
+            is_measured=True,
         )
 
     def _simulate(self, initial_velocities: Float64[np.ndarray, " V"], steps: int) -> bool:

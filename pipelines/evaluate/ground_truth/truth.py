@@ -12,6 +12,7 @@ import numpy as np
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Motion
 from ....shared.errors import InputError
 from ....shared.label_files.conventions import PoseConvention
+from ....shared.origin import Origin
 from ....shared.source_map import Size, SourceMap
 from ....shared.video import frame_folder
 
@@ -236,14 +237,21 @@ class GroundTruth:
         if true.depth:
             unknown = np.zeros(clip.shape[1:], np.float32)
             z = np.stack([true.depth.get(t, unknown) for t in true.frames])
-            labels["depth"] = Depth(z=z, valid=z > 0, metric=True, source=_SOURCE)
+            labels["depth"] = Depth(z=z, valid=z > 0, metric=True, source=_SOURCE, origin=Origin.MEASURED)
 
         if len(true.world_from_cam) == len(true.intrinsics) == len(true.frames):
             poses = stack(true.world_from_cam)
             u, _, vt = np.linalg.svd(poses[:, :3, :3])
             poses[:, :3, :3] = u @ vt  # the rotations of a tracker drift away from orthogonality
             intrinsics = stack(true.intrinsics)
-            labels["cameras"] = Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source=_SOURCE)
+            labels["cameras"] = Cameras(
+                world_from_cam=poses,
+                intrinsics=intrinsics,
+                metric=True,
+                source=_SOURCE,
+                origin=Origin.MEASURED,
+                focal_source="given",
+            )
 
         if len(true.dynamic) == len(true.frames):
             labels["motion"] = Motion.of_masks(stack(true.dynamic), _SOURCE)

@@ -121,4 +121,4 @@ def _format_camera(sequence: ExportSequence, stored_intrinsics: np.ndarray) -> s
     return f"PINHOLE {width} {height} {intrinsics}"
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=3)
+FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=4)

@@ -54,4 +54,4 @@ def write_frames(sequence: ExportSequence, frames: Iterable[Frame], folder: Path
         writers.write_json(folder / "transforms.json", header | {"frames": entries})
 
 
-FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=4)
+FORMAT = Format(write=write, requires=("cameras",), has_video=False, undistorts=False, allows_whole=True, version=5)

@@ -38,6 +38,7 @@ def write(sequence: ExportSequence, root: Path, *, with_motion: bool) -> None:
             "fps": sequence.fps,
             "metric": sequence.shot.metric,
             "scale_source": sequence.shot.scale_source,
+            **{name: value for name, value in vars(sequence.shot.origins).items() if value is not None},
         }
         if not sequence.shot.is_evenly_timed:
             sequence_values["seconds"] = sequence.shot.seconds
@@ -126,8 +127,8 @@ FORMAT = Format(
     write=functools.partial(write, with_motion=True),
     requires=("cameras",),
     has_video=False,
-    version=5,
+    version=7,
     recaption=recaption,
 )
-WITHOUT_MOTION = replace(FORMAT, write=functools.partial(write, with_motion=False), version=6)
+WITHOUT_MOTION = replace(FORMAT, write=functools.partial(write, with_motion=False), version=8)
 """Only the version tells the two variants apart in a fingerprint, so neither may get a number that the other had."""

@@ -106,4 +106,4 @@ def _fill_lost_positions(tracks: Tracks) -> Float32[np.ndarray, "T N 3"]:
     return tracks.p_world[np.maximum.accumulate(known_frames), np.arange(num_points)]
 
 
-FORMAT = Format(write=write, requires=("cameras", "depth", "motion"), has_video=False, version=4)
+FORMAT = Format(write=write, requires=("cameras", "depth", "motion"), has_video=False, version=5)

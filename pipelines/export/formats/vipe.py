@@ -111,4 +111,4 @@ def _encode_mask(frame: Frame) -> np.ndarray:
     return values.astype(np.uint8 if values.max() < 256 else np.uint16)
 
 
-FORMAT = Format(write=write, requires=("cameras", "depth"), version=3)
+FORMAT = Format(write=write, requires=("cameras", "depth"), version=4)

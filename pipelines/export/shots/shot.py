@@ -10,7 +10,9 @@ from jaxtyping import Float64
 from ....annotate.ingest.sampling import measure_unevenness
 from ....annotate.joining import result
 from ....annotate.joining.result import Piece, Placement
-from ....shared.clip import AnnotatedClip, Flow
+from ....shared.clip import AnnotatedClip, Flow, focal_sigma
+from ....shared.label_files.stated_origins import StatedOrigins
+from ....shared.origin import Origin
 from ....shared.process import heartbeat
 from ....shared.scale import ScaleSource, least_reliable, source_of_row
 from ....shared.shards import codecs
@@ -196,6 +198,22 @@ class Shot:
     def scale_source(self) -> ScaleSource:
         """Where the scale comes from. It is a mean over the world's clips, so the least reliable clip decides."""
         return least_reliable(map(source_of_row, self.world.unit_rows))
+
+    @functools.cached_property
+    def origins(self) -> StatedOrigins:
+        """What an import may assume about the focal length and the depth. The least reliable clip decides."""
+        cameras = [clip.cameras for clip in self.clips(("cameras",), undistort=False) if clip.cameras is not None]
+        depths = (self.world.read(row, ("depth",)).depth for row in self.rows)
+        has_measured_depth = self.scale_source == "measured" and all(
+            depth is not None and depth.origin is not Origin.ESTIMATED and not depth.from_network for depth in depths
+        )
+        if not cameras:
+            return StatedOrigins(has_measured_depth=has_measured_depth)
+
+        weakest = max(cameras, key=lambda label: (focal_sigma(label), label.focal_source != "given"))
+        return StatedOrigins(
+            focal_source=weakest.focal_source, focal_rel_ci=weakest.focal_rel_ci, has_measured_depth=has_measured_depth
+        )
 
     def clips(self, parts: Collection[str] | None = None, *, undistort: bool = True) -> Iterator[AnnotatedClip]:
         """Yields the shot's clips one at a time, in a common coordinate frame and with consistent instance IDs.

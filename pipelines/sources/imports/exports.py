@@ -10,6 +10,7 @@ from ....shared import files, tables
 from ....shared.errors import InputError
 from ....shared.files.read_errors import blaming, left_to_worker
 from ....shared.label_files.captions import clean_caption, repair_unicode
+from ....shared.label_files.stated_origins import StatedOrigins
 from ....shared.scale import SCALE_SOURCES, ScaleSource
 from ..entry import Entry
 
@@ -28,6 +29,7 @@ class ExportedSequence:
     footage_licence: str
     label_licences: list[str]
     scale_source: ScaleSource
+    origins: StatedOrigins
     seconds: list[float]
     """The time of each frame. It is empty if the frames are evenly spaced."""
     depth_encoding: tuple[float, float] | None
@@ -140,6 +142,7 @@ def _read_export_metadata(uri: str) -> dict[str, ExportedSequence]:
                 footage_licence=" AND ".join(sorted(footage_licences)),
                 label_licences=sorted(label_licences),
                 scale_source=scale_source,
+                origins=StatedOrigins.of_record(uri, sequence),
                 seconds=[float(time) for time in sequence.get("seconds", ())],
                 depth_encoding=depth_encoding,
             )

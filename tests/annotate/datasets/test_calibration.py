@@ -1,7 +1,5 @@
 """A dataset's intrinsics are the clip's calibration if the dataset has no poses."""
 
-from dataclasses import replace
-
 import numpy as np
 import pytest
 
@@ -38,12 +36,6 @@ def test_intrinsics_of_a_zoom_are_reported_and_not_used():
     scene.zoom_per_frame = 1.01
     with pytest.warns(UnreadInput, match="intrinsics that change within a clip"):
         assert load_at_half_size(scene).known_intrinsics is None
-
-
-def test_estimated_intrinsics_are_no_calibration():
-    scene = SceneWithoutPoses()
-    scene.facts = replace(scene.facts, is_estimated=True)
-    assert load_at_half_size(scene).known_intrinsics is None
 
 
 @pytest.mark.parametrize(

@@ -310,6 +310,7 @@ def test_imported_cameras_and_depth_count_as_estimates_unless_declared_metric(
 
     provided_labels = labels.extract_dataset_labels(imported.clip(Capture(metric=metric), tmp_path, 8))
 
+    assert provided_labels.cameras.focal_source == ("network" if is_judged else "given")
     assert labels.list_present(provided_labels).isdisjoint({"camera_flags", "depth"}) == is_judged
 
 

@@ -39,6 +39,7 @@ def test_spatialvid_video_is_imported_with_its_cameras_depth_masks_caption_and_s
     assert np.abs(clip.cameras.world_from_cam - truth.clip.cameras.world_from_cam).max() < 1e-5
     np.testing.assert_array_equal(clip.motion.dynamic, truth.clip.motion.dynamic)
     assert not clip.cameras.metric
+    assert (clip.origins.cameras, clip.origins.depth, clip.cameras.focal_source) == ("imported", "imported", "network")
 
     note = SpatialVID().describe(uri)
     assert note.caption == "a box sways in a room"

@@ -40,6 +40,8 @@ class ImportCase:
     dynamic: bool = True
     valid_share: float = 1.0
     poses: float = 1e-5
+    origins: str = "measured measured given measured"
+    """The origins of the cameras and the depth, and the sources of the focal length and the scale."""
 
 
 CASES = [
@@ -55,7 +57,9 @@ CASES = [
         flow_px=0.005,
         config={"ndc": "ndc_norm_image_bounds", "tracks": False},
     ),
-    ImportCase(kind="omniworld", write=paper_sets.omniworld, fps=24, points_mm=0.5),
+    ImportCase(
+        kind="omniworld", write=paper_sets.omniworld, fps=24, points_mm=0.5, origins="imported measured network network"
+    ),
     ImportCase(kind="tartanair", write=extra_sets.tartanair, fps=10, points_mm=0.01, world=STILL, flow_px=1e-4),
     ImportCase(kind="tartanair_v2", write=extra_sets.tartanair_v2, fps=10, points_mm=0.01, world=STILL, flow_px=0.02),
     ImportCase(
@@ -80,8 +84,23 @@ CASES = [
         flow_px=0.0024,
         scene_flow_mm=0.35,
     ),
-    ImportCase(kind="sintel", write=extra_sets.sintel, fps=24, points_mm=0.01, flow_px=1e-4, dynamic=False),
-    ImportCase(kind="realestate10k", write=extra_sets.realestate10k, fps=10, points_mm=0, world=STILL),
+    ImportCase(
+        kind="sintel",
+        write=extra_sets.sintel,
+        fps=24,
+        points_mm=0.01,
+        flow_px=1e-4,
+        dynamic=False,
+        origins="measured measured given arbitrary",
+    ),
+    ImportCase(
+        kind="realestate10k",
+        write=extra_sets.realestate10k,
+        fps=10,
+        points_mm=0,
+        world=STILL,
+        origins="imported None network arbitrary",
+    ),
 ]
 
 
@@ -116,6 +135,8 @@ def _assert_matches_ground_truth(
     assert np.abs(clip.cameras.world_from_cam - first_from_world @ world.world_from_cam).max() < case.poses
     assert np.abs(clip.cameras.intrinsics - world.intrinsics).max() < 1e-5
     assert clip.fps == case.fps
+    origins, cameras = clip.origins, clip.cameras
+    assert f"{origins.cameras} {origins.depth} {cameras.focal_source} {cameras.scale_source}" == case.origins
     if case.points_mm:
         _assert_points(clip, case, first_from_world, codec_error_mm)
     if case.flow_px:

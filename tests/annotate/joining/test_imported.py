@@ -12,6 +12,7 @@ from worldreel.annotate.joining.result import Piece
 from worldreel.pipelines.export.shots.shot import join_clips
 from worldreel.shared import shards
 from worldreel.shared.clip import REFINED, AnnotatedClip
+from worldreel.shared.origin import Origin
 from worldreel.shared.shards.kept import start_at_origin
 
 FRAMES = 5
@@ -56,7 +57,7 @@ def imported_clip(
 
     poses = scaled(clip.cameras.world_from_cam, file_scale * stored_scale)
     flags = "static_camera" if np.allclose(poses, np.eye(4)) else None
-    cameras = replace(clip.cameras, world_from_cam=poses, metric=False, degenerate=flags)
+    cameras = replace(clip.cameras, world_from_cam=poses, metric=False, degenerate=flags, origin=Origin.IMPORTED)
     z = (clip.depth.z * file_scale * stored_scale * depth_factor).astype(np.float32)
     return clip.with_(cameras=cameras, depth=replace(clip.depth, z=z, valid=z > 0, metric=False), provenance=records)
 

@@ -18,6 +18,7 @@ from worldreel.annotate.joining.result import Piece
 from worldreel.annotate.joining.sparse_bundle import FreeUnknowns
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.geometry import metrics
+from worldreel.shared.origin import Origin
 from worldreel.shared.source_map import SourceMap
 
 pytestmark = pytest.mark.slow
@@ -439,10 +440,10 @@ def test_joining_ground_truth_clips_gives_the_exact_path_and_depth():
     ],
 )
 def test_chained_clips_name_the_one_reason_that_they_keep_their_cameras(camera_source, reason):
-    provenance = {} if camera_source == "rooms" else {"cameras": {"labels": ["cameras"]}}
-    clips = [WALK.measured_clip(index).with_(provenance=provenance) for index in range(2)]
+    origin = Origin.MEASURED if camera_source == "rooms" else Origin.ESTIMATED
+    clips = [with_cameras(WALK.measured_clip(index), source=camera_source, origin=origin) for index in range(2)]
 
-    (piece,) = solve([clip.with_(cameras=replace(clip.cameras, source=camera_source)) for clip in clips])
+    (piece,) = solve(clips)
 
     assert piece.method_reason == reason
 
@@ -451,7 +452,8 @@ def test_joining_clips_with_imported_cameras_reproduces_the_imported_trajectory(
     clips = []
     for index in range(3):
         provenance = {"import": {"first_pose": WALK.stage_from_cam[9 * index].tolist()}}
-        clips.append(with_depth_times(WALK.measured_clip(index), 1 + index / 10).with_(provenance=provenance))
+        clip = with_cameras(WALK.measured_clip(index), origin=Origin.IMPORTED)
+        clips.append(with_depth_times(clip, 1 + index / 10).with_(provenance=provenance))
 
     (piece,) = solve(clips)
 

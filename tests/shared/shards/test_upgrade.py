@@ -2,12 +2,14 @@
 
 from dataclasses import replace
 
+import numpy as np
 import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
 import worldreel
 from tests.support import scene
+from tests.support.old_clips import encode_without_origins
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import upgrade
@@ -72,16 +74,42 @@ def test_damaged_metadata_is_refused_instead_of_converted():
         worldreel.decode(".json", data.replace(b"CC0-1.0", b"CC0-1.1"))
 
 
+IMPORTED = {"scores": {"has_imported_cameras": 1.0}}
+PLUG_IN = {"provenance": {"mine": {"labels": ["cameras", "raw_depth"]}}}
+
+
 @pytest.mark.parametrize(
-    ("source", "expected"), [("flow_ba(dis)", "estimated"), ("vipe", "estimated"), ("kubric", "measured")]
+    ("source", "records", "expected"),
+    [
+        ("kubric", {}, "measured measured given"),
+        ("flow_ba(dis)", {"scores": {"luminance": 90.0}}, "estimated estimated given"),
+        ("vipe", {}, "estimated measured given"),
+        ("mine", PLUG_IN, "estimated estimated network"),
+        ("mine", PLUG_IN | {"known_intrinsics": np.ones(4)}, "estimated estimated given"),
+        ("worldreel", {"provenance": {"generate": {}}}, "estimated estimated network"),
+        ("worldreel", IMPORTED, "imported imported given"),
+        ("spatialvid", IMPORTED, "imported imported network"),
+        ("omniworld", {}, "imported measured network"),
+        ("capture", IMPORTED, "imported imported network"),
+        ("capture", {}, "measured measured given"),
+    ],
 )
-def test_cameras_of_a_clip_without_provenance_are_known_by_their_name(source, expected):
+def test_origins_of_an_old_clip_are_inferred_from_its_records(source, records, expected):
     clip = scene.tiny("lateral")
-    members = shards.encode(clip.with_(cameras=replace(clip.cameras, source=source)), shards.Store())
+    clip = clip.with_(cameras=replace(clip.cameras, source=source), depth=replace(clip.depth, source=source), **records)
 
-    stored = shards.decode(clip.id, members)
+    stored = shards.decode(clip.id, encode_without_origins(clip)).cut(1, 3)
 
-    assert stored.origins.cameras == stored.cut(1, 3).origins.cameras == expected
+    assert f"{stored.origins.cameras} {stored.origins.depth} {stored.cameras.focal_source}" == expected
+
+
+def test_stored_origins_count_whatever_the_names_and_scores():
+    clip = scene.tiny("lateral")
+    clip = clip.with_(cameras=replace(clip.cameras, source="flow_ba(dis)"), scores={"luminance": 90.0})
+
+    stored = shards.decode(clip.id, shards.encode(clip, shards.Store()))
+
+    assert stored.origins.cameras == stored.origins.depth == "measured"
 
 
 def test_reasons_of_an_old_selection_name_the_checks_of_today():

@@ -87,6 +87,7 @@ class Labels:
                 intrinsics=np.tile(np.array([50.0, 50.0, w / 2, h / 2]), (t, 1)),
                 metric=False,
                 source="quick",
+                focal_source="given",
             ),
             "motion": Motion(
                 dynamic=np.zeros((t, h, w), bool),

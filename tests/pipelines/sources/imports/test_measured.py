@@ -15,7 +15,7 @@ from worldreel.pipelines import recipes
 from worldreel.pipelines.maintain.options import label_options, stored_options
 from worldreel.pipelines.sources.imports.options import NpzFolder
 from worldreel.shared import scale
-from worldreel.shared.origin import IMPORTED
+from worldreel.shared.origin import IMPORTED, Origin
 
 
 def sample_sparsely(z: np.ndarray) -> np.ndarray:
@@ -34,9 +34,13 @@ def measure_coverage(z, *, source="lidar", scale_source="measured", has_confiden
     truth = ground_truth()
     confidence = np.float32(z > 0) if has_confidence else None
     depth = replace(truth.depth, z=z, valid=z > 0, source=source, confidence=confidence)
+    if has_confidence:
+        depth = replace(depth, origin=Origin.IMPORTED if source == "lidar" else Origin.ESTIMATED)
     cameras = replace(truth.cameras, source="lidar")
     scores = scale.scores_for(scale_source) | {IMPORTED: 1.0} if has_confidence else {}
-    return Coverage.measure(View(truth.with_(depth=depth, cameras=cameras, scores=scores)))
+    return Coverage.measure(
+        View(truth.with_(depth=depth, cameras=cameras, scores=scores).with_scale_source(scale_source))
+    )
 
 
 @pytest.mark.slow
