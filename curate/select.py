@@ -22,7 +22,7 @@ from ..shared.clip import KEY_STRIDE
 from ..shared.errors import InputError
 from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
 from ..shared.shards import exclusion_columns, recordings, selection
-from ..shared.shards.index import INDEX, SCORE, VERSION, distinct_texts
+from ..shared.shards.index import INDEX, SCORE, VERSION
 from ..shared.shards.kept import breaks_at
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
 from . import choices, frame_ranges
@@ -57,7 +57,6 @@ BATCH_BYTES = 32 << 20
 ROW_GROUP = 5_000
 """The size of a Parquet row group. With a large selection, the trainer reads a whole group to get one row."""
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
-_SCALE_FACTS = [name for name in scale.COLUMNS if name != "annotators"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """The weights of a clip's motion score: path in median depths, rotation in radians, and 30 frames of object motion."""
 
@@ -183,6 +182,7 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
         *quality.COLUMNS,
         *time_jumps.COLUMNS,
         *unjudged.COLUMNS,
+        "annotators",
         *scale.COLUMNS,
         *(SCORE + score for score in _COMPLEXITY),
     }
@@ -291,9 +291,8 @@ def _distinct_rows(cases: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 def _scale_sources(table: pa.Table) -> pa.Array:
     """Returns where each clip's scale comes from, such as `measured` or `network`, or null if it has no geometry."""
-    annotators = [distinct_texts(rules.annotator(table, slot))[1] for slot in ("depth", "cameras")]
-    signs = [np.sign(table[name].cast(pa.float32()).to_numpy()) for name in _SCALE_FACTS if name in table.column_names]
-    examples, case_of_row = _distinct_rows(np.column_stack([*annotators, *signs]))
+    signs = [np.sign(table[name].cast(pa.float32()).to_numpy()) for name in scale.COLUMNS if name in table.column_names]
+    examples, case_of_row = _distinct_rows(np.column_stack(signs))
     sources = [None if row["metric"] is None else scale.source_of_row(row) for row in table.take(examples).to_pylist()]
     return pa.array(sources, pa.string()).take(case_of_row)
 

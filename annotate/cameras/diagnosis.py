@@ -41,7 +41,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     applies = {"static_camera": True}  # all that a single frame can show
     scores = {}
     global_shutter_views = state = None
-    depth_is_estimated = clip.origins.raw_depth is not Origin.MEASURED
+    depth_is_estimated = Origin.MEASURED not in (clip.origins.raw_depth, clip.origins.depth)
 
     if len(clip.rgb) > 1:
         # An uncertain attached region is left out too: cameras that do not explain the rest are then unreliable.

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 from jaxtyping import Bool
 
-from ...shared import scale
 from ...shared.labels.exclusions import LOW_CONFIDENCE
 from ...shared.origin import Origin
 from ..check import DEPTH, Check, RegionThresholds, Thresholds
@@ -93,7 +92,7 @@ def _is_depth_measured(view: "View") -> bool:
     depth = view.clip.depth
     if depth is None or not depth.metric or depth.from_network or view.clip.origins.depth is Origin.ESTIMATED:
         return False
-    return scale.source_of_meters({"depth": depth.source}, view.clip.scores) == "measured"
+    return depth.scale_source == "measured"
 
 
 def _close_gaps(valid: Bool[np.ndarray, "T H W"]) -> Bool[np.ndarray, "T H W"]:

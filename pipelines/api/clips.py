@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from ...shared import files, limits, scale, shards, video
+from ...shared import files, limits, shards, video
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.process import system
@@ -109,15 +109,9 @@ def label(
         base = _choose_auto_recipe() if recipe == "auto" else recipe
         config = recipes.annotate_recipe(base, [*recipes.cpu_fallback_overrides(recipe), *options])
         clips = array_clips if isinstance(source, np.ndarray) else _cut_video(os.fspath(source), fps, config)
-        return [_with_scale_source(_load_labeler(config.model_dump_json())(clip, Clock())) for clip in clips]
+        return [_load_labeler(config.model_dump_json())(clip, Clock()) for clip in clips]
     finally:
         cv2.setNumThreads(threads)  # annotators set it for the process, which is the caller's here
-
-
-def _with_scale_source(clip: AnnotatedClip) -> AnnotatedClip:
-    annotators = {"cameras": clip.cameras.source} if clip.cameras else {}
-    # Frames alone bring no measured depth, so only the scores can vouch for the meters.
-    return clip.with_scale_source(scale.source_of_meters(annotators, clip.scores, from_network=True))
 
 
 @functools.cache

@@ -32,5 +32,4 @@ def _decode_metadata(data: bytes) -> dict[str, Any] | None:
     content = json.loads(data)
     if not isinstance(content, dict) or "seal" not in content:
         return None  # the JSON file of another dataset
-    metadata = members.parse_metadata(data)
-    return metadata | {"scale_source": members.scale_source_of(metadata)}
+    return members.parse_metadata(data)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from ..clip import GUESSED_FOCAL_SIGMA, KEY_STRIDE, AnnotatedClip, Depth, Motion
+from ..clip import KEY_STRIDE, AnnotatedClip, Depth, Motion, focal_sigma
 from . import pixel_filter
 from .exclusions import ACROSS, LOW_CONFIDENCE, UNSURE_DEPTH, Exclusion
 from .pixel_filter import PixelFilter
@@ -284,8 +284,7 @@ class LabelWeights:
             return 0.0
         if not self._exclusions.pixels.soft_weights:
             return 1.0
-        sigma = cameras.focal_rel_ci or (GUESSED_FOCAL_SIGMA if cameras.focal_source == "prior" else 0.0)
-        return min(1.0, 1 / (1 + sigma / UNIT_SIGMA) / FULL_CONFIDENCE)
+        return min(1.0, 1 / (1 + focal_sigma(cameras) / UNIT_SIGMA) / FULL_CONFIDENCE)
 
     @property
     def _confidence(self) -> Weight | None:

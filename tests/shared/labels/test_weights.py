@@ -55,9 +55,10 @@ def test_excluded_object_loses_its_scene_flow_weight_only_along_the_viewing_ray(
 
 
 @pytest.mark.parametrize(("flags", "pose"), [(None, 0.5), ("static_camera", 1)])
-def test_guessed_focal_length_lowers_only_the_loss_weights_that_depend_on_it(flags, pose):
+@pytest.mark.parametrize("source", ["prior", "network"])
+def test_guessed_focal_length_lowers_only_the_loss_weights_that_depend_on_it(flags, pose, source):
     clip = scene.tiny("many_moving")
-    weights = LabelWeights(clip.with_(cameras=replace(clip.cameras, focal_source="prior", degenerate=flags)))
+    weights = LabelWeights(clip.with_(cameras=replace(clip.cameras, focal_source=source, degenerate=flags)))
 
     assert weights.cameras() == pytest.approx((pose, pose, 0.25))
     assert (weights.points() == 0.5).all()
