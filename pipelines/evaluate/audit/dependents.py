@@ -2,15 +2,21 @@
 
 from dataclasses import replace
 
+import cv2
 import numpy as np
 
+from ....annotate.depth import align
+from ....annotate.flow import warping
+from ....annotate.flow.dis import Dis
 from ....annotate.labels import Inputs
 from ....annotate.motion.options import Motion
 from ....annotate.motion.scene_flow import find_scene_flow
 from ....curate import measure
 from ....curate.frame_ranges import SEPARATOR
-from ....shared.clip import KEY_STRIDE, AnnotatedClip
-from ....shared.labels.weights import FULL_CONFIDENCE, find_uncertain_sky
+from ....shared.clip import KEY_STRIDE, AnnotatedClip, Depth
+from ....shared.clip import Motion as MotionLabels
+from ....shared.labels.weights import find_uncertain_sky
+from ....shared.origin import Origin
 
 
 def update(repaired: AnnotatedClip, original: AnnotatedClip) -> AnnotatedClip:
@@ -20,7 +26,7 @@ def update(repaired: AnnotatedClip, original: AnnotatedClip) -> AnnotatedClip:
     """
     is_shifted = repaired.shape != original.shape  # all labels have moved together, so they still agree
     if not is_shifted and repaired.cameras is not original.cameras:  # a repair of depth replaces the cameras too
-        repaired = _recompute_scene_flow(_reset_confidence(repaired).with_(points=None, tracks=None))
+        repaired = _recompute_scene_flow(_mark_as_estimate(repaired, original).with_(points=None, tracks=None))
     elif not is_shifted and repaired.flow is not original.flow:
         repaired = _recompute_scene_flow(repaired)
 
@@ -31,16 +37,32 @@ def update(repaired: AnnotatedClip, original: AnnotatedClip) -> AnnotatedClip:
     return repaired.with_(scores=measure.scores(repaired))
 
 
-def _reset_confidence(clip: AnnotatedClip) -> AnnotatedClip:
-    """Gives the depth its full weight again, except where it may be sky, or its motion is unknown."""
-    depth = clip.depth
-    if depth is None or depth.confidence is None:
-        return clip
+def _mark_as_estimate(clip: AnnotatedClip, original: AnnotatedClip) -> AnnotatedClip:
+    """Turns repaired depth and cameras into estimates, because the audit has chosen or fitted their correction."""
+    assert clip.depth and clip.cameras and original.cameras  # noqa: PT018
+    origin = Origin.IMPORTED if clip.cameras.origin is Origin.IMPORTED else Origin.ESTIMATED
+    cameras = replace(clip.cameras, origin=origin)
+    if not np.allclose(cameras.intrinsics, original.cameras.intrinsics):
+        cameras = replace(cameras, focal_source="network", focal_rel_ci=None)
 
-    is_reset = depth.valid & ~find_uncertain_sky(depth)
-    if clip.motion is not None and clip.motion.unknown is not None:
-        is_reset &= ~clip.motion.unknown
-    return clip.with_(depth=replace(depth, confidence=np.where(is_reset, FULL_CONFIDENCE, depth.confidence)))
+    depth = replace(_measure_confidence(clip), origin=Origin.ESTIMATED)
+    return clip.with_(depth=depth, cameras=cameras).with_scale_source(clip.depth.scale_source)
+
+
+def _measure_confidence(clip: AnnotatedClip) -> Depth:
+    """Tests the repaired depth against the video. Its confidence can rise only where the parallax has tested it."""
+    if clip.motion is None:
+        clip = clip.with_(motion=MotionLabels.of_masks(np.zeros(clip.shape, bool), "none"))
+    assert clip.depth and clip.motion  # noqa: PT018
+    depth, triangulation, _ = align.judge(clip, clip.depth, Dis().load())
+    if clip.depth.confidence is None:
+        return depth
+
+    assert depth.confidence is not None
+    points = align.find_reliable_points(clip, triangulation).view(np.uint8)
+    is_tested = warping.resized(points, clip.shape[1:], cv2.INTER_NEAREST_EXACT).view(bool) & clip.motion.static()
+    confidence = np.where(is_tested, depth.confidence, np.minimum(depth.confidence, clip.depth.confidence))
+    return replace(depth, confidence=np.where(find_uncertain_sky(clip.depth), clip.depth.confidence, confidence))
 
 
 def _recompute_scene_flow(clip: AnnotatedClip) -> AnnotatedClip:

@@ -29,7 +29,7 @@ from ...export.report import show_filtered
 from ...export.request import NoClipPasses
 from ...sources import datasets, lists
 
-VERSION = 11
+VERSION = 12
 """The version of the audit. Raise it when verdicts or repairs change, so that finished parts are audited again."""
 CLIPS_PER_PART = 32
 SCENE_CLIP_FRAMES = 33

@@ -82,13 +82,33 @@ def test_repair_of_a_shift_keeps_the_exact_scene_flow(folder: Path) -> None:
     assert read_repaired(folder, "shifted").motion.scene_flow_valid.all()
 
 
-@pytest.mark.parametrize(("clip_id", "expected"), [("bare", FULL_CONFIDENCE), ("short", 1 / 16)])
-def test_confidence_is_reset_only_with_the_geometry_and_not_in_the_sky(
-    folder: Path, clip_id: str, expected: float
-) -> None:
-    depth = read_repaired(folder, clip_id).depth
-    assert np.unique(depth.confidence[:, 1:][depth.valid[:, 1:]]) == pytest.approx([expected], abs=0.01)
-    assert set(depth.confidence[:, 0][depth.valid[:, 0]]) == {UNCERTAIN_SKY_CONFIDENCE}
+def test_confidence_of_repaired_depth_rises_only_where_the_video_confirms_it(folder: Path) -> None:
+    clip = read_repaired(folder, "bare")
+    depth = clip.depth
+    is_scene = depth.valid & (np.arange(clip.shape[1]) > 0)[:, None]
+
+    assert np.median(depth.confidence[is_scene & ~clip.motion.dynamic]) >= FULL_CONFIDENCE
+    assert depth.confidence[is_scene & clip.motion.dynamic].max() == 1 / 16
+    assert set(depth.confidence[depth.valid & ~is_scene]) == {UNCERTAIN_SKY_CONFIDENCE}
+
+
+def test_repair_of_flow_keeps_the_confidence(folder: Path) -> None:
+    assert read_repaired(folder, "short").depth.confidence.max() == 1 / 16
+
+
+@pytest.mark.parametrize(("clip_id", "expected"), [("jump", "estimated"), ("shifted", "measured")])
+def test_ground_truth_becomes_an_estimate_if_a_repair_changes_it(folder: Path, clip_id: str, expected: str) -> None:
+    clip = read_repaired(folder, clip_id)
+
+    assert clip.origins.depth == clip.origins.cameras == expected
+    assert (clip.depth.confidence is not None) == (expected == "estimated")
+    assert clip.cameras.focal_source == "given"
+
+
+def test_repaired_focal_length_is_no_calibration() -> None:
+    wrong = edits.scale_focal(true_clip().with_(key_flow=None), 1.5)
+
+    assert dependents.update(edits.scale_focal(wrong, 1 / 1.5), wrong).cameras.focal_source == "network"
 
 
 def test_confidence_stays_low_where_the_motion_is_unknown() -> None:
@@ -97,7 +117,7 @@ def test_confidence_stays_low_where_the_motion_is_unknown() -> None:
     unknown[:, -1] = ~clip.motion.dynamic[:, -1]
     clip = clip.with_(motion=replace(clip.motion, unknown=unknown))
 
-    depth = dependents.update(edits.scale_depth(clip, 2.0), clip).depth
+    depth = dependents.update(edits.scale_depth(clip, 1.01), clip).depth
 
     assert set(depth.confidence[unknown & depth.valid]) == {1 / 16}
 
