@@ -189,7 +189,7 @@ def read_kept(root: str, row: ClipRow, parts: Collection[str] | None = None) -> 
     if longest_kept_range(row):
         extra_parts |= {"cameras"}
     extra_parts |= occlusion_parts(row, parts or ())
-    stored = shards.read_clip(root, row, None if parts is None else {*parts, *extra_parts})
+    stored = shards.read_clip(root, row, None if parts is None else {*parts, *extra_parts}, _frames_to_decode(row))
 
     clip = apply_kept(stored, row)
     if parts is None:
@@ -216,8 +216,14 @@ def read_weighted(root: str, row: ClipRow, parts: Collection[str]) -> LabelWeigh
     """
     exclusions = kept_exclusions(row)
     needed = weights.PARTS | exclusions.pixels.parts | instance_parts(exclusions.instances, weights.PARTS)
-    clip = shards.read_clip(root, row, {*parts, *needed, *occlusion_parts(row, needed)})
+    clip = shards.read_clip(root, row, {*parts, *needed, *occlusion_parts(row, needed)}, _frames_to_decode(row))
     return LabelWeights(_cut_to_kept(mark_behind_scene(clip, row), row), exclusions)
+
+
+def _frames_to_decode(row: ClipRow) -> range | None:
+    """Returns a clip's longest usable frame range, or None if `mark_behind_scene` or the reader needs all frames."""
+    frames = None if exclusion_columns.excludes_behind_scene(row) else longest_kept_range(row)
+    return frames and range(frames.first, frames.last + 1)
 
 
 def _cut_to_kept(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
@@ -228,7 +234,7 @@ def _cut_to_kept(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
 def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
     """Transforms a clip's poses, scene flow and tracks so that its first camera is the world frame, as in a shard."""
     cameras, motion, tracks = clip.cameras, clip.motion, clip.tracks
-    if cameras is None:
+    if cameras is None or np.array_equal(cameras.world_from_cam[0], np.eye(4)):
         return clip
 
     first_from_world = np.linalg.inv(cameras.world_from_cam[0])
@@ -238,7 +244,9 @@ def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
 
     if motion is not None:
         key_scene_flow = None if motion.key_scene_flow is None else motion.key_scene_flow @ rotation
-        motion = replace(motion, scene_flow=motion.scene_flow @ rotation, key_scene_flow=key_scene_flow)
+        is_read = any(motion.scene_flow.strides)  # otherwise it is one broadcast zero
+        scene_flow = motion.scene_flow @ rotation if is_read else motion.scene_flow
+        motion = replace(motion, scene_flow=scene_flow, key_scene_flow=key_scene_flow)
     if tracks is not None:
         tracks = replace(tracks, p_world=(tracks.p_world @ rotation + translation) * tracks.valid[..., None])
 

@@ -129,7 +129,9 @@ def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> I
                 yield read_clip(folder, row, parts)
 
 
-def read_clip(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None = None) -> AnnotatedClip:
+def read_clip(
+    root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None = None, frames: range | None = None
+) -> AnnotatedClip:
     """Reads and decodes one clip from its shard.
 
     Args:
@@ -138,6 +140,7 @@ def read_clip(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None =
             have been added or corrected later.
         parts: The labels (`rgb`, `motion`) or single arrays (`flow.forward`) to read, or None for all. `decode` says
             what the clip holds in place of the others.
+        frames: The only frames whose labels are needed. Those of other frames may be left as 0.
 
     Raises:
         InputError: If the clip is damaged. The message names the shard, the clip and the file.
@@ -147,7 +150,7 @@ def read_clip(root_uri: files.Uri, row: ClipRow, parts: Collection[str] | None =
         overrides["embedding"] = np.array(embedding, np.float32)
 
     try:
-        return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**overrides)
+        return decode(row["clip_id"], read_members(root_uri, row, parts), frames).with_(**overrides)
     except InputError as error:
         shard = files.join(root_uri, row["shard"])
         raise error if str(error).startswith(shard) else InputError(f"{shard}: {error}") from None
