@@ -1,4 +1,4 @@
-"""`worldreel.read_clips` and `worldreel.label`.
+"""`worldreel.read_clips`, `worldreel.read_clip` and `worldreel.label`.
 
 Reading needs no torch, so labeling imports what it needs when it is called.
 """
@@ -20,8 +20,10 @@ from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.process import system
 from ...shared.process.clock import Clock
+from ...shared.shards import removals
 from ...shared.shards.kept import read_kept
-from ..common.clip_filter import ClipFilter, describe_left_out
+from ..common.clip_filter import ClipFilter, describe_left_out, locate
+from .folders import Folders, explain_withheld, find_withheld, list_folders
 from .splits import Split, check_split
 
 if TYPE_CHECKING:
@@ -38,11 +40,12 @@ MIN_SIDE_PX = 32
 
 
 def read_clips(
-    out: str | os.PathLike[str], *, kept: bool = False, split: Split = "all", labels: Collection[str] | None = None
+    out: Folders, *, kept: bool = False, split: Split = "all", labels: Collection[str] | None = None
 ) -> Iterator[AnnotatedClip]:
     """Yields labeled clips one at a time, each as an `AnnotatedClip`.
 
-    * `out` is a dataset folder, a published dataset or one tar file, on a disk or in a bucket.
+    * `out` is a dataset folder, a published dataset or one tar file, on a disk or in a bucket. With a list of them,
+      footage that one holds out is no training clip of another, and dropped or removed footage is not read.
     * `kept=True` reads only the clips that `worldreel curate` kept, and marks unreliable pixels as not valid. If
       only some frames of a clip passed the checks, you get the longest range of such frames. Otherwise, you get whole
       clips, even if their labels failed a check. The clips that `curate` dropped for any other reason, such as a
@@ -55,16 +58,52 @@ def read_clips(
     If some shards are missing, the function warns and reads the others. It raises InputError if `out` has no clips,
     if its labels have changed since it was curated, or if you pass `kept=True` before running `worldreel curate`.
     """
-    out = os.fspath(out)
     check_split(split)
     check_label_names(labels)
-    shards_folder = shards.folder_of(out)
+    folders = list_folders(out)
 
     left_out = Counter[str]()
-    rows = ClipFilter.of(out, kept=kept, split=split).rows(out, left_out)
-    if (first_row := next(rows, None)) is None:
-        raise InputError(f"{out}: no clip can be read ({describe_left_out(left_out)})")
-    return (read_kept(shards_folder, row, labels) for row in itertools.chain([first_row], rows))
+    rows_of_folders = [ClipFilter.of(folder, kept=kept, split=split).rows(folder, left_out) for folder in folders]
+    rows = (
+        (shards.folder_of(folder), row)
+        for folder, own_rows, withheld in zip(folders, rows_of_folders, find_withheld(folders, split))
+        for row in own_rows
+        if row["clip_id"] not in withheld
+    )
+    if (first := next(rows, None)) is None:
+        raise InputError(f"{', '.join(folders)}: no clip can be read ({describe_left_out(left_out)})")
+    return (read_kept(shards_folder, row, labels) for shards_folder, row in itertools.chain([first], rows))
+
+
+def read_clip(
+    dataset: Folders, clip_id: str, *, kept: bool = False, labels: Collection[str] | None = None
+) -> AnnotatedClip:
+    """Reads one clip as an `AnnotatedClip`, without reading the others.
+
+    `clip_id` is the `id` of a clip or an item. The other arguments are those of `read_clips`. The function raises
+    InputError, with the reason, if `read_clips` would not give this clip.
+    """
+    check_label_names(labels)
+    folders = list_folders(dataset)
+
+    reasons = []
+    for folder in folders:
+        left_out = Counter[str]()
+        row = next(ClipFilter.of(folder, kept=kept).rows(folder, left_out, clip_id), None)
+        if row is None:
+            reasons += [f"was {reason} ({folder})" for reason, count in left_out.items() if count]
+            if clip_id in removals.clip_ids(locate(folder)):
+                reasons.append(f"was removed from {folder}")
+        elif withheld := explain_withheld(folder, folders, lambda other_id, _: other_id == clip_id):
+            reasons.append(withheld[clip_id])
+        else:
+            return read_kept(shards.folder_of(folder), row, labels)
+
+    if reasons:
+        raise InputError(f"the clip {clip_id} cannot be read, because it {', and '.join(reasons)}")
+    raise InputError(
+        f"{', '.join(folders)}: has no labeled clip with the ID {clip_id!r}. `worldreel clips` lists the IDs."
+    )
 
 
 def check_label_names(labels: Collection[str] | None) -> None:

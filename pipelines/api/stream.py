@@ -1,7 +1,6 @@
 """Implements `worldreel.stream_clips`, which streams a dataset's kept clips as a `webdataset` pipeline."""
 
 import logging
-import os
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import chain, islice
@@ -11,8 +10,8 @@ from torch.utils.data import get_worker_info
 from webdataset.compat import FluidWrapper
 
 from ...shared.errors import InputError
-from ...shared.shards.selection import check_current
 from .epochs import OLD_STATE, Bookmarks, Epoch, Iterators, Progress
+from .folders import Folders
 from .items import Item, ItemReader, WindowChoice
 from .ranks import find_saving_iterator, find_starting_loader, is_lightning_fetching_ahead
 from .row_source import RowSource
@@ -28,7 +27,7 @@ _MAX_EMPTY_PASSES = 20
 
 
 def stream_clips(
-    out: str | os.PathLike[str],
+    out: Folders,
     *,
     split: Split = "train",
     frames: int | None = None,
@@ -36,7 +35,7 @@ def stream_clips(
     labels: Collection[str] | None = None,
     weights: bool = False,
     partial_clips: bool = False,
-    window: WindowChoice = "first",
+    window: WindowChoice | None = None,
     shuffle: bool = False,
     seed: int | None = None,
     handler: Handler | None = None,
@@ -89,7 +88,7 @@ def stream_clips(
     if (rank, world_size) != (None, None) and not (ranks and 0 <= ranks[0] < ranks[1]):
         raise InputError(f"rank is {rank} and world_size is {world_size}, expected both, and 0 <= rank < world_size")
 
-    items = ItemReader(os.fspath(out), split, frames, size, labels, weights, window, partial_clips)
+    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips)
     items.keep_selection()
     return _ClipPipeline(items, RowSource(items, shuffle, seed, ranks), handler)
 
@@ -229,7 +228,7 @@ class _ClipPipeline(FluidWrapper):
                     item = self._items.read(self._items.choose_window(candidate, seed, pass_number))
                     break
                 except InputError as error:
-                    check_current(self._items.dataset_folder)  # an outdated selection is no fault of one clip
+                    self._items.check_current()  # an outdated selection is no fault of one clip
                     if self._handler is None:
                         remedy = "To skip such clips, pass handler=webdataset.warn_and_continue to stream_clips."
                         raise InputError(f"{str(error).rstrip('.')}. {remedy}") from None

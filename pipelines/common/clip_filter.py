@@ -101,7 +101,7 @@ class ClipFilter:
         Unless `kept` is True, this clip passes whatever `curate` thinks of it. If it was not kept, or the selection is
         out of date, the filter passes whole clips, and leaves out only the others that are known to be dropped.
         """
-        folder = _locate(dataset_folder)
+        folder = locate(dataset_folder)
         if kept is None and selection.is_current(folder, warn=False):
             id_hash = hash_texts(pa.array([clip_id])).item()
             kept = id_hash in cls(kept=True)._read_verdicts(folder).tars
@@ -111,22 +111,23 @@ class ClipFilter:
         dropped_ids = {other for other, is_allowed in read_allowed(folder).items() if not is_allowed}
         return cls(dropped_ids=frozenset(dropped_ids - {clip_id}), commercial=commercial)
 
-    def rows(self, dataset_folder: str, left_out: Counter[str]) -> Iterator[IndexRow]:
+    def rows(self, dataset_folder: str, left_out: Counter[str], clip_id: str | None = None) -> Iterator[IndexRow]:
         """Iterates over the index rows of the clips that pass the filters. `left_out` counts the others by reason.
 
         With `kept`, each row also says which frames and pixels `curate` excluded. With `kept` or `allowed`, InputError
-        is raised if the dataset has not been curated since its labels last changed.
+        is raised if the dataset has not been curated since its labels last changed. `clip_id` limits all this to one
+        clip.
         """
         if not self.kept and not self.allowed:
-            return self._filter_rows(dataset_folder, left_out)
+            return self._filter_rows(dataset_folder, left_out, clip_id)
 
-        folder = _locate(dataset_folder)
+        folder = locate(dataset_folder)
         _check_selection(folder)
         try:
             self.check_complete(folder)
         except InputError as error:
             log.warning(terminal.plain(str(error)))
-        rows = self._filter_rows(dataset_folder, left_out, self._read_verdicts(folder))
+        rows = self._filter_rows(dataset_folder, left_out, clip_id, self._read_verdicts(folder))
         return _with_exclusions(dataset_folder, rows) if self.kept else rows
 
     def check_complete(self, dataset_folder: str) -> None:
@@ -134,7 +135,7 @@ class ClipFilter:
 
         `rows` only warns. Call this before updating a copy of the dataset, which would lose those clips.
         """
-        folder = _locate(dataset_folder)
+        folder = locate(dataset_folder)
         if not self.allowed or not selection.has_selection(folder) or "allowed" in selection.read_schema(folder).names:
             return
         if not all(read_allowed(folder).values()):
@@ -146,19 +147,19 @@ class ClipFilter:
 
     def rows_with_dropped(self, dataset_folder: str) -> Iterator[IndexRow]:
         """Iterates like `rows`, and in the same order, but with the clips, frames and pixels that `curate` dropped."""
-        tars = self._read_verdicts(_locate(dataset_folder)).tars if self.kept or self.allowed else {}
+        tars = self._read_verdicts(locate(dataset_folder)).tars if self.kept or self.allowed else {}
         rule = Licences(commercial_ok=self.commercial)
         return (row for row, _ in _iter_labeled(dataset_folder, tars) if not _find_licence_refusal(rule, row))
 
     def _filter_rows(
-        self, dataset_folder: str, left_out: Counter[str], verdicts: _Verdicts | None = None
+        self, dataset_folder: str, left_out: Counter[str], clip_id: str | None, verdicts: _Verdicts | None = None
     ) -> Iterator[IndexRow]:
         """Yields the index rows that pass, and finally warns about the clips that `curate` has not judged yet."""
         rule = Licences(commercial_ok=self.commercial)
         splits = Splits(dataset_folder)
         undecided_ids = read_undecided_ids(dataset_folder)
-        copy_ids = find_copies_of_removed(_locate(dataset_folder)) if self.without_copies else ()
-        for row, id_hash in _iter_labeled(dataset_folder, verdicts.tars if verdicts else {}):
+        copy_ids = find_copies_of_removed(locate(dataset_folder)) if self.without_copies else ()
+        for row, id_hash in _iter_labeled(dataset_folder, verdicts.tars if verdicts else {}, clip_id):
             if row["clip_id"] in undecided_ids:
                 left_out[undecided.REASON] += 1
             elif row["clip_id"] in self.dropped_ids or row["clip_id"] in copy_ids:
@@ -171,7 +172,7 @@ class ClipFilter:
                 yield row
 
         if count := left_out[NOT_JUDGED]:
-            command = terminal.command("worldreel", "curate", _locate(dataset_folder))
+            command = terminal.command("worldreel", "curate", locate(dataset_folder))
             problem = f"`curate` has not judged {terminal.number(count, 'new clip')} yet"
             log.warning(terminal.plain(f"{dataset_folder}: {problem}. To get new clips too, run `{command}`."))
 
@@ -198,7 +199,7 @@ class Splits:
     """Looks up the splits of a dataset's clips. The selection is read when it is first needed."""
 
     def __init__(self, dataset_folder: str) -> None:
-        self._folder = _locate(dataset_folder)
+        self._folder = locate(dataset_folder)
 
     def of_row(self, row: IndexRow) -> str | None:
         """Returns the split that `curate` gave a clip or its video, or else the split that its index row states.
@@ -229,13 +230,13 @@ class Splits:
 
 def was_curated(dataset_folder: str) -> bool:
     """Whether `curate` has run on a dataset. That still holds if its selection has been lost since."""
-    folder = _locate(dataset_folder)
+    folder = locate(dataset_folder)
     return selection.has_selection(folder) or files.exists(record.place(folder, kinds.CURATION))
 
 
 def read_allowed(dataset_folder: str) -> dict[str, bool]:
     """Reads whether `curate` has allowed each clip that it has judged, by its ID, even from an outdated selection."""
-    folder = _locate(dataset_folder)
+    folder = locate(dataset_folder)
     allowed = {}
     if selection.has_selection(folder):
         for batch in iter_row_groups(folder, ["clip_id", "work_key", "allowed"]):
@@ -247,10 +248,10 @@ def read_allowed(dataset_folder: str) -> dict[str, bool]:
 
 def read_undecided_ids(dataset_folder: str) -> set[str]:
     """Reads the IDs of the earlier clips of changed videos, which the user has not yet kept or replaced."""
-    return undecided.clip_ids(_locate(dataset_folder))
+    return undecided.clip_ids(locate(dataset_folder))
 
 
-def _locate(dataset_folder: str) -> str:
+def locate(dataset_folder: str) -> str:
     """Returns the folder with the selection, also if the user gave the dataset's folder of shards or one tar."""
     folder = current.locate(shards.folder_of(dataset_folder))[0]
     return dataset_folder if folder == files.absolute(dataset_folder) else folder  # messages keep the user's spelling
@@ -265,17 +266,27 @@ def _check_selection(folder: str) -> None:
     selection.check_current(folder)
 
 
-def _iter_labeled(dataset_folder: str, tars: Mapping[int, str | None]) -> Iterator[tuple[IndexRow, int]]:
-    """Yields the index row of each labeled clip with the hash of its ID, once per ID.
+def _iter_labeled(
+    dataset_folder: str, tars: Mapping[int, str | None], clip_id: str | None = None
+) -> Iterator[tuple[IndexRow, int]]:
+    """Yields the index row of each labeled clip, or only of `clip_id`, with the hash of its ID, once per ID.
 
     A clip that is in several shards comes from the one that `tars` names, or else from the first.
     """
     seen = set[int]()
-    for table in shards.iter_index(dataset_folder):
+    for table in shards.iter_index(dataset_folder) if clip_id is None else _find_rows(dataset_folder, clip_id):
         for row, id_hash in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
             if row["status"] == "annotated" and id_hash not in seen and tars.get(id_hash) in (None, row["shard"]):
                 seen.add(id_hash)
                 yield row, id_hash
+
+
+def _find_rows(dataset_folder: str, clip_id: str) -> Iterator[pa.Table]:
+    """Yields the index rows of one clip. Of the shards that do not hold it, only the IDs are read."""
+    is_wanted = pc.field("clip_id") == clip_id
+    tables = shards.iter_index(dataset_folder, ["clip_id", "shard"])
+    tars = {tar for table in tables for tar in table.filter(is_wanted)["shard"].to_pylist()}
+    return (table.filter(is_wanted) for table in shards.iter_index(dataset_folder, tars=tars))
 
 
 def _find_licence_refusal(rule: Licences, row: IndexRow) -> str | None:
@@ -284,7 +295,7 @@ def _find_licence_refusal(rule: Licences, row: IndexRow) -> str | None:
 
 def _with_exclusions(dataset_folder: str, rows: Iterator[IndexRow]) -> Iterator[IndexRow]:
     """Extends the rows of kept clips by the frames and pixels that `curate` excluded."""
-    folder = _locate(dataset_folder)
+    folder = locate(dataset_folder)
     shards_folder = shards.folder_of(dataset_folder)
     pixel_filter = PixelFilter.of(selection.read_schema(folder).metadata)
 

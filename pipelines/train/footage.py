@@ -6,5 +6,5 @@ from ...train.run.checkpoint import seen
 
 
 def register() -> None:
-    withheld.FIND_WITHHELD.fill(datasets.find_withheld)
+    withheld.FIND_WITHHELD.fill(datasets.find_withheld_in_mixture)
     seen.FIND_COPIES.fill(datasets.find_copies)

@@ -202,6 +202,11 @@ class LabelWeights:
             weight[self.is_dynamic[:-1] & ~self.clip.motion.scene_flow_valid] = UNCONFIRMED_FLOW
         return weight
 
+    def backward_flow(self, stride: int = 1) -> Weight:
+        """Returns the loss weight of backward optical flow, which is 0 on overlays and if flow is excluded."""
+        flow = self.clip.flow if stride == 1 else self.clip.key_flow
+        return self.video(stride)[1:] * np.float32(flow is not None)
+
     def key_flow(self) -> Weight:
         """Returns the per-pixel loss weight of the optical flow between latent frames (every fourth frame).
 

@@ -407,6 +407,11 @@ def read_schema(dataset_folder: str) -> pa.Schema:
         return selection.schema_arrow
 
 
+def count_row_groups(dataset_folder: str) -> int:
+    with _open_selection(dataset_folder) as selection:
+        return selection.num_row_groups
+
+
 def find_selected(dataset_folder: str, clip_id: str) -> SelectionRow | None:
     """Looks up what curation decided about one clip. Returns None if selection.parquet does not list the clip.
 

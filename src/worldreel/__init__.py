@@ -10,7 +10,7 @@ from .train import extensions
 
 if TYPE_CHECKING:
     from .pipelines.api.clip_dataset import ClipDataset
-    from .pipelines.api.clips import label, read_clips
+    from .pipelines.api.clips import label, read_clip, read_clips
     from .pipelines.api.decoding import decode
     from .pipelines.api.generation import generate
     from .pipelines.api.shots import Shot, ShotFrame, read_shots
@@ -26,6 +26,7 @@ __all__ = [
     "decode",
     "generate",
     "label",
+    "read_clip",
     "read_clips",
     "read_shots",
     "stream_clips",
@@ -39,6 +40,7 @@ _MODULES = {
     "decode": ".pipelines.api.decoding",
     "generate": ".pipelines.api.generation",
     "label": ".pipelines.api.clips",
+    "read_clip": ".pipelines.api.clips",
     "read_clips": ".pipelines.api.clips",
     "read_shots": ".pipelines.api.shots",
     "stream_clips": ".pipelines.api.stream",

@@ -181,8 +181,8 @@ def test_training_loaders_sample_only_usable_frames_and_warn_about_clips_that_ar
     # The two loaders of the Python API.
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        dataset = worldreel.ClipDataset(out, frames=None if frames == FRAMES else frames)
-        streamed = list(worldreel.stream_clips(out, frames=frames))
+        dataset = worldreel.ClipDataset(out, frames=None if frames == FRAMES else frames, window="first")
+        streamed = list(worldreel.stream_clips(out, frames=frames, window="first"))
     items = [dataset[index] for index in range(len(dataset))]
     assert {item["id"] for item in items} == {item["id"] for item in streamed} == usable
     assert dataset.weights == [1.0 if item["id"] == "whole" else 0.5 for item in items]

@@ -246,7 +246,7 @@ def check_masks(clips: list[AnnotatedClip], verdicts: dict[str, Verdict]) -> Non
 def check_dataset(out: Path, verdicts: dict[str, Verdict], *, soft: bool) -> None:
     """Asserts that `ClipDataset` gives the expected sampling weights and loss weights."""
     with pytest.warns(UserWarning, match="partial_clips=True would add"):
-        dataset = worldreel.ClipDataset(out, frames=9, weights=True)
+        dataset = worldreel.ClipDataset(out, frames=9, weights=True, window="first")
     items = list(dataset)
     sampling_weights = {item["id"]: weight for item, weight in zip(items, dataset.weights)}
     assert sampling_weights == {name: verdict.weight for name, verdict in verdicts.items() if verdict.kept_frames()}

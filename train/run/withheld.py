@@ -8,7 +8,6 @@ This does not change the hash by which a run knows its data, so it never keeps a
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from itertools import permutations
 
 from ...shared.files.paths import AnyPath
 from ...shared.process.terminal import number
@@ -19,7 +18,7 @@ from .checkpoint import seen, trained_on
 from .checkpoint.record import TrainingHistory
 
 FIND_WITHHELD = Slot[Callable[..., dict[str, str]]]("the search for footage that another dataset withholds")
-"""See `curate.corpus.footage.datasets.find_withheld`."""
+"""See `curate.corpus.footage.datasets.find_withheld_in_mixture`."""
 _VALIDATION = ("validation",)
 
 
@@ -53,11 +52,11 @@ def find_across_folders(recipe: TrainRecipe, dataset_folders: Sequence[str]) -> 
     """Finds the clips of each dataset folder that show footage which another one withholds. One process calls it."""
     held_out = [split for split in ("validation", "test") if split not in recipe.splits]
     withheld = Withheld()
-    for folder, other in permutations(dataset_folders, 2):
+    for folder in dataset_folders if len(dataset_folders) > 1 else ():
         find = FIND_WITHHELD.get()
         withheld |= Withheld(
-            from_training=find(folder, _list_training_clips(recipe, folder), other, held_out=held_out),
-            from_validation=find(folder, _list_validation_clips(recipe, folder), other, held_out=()),
+            from_training=find(folder, _list_training_clips(recipe, folder), dataset_folders, held_out=held_out),
+            from_validation=find(folder, _list_validation_clips(recipe, folder), dataset_folders, held_out=()),
         )
     return withheld
 

@@ -51,6 +51,17 @@ def find_withheld(
     }
 
 
+def find_withheld_in_mixture(
+    dataset_folder: str, clip_ids: Collection[str], mixed_folders: Collection[str], *, held_out: Collection[str]
+) -> dict[str, str]:
+    """Works like `find_withheld`, for all other folders that training or a reader mixes with this one."""
+    reasons = {}
+    for other_folder in mixed_folders:
+        if clip_ids and other_folder != dataset_folder:
+            reasons |= find_withheld(dataset_folder, clip_ids, other_folder, held_out=held_out)
+    return reasons
+
+
 def find_copies(dataset_folder: str, clip_ids: Collection[str], fingerprints: pa.Table) -> dict[str, str]:
     """Finds the clips that show footage of these fingerprints, and returns {clip ID: ID of the fingerprint}.
 

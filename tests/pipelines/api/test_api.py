@@ -142,7 +142,7 @@ def test_clip_dataset_rejects_more_frames_than_any_clip_has(out: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*are shortened")
 def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None:
-    full_item = worldreel.ClipDataset(out)[3]
+    full_item = worldreel.ClipDataset(out, window="first")[3]
     for labels, names in (
         (["rgb"], {"rgb"}),
         (["depth", "dynamic"], {"metric", "scale_source", "depth", "dynamic", "unknown"}),
@@ -150,8 +150,8 @@ def test_clip_dataset_items_contain_only_the_requested_labels(out: Path) -> None
     ):
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", ".*partial_clips=True would add")  # it depends on the labels
-            item = worldreel.ClipDataset(out, labels=labels)[3]
-        assert set(item) == {"id", "source", "split", "source_frames", "caption", "fps", *names}
+            item = worldreel.ClipDataset(out, labels=labels, window="first")[3]
+        assert set(item) == {"id", "source", "split", "weight", "source_frames", "caption", "fps", *names}
         assert all(np.array_equal(item[name], full_item[name]) for name in item)
 
 

@@ -1,5 +1,6 @@
 """Which frames the items of `ClipDataset` and `stream_clips` show, and what they say about their source."""
 
+import pickle
 import tarfile
 from collections import defaultdict
 from collections.abc import Callable, Iterable
@@ -66,9 +67,31 @@ def read_epochs(dataset: Any, count: int) -> list[dict[str, Any]]:
 
 
 @both_loaders
-def test_the_default_window_is_the_first_in_every_epoch(make: Callable, out: Path) -> None:
-    items = read_epochs(make(out, frames=9, labels=["cameras"]), 2)
+def test_the_first_window_is_the_same_in_every_epoch(make: Callable, out: Path) -> None:
+    items = read_epochs(make(out, frames=9, labels=["cameras"], window="first"), 2)
     assert [item["source_frames"].tolist() for item in items] == [list(range(9))] * 2 * NUM_CLIPS
+
+
+@both_loaders
+@pytest.mark.parametrize(("frames", "epochs"), [(3, 9), (8, 6), (9, 5), (24, 2)])
+def test_by_default_the_epochs_show_all_frames(make: Callable, frames: int, epochs: int, out: Path) -> None:
+    dataset = make(out, frames=frames, labels=["cameras"])
+
+    seen = defaultdict(set)
+    for epoch in range(epochs):
+        dataset.set_epoch(epoch)
+        for item in dataset:
+            assert len(item["world_from_cam"]) == frames
+            seen[item["id"]].update(item["source_frames"].tolist())
+
+    assert list(seen.values()) == [set(range(25))] * NUM_CLIPS
+
+
+def test_workers_of_a_pickled_dataset_go_through_all_windows(out: Path) -> None:
+    """Ray Train sends a dataset to its ranks in this way, which ends the sharing of memory."""
+    dataset = pickle.loads(pickle.dumps(worldreel.ClipDataset(out, frames=21, labels=["cameras"])))
+    loader = DataLoader(dataset, None, num_workers=1, multiprocessing_context="fork")
+    assert {read_starts(loader)["c0"] for _ in range(2)} == {0, 4}
 
 
 def test_an_unknown_window_is_refused(out: Path) -> None:
@@ -150,41 +173,18 @@ def test_a_set_epoch_gives_the_same_window_however_often_a_clip_is_sampled(out: 
     assert read_starts(dataset) == read_starts(dataset)
 
 
-def read_first_steps(dataset: Any, set_epoch: Callable[[Any, int], Any], count: int) -> list[dict[str, int]]:
-    """Runs a loop under Accelerate that ends each pass after one batch, which has all clips."""
+def test_under_accelerate_the_loaders_epoch_chooses_the_windows(out: Path) -> None:
     from accelerate.data_loader import prepare_data_loader
 
-    loader = DataLoader(dataset, batch_size=NUM_CLIPS, collate_fn=read_starts)
-    loader = prepare_data_loader(loader, num_processes=1, process_index=0, dispatch_batches=False)
-    return [set_epoch(loader, epoch) or next(iter(loader)) for epoch in range(count)]
-
-
-@both_loaders
-@pytest.mark.parametrize(
-    ("set_epoch", "epochs"),
-    [
-        (lambda loader, epoch: None, [0, 1, 2]),
-        (lambda loader, epoch: loader.dataset.set_epoch(4 - epoch), [4, 3, 2]),
-        (lambda loader, epoch: loader.set_epoch(epoch + 1), [1, 2, 3]),
-        (lambda loader, epoch: None if epoch else loader.dataset.set_epoch(2), [2, 3, 4]),
-        (lambda loader, epoch: None if epoch else loader.set_epoch(2), [2, 3, 4]),
-    ],
-    ids=["never", "on the dataset", "on the loader", "once on the dataset", "once on the loader"],
-)
-def test_under_accelerate_the_users_epoch_counts_and_each_pass_has_new_windows(
-    make: Callable, out: Path, set_epoch: Callable, epochs: list[int]
-) -> None:
     plain = worldreel.ClipDataset(out, **RANDOM)
     expected = [read_starts(plain) for _ in STARTS]
+    loader = DataLoader(worldreel.ClipDataset(out, **RANDOM), batch_size=NUM_CLIPS, collate_fn=read_starts)
+    loader = prepare_data_loader(loader, num_processes=1, process_index=0, dispatch_batches=False)
 
-    assert read_first_steps(make(out, **RANDOM), set_epoch, 3) == [expected[epoch] for epoch in epochs]
-
-
-def test_under_accelerate_a_clip_that_is_sampled_again_has_its_next_window(out: Path) -> None:
-    from accelerate.data_loader import prepare_data_loader
-
-    loader = DataLoader(worldreel.ClipDataset(out, **RANDOM), sampler=[0] * len(STARTS), collate_fn=read_starts)
-    assert sorted(start for batch in prepare_data_loader(loader) for start in batch.values()) == STARTS
+    next(iter(loader))  # a preview takes no window away
+    assert read_epochs(loader, 2) == expected[:2]
+    loader.set_epoch(4)
+    assert list(loader) == expected[4:]
 
 
 def test_a_stream_with_a_fixed_epoch_length_changes_the_windows_after_each_pass(out: Path) -> None:
@@ -254,7 +254,7 @@ def test_random_windows_avoid_a_jump_in_time_and_have_their_own_rate(tmp_path: P
 
     items = read_epochs(worldreel.ClipDataset(folder, **RANDOM), len(STARTS))
 
-    assert {int(item["source_frames"][0]): item["fps"] for item in items} == {0: 15, 12: 10, 16: 10}
+    assert {int(item["source_frames"][0]): item["fps"] for item in items} == {0: 15, 3: 15, 12: 10, 16: 10}
 
 
 @pytest.fixture(scope="module")
