@@ -15,7 +15,8 @@ def decode(key: str, data: bytes) -> Any:
     metadata becomes a dict, to which the clip's `scale_source` is added. For any other member, the result is None, so
     `webdataset` tries its next decoder.
 
-    Shards also contain the clips that `worldreel curate` dropped. Use `stream_clips` to get only the kept clips.
+    Shards also contain the clips that `worldreel curate` dropped. Use `stream_clips` to get only the kept clips. With
+    Ray Data, use `ray_dataset`, because `read_webdataset` would hold all decoded clips of a shard at once.
 
     Raises InputError if the member cannot be decoded.
     """

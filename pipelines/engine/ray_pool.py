@@ -14,7 +14,7 @@ import shutil
 import socket
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -278,7 +278,7 @@ def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bo
 
     log_options = {"log_to_driver": shows_output, "logging_level": logging.ERROR}
     if address is None:
-        with contextlib.chdir(_ROOT), _in_home(_home_of_head()):
+        with contextlib.chdir(_ROOT), with_variables({"HOME": _home_of_head()}):
             ray.init(
                 address="local",
                 include_dashboard=False,
@@ -317,17 +317,6 @@ def _home_of_head() -> str:
     return str(home)
 
 
-@contextlib.contextmanager
-def _in_home(folder: str) -> Iterator[None]:
-    """Temporarily sets the environment variable HOME to this folder."""
-    original_home = str(Path.home())
-    os.environ["HOME"] = folder
-    try:
-        yield
-    finally:
-        os.environ["HOME"] = original_home
-
-
 def check_code() -> None:
     """Raises InputError if this cluster machine has imported another copy of worldreel than the command sent to it."""
     sent = os.environ.get(_CODE_HASH)
@@ -350,11 +339,29 @@ def runtime_env() -> dict[str, Any]:
 
     The machines must already have the dependencies.
     """
-    variables = {name: os.environ[name] for name in _SENT_VARIABLES if os.environ.get(name)}
     return {
         "py_modules": [_package_folder()],
-        "env_vars": variables | {_CODE_HASH: _hash_code(Path(_package_folder()))},
+        "env_vars": collect_variables() | {_CODE_HASH: _hash_code(Path(_package_folder()))},
     }
+
+
+def collect_variables(secrets: Collection[str] = keys.NONE) -> dict[str, str]:
+    """Returns the environment variables of this process that its workers need: the settings, and these secrets."""
+    return {name: os.environ[name] for name in (*_SENT_VARIABLES, *secrets) if os.environ.get(name)}
+
+
+@contextlib.contextmanager
+def with_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    """Temporarily sets environment variables, except those that name a path which this machine does not have."""
+    usable = {name: value for name, value in variables.items() if name not in _FOLDERS or os.path.exists(value)}
+    originals = {name: os.environ[name] for name in usable if name in os.environ}
+    os.environ.update(usable)
+    try:
+        yield
+    finally:
+        for name in usable:
+            del os.environ[name]
+        os.environ.update(originals)
 
 
 @functools.cache

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from .pipelines.api.clips import label, read_clip, read_clips
     from .pipelines.api.decoding import decode
     from .pipelines.api.generation import generate
+    from .pipelines.api.ray_data import ray_dataset
     from .pipelines.api.shots import Shot, ShotFrame, read_shots
     from .pipelines.api.stream import stream_clips
     from .shared.clip import AnnotatedClip
@@ -26,6 +27,7 @@ __all__ = [
     "decode",
     "generate",
     "label",
+    "ray_dataset",
     "read_clip",
     "read_clips",
     "read_shots",
@@ -40,6 +42,7 @@ _MODULES = {
     "decode": ".pipelines.api.decoding",
     "generate": ".pipelines.api.generation",
     "label": ".pipelines.api.clips",
+    "ray_dataset": ".pipelines.api.ray_data",
     "read_clip": ".pipelines.api.clips",
     "read_clips": ".pipelines.api.clips",
     "read_shots": ".pipelines.api.shots",

@@ -148,12 +148,7 @@ class ItemReader:
         changed and no copy of it is at hand.
         """
         has_copy = os.path.exists(self._copy)
-        for uri in self._withholding_uris if has_copy else self._identities:
-            if _identify(uri) != self._identities[uri]:
-                raise InputError(
-                    f"{self._name}: was curated again after this dataset object was created, or lost clips. "
-                    "Create the object again."
-                )
+        self._check_unchanged(self._withholding_uris if has_copy else self._identities)
         if has_copy:
             with pa.OSFile(self._copy) as file:
                 copy = pa.ipc.open_file(file, options=pa.ipc.IpcReadOptions(use_threads=False))
@@ -180,6 +175,17 @@ class ItemReader:
             for batch in self.rows():
                 copy.write_batch(batch)
         self._copy = path
+
+    def check_removals(self) -> None:
+        """Raises InputError if clips were removed since this reader was made. A new curation does not matter."""
+        self._check_unchanged(self._withholding_uris)
+
+    def _check_unchanged(self, uris: Collection[str]) -> None:
+        if any(_identify(uri) != self._identities[uri] for uri in uris):
+            raise InputError(
+                f"{self._name}: was curated again after this dataset object was created, or lost clips. "
+                "Create the object again."
+            )
 
     def check_current(self) -> None:
         """Raises InputError if the shards of a folder have changed since it was curated."""

@@ -32,3 +32,24 @@ def serve(**options: Any) -> Iterator[str]:
             yield cluster.address
         finally:
             cluster.shutdown()
+
+
+@contextlib.contextmanager
+def for_datasets(object_store_bytes: int = 80_000_000) -> Iterator[Any]:
+    """Starts Ray in this process, and yields its module. Datasets run one task at a time, so they keep their order.
+
+    Two more CPUs are there for the workers of Ray Train.
+    """
+    with lean():
+        import ray.data
+
+        context = ray.data.DataContext.get_current()
+        context.execution_options.resource_limits = ray.data.ExecutionResources.for_limits(cpu=1)
+        context.execution_options.preserve_order = True
+        context.enable_progress_bars = False
+        options = {"include_dashboard": False, "_node_ip_address": "127.0.0.1"}
+        ray.init(address="local", num_cpus=3, object_store_memory=object_store_bytes, **options)
+        try:
+            yield ray
+        finally:
+            ray.shutdown()

@@ -1,0 +1,91 @@
+"""`worldreel.ray_dataset`: the kept clips of dataset folders as a dataset of Ray Data."""
+
+import functools
+import importlib.util
+from collections.abc import Collection
+from typing import Any
+
+import pyarrow as pa
+import torch
+
+from ...shared import files
+from ...shared.errors import InputError
+from ..engine import keys, ray_pool
+from .folders import Folders
+from .items import Item, ItemReader, WindowChoice
+from .order import order_clips
+from .splits import Split
+
+_ROWS_PER_BATCH = 250
+"""A task decompresses this many rows of the selection to look up one."""
+
+
+def ray_dataset(
+    out: Folders,
+    *,
+    split: Split = "train",
+    frames: int | None = None,
+    size: tuple[int, int] | None = None,
+    labels: Collection[str] | None = None,
+    weights: bool = False,
+    partial_clips: bool = False,
+    window: WindowChoice | None = None,
+    shuffle: bool = False,
+    seed: int | None = None,
+    epoch: int | None = None,
+) -> Any:  # Ray Data is an extra
+    """Returns the clips that `worldreel curate` kept as a `ray.data.Dataset`, for Ray Train or a pipeline of your own.
+
+    It takes the arguments of `ClipDataset`. Its rows are the same items, with NumPy arrays in place of tensors. Each
+    iteration has every clip once, so use an item's `weight` in your loss. It needs `pip install 'ray[data,train]'`.
+
+    * `shuffle=True` gives each iteration another order. Prefer it to Ray's `random_shuffle`, which holds all items.
+    * `seed` determines these orders and the random windows. The iterations are then the epochs 0, 1, 2 and so on.
+      Without `seed` and `epoch`, every iteration is random.
+    * `epoch` makes every iteration give the items that the other readers give after `set_epoch(epoch)`.
+
+    Like Ray's own readers, it starts Ray unless you have called `ray.init`. Every machine needs worldreel, and access
+    to the folder. For a bucket, the reading tasks get this process's settings and keys.
+
+    You can curate the dataset again while it is read. It stops with an error if you remove or relabel clips.
+    """
+    if importlib.util.find_spec("pandas") is None:
+        raise InputError("ray_dataset needs Ray Data and pandas: pip install 'ray[data,train]'")
+    from ..engine import ray_data
+
+    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips)
+    buckets = list(filter(files.is_remote, items.folders))
+    return ray_data.make_dataset(
+        functools.partial(_read_item, items, _compress_rows(items), _ROWS_PER_BATCH),
+        functools.partial(order_clips, sum(items.counts), shuffle=shuffle),
+        seed=torch.initial_seed() if seed is None and epoch is not None else seed,
+        epoch=epoch,
+        variables=ray_pool.collect_variables(keys.for_storage(*buckets)) if buckets else {},
+        block_bytes=items.frames * items.size[0] * items.size[1] * 3,  # an item with frames or depth is larger
+    )
+
+
+def _compress_rows(items: ItemReader) -> pa.Buffer:
+    """Writes the rows of all items into an Arrow file in memory. Only its last batch has fewer rows than the others."""
+    file = pa.BufferOutputStream()
+    schema = next(items.rows()).schema
+    pending = schema.empty_table()
+    with pa.ipc.new_file(file, schema, options=pa.ipc.IpcWriteOptions(compression="zstd")) as writer:
+        for rows in items.rows():
+            pending = pa.concat_tables([pending, pa.table(rows)]).combine_chunks()
+            num_complete = len(pending) - len(pending) % _ROWS_PER_BATCH
+            writer.write_table(pending.slice(0, num_complete), _ROWS_PER_BATCH)
+            pending = pending.slice(num_complete)
+        writer.write_table(pending)
+    return file.getvalue()
+
+
+def _read_item(items: ItemReader, all_rows: pa.Buffer, batch_size: int, number: int, seed: int, epoch: int) -> Item:
+    """Reads the item with this number, with arrays in place of its tensors."""
+    batch, place = divmod(number, batch_size)
+    rows = pa.ipc.open_file(all_rows, options=pa.ipc.IpcReadOptions(use_threads=False)).get_batch(batch)
+    (row,) = rows.slice(place, 1).to_pylist()
+
+    items.check_removals()
+    item = items.read(items.choose_window(row, seed, epoch))
+    return {name: value.numpy() if isinstance(value, torch.Tensor) else value for name, value in item.items()}
