@@ -31,6 +31,7 @@ _NEEDS_SCORE = {
     **dict.fromkeys(("dolly", "truck", "pedestal"), "dist_level"),
     **dict.fromkeys(("behind_scene_share", "sf_speed", "mask_error"), "sf_kept"),
     **dict.fromkeys(("depth_cover", "relief"), "parallax"),
+    "num_cuts": "cut",
     "depth_error": "depth_held_out",
     "near_sky_share": "estimated_key_px",
 }

@@ -50,7 +50,8 @@ class Cut(Config):
     """Smallest change of hue, saturation and brightness (0 to 255) that the `adaptive` detector accepts as a cut.
     Lower it for gray or dim footage."""
     min_shot_frames: Annotated[int, Field(ge=1)] = 5
-    """Minimum length of a shot, in frames. A cut that follows the previous cut sooner is ignored."""
+    """A change that follows a cut by fewer frames, such as the end of a flash, is a cut only if the frames before and
+    after it have nothing in common."""
     transitions: bool | None = None
     """Whether dissolves, fades and wipes also end a shot; their frames are then skipped. With null, this is on for a
     new dataset folder, and an existing folder keeps its setting."""

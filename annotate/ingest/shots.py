@@ -2,12 +2,11 @@
 
 import statistics
 from collections import deque
-from typing import Any
 
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from ...shared.video import Thumbnail, transitions
+from ...shared.video import Thumbnail, scene_changes, transitions
 from ...shared.video.frame_folder import JITTER
 from .frame_ranges import MAX_DROP_SECONDS
 from .options import Cut
@@ -20,6 +19,7 @@ _CONTRAST_PER_CONTENT = 0.04
 
 By default, the threshold is 0.6 of the change that shuffling the pixels would cause.
 """
+_USUAL_CONTENT_THRESHOLD = 27.0
 _NOISE = 2.0
 """Mean change of luma that the keyframes of an encoder can cause."""
 _COARSE = (32, 18)
@@ -33,12 +33,6 @@ _STALL_RATIO = 5
 """Motion stalls if its change per frame falls by this factor. It must also exceed `_MAX_REPEAT_CHANGE` by as much."""
 _MAX_SPEEDUP = 2
 """By how much motion can speed up during a stall. In real videos, it rarely exceeds 1.5."""
-_FLOW_SIZE = (128, 96)
-_MIN_MATCHED, _MIN_CORRELATION = 1 / 3, 0.6
-"""Two frames show one scene if this share of their pixels has consistent flow, and they then correlate this well.
-
-Unrelated frames of real videos match in up to a fifth of their pixels. The correlation tells flat frames apart.
-"""
 
 
 class ShotDetector:
@@ -71,8 +65,10 @@ class ShotDetector:
 
     def finish(self) -> list[int]:
         """Returns the first frames of the remaining shots and transitions, after the last frame was added."""
+        cuts = self._cut_detector.finish()
         if self._transitions is None:
-            return []
+            return cuts
+        self._cuts.update(cuts)
         self._transitions.finish()
         return self._collect_boundaries(self._transitions.inside)
 
@@ -206,10 +202,11 @@ class _StallDetector:
 
 
 class CutDetector:
-    """Detects hard cuts with PySceneDetect, and supplements its adaptive detector with a test for faint cuts.
+    """Detects hard cuts with PySceneDetect, and supplements it with tests for the cuts that it misses.
 
     PySceneDetect measures hue, saturation and brightness in absolute levels, so it misses cuts in gray, dim or foggy
-    footage. A faint cut is a change of luma that is large for the contrast of its frames.
+    footage. A faint cut is a change of luma that is large for the contrast of its frames. `scene_changes` finds the
+    cuts at the ends of a video and beside other cuts.
     """
 
     def __init__(self, cut: Cut) -> None:
@@ -228,8 +225,10 @@ class CutDetector:
         self._cut = cut
         self._count = 0
         self._last_cut = 0
+        self._scene_changes = _build_scene_change_detector(cut)
+        self._last_reported = 0
         self._stalls = _StallDetector()
-        self._previous_bgr: np.ndarray | None = None
+        self._previous_gray: np.ndarray | None = None
         self._recent_drops: deque[tuple[int, np.ndarray, np.ndarray]] = deque(maxlen=_NEIGHBORS + 1)
         """The index of each recent frame that follows dropped ones, and the images on both sides of the drop."""
         self._luma: Float32[np.ndarray, "h w"] | None = None
@@ -241,12 +240,15 @@ class CutDetector:
 
         `follows_drop` says that frames are missing before this one, so that ordinary motion can look like a cut.
         """
+        import cv2
+
+        gray = cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY)
         index = self._count
         min_length = self._cut.min_shot_frames
         follows_stall = self._cut.bridges_drops and self._stalls.add(bgr)
-        if (follows_drop or follows_stall) and self._previous_bgr is not None:
-            self._recent_drops.append((index, self._previous_bgr, bgr))
-        self._previous_bgr = bgr
+        if (follows_drop or follows_stall) and self._previous_gray is not None:
+            self._recent_drops.append((index, self._previous_gray, gray))
+        self._previous_gray = gray
 
         # The detectors find no cut right after their first frame, so they get frame 0 several times.
         cuts = []
@@ -259,22 +261,31 @@ class CutDetector:
         if self._keyframe_filter:
             cuts = self._keyframe_filter.add(bgr, cuts)
         if self._cut.detector == "adaptive":
-            self._record_luma_change(bgr)
+            self._record_luma_change(gray)
             if not cuts and index - _NEIGHBORS - self._last_cut >= min_length and self._is_faint_cut():
                 cuts = self._without_drops([index - _NEIGHBORS])
         self._last_cut = max([self._last_cut, *cuts])
-        return cuts
+        return self._without_reported(cuts + self._scene_changes.add(gray))
+
+    def finish(self) -> list[int]:
+        """Returns the cuts among the last frames, after all frames were added."""
+        return self._without_reported(self._scene_changes.finish())
+
+    def _without_reported(self, cuts: list[int]) -> list[int]:
+        """Returns the new cuts in order. Two detectors may find the same one, with different delays."""
+        new_cuts = sorted({index for index in cuts if index > self._last_reported})
+        self._last_reported = max(new_cuts, default=self._last_reported)
+        return new_cuts
 
     def _without_drops(self, cuts: list[int]) -> list[int]:
         """Removes the cuts at which the same scene only jumps, because frames were dropped."""
         frames_at = {index: frames for index, *frames in self._recent_drops}
-        return [index for index in cuts if index not in frames_at or not _show_same_scene(*frames_at[index])]
+        return [t for t in cuts if t not in frames_at or not scene_changes.show_same_scene(*frames_at[t])]
 
-    def _record_luma_change(self, bgr: UInt8[np.ndarray, "H W 3"]) -> None:
+    def _record_luma_change(self, gray: UInt8[np.ndarray, "H W"]) -> None:
         """Records the luma change since the previous frame, and the threshold for a cut at these frames' contrast."""
         import cv2
 
-        gray = cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY)
         luma = cv2.resize(gray, _SMALL, interpolation=cv2.INTER_AREA).astype(np.float32)
         luma -= luma.mean()  # a change of exposure is no cut
 
@@ -297,21 +308,13 @@ class CutDetector:
         return change >= max(threshold, self._cut.threshold * neighbor_mean)
 
 
-def _show_same_scene(first_bgr: UInt8[np.ndarray, "H W 3"], second_bgr: UInt8[np.ndarray, "H W 3"]) -> bool:
-    """Returns whether optical flow explains the difference between two frames."""
-    import cv2
-
-    first, second = (
-        cv2.resize(cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY), _FLOW_SIZE, interpolation=cv2.INTER_AREA)
-        for bgr in (first_bgr, second_bgr)
+def _build_scene_change_detector(cut: Cut) -> scene_changes.SceneChangeDetector:
+    """Scales that detector's thresholds as the user has scaled those of PySceneDetect."""
+    if cut.detector == "content":
+        ratio_factor, change_factor = 1.0, cut.threshold / _USUAL_CONTENT_THRESHOLD
+    else:
+        default = Cut()
+        ratio_factor, change_factor = cut.threshold / default.threshold, cut.min_content / default.min_content
+    return scene_changes.SceneChangeDetector(
+        ratio_factor * scene_changes.MIN_RATIO, change_factor * scene_changes.MIN_CHANGE
     )
-    dis: Any = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
-    forward, backward = dis.calc(first, second, None), dis.calc(second, first, None)
-    rows, columns = np.indices(first.shape, np.float32)
-    ends = columns + forward[..., 0], rows + forward[..., 1]
-
-    way_back = cv2.remap(backward, *ends, cv2.INTER_LINEAR)
-    is_matched = np.linalg.norm(forward + way_back, axis=-1) < 1
-    warped = cv2.remap(second, *ends, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
-    covariance = np.mean((first - first.mean()) * (warped - warped.mean()))
-    return bool(is_matched.mean() > _MIN_MATCHED and covariance > _MIN_CORRELATION * first.std() * warped.std())

@@ -10,13 +10,15 @@ from ...shared.shards.index import SCORE
 from ..check import thresholds_of
 from ..checks import Checks
 from ..checks.image import is_supplied_score
+from ..checks.one_shot import SUSPECTED_CUT
 from ..config import CurateRecipe, suggest_word
 from . import rules
 from .rules import JudgedTable
 
 _NEWER = {"depth_held_out": "depth_error", "num_dynamic_instances": "mask_detected"}
 """Maps a score to a newer one that is measured with it. A clip that has only the first is outdated."""
-_SCORES = (*_NEWER, *_NEWER.values(), "luminance", "transition_share", "static_cover", "parallax", "relief")
+_OTHERS = ("luminance", "transition_share", "cut", "num_cuts", "static_cover", "parallax", "relief")
+_SCORES = (*_NEWER, *_NEWER.values(), *_OTHERS)
 COLUMNS = tuple(SCORE + score for score in _SCORES)
 
 
@@ -26,9 +28,10 @@ def count_outdated(judged: JudgedTable) -> int:
     is_old = np.any([has[old] & ~has[new] for old, new in _NEWER.items()], axis=0)
     may_be_saved = is_old & (judged.levels() == rules.FAIL)
     may_hold_transition = has["luminance"] & ~has["transition_share"]  # only clips of videos have a luminance
+    may_hold_cut = (rules.column(judged.table, "cut") > SUSPECTED_CUT) & ~has["num_cuts"]
     travels = rules.column(judged.table, "parallax") > 0
     may_be_flat = travels & (rules.column(judged.table, "static_cover") > 0) & ~has["relief"]
-    return int((judged.is_chosen & (may_be_saved | may_hold_transition | may_be_flat)).sum())
+    return int((judged.is_chosen & (may_be_saved | may_hold_transition | may_hold_cut | may_be_flat)).sum())
 
 
 def count(judged: JudgedTable, recipe: CurateRecipe) -> Counter[str]:

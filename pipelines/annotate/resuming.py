@@ -21,7 +21,7 @@ from .redo import find_conflicts, label_keys
 log = logging.getLogger(__name__)
 
 _REVISIONS = "revisions"
-_CUT_VERSION = 2
+_CUT_VERSION = 3
 """Raise it when the same input and options select other frames, so that `--redo` cuts the videos again."""
 
 
