@@ -167,7 +167,7 @@ def _summarize_instance(clip: AnnotatedClip, instance_id: int, areas: Int64[np.n
     size = None
     for t in visible_frames:
         pixels = _sample_pixels(clip.motion.instances[t] == instance_id)
-        p_world, is_valid = _world_points(clip, int(t), pixels)
+        p_world, is_valid = world_points(clip, int(t), pixels)
         if is_valid.sum() < MIN_POINTS:
             continue
         centers[int(t)] = np.median(p_world[is_valid], axis=0)
@@ -207,7 +207,7 @@ def _sample_pixels(mask: Bool[np.ndarray, "H W"]) -> Int64[np.ndarray, " N"]:
     return pixels[:: max(1, len(pixels) // NUM_SAMPLES)]
 
 
-def _world_points(
+def world_points(
     clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]
 ) -> tuple[Float64[np.ndarray, "N 3"], Bool[np.ndarray, " N"]]:
     """Returns the world coordinates of some pixels (flat indices) of frame `t`, and a mask of the valid ones."""

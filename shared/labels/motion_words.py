@@ -11,6 +11,7 @@ import numpy as np
 from jaxtyping import Float64
 
 from ..clip import DEFAULT_FOCAL, KEY_STRIDE, AnnotatedClip, Cameras
+from . import ground
 from .instances import Instance
 
 AXES = (
@@ -44,10 +45,11 @@ SHAKY_ABOVE = np.radians(0.25)
 SMOOTHING_S = 0.75
 
 DIRECTIONS = (("left", "right"), ("up", "down"), ("closer", "away"))
+_VERTICAL = 1
 MIN_DISPLACEMENT = 0.08
 """The displacement, as a fraction of the distance from the camera, below which an instance moves `in_place`."""
 DEPTH_WEIGHT = 0.5
-"""The weight of displacement along the optical axis. It is below 1, because moving objects have uncertain depth."""
+"""The weight of displacement toward or away from the camera. It is below 1, because depth is uncertain."""
 
 Trajectory = Float64[np.ndarray, "T 7"]
 """The motion along `AXES`, summed from the first frame on."""
@@ -169,16 +171,18 @@ def _name_motions(trajectory: Trajectory, magnification: float) -> list[str]:
 def object_motion(clip: AnnotatedClip, instances: Sequence[Instance]) -> Iterator[dict[str, Any]]:
     """Yields the ID, class and direction of each moving object. An unknown class or direction is empty."""
     classes = clip.motion.classes if clip.motion else ()
+    up = ground.find_up(clip) if instances and clip.cameras else None
     for instance in instances:
         name = classes[instance.id - 1] if instance.id <= len(classes) else ""
-        direction = _name_direction(instance, clip.cameras) if clip.cameras else ""
-        yield {"instance": instance.id, "class": name, "direction": direction}
+        direction = _name_direction(instance, clip.cameras, up) if clip.cameras else ""
+        yield {"instance": instance.id, "class": name, "direction": direction, "has_ground": up is not None}
 
 
-def _name_direction(instance: Instance, cameras: Cameras) -> str:
+def _name_direction(instance: Instance, cameras: Cameras, up: Float64[np.ndarray, " 3"] | None) -> str:
     """Names the main direction in which an object moves, such as `left`, `away` or `in_place`, or "" if it is unknown.
 
-    It is the motion in the world, expressed in the camera's axes: a runner whom the camera follows still goes `left`.
+    It is the motion in the world: a runner whom the camera follows still goes `left`. `up` is the normal of the ground.
+    Without it, an object that rises in the image may as well move away along the ground, so its direction is unknown.
     """
     keys = [key for key, position in enumerate(instance.path) if position is not None]
     if len(keys) < 2:
@@ -186,10 +190,25 @@ def _name_direction(instance: Instance, cameras: Cameras) -> str:
 
     positions = np.array([instance.path[key] for key in keys])
     poses = cameras.world_from_cam[::KEY_STRIDE][keys]
-    displacement = np.einsum("tji,tj->i", poses[:-1, :3, :3], np.diff(positions, axis=0)) * (1, 1, DEPTH_WEIGHT)
+    axes = poses[:-1, :3, :3] if up is None else _level(poses[:-1, :3, :3], up)
+    displacement = np.einsum("tji,tj->i", axes, np.diff(positions, axis=0))
     distance = np.median(np.linalg.norm(positions - poses[:, :3, 3], axis=1))
 
-    axis = int(np.abs(displacement).argmax())
-    if abs(displacement[axis]) < MIN_DISPLACEMENT * distance:
+    amounts = np.abs(displacement) * (1, 1, DEPTH_WEIGHT)
+    if amounts.max() < MIN_DISPLACEMENT * distance:
         return "in_place"
+    if amounts.argmax() == _VERTICAL:
+        # An error in the depth of an object on the ground changes its height too, but less than its distance.
+        is_steep = amounts[_VERTICAL] > np.linalg.norm(np.delete(displacement, _VERTICAL))
+        if up is None or not is_steep:
+            return ""
+    axis = int(amounts.argmax())
     return DIRECTIONS[axis][int(displacement[axis] > 0)]
+
+
+def _level(rotations: Float64[np.ndarray, "T 3 3"], up: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "T 3 3"]:
+    """Returns the axes that these cameras would have without their tilt and roll against the ground."""
+    forward = np.cross(up, rotations[:, :, 0])
+    forward /= np.linalg.norm(forward, axis=1, keepdims=True).clip(min=1e-9)
+    down = np.broadcast_to(-up, forward.shape)
+    return np.stack((np.cross(down, forward), down, forward), axis=-1)

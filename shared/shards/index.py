@@ -41,13 +41,19 @@ _INSTANCE = [
     ("rigid", pa.float32()),
 ]
 """The fields of an entry of the column `instances`; see `shared.labels.instances.Instance`."""
+_OBJECT_MOTION = [
+    ("instance", pa.int32()),
+    ("class", pa.string()),
+    ("direction", pa.string()),
+    ("has_ground", pa.bool_()),  # whether the ground gave the vertical; null in indexes of earlier releases
+]
 
 WORDS = pa.schema(
     [
         ("camera_motion", pa.list_(pa.string())),  # ["truck_left", "pan_right", "slow", "steady"]; null if not known
         (
             "object_motion",  # of each dynamic instance, the largest first; null if the clip has no instances
-            pa.list_(pa.struct([("instance", pa.int32()), ("class", pa.string()), ("direction", pa.string())])),
+            pa.list_(pa.struct(_OBJECT_MOTION)),
         ),
     ]
 )

@@ -1,7 +1,8 @@
 """Converts the indexes, the clip metadata and the selections' texts of earlier releases when they are read.
 
-Those releases had other names for some columns, scores and checks, stored URLs together with their signatures, and
-wrote several licences as a Python list. They did not store where labels come from, which is inferred here.
+Those releases had other names for some columns, scores and checks, stored URLs together with their signatures,
+wrote several licences as a Python list, and took the top of the image for `up`. They did not store where labels come
+from, which is inferred here.
 """
 
 from collections.abc import Collection, Mapping
@@ -61,7 +62,7 @@ def upgrade_index(table: pa.Table, columns: Collection[str] | None) -> pa.Table:
             table = _replace_column(table, "licence", [joined.get(text, text) for text in table["licence"].to_pylist()])
     if columns is None or SCORE + _GUESSED in columns:
         table = _mark_guessed_meters(table)
-    return _without_secrets(table)
+    return _without_secrets(_upgrade_object_motion(table))
 
 
 def upgrade_row(row: Mapping[str, Any]) -> dict[str, Any]:
@@ -69,6 +70,8 @@ def upgrade_row(row: Mapping[str, Any]) -> dict[str, Any]:
     upgraded = _upgrade_texts(_rename(row, _OLD_COLUMNS))
     if upgraded.get("instances"):
         upgraded["instances"] = [_rename(instance, _OLD_INSTANCE_FIELDS) for instance in upgraded["instances"]]
+    if upgraded.get("object_motion"):
+        upgraded["object_motion"] = list(map(_upgrade_direction, upgraded["object_motion"]))
     if _row_hides_guess(upgraded):
         upgraded[SCORE + _GUESSED] = 1.0
     return upgraded
@@ -193,7 +196,7 @@ def _has_unfounded_calibration(metadata: Mapping[str, Any]) -> bool:
 
 
 def upgrade_selection(table: pa.Table) -> pa.Table:
-    """Converts the sources in rows of a selection, and the name of the check with which each reason begins."""
+    """Converts the sources and directions in rows of a selection, and the check with which each reason begins."""
     import pyarrow.compute as pc
 
     if "reasons" in table.column_names:
@@ -202,7 +205,22 @@ def upgrade_selection(table: pa.Table) -> pa.Table:
         if is_old.true_count:
             renamed = [texts and list(map(_rename_check, texts)) for texts in table["reasons"].to_pylist()]
             table = _replace_column(table, "reasons", renamed)
-    return _without_secrets(table)
+    return _without_secrets(_upgrade_object_motion(table))
+
+
+def _upgrade_object_motion(table: pa.Table) -> pa.Table:
+    """Converts the column `object_motion` of an index or a selection, if it was stored without `has_ground`."""
+    field = INDEX.field("object_motion")
+    if field.name not in table.column_names or table.field(field.name).type == field.type:
+        return table
+    rows = [motions and list(map(_upgrade_direction, motions)) for motions in table[field.name].to_pylist()]
+    return table.set_column(table.column_names.index(field.name), field, pa.array(rows, field.type))
+
+
+def _upgrade_direction(motion: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Makes an object's `up` or `down` unknown if an earlier release measured it in the axes of the camera."""
+    is_guess = "has_ground" not in motion and motion["direction"] in ("up", "down")
+    return {"has_ground": None, **motion, "direction": "" if is_guess else motion["direction"]}
 
 
 def _without_secrets(table: pa.Table) -> pa.Table:

@@ -3,13 +3,15 @@
 from dataclasses import replace
 
 import numpy as np
+import pyarrow as pa
 import pytest
 from scipy.spatial.transform import Rotation
 
 from tests.support import scene
 from worldreel.shared import shards
-from worldreel.shared.clip import Cameras
+from worldreel.shared.clip import AnnotatedClip, Cameras, Depth, Motion
 from worldreel.shared.labels.motion_words import camera_motion, camera_words
+from worldreel.shared.shards import upgrade
 
 FRAMES = 33
 FPS = 8.0
@@ -123,5 +125,60 @@ def test_translation_without_depth_is_unknown() -> None:
 def test_an_instance_that_the_camera_follows_moves_in_the_world() -> None:
     clip = scene.tiny("follow", frames=25)
     row = shards.index_row(clip.with_(motion=replace(clip.motion, classes=["dog"])))
-    assert row["object_motion"] == [{"instance": 1, "class": "dog", "direction": "right"}]
+    assert row["object_motion"] == [{"instance": 1, "class": "dog", "direction": "right", "has_ground": True}]
     assert shards.index_row(scene.tiny("follow", frames=5))["object_motion"][0]["direction"] == "in_place"
+
+
+def film_ball(step: tuple[float, float, float], *, tilt_deg: float, has_floor: bool = True) -> AnnotatedClip:
+    """Renders the depth of a ball that takes a step to the right, down and away, seen from 2 m above a floor."""
+    size, focal = 64, 50.0
+    rotation = Rotation.from_euler("x", -tilt_deg, degrees=True).as_matrix()
+    v, u = np.mgrid[:size, :size] + 0.5
+    rays = np.stack((u - size / 2, v - size / 2, np.full_like(u, focal)), -1) / focal @ rotation.T
+    z = np.tile(np.minimum(2 / rays[..., 1].clip(min=1e-6), 8 / rays[..., 2]) * has_floor, (5, 1, 1))
+
+    is_ball = np.zeros(z.shape, bool)
+    for t, share in enumerate(np.linspace(0, 1, 5)):
+        center = ((0, 1.7, 2.5) + share * np.array(step)) @ rotation
+        is_ball[t] = np.hypot(*(np.array((u, v)).T - size / 2 - focal * center[:2] / center[2]).T) < 4
+        z[t, is_ball[t]] = center[2]
+
+    intrinsics = np.tile((focal, focal, size / 2, size / 2), (5, 1))
+    return AnnotatedClip(
+        id="ball",
+        rgb=np.zeros((*z.shape, 3), np.uint8),
+        fps=FPS,
+        source="",
+        frames=np.arange(5),
+        cameras=Cameras(world_from_cam=np.tile(np.eye(4), (5, 1, 1)), intrinsics=intrinsics, metric=True, source=""),
+        depth=Depth(z=z.astype(np.float32), valid=z > 0, metric=True, source=""),
+        motion=replace(Motion.of_masks(is_ball, ""), instances=is_ball.astype(np.int32)),
+    )
+
+
+@pytest.mark.parametrize("tilt_deg", [15, 45])
+@pytest.mark.parametrize(
+    ("step", "word"), [((0, 0, -0.8), "closer"), ((0, 0, 1.5), "away"), ((0, -1, 0), "up"), ((-1, 0, 0), "left")]
+)
+def test_directions_follow_the_ground_however_the_camera_is_tilted(step: tuple, word: str, tilt_deg: float) -> None:
+    assert shards.index_row(film_ball(step, tilt_deg=tilt_deg))["object_motion"][0]["direction"] == word
+
+
+@pytest.mark.parametrize(("step", "word"), [((0, 0, -0.8), ""), ((0, -1, 0), ""), ((-1, 0, 0), "left")])
+def test_no_object_goes_up_or_down_without_a_ground(step: tuple, word: str) -> None:
+    clip = film_ball(step, tilt_deg=45, has_floor=False)
+    assert shards.index_row(clip)["object_motion"][0]["direction"] == word
+
+
+def test_up_and_down_of_earlier_releases_are_read_as_unknown() -> None:
+    old = [{"instance": 1, "class": "dog", "direction": direction} for direction in ("down", "left")]
+    new = [{"instance": 1, "class": "ball", "direction": "up", "has_ground": True}]
+
+    for motions, expected in ((old, ["", "left"]), (new, ["up"])):
+        table = pa.table({"object_motion": [motions]})
+        rows = [
+            upgrade.upgrade_row({"object_motion": motions}),
+            *upgrade.upgrade_index(table, ["object_motion"]).to_pylist(),
+            *upgrade.upgrade_selection(table).to_pylist(),
+        ]
+        assert [[motion["direction"] for motion in row["object_motion"]] for row in rows] == [expected] * 3
