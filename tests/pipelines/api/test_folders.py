@@ -1,0 +1,107 @@
+"""The readers mix dataset folders as the trainer does, and `read_clip` finds a clip in them."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import worldreel
+from tests.pipelines import test_weights_law as law
+from tests.pipelines.api.test_windows import both_loaders
+from tests.support.curation import ALL, curate_recipe
+from worldreel.curate import select
+from worldreel.curate.checks import Checks
+from worldreel.shared import shards
+from worldreel.shared.errors import InputError
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*the reader leaves out")]
+
+
+def write(folder: Path, splits: dict[str, str], *options: str, **marks: str) -> Path:
+    """Writes and curates a shard for each clip. IDs that begin with the same word show the same footage."""
+    for name, split in splits.items():
+        footage = name.split("-")[0]
+        rgb = np.random.default_rng(list(footage.encode())).integers(0, 256, law.labels().rgb.shape, np.uint8)
+        clip = law.labels().with_(id=name, rgb=rgb, source=f"/videos/{name}.mp4", flow=None, motion=None)
+        row = shards.index_row(clip, dataset=footage[0]) | {"split": split, "source_sha256": footage}
+        shards.write_shard(folder / "shards", name, [(name, shards.encode(clip, shards.Store()), row)])
+    no_checks = [f"checks.{name}=null" for name in Checks.model_fields]
+    select.curate(str(folder), curate_recipe(ALL, ["duplicates=null", *no_checks, *options]), marks=marks)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def folders(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
+    root = tmp_path_factory.mktemp("folders")
+    first = write(root / "a", {"held": "test", "exam": "test", "dropped": "train", "both": "train"}, dropped="drop")
+    (first / "removed.jsonl").write_text('{"video": "v.mp4", "sha256": "gone", "clips": ["gone"]}')
+    copies = {"held-train": "train", "exam-test": "test", "dropped-test": "test", "gone-train": "train"}
+    return [first, write(root / "b", copies | {"both": "train", "own": "train"}, "pixels.min_confidence=0.5")]
+
+
+@pytest.mark.parametrize("make", [worldreel.ClipDataset, worldreel.stream_clips, worldreel.read_clips])
+def test_footage_that_one_folder_withholds_is_not_read_from_another(make: Callable, folders: list[Path]) -> None:
+    def read(out: list[Path], split: str) -> list[str]:
+        clips = make(out, split=split, labels=["cameras"])
+        return sorted(clip["id"] if isinstance(clip, dict) else clip.id for clip in clips)
+
+    with pytest.warns(UserWarning, match="leaves out 2 clips. For example, gone-train shows footage of gone"):
+        assert read(folders, "train") == ["both", "both", "own"]
+    assert read(folders, "all") == ["both", "both", "exam", "exam-test", "held", "own"]
+    assert read(folders[1:] * 2, "train") == ["both", "gone-train", "held-train", "own"]
+
+
+def test_each_folder_keeps_its_pixel_filter_and_its_place_in_any_list(folders: list[Path]) -> None:
+    depth = law.labels().depth
+    for out in (folders, folders[::-1]):
+        counts = [int(item["depth"].count_nonzero()) for item in worldreel.ClipDataset(out, labels=["depth"])]
+        assert counts == [depth.valid.sum(), *[(depth.valid & (depth.confidence >= 0.5)).sum()] * 2]
+
+
+@both_loaders
+def test_an_item_has_its_sampling_weight_under_its_folders_mixture(make: Callable, tmp_path: Path) -> None:
+    """One clip of the dataset `x` is withheld, so the other must take its share."""
+    mixed = write(tmp_path / "a", dict.fromkeys(["x1", "x2", "y1"], "train"), "mixture={x: 3, y: 1}")
+    other = write(tmp_path / "b", {"x2-copy": "test", "z1": "train"})
+
+    weights = {item["id"]: item["weight"] for item in make([mixed, other], labels=["cameras"])}
+
+    assert weights.keys() == {"x1", "y1", "z1"}
+    assert (weights["x1"] / weights["y1"], weights["z1"]) == pytest.approx((3, 1))
+    assert sorted(worldreel.ClipDataset([mixed, other], labels=["cameras"]).weights) == sorted(weights.values())
+
+
+@both_loaders
+def test_by_default_only_training_clips_change_their_window(make: Callable, folders: list[Path]) -> None:
+    dataset = make(folders[0], split="all", frames=21, labels=["cameras"])
+    starts = {(item["id"], int(item["source_frames"][0])) for _ in range(2) for item in dataset}
+    assert starts == {("held", 0), ("exam", 0), ("both", 0), ("both", 4)}
+
+
+def test_an_empty_list_is_refused() -> None:
+    with pytest.raises(InputError, match="list of dataset folders is empty"):
+        worldreel.ClipDataset([])
+
+
+def test_read_clip_needs_no_other_clip(tmp_path: Path) -> None:
+    write(tmp_path, {"a": "train", "b": "test"}, "pixels.min_confidence=0.5")
+    damaged = tmp_path / "shards" / "a.tar"
+    damaged.write_bytes(bytes(damaged.stat().st_size))
+
+    whole, kept = (worldreel.read_clip(tmp_path, "b", kept=kept, labels=["depth"]) for kept in (False, True))
+
+    assert (whole.id, whole.cameras) == ("b", None)
+    assert 0 < kept.depth.valid.sum() < whole.depth.valid.sum()
+
+
+def test_read_clip_says_why_a_clip_cannot_be_read(folders: list[Path]) -> None:
+    assert worldreel.read_clip(folders, "own").id == "own"
+    for clip_id, reason in {
+        "typo": "no labeled clip with the ID 'typo'",
+        "dropped": "was dropped by a filter, a review",
+        "gone": "was removed from",
+        "held-train": "shows footage of held, which is in the split test",
+    }.items():
+        with pytest.raises(InputError, match=reason):
+            worldreel.read_clip(folders, clip_id)
