@@ -7,7 +7,7 @@ from torch.utils.data import DataLoader, WeightedRandomSampler
 import worldreel
 
 dataset = worldreel.ClipDataset(sys.argv[1], frames=9, size=(96, 128), labels=["rgb", "depth", "cameras"])
-sampler = WeightedRandomSampler(dataset.weights, num_samples=len(dataset))  # flagged clips are sampled less often
+sampler = WeightedRandomSampler(dataset.weights, num_samples=len(dataset))  # by each item's `weight`
 
 for batch in DataLoader(dataset, batch_size=2, sampler=sampler):
     rgb = batch["rgb"].permute(0, 1, 4, 2, 3) / 127.5 - 1  # batch, frames, 3, height, width

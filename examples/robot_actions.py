@@ -19,7 +19,7 @@ def read_actions(source: str, source_frames: torch.Tensor) -> torch.Tensor:
     return torch.from_numpy(episode)[source_frames]
 
 
-dataset = worldreel.ClipDataset(sys.argv[1], frames=5, labels=["rgb", "depth"], window="random", seed=0)
+dataset = worldreel.ClipDataset(sys.argv[1], frames=5, labels=["rgb", "depth"], seed=0)
 loader = DataLoader(dataset, batch_size=2)
 
 for epoch in range(2):
