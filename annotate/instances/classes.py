@@ -1,24 +1,11 @@
 """Class names of objects that can move, as detectors trained on COCO, Objects365 and similar datasets spell them."""
 
-DEFORMABLE = frozenset(
-    {
-        "person",
-        "animal",
-        "bird",
-        "cat",
-        "dog",
-        "horse",
-        "sheep",
-        "cow",
-        "elephant",
-        "bear",
-        "zebra",
-        "giraffe",
-        "kite",
-        "pet",
-        "balloon",
-    }
+LIVING = frozenset(
+    {"person", "animal", "pet", "bird", "cat", "dog", "horse", "sheep", "cow", "elephant", "bear", "zebra", "giraffe"}
 )
+"""People and animals, which count as static only if the video shows that they stand still."""
+
+DEFORMABLE = LIVING | {"kite", "balloon"}
 """The classes whose motion is not rigid."""
 
 CARS = frozenset({"car", "van", "bus", "truck"})

@@ -3,7 +3,8 @@
 A small network weighs the evidence of motion at every pixel. An instance then moves or rests as a whole, by the
 evidence within it. With SAM, what moves and has no instance yet prompts one, and little else counts: flow also fails on
 roads and plain walls. Such an instance must move like a solid body, or else it is unknown. A pixel that is not dynamic
-is static only where the evidence says so. If a 4-D model gave scene flow, what its vectors move is dynamic too.
+is static only where the evidence says so, and the tests in `static/` agree. If a 4-D model gave scene flow, what its
+vectors move is dynamic too.
 """
 
 from dataclasses import dataclass, replace
@@ -20,6 +21,8 @@ from ..cameras import flags
 from ..cameras.geometry.keyframes import with_keyframes
 from ..cameras.inputs import rough_depth
 from ..depth.sky import find_sky
+from ..fixed import watermarks
+from ..fixed.edges import EdgeStatistics, to_small_gray
 from ..flow import warping
 from ..flow.stage import refined_flow
 from ..instances import prompts
@@ -31,6 +34,7 @@ from . import evidence, measured, plain, solid, verify, voting
 from .evidence import CONFIDENT_LOGIT, DYNAMIC_LOGIT, MAX_LOGIT, MotionLogits, PredictMotion
 from .limbs import add_limbs
 from .model import mask as model_mask
+from .static.unconfirmed import find_unconfirmed
 
 Mask = Bool[np.ndarray, "H W"]
 Masks = Bool[np.ndarray, "T H W"]
@@ -112,7 +116,16 @@ class FindDynamic:
             doubtful = doubtful | by_model.doubtful
             overruled = overruled | by_model.moving
 
-        unknown = None if is_measured else _find_unknown_motion(dynamic, doubtful, instances, logits) & ~excluded
+        unknown = None
+        if not is_measured:
+            marks = _find_watermarks(clip, dynamic & ~attached) & ~attached
+            dynamic = dynamic & ~marks
+            overruled = overruled | marks
+            unknown = _find_unknown_motion(dynamic, doubtful | marks, instances, logits)
+            unknown |= find_unconfirmed(
+                clip, coarse_flow, inverse_depth, instances, dynamic=dynamic, unknown=unknown, excluded=excluded
+            )
+            unknown &= ~dynamic & ~excluded
         if clip.instances is not None and clip.instances.unknown is not None:
             imported = clip.instances.unknown & ~excluded
             unknown = imported if unknown is None else unknown | imported
@@ -242,6 +255,18 @@ def _find_unknown_motion(dynamic: Masks, doubtful: Masks, instances: Instances |
     kernel = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * cell_px + 1, 2 * cell_px + 1))
     near_dynamic = np.stack([cv2.dilate(mask.view(np.uint8), kernel) > 0 for mask in dynamic])
     return (may_move | near_dynamic) & ~dynamic
+
+
+def _find_watermarks(clip: AnnotatedClip, dynamic: Masks) -> Mask | Masks:
+    """Marks the half-transparent marks that seem to move along with the camera. A detected object is never one."""
+    assert clip.cameras is not None
+    is_undetected = np.ones(clip.shape[1:], bool) if clip.instances is None else clip.instances.ids == 0
+    dynamic_share = (dynamic & is_undetected).mean(0, dtype=np.float32)
+    poses = clip.cameras.world_from_cam
+    is_camera_fixed = "static_camera" in clip.cameras.flags or np.allclose(poses, poses[0])
+    if is_camera_fixed or dynamic_share.max() <= watermarks.MIN_DYNAMIC_SHARE:
+        return np.zeros(clip.shape[1:], bool)
+    return watermarks.find(EdgeStatistics(to_small_gray(clip.rgb)), dynamic_share) & is_undetected
 
 
 def _has_parallax(clip: AnnotatedClip) -> bool:

@@ -44,6 +44,10 @@ class NeighborFrames:
     def __getitem__(self, gaps: slice) -> "NeighborFrames":
         return NeighborFrames(**{name: value[:, :, gaps] for name, value in vars(self).items()})
 
+    def later(self) -> "NeighborFrames":
+        """Returns only the side of the later frames."""
+        return NeighborFrames(**{name: value[:, 1:] for name, value in vars(self).items()})
+
     def project(self, d: Float32[Tensor, " B #h #w"]) -> Coordinates:
         """Projects static pixels of inverse depth d into each neighbor."""
         p_cam = torch.addcmul(self.far, self.shift, d[:, None, None, None])
