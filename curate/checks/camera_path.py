@@ -114,6 +114,13 @@ class CameraPath(Check):
         return scores
 
 
+def measure_extent(view: "View") -> float | None:
+    """Returns the size of the box around the camera's path, in median depths. Unlike its length, shake adds little."""
+    if view.clip.cameras is None or view.median_depth is None:
+        return None
+    return float(np.linalg.norm(np.ptp(view.clip.cameras.world_from_cam[:, :3, 3], axis=0))) / view.median_depth
+
+
 def path_length(centers: Centers) -> float:
     """The length of the camera's path: the sum of the distances between consecutive centers."""
     return float(np.linalg.norm(np.diff(centers, axis=0), axis=1).sum())

@@ -5,16 +5,20 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from ..check import GEOMETRY, Check, Thresholds
+from .camera_path import measure_extent
 
 if TYPE_CHECKING:
     from ..label_grid import View
 
 
 class Focal(Check):
-    """Checks that the field of view is plausible for a common lens."""
+    """Checks that the field of view is plausible for a common lens, and that a traveling camera has evidence for it."""
 
     complaint: ClassVar[str] = "the focal length is implausible"
-    complaints_by_score: ClassVar = {"focal_rel_ci": "the focal length is uncertain"}
+    complaints_by_score: ClassVar = {
+        "focal_rel_ci": "the focal length is uncertain",
+        "uncalibrated_travel": "the camera travels, but nothing reveals its focal length",
+    }
     content: ClassVar = {"focal_drift": ("the camera zooms too little", "the camera zooms")}
     doubts: ClassVar = GEOMETRY
     focal_drift: Thresholds | None = None
@@ -23,6 +27,10 @@ class Focal(Check):
     """The field of view along the longer side of the image, in degrees. An undistorted fisheye has up to 110."""
     focal_rel_ci: Thresholds | None = None
     """The relative uncertainty of the estimated focal length. 0.1 means 10%."""
+    uncalibrated_travel: Thresholds | None = Thresholds(fail_above=0.1)
+    """How far the camera gets, divided by the median depth of the scene, if its focal length is only the default
+    value. That happens in a straight drive, unless the file, a network or you state the lens. A wrong focal length
+    stretches the path and the scene along the viewing direction."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -36,4 +44,5 @@ class Focal(Check):
             "focal_drift": float((focal.max() - focal.min()) / median),
             "fov_deg": float(np.degrees(2 * np.arctan(max(view.height, view.width) / 2 / median))),
             "focal_rel_ci": cameras.focal_rel_ci,
+            "uncalibrated_travel": measure_extent(view) if cameras.focal_source == "prior" else None,
         }

@@ -12,6 +12,7 @@ from jaxtyping import Float64
 
 from ...shared.origin import Origin
 from ..check import GEOMETRY, Check, Thresholds
+from .camera_path import measure_extent
 
 if TYPE_CHECKING:
     from ..label_grid import View
@@ -63,11 +64,7 @@ def _needs_relief(view: "View") -> bool:
         return False
     if clip.depth is None or not clip.depth.from_network:
         return True  # the depth is flat because of that mistake, however short the travel is
-
-    assert clip.cameras is not None
-    assert view.median_depth is not None
-    extent = np.linalg.norm(np.ptp(clip.cameras.world_from_cam[:, :3, 3], axis=0))
-    return bool(extent > MAX_HARMLESS_TRAVEL * view.median_depth)
+    return (measure_extent(view) or 0) > MAX_HARMLESS_TRAVEL
 
 
 def _measure_relief(view: "View") -> float | None:
