@@ -193,6 +193,7 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
     for index in _rebatch(shards.iter_index(dataset_folder, columns)):
         timed_index = time_jumps.prepare(dataset_folder, index, marks, split=recipe.split_at_jumps)
         judged = rules.judge(timed_index, recipe, marks, lists, removed_originals)
+        quality.reject_accumulated_errors(judged, recipe)
         time_jumps.reject(judged)
         yield judged
 

@@ -37,6 +37,7 @@ _COMPLAINTS = {
     "splits": "shows footage that is held out for validation or testing",
     "balance": "its group already has the maximum number of clips",
     "best": "other clips have a higher quality score",
+    "quality": "several errors are close to their thresholds",
     "licences": "its licence is not allowed",
     "unscored": "it lacks a score that you filter by",
     "min_frames": "too short",

@@ -6,7 +6,11 @@ grades, times a fixed factor for a failure, or for a flag or an exclusion of ano
 
 A small error means nothing where there was no evidence, so each untested label costs a factor too. A repeated frame
 agrees with the one before whatever its labels are, so it counts as untested.
+
+Errors that pass one by one can together give a lower grade than a failure. Their labels then fail too.
 """
+
+from collections.abc import Iterator
 
 import numpy as np
 import pyarrow as pa
@@ -14,10 +18,11 @@ from jaxtyping import Float, Float32
 
 from ...shared.labels.exclusions import ACROSS, Exclusion
 from ...shared.shards.index import SCORE
-from ..check import Check, thresholds_of
+from .. import frame_ranges
+from ..check import Check, Side, describe_failure, thresholds_of
 from ..config import CurateRecipe
 from . import evidence, rules
-from .rules import JudgedTable
+from .rules import Finding, JudgedTable
 
 STEEPNESS = 4
 FAIL_FACTOR, FLAG_FACTOR = 0.3, 0.85
@@ -25,6 +30,8 @@ FAIL_FACTOR, FLAG_FACTOR = 0.3, 0.85
 such as dark frames. A clip that is kept without the motion of its objects ranks as one that fails."""
 UNTESTED_FACTOR = 0.6
 """An untested label ranks below one that passed a test without a flag. Two of them still rank above a failure."""
+SUSPICIOUS = 2 / 3
+"""The fraction of its failure threshold from which an error is suspicious."""
 USUAL_FLOW_PX = 4.0
 """The mean flow of a usual clip, in px per frame at a longer side of 720. Faster clips may have larger errors."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion", f"{SCORE}frozen", *evidence.COLUMNS)
@@ -42,9 +49,8 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
     graded_checks = set[str]()
     for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
         for name, check in checks:
-            if check and check.is_confidence and (ratios := _normalize_errors(judged.table, check)):
-                worst = np.fmax.reduce(ratios) / (allowance if "depth" in check.doubts else 1)
-                grade[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
+            if ratios := [ratio for _, _, ratio in _normalize_errors(judged.table, check, allowance)]:
+                grade[rows] *= _grade(np.max(ratios, axis=0)[rows])
                 graded_checks.add(name)
 
     for is_untested in evidence.find_untested(judged.table).values():
@@ -63,6 +69,35 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
     return factor * grade
 
 
+def reject_accumulated_errors(judged: JudgedTable, recipe: CurateRecipe) -> None:
+    """Fails the labels whose suspicious errors together grade a clip below `FAIL_FACTOR`, though each of them passes.
+
+    That takes at least two checks. A clip that a review keeps is not judged.
+    """
+    allowance = _motion_allowance(judged.table)
+    for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
+        grade = np.ones(len(rows))
+        suspects = []
+        for _, check in checks:
+            worst = np.zeros(len(rows))
+            for score, side, ratio in _normalize_errors(judged.table, check, allowance):
+                is_suspicious = (ratio[rows] > SUSPICIOUS) & (ratio[rows] <= 1)
+                worst = np.maximum(worst, ratio[rows] * is_suspicious)
+                suspects.append((describe_failure(check, score, side)[0], is_suspicious))
+            grade *= _grade(worst)
+
+        fails = (grade < FAIL_FACTOR) & (judged.marks[rows] != "keep")
+        for labels, is_suspicious in suspects:
+            judged.fail(rows[fails & is_suspicious], labels, frame_ranges.ALL)
+        if fails.any():
+            reasons = [f"quality: these errors alone give {value:.2f}, below {FAIL_FACTOR}" for value in grade[fails]]
+            judged.findings.append(Finding("quality", rows[fails], reasons))
+
+
+def _grade(ratio: Float[np.ndarray, " N"]) -> Float[np.ndarray, " N"]:
+    return 1 / (1 + ratio**STEEPNESS)
+
+
 def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
     """Computes how much more label error each clip is allowed for its fast motion, as a factor of at least 1.
 
@@ -75,16 +110,23 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
     return np.sqrt((flow_px / USUAL_FLOW_PX).clip(min=1)).astype(np.float32)
 
 
-def _normalize_errors(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
-    """Returns each clip's errors in a quality check, scaled so that 1 is the threshold at which the clip fails.
+def _normalize_errors(
+    table: pa.Table, check: Check | None, allowance: Float32[np.ndarray, " N"]
+) -> Iterator[tuple[str, Side, Float[np.ndarray, " N"]]]:
+    """Yields each score of a check of label errors, its failing side, and each clip's error over the threshold.
 
-    Where a higher score is better, as for a fraction of good pixels, 1 - score is taken as the error.
+    Where a higher score is better, as for a fraction of good pixels, 1 - score is taken as the error. It is 0 if the
+    score was not measured.
     """
-    ratios = []
+    if check is None or not check.is_confidence:
+        return
+
+    def allow(ratio: Float[np.ndarray, " N"]) -> Float[np.ndarray, " N"]:
+        return np.nan_to_num(ratio / (allowance if "depth" in check.doubts else 1)).clip(min=0)
+
     for score, thresholds in thresholds_of(check).items():
         values = rules.column(table, "size_error" if score == "large_size_error" else score)  # small objects count too
         if thresholds.fail_above:
-            ratios.append(values / thresholds.fail_above)
+            yield score, "above", allow(values / thresholds.fail_above)
         if thresholds.fail_below is not None and thresholds.fail_below < 1:
-            ratios.append((1 - values) / (1 - thresholds.fail_below))
-    return ratios
+            yield score, "below", allow((1 - values) / (1 - thresholds.fail_below))

@@ -100,7 +100,7 @@ class JudgedTable:
         """Records that a filter or a manual review rejects some clips, or some of their labels, in all frames."""
         if len(finding.rows):
             self.findings.append(finding)
-            self._fail(finding.rows, finding.labels, frame_ranges.ALL)
+            self.fail(finding.rows, finding.labels, frame_ranges.ALL)
             self.is_allowed[finding.rows] &= bool(finding.labels) and "video" not in finding.labels
 
     def apply_checks(self, checks: Config, rows: Rows) -> None:
@@ -137,7 +137,7 @@ class JudgedTable:
                 effect, outcome = "fail", "flag"
 
             if effect == "fail" and len(beyond):
-                self._fail(beyond, labels, self._ranges_beyond(score, threshold, beyond))
+                self.fail(beyond, labels, self._ranges_beyond(score, threshold, beyond))
             if effect in ("fail", "exclude") and isinstance(thresholds, RegionThresholds) and "video" not in labels:
                 for exclusion, region_score in self._list_excludable_regions(check, score, labels):
                     self.regions[exclusion][rows] |= self._is_beyond(region_score, threshold)[rows]
@@ -150,7 +150,8 @@ class JudgedTable:
                 self.findings.append(Finding(f"{name}.{score}", unreported, reasons, outcome, labels))
             has_reason[beyond] = True
 
-    def _fail(self, rows: Rows, labels: tuple[str, ...], range_masks: np.ndarray | int) -> None:
+    def fail(self, rows: Rows, labels: tuple[str, ...], range_masks: np.ndarray | int) -> None:
+        """Excludes these labels of some clips in the given frame ranges. The caller records the reason."""
         self.is_chosen[rows] &= bool(labels) and "video" not in labels
         self._failed[rows] |= np.outer(range_masks, np.isin(JUDGED, labels))
 

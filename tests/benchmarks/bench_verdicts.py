@@ -28,7 +28,7 @@ from tests.support.labeling import bare, label
 from worldreel.curate import measure
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.verdicts import rules
-from worldreel.curate.verdicts.quality import quality
+from worldreel.curate.verdicts.quality import quality, reject_accumulated_errors
 from worldreel.pipelines.evaluate import tables
 from worldreel.pipelines.evaluate.ground_truth import filmed, layouts
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth, LazyFrames
@@ -316,6 +316,7 @@ def judge(cases: Sequence[Case], recipe: CurateRecipe) -> tuple[np.ndarray, np.n
     rows = [facts | {SCORE + name: value for name, value in case.scores.items()} for case in cases]
     table = pa.Table.from_pylist(rows, pa.schema([*INDEX, *((name, pa.float32()) for name in names)]))
     judged = rules.judge(table, recipe)
+    reject_accumulated_errors(judged, recipe)
     return judged.is_usable(), quality(judged, recipe)
 
 

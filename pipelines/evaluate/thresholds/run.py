@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ....curate.config import CurateRecipe
-from ....curate.verdicts import reviews, rules
+from ....curate.verdicts import quality, reviews, rules
 from ....shared import files, output, shards
 from ....shared.errors import InputError
 from ....shared.process import messages
@@ -134,7 +134,9 @@ def _judge(dataset_folder: str, clip_ids: Iterable[str], recipe: CurateRecipe) -
     ids = pa.array(list(clip_ids), pa.string())
     indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(dataset_folder)]  # pyright: ignore[reportAttributeAccessIssue]
     rows = pa.concat_tables(indexes, promote_options="default")
-    return rules.judge(rows, recipe), rows["clip_id"].to_pylist()
+    judged = rules.judge(rows, recipe)
+    quality.reject_accumulated_errors(judged, recipe)
+    return judged, rows["clip_id"].to_pylist()
 
 
 def _check_page(to: str | None) -> None:

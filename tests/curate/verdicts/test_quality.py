@@ -1,0 +1,57 @@
+"""Errors that pass one by one fail together, if they rank a clip below one that failed a check."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pyarrow import parquet
+
+from tests.support.curation import ALL, row, write
+from worldreel.curate import select
+from worldreel.curate.verdicts.explain import plain_reasons
+
+ANNOTATORS = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
+DEPTH_ERRORS = {"depth_ratio_4": 0.078, "scale_drift": 0.029}
+
+
+def curated(folder: Path, scores: dict[str, float], marks: dict[str, str] | None = None) -> dict[str, Any]:
+    columns = {f"score_{name}": value for name, value in scores.items()}
+    out = write(folder, [row("clip", annotators=ANNOTATORS, **columns)])
+    select.curate(out, ALL, marks=marks)
+    return parquet.read_table(folder / "selection.parquet").to_pylist()[0]
+
+
+@pytest.mark.parametrize(
+    ("scores", "trusted"),
+    [
+        (DEPTH_ERRORS | {"mask_error": 0.05}, ["video", "flow", "cameras", "dynamic"]),
+        (DEPTH_ERRORS | {"mask_error": 0.14}, ["video", "flow", "cameras"]),
+        (DEPTH_ERRORS | {"rigid_flow_px": 1.9}, ["video", "flow", "dynamic"]),
+    ],
+)
+def test_only_the_labels_with_suspicious_errors_fail(scores: dict[str, float], trusted: list[str], tmp_path) -> None:
+    clip = curated(tmp_path, scores)
+
+    assert (clip["keep"], clip["allowed"], clip["trusted"]) == (False, True, trusted)
+    assert next(iter(plain_reasons(clip["reasons"]))) == "Several errors are close to their thresholds"
+
+
+@pytest.mark.parametrize(
+    "scores",
+    [
+        {"depth_ratio_1": 0.079, "depth_ratio_4": 0.079, "depth_ratio_8": 0.079},
+        {"depth_ratio_4": 0.06, "scale_drift": 0.022},
+        {"depth_ratio_4": 0.079, "static_cover": 1.0, "parallax": 0.0, "is_focal_weak": 1.0},
+    ],
+    ids=["one check", "moderate errors", "untested labels"],
+)
+def test_other_clips_with_suspicious_errors_are_kept(scores: dict[str, float], tmp_path: Path) -> None:
+    assert curated(tmp_path, scores)["keep"]
+
+
+def test_failed_label_does_not_cost_a_suspicious_one(tmp_path: Path) -> None:
+    assert "dynamic" in curated(tmp_path, {"depth_ratio_4": 0.5, "mask_error": 0.14})["trusted"]
+
+
+def test_review_overrules_accumulated_errors(tmp_path: Path) -> None:
+    assert curated(tmp_path, DEPTH_ERRORS, {"clip": "keep"})["keep"]
