@@ -60,7 +60,7 @@ def predict(span: Span, nearness: Map, is_scene: Mask, may_move: Masks) -> Predi
 
     Where the network gives no depth, the pixel's own parallax stands in.
     """
-    is_blocked = apply_morphology(may_move[span.frames].any(0), cv2.MORPH_DILATE, 5, 5)
+    is_blocked = apply_morphology(may_move[span.frames].max(0), cv2.MORPH_DILATE, 5, 5)
     is_testable = is_scene & span.is_textured & ~is_blocked
 
     inverse_depth = span.inverse_depth
