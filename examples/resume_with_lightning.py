@@ -28,6 +28,7 @@ class LightningLoader(StatefulDataLoader):
     """Saves its state from before the latest batch, which Lightning has fetched ahead but not trained on yet."""
 
     def __iter__(self) -> Iterator[dict]:
+        self.dataset.saves_trained_batches = True  # the stream warns otherwise
         batches = super().__iter__()
         self.trained_state = super().state_dict()
         for batch in batches:

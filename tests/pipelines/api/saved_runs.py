@@ -1,6 +1,5 @@
 """Runs that are interrupted under an earlier release and resumed under this one. It needs nothing else of the tests."""
 
-import copy
 import json
 from itertools import islice
 from pathlib import Path
@@ -25,21 +24,20 @@ def name_window(item):
     return f"{item['id']}@{int(item['source_frames'][0])}"
 
 
-def make_loader(out, stages, workers, shuffle, **split):
-    clips = worldreel.stream_clips(out, frames=9, labels=["cameras"], window="random", shuffle=shuffle, seed=0, **split)
+def make_loader(out, stages, workers, shuffle):
+    clips = worldreel.stream_clips(out, frames=9, labels=["cameras"], window="random", shuffle=shuffle, seed=0)
     clips = STAGES[stages](clips.map(name_window))
     context = "fork" if workers else None
     return StatefulDataLoader(clips, 2, num_workers=workers, collate_fn=list, multiprocessing_context=context)
 
 
 def save(out, runs, path):
-    """Writes each run's state, the rest of its epoch, and its next epoch."""
+    """Writes each run's state."""
     results = []
     for run in runs:
         loader = make_loader(out, *run)
         loader.dataset.set_epoch(EPOCH)
         batches = iter(loader)
         list(islice(batches, STOP))
-        state = copy.deepcopy(loader.state_dict())
-        results.append({"state": state, "rest": list(batches), "next": list(loader)})
+        results.append(loader.state_dict())
     Path(path).write_text(json.dumps(results))

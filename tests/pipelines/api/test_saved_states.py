@@ -1,26 +1,21 @@
-"""A loader's state that an earlier release wrote continues with that release's batches, or is refused."""
+"""A loader's state that an earlier release wrote begins its epoch again, because the order has changed."""
 
 import json
 import shutil
-from itertools import chain
 
-import pyarrow as pa
 import pytest
 
 from tests.pipelines.api import saved_runs
-from tests.pipelines.api.test_stream import IDS, out
+from tests.pipelines.api.test_stream import out
 from tests.support.commits import extract, has_commit
 from tests.support.processes import forked
-from worldreel.shared.errors import InputError
-from worldreel.shared.shards.selection import read_selection, write_selection
 
 __all__ = ["out"]  # a fixture
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:'set_vital' is deprecated")]
 
-WITHOUT_POSITIONS = "5667d731"
 FIRST_WITH_POSITIONS = "a1270cda"
-READING_ALL_SPLITS = "7c6b4e7e"
+LAST_WITH_THE_OLD_ORDER = "7c6b4e7e"
 RUNS = [
     ("plain", 0, True),
     ("plain", 2, True),
@@ -33,7 +28,7 @@ RUNS = [
 
 
 def save(release, dataset, runs, folder):
-    """Returns what the release's own code saved and read in each run."""
+    """Returns what the release's own code saved in each run."""
     if not has_commit(release):
         pytest.skip("needs the repository's history")
     extract(release, folder)
@@ -47,48 +42,14 @@ saved_runs.save({str(dataset)!r}, {runs}, "runs.json")
     return dict(zip(runs, json.loads((folder / "runs.json").read_text())))
 
 
-@pytest.fixture(scope="module", params=[WITHOUT_POSITIONS, FIRST_WITH_POSITIONS, READING_ALL_SPLITS])
-def release(request):
-    return request.param
+@pytest.mark.parametrize("release", [FIRST_WITH_POSITIONS, LAST_WITH_THE_OLD_ORDER])
+def test_a_state_of_an_earlier_release_begins_its_epoch_again_with_a_warning(out, release, tmp_path, caplog):
+    for run, saved in save(release, out, RUNS, tmp_path / "release").items():
+        uninterrupted, loader = (saved_runs.make_loader(out, *run) for _ in range(2))
+        epochs = [list(uninterrupted) for _ in range(saved_runs.EPOCH + 2)]
+        caplog.clear()
 
+        loader.load_state_dict(saved)
 
-@pytest.fixture(scope="module")
-def saved(release, out, tmp_path_factory):
-    return save(release, out, RUNS, tmp_path_factory.mktemp("saved") / "release")
-
-
-@pytest.mark.parametrize("run", RUNS, ids=str)
-def test_a_state_of_an_earlier_release_continues_or_is_refused(out, release, saved, run):
-    loader = saved_runs.make_loader(out, *run)
-    loader.load_state_dict(saved[run]["state"])
-    if release == WITHOUT_POSITIONS or (release == FIRST_WITH_POSITIONS and run[0] == "shuffle stage in epochs"):
-        with pytest.raises(InputError, match=r"earlier release.*set_epoch"):
-            list(loader)
-        return
-
-    batches = iter(loader)
-    first_batch = next(batches)
-    state = loader.state_dict()
-    loader = saved_runs.make_loader(out, *run)  # the run is interrupted once more
-    loader.load_state_dict(state)
-
-    assert [first_batch, *loader] == saved[run]["rest"]
-    assert sorted(chain(*loader)) == sorted(chain(*saved[run]["next"]))
-
-
-def test_a_state_from_when_the_default_was_all_splits_resumes_only_with_all_splits(out, tmp_path):
-    dataset = shutil.copytree(out, tmp_path / "out")
-    selection = read_selection(dataset)
-    splits = pa.array(["test", *["train"] * (len(IDS) - 1)])
-    write_selection(dataset, [selection.set_column(selection.column_names.index("split"), "split", splits)])
-    run = RUNS[0]
-    saved = save(READING_ALL_SPLITS, dataset, [run], tmp_path / "release")[run]
-
-    loader = saved_runs.make_loader(dataset, *run)
-    loader.load_state_dict(saved["state"])
-    with pytest.raises(InputError, match=r'split="all".*set_epoch'):
-        list(loader)
-
-    loader = saved_runs.make_loader(dataset, *run, split="all")
-    loader.load_state_dict(saved["state"])
-    assert list(loader) == saved["rest"]
+        assert [list(loader), list(loader)] == epochs[saved_runs.EPOCH :], run
+        assert run[1] or "an earlier release of worldreel" in caplog.text  # workers have their own log

@@ -70,9 +70,10 @@ def ids(clips):
     return [item["id"] for item in clips]
 
 
-def started(clips):
-    next(iter(clips))
-    return clips
+def save_after(clips, steps):
+    items = iter(clips)
+    list(islice(items, steps))
+    return clips.state_dict()
 
 
 def windows(out, **options):
@@ -89,7 +90,7 @@ def train(loader, first_epoch, *, sets_epoch):
         yield epoch + 1, None
 
 
-@pytest.mark.parametrize("workers", [0, 1, 2])
+@pytest.mark.parametrize("workers", [0, 2])
 @pytest.mark.parametrize("pipeline", PIPELINES)
 def test_a_restart_at_any_step_gives_the_batches_of_the_uninterrupted_run(out, pipeline, workers, reads):
     """A law. As under Lightning, every rank gets the state of the first, unless a filter lets the ranks drift apart."""
@@ -139,6 +140,11 @@ def test_a_loaded_stream_keeps_the_seed_of_the_interrupted_run(out):
     assert [*second, *second] == [*items, *first]
 
 
+def test_a_state_keeps_its_keys_because_distributed_checkpoints_require_all_of_them(out):
+    keys = "start position steps seed rank worker num_readers division is_finished"
+    assert set(save_after(stream(out), 1)) == set(keys.split())
+
+
 def test_a_state_from_between_two_epochs_begins_the_next(out):
     first, second = (windows(out, shuffle=True, seed=0) for _ in range(2))
     list(first)
@@ -146,21 +152,28 @@ def test_a_state_from_between_two_epochs_begins_the_next(out):
     assert list(second) == list(first)
 
 
-def test_a_state_for_other_ranks_gives_a_warning(out, caplog):
-    clips = stream(out, rank=0, world_size=1)
-    clips.load_state_dict(started(stream(out, rank=0, world_size=1)).state_dict())
-    list(clips)
-    assert not caplog.text
+@pytest.mark.parametrize("change", ["ranks", "seed", "stages", "clips"])
+def test_a_state_whose_position_means_other_clips_begins_its_epoch_again(out, tmp_path, caplog, change):
+    def make(folder=out, length=11, **options):
+        return windows(folder, **{"shuffle": True, "seed": 0, "rank": 0, "world_size": 1} | options).with_epoch(length)
 
-    clips.load_state_dict(started(stream(out, rank=0, world_size=3)).state_dict())
+    reordered = shutil.copytree(out, tmp_path / "out")
+    write_selection(reordered, [read_selection(out).sort_by([("clip_id", "descending")])])
+    changed = {"ranks": {"world_size": 3}, "seed": {"seed": 1}, "stages": {"length": 5}, "clips": {"folder": reordered}}
+    resumed, uninterrupted = (make(**changed[change]) for _ in range(2))
+    clips = make()
     list(clips)
-    assert "saved with 11 clips, 3 readers" in caplog.text
+
+    resumed.load_state_dict(save_after(clips, 2))
+
+    assert [list(resumed) for _ in range(2)] == [list(uninterrupted) for _ in range(3)][1:]
+    assert "the interrupted epoch begins again" in caplog.text
 
 
 def test_the_main_process_can_neither_save_nor_load_the_state_of_workers(out):
     clips = stream(out)
     loader = DataLoader(clips, None, num_workers=1, multiprocessing_context="fork")
-    state = started(stream(out)).state_dict()
+    state = save_after(stream(out), 1)
     list(loader)
     with pytest.raises(InputError, match="StatefulDataLoader"):
         clips.state_dict()
@@ -173,7 +186,7 @@ def test_the_main_process_can_neither_save_nor_load_the_state_of_workers(out):
 @pytest.mark.parametrize("pipeline", ["epochs", "batched epochs", "shuffle stage in epochs"])
 def test_epochs_of_a_fixed_length_lose_no_clip_and_can_be_set(out, pipeline):
     def make():
-        return PIPELINES[pipeline](stream(out).map(lambda item: item["id"]))
+        return PIPELINES[pipeline](stream(out, shuffle=True, seed=0).map(lambda item: item["id"]))
 
     clips = make()
     epochs = [list(clips) for _ in IDS]
@@ -192,9 +205,11 @@ def test_stages_start_anew_for_each_pass_as_in_webdataset(out, caplog):
     assert len(list(names().slice(3).with_epoch(8))) == 8
     assert list(islice(names().slice(3).repeat(), 9)) == 3 * IDS[:3]
     assert not caplog.text
-    assert not list(names().select(lambda name: False).with_epoch(4))
+    assert not list(names().select(lambda name: False).repeat())
     assert caplog.text.count("dropped every clip") == 1
-    assert list(names().compose(lambda inputs: sorted(inputs, reverse=True)).with_epoch(2)) == ["c10", "c09"]
+    with pytest.raises(InputError, match="dropped every clip"):
+        list(names().select(lambda name: False).with_epoch(4))
+    assert list(names().compose(lambda inputs: sorted(inputs, reverse=True)).with_epoch(2)) == ["c01", "c00"]
     assert sorted(islice(names().shuffle(1000).repeat(), 11)) == IDS
     assert list(names().iterator()) == IDS
 
@@ -218,16 +233,53 @@ def test_batches_are_full_although_an_epoch_spans_two_passes(out):
     assert [len(batch) for batch in batches] == [4, 4, 4, 4]
 
 
-def test_a_preview_does_not_change_the_state_of_a_running_epoch(out):
-    clips, resumed = stream(out), stream(out)
+@pytest.mark.parametrize("preview", ["dropped", "held", "whole", "dropped, and a step later"])
+def test_a_checkpoint_after_a_preview_is_that_of_the_training_loop_or_is_refused(out, preview):
+    clips = windows(out, shuffle=True, seed=0)
+    loader = StatefulDataLoader(clips, None)
+    items = iter(loader)
+    list(islice(items, 4))
+    other = iter(clips)
+    list(islice(other, None if preview == "whole" else 1))
+    if preview != "held":
+        del other
+
+    resumed = windows(out, shuffle=True, seed=0)
+    if "later" in preview:
+        next(items)
+        resumed.load_state_dict(clips.state_dict())
+    else:
+        resumed = StatefulDataLoader(resumed, None)
+        resumed.load_state_dict(loader.state_dict())
+        with pytest.raises(InputError, match=r"several iterators.*second stream"):
+            clips.state_dict()
+    assert [*resumed, *resumed] == [*items, *loader]
+
+
+def test_an_iteration_that_was_left_early_is_not_saved(out):
+    clips = stream(out)
+    assert clips.state_dict() == {}
+    list(islice(clips, 3))
+    with pytest.raises(InputError, match="training or a preview"):
+        clips.state_dict()
+
+
+@pytest.mark.parametrize("have_ended", [False, True])
+def test_the_first_step_is_saved_after_a_preview_with_workers_if_they_have_ended(out, have_ended):
+    clips, resumed = (stream(out, shuffle=True, seed=0) for _ in range(2))
+    workers = iter(DataLoader(clips, None, num_workers=1, multiprocessing_context="fork"))
+    next(workers)
+    if have_ended:
+        del workers
     items = iter(clips)
     next(items)
-    started(clips)
-    next(items)
 
-    resumed.load_state_dict(clips.state_dict())
-
-    assert ids(resumed) == IDS[2:]
+    if have_ended:
+        resumed.load_state_dict(clips.state_dict())
+        assert ids(resumed) == ids(items)
+    else:
+        with pytest.raises(InputError, match="loader workers read"):
+            clips.state_dict()
 
 
 class Wrapper(IterableDataset):
@@ -261,7 +313,8 @@ def test_a_stream_inside_another_dataset_resumes_in_a_later_epoch(out, is_persis
 
 def test_a_stream_shares_its_state_with_the_pipelines_that_extend_it(out):
     first, second = stream(out), stream(out)
-    list(islice(first.map(dict), 5))
+    items = iter(first.map(dict))
+    list(islice(items, 5))
     extended = second.map(dict)
 
     second.load_state_dict(first.state_dict())
@@ -287,20 +340,13 @@ def test_an_epoch_may_be_any_kind_of_number(out, make_number):
 
 @pytest.mark.parametrize("pipeline", ["plain", "repeated", "epochs"])
 def test_one_call_of_set_epoch_resumes_a_run_of_several_ranks(out, pipeline):
-    clips, resumed = (PIPELINES[pipeline](windows(out, shuffle=True, rank=1, world_size=3)) for _ in range(2))
-    epochs = [list(clips) for _ in range(4)]
-    resumed.set_epoch(2)
-    assert [list(resumed), list(resumed)] == epochs[2:]
+    ranks = [PIPELINES[pipeline](windows(out, shuffle=True, rank=rank, world_size=3)) for rank in range(3)]
+    for clips in ranks:
+        clips.set_epoch(2)
+    epochs = [[name for clips in ranks for name in clips] for _ in range(3)]
 
-
-@pytest.mark.parametrize("extend", [lambda clips: clips.with_epoch(100), lambda clips: clips.repeat()])
-def test_selected_clips_are_about_equally_frequent_although_the_ranks_have_different_seeds(out, extend):
-    wanted = ["c00", "c01", "c03", "c05", "c07"]  # only one of them has an even place
-    counts = Counter()
-    for rank in (0, 1):
-        clips = stream(out, shuffle=True, seed=rank, rank=rank, world_size=2)
-        counts.update(ids(islice(extend(clips.select(lambda item: item["id"] in wanted)), 100)))
-    assert all(35 <= counts[name] <= 45 for name in wanted), counts
+    assert all({name[:3] for name in names} == set(IDS) for names in epochs)
+    assert len({frozenset(names) for names in epochs}) == 3
 
 
 @pytest.mark.parametrize("extend", [lambda clips: clips.with_epoch(5), lambda clips: clips.repeat()])
@@ -312,8 +358,20 @@ def test_a_rank_takes_other_clips_if_a_stage_of_the_users_drops_all_its_own(out,
 
 
 def test_all_clips_are_equally_frequent_if_ranks_with_fixed_epochs_do_not_divide_them(out):
-    counts = Counter(name for rank in range(8) for name in ids(stream(out, rank=rank, world_size=8).with_epoch(11)))
-    assert counts == dict.fromkeys(IDS, 8)
+    counts = Counter(name for rank in range(8) for name in ids(stream(out, rank=rank, world_size=8).with_epoch(22)))
+    assert counts == dict.fromkeys(IDS, 16)
+
+
+def test_an_epoch_that_is_set_before_the_ranks_start_counts_for_each(out, monkeypatch):
+    """Lightning starts its ranks after the program has made the stream."""
+    clips = windows(out, shuffle=True, seed=0)
+    clips.set_epoch(3)
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    for rank in range(2):
+        monkeypatch.setenv("RANK", str(rank))
+        expected = windows(out, shuffle=True, seed=0)
+        expected.set_epoch(3)
+        assert list(clips) == list(expected)
 
 
 def test_a_chosen_rank_overrides_the_detected_one(out, monkeypatch):

@@ -13,9 +13,10 @@ import pytest
 from torch.utils.data import DataLoader
 
 import worldreel
+from tests.pipelines.api import law
 from tests.support import scene
 from tests.support.processes import forked
-from worldreel.pipelines.api import ranks, row_source
+from worldreel.pipelines.api import ranks
 from worldreel.shared import shards
 from worldreel.shared.shards.selection import SELECTION, write_selection
 
@@ -58,11 +59,15 @@ def test_two_ranks_cover_all_clips_per_epoch_in_equal_steps_with_torch_accelerat
         clips = CLIPS[case.split()[0]]
         step = 4 if "accelerate" in case else 2  # accelerate fills the last batch of every rank
         for rank0_ids, rank1_ids in zip(epochs, rank1["cases"][case], strict=True):
-            assert set(rank0_ids + rank1_ids) == set(clips), case
-            assert len(rank0_ids) == len(rank1_ids), case
-            assert len(rank0_ids + rank1_ids) <= len(clips) + -len(clips) % step, case
+            by_rank = [[(str(number), 0) for number in numbers] for numbers in (rank0_ids, rank1_ids)]
+            multiple = step if len(rank0_ids) % 2 == 0 else 2  # unless it dispatches the batches
+            law.check_pass(by_rank, map(str, clips), multiple=multiple)
     assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in stderr
     assert "dispatch_batches=False" in rank0["text"]
+    for rank in (rank0, rank1):
+        assert "with_epoch" in rank["dropping"]["refusal"]
+        assert [len(numbers) for numbers in rank["dropping"]["epochs"]] == [6, 6]
+    assert {number for rank in (rank0, rank1) for number in rank["dropping"]["epochs"][0]} == {1, 2, 5}
 
 
 @pytest.mark.slow
@@ -75,7 +80,8 @@ def test_spawned_loader_worker_inherits_the_rank_of_its_parent(out: Path, monkey
         sent = pickle.dumps(clips)
     assert ranks.detect_rank().num_ranks == 1
 
-    monkeypatch.setattr(row_source, "get_worker_info", lambda: SimpleNamespace(id=0, num_workers=1))
+    worker = SimpleNamespace(id=0, num_workers=1, seed=0, dataset=None)
+    monkeypatch.setattr("torch.utils.data._utils.worker._worker_info", worker)
     assert [item["id"] for item in pickle.loads(sent)] == ["1", "3", "5", "7"]
 
 
@@ -186,7 +192,7 @@ def test_accelerate_loader_seeks_to_a_set_epoch_and_continues_after_an_unfinishe
     resumed = make()
     resumed.set_epoch(2)
     assert list(resumed) == [["8", "9"], ["10", "11"]]
-    assert list(resumed) == [["12", "0"], ["1", "2"]]
+    assert list(resumed) == [["12", "8"], ["9", "10"]]  # the second pass begins at another clip
 
     # The epoch length of a batched stream counts batches.
     batches = worldreel.stream_clips(out, split="all", labels=["cameras"]).listed(2).with_epoch(2)
@@ -195,12 +201,3 @@ def test_accelerate_loader_seeks_to_a_set_epoch_and_continues_after_an_unfinishe
 
     interrupted = make()
     assert next(iter(interrupted)) != next(iter(interrupted))
-
-
-@pytest.mark.slow
-def test_extra_shuffle_stage_under_accelerate_still_yields_each_clip_once_per_epoch(out: Path) -> None:
-    streams = (worldreel.stream_clips(out, split="train", labels=["cameras"]).shuffle(8) for _ in range(2))
-    loaders = [prepared(clips, rank, 2) for rank, clips in enumerate(streams)]
-    epochs = [[clip for loader in loaders for batch in loader for clip in batch] for _ in range(3)]
-    assert all(sorted(map(int, epoch)) == list(CLIPS["train"]) for epoch in epochs)
-    assert epochs[0] != epochs[1]

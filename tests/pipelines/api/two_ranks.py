@@ -114,18 +114,29 @@ def refusal_of_text(out: str) -> str:
         return str(error)
 
 
+def drop_clips(out: str) -> dict[str, object]:
+    """Trains on a stream whose filter leaves the ranks unequally many clips, which needs `with_epoch`."""
+    clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True).select(lambda item: item["id"] in "125")
+    try:
+        refusal = str(len(list(clips)))
+    except InputError as error:
+        refusal = str(error)
+    return {"refusal": refusal, "epochs": plain(clips.with_epoch(6), batch_size=2)}
+
+
 def main(out: str, folder: str) -> None:
     """Runs every training loop on this rank, and writes the clips that it saw to `folder`/RANK.json."""
     torch.distributed.init_process_group("gloo", timeout=timedelta(seconds=300))
     torch.manual_seed(torch.distributed.get_rank())
 
+    dropping = drop_clips(out)
     epochs_by_case = {}
     for name, loop, dataset, options in cases(out):
         epochs_by_case[name] = loop(dataset, **options)
         # a rank with too few steps fails here, because the other one sends something of another size
         torch.distributed.all_reduce(torch.ones(64))
 
-    report = {"cases": epochs_by_case, "text": refusal_of_text(out)}
+    report = {"cases": epochs_by_case, "dropping": dropping, "text": refusal_of_text(out)}
     Path(folder, f"{os.environ['RANK']}.json").write_text(json.dumps(report))
     torch.distributed.barrier()
     torch.distributed.destroy_process_group()
