@@ -2,7 +2,7 @@
 
 import sys
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch.utils.data import IterableDataset, default_collate, get_worker_info
@@ -44,9 +44,10 @@ def find_running_loader() -> tuple[Any, Any]:
     from accelerate.state import GradientState
 
     loader = GradientState().active_dataloader
-    if loader is None or not isinstance(loader.dataset, IterableDataset):
+    dataset: Any = None if loader is None else loader.dataset
+    if not isinstance(dataset, IterableDataset):
         return None, None
-    return loader, loader.dataset.dataset if _is_shard(loader.dataset) else loader.dataset
+    return loader, cast(Any, dataset).dataset if _is_shard(dataset) else dataset
 
 
 def describe_loader(loader: Any) -> PreparedLoader:

@@ -175,9 +175,7 @@ class Iterators:
         """Raises InputError unless the iterator that was used last is the only one that a state could mean."""
         held = [iterator.progress for iterator in self._held]
         if any(other is not self.latest and other.epoch and not other.is_finished for other in held):
-            raise InputError(
-                f"several iterators read this stream, so its position is unclear. {SAVING_ADVICE}"
-            )
+            raise InputError(f"several iterators read this stream, so its position is unclear. {SAVING_ADVICE}")
         if self.latest and self.latest.epoch and not self.latest.is_finished and self.latest not in held:
             raise InputError(
                 "the stream's last iteration was left early, so it is unclear whether it was training or a preview. "

@@ -81,7 +81,8 @@ def test_the_state_of_another_split_is_refused_although_it_has_as_many_clips(out
     validation, test = (
         worldreel.stream_clips(out, split=split, labels=["cameras"]) for split in ("validation", "test")
     )
-    next(iter(validation))
+    items = iter(validation)
+    next(items)
     test.load_state_dict(validation.state_dict())
 
     with pytest.raises(InputError, match="saved with split='validation'"):

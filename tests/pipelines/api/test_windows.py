@@ -188,13 +188,15 @@ def test_under_accelerate_the_loaders_epoch_chooses_the_windows(out: Path) -> No
 
 
 def test_a_stream_with_a_fixed_epoch_length_changes_the_windows_after_each_pass(out: Path) -> None:
-    def list_starts(dataset: Any, epochs: int) -> list[int]:
-        return [int(item["source_frames"][0]) for item in read_epochs(dataset, epochs)]
-
-    expected = list_starts(worldreel.ClipDataset(out, **RANDOM), 2)
+    plain = worldreel.ClipDataset(out, **RANDOM)
+    first_pass, second_pass = read_starts(plain), read_starts(plain)
     resumed = worldreel.stream_clips(out, **RANDOM).with_epoch(4)
     resumed.set_epoch(1)
-    assert list_starts(resumed, 2) == expected[4:]
+
+    items = read_epochs(resumed, 2)
+
+    assert read_starts(items[:2]) == dict(list(first_pass.items())[4:])
+    assert read_starts(items[2:]) == second_pass
 
 
 @pytest.mark.parametrize("weights", [False, True])
