@@ -20,7 +20,7 @@ class StatedOrigins:
     """See `Cameras.focal_source`. If a file does not say, its focal length is another tool's estimate."""
     focal_rel_ci: float | None = None
     has_measured_depth: bool = True
-    """Whether measured meters vouch for the depth too. A network's depth that was fitted to measured poses has them."""
+    """False for estimated depth, which has measured meters too if it was fitted to measured poses."""
 
     @classmethod
     def parse(cls, uri: str, values: Mapping[str, Any]) -> "StatedOrigins":

@@ -10,6 +10,7 @@ import numpy as np
 
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion
+from worldreel.shared.origin import Origin
 
 FOLDER = Path(__file__).parent
 NAME = "golden-000000"
@@ -38,12 +39,13 @@ def clip(clip_id: str = "a1b2c3d4", *, frames: int = 9, height: int = 24, width:
         frames=np.arange(10, 10 + 3 * frames, 3),
         caption="A disc passes by.",
         licence="CC0-1.0",
-        depth=Depth(z=z, valid=~sky, metric=True, source="formula"),
+        depth=Depth(z=z, valid=~sky, metric=True, source="formula", origin=Origin.MEASURED),
         cameras=Cameras(
             world_from_cam=world_from_cam,
             intrinsics=np.tile([30.0, 30.5, width / 2, height / 2], (frames, 1)),
             metric=True,
             source="formula",
+            origin=Origin.MEASURED,
             degenerate="focal_weak",
             focal_source="prior",
             focal_rel_ci=0.2,

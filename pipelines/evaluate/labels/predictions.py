@@ -208,7 +208,7 @@ def _check_export(folder: str) -> bool:
 def _read_export(folder: str, is_stored_size: bool, sequences: Sequence[Any], truth: GroundTruth) -> Prediction:
     """Reads the exported npz files of one video. At another size than the clips', only the cameras can be scored."""
     source = sequences[0]["source"]
-    if any(sequence.get("scale_source") == "measured" for sequence in sequences):
+    if any(sequence.get("scale_source") == "measured" or sequence.get("has_measured_depth") for sequence in sequences):
         raise InputError(f"{folder}: the labels of {source} are imported measurements. {imported.REMEDY}")
 
     source_size = truth.find_size() if is_stored_size else None

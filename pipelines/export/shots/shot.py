@@ -203,10 +203,9 @@ class Shot:
     def origins(self) -> StatedOrigins:
         """What an import may assume about the focal length and the depth. The least reliable clip decides."""
         cameras = [clip.cameras for clip in self.clips(("cameras",), undistort=False) if clip.cameras is not None]
-        depths = (self.world.read(row, ("depth",)).depth for row in self.rows)
-        has_measured_depth = self.scale_source == "measured" and all(
-            depth is not None and depth.origin is not Origin.ESTIMATED and not depth.from_network for depth in depths
-        )
+        # Most clips have estimated cameras and guessed meters, and their depth need not be read.
+        may_be_measured = self.scale_source == "measured" or any(one.origin is not Origin.ESTIMATED for one in cameras)
+        has_measured_depth = may_be_measured and all(map(self._has_measured_depth, self.rows))
         if not cameras:
             return StatedOrigins(has_measured_depth=has_measured_depth)
 
@@ -214,6 +213,13 @@ class Shot:
         return StatedOrigins(
             focal_source=weakest.focal_source, focal_rel_ci=weakest.focal_rel_ci, has_measured_depth=has_measured_depth
         )
+
+    def _has_measured_depth(self, row: IndexRow) -> bool:
+        """Returns whether a clip's depth is ground truth, or was imported as a measurement and not corrected."""
+        depth = self.world.read(row, ("depth",)).depth
+        if depth is None or depth.origin is Origin.ESTIMATED:
+            return False
+        return depth.origin is Origin.MEASURED or (self.scale_source == "measured" and not depth.from_network)
 
     def clips(self, parts: Collection[str] | None = None, *, undistort: bool = True) -> Iterator[AnnotatedClip]:
         """Yields the shot's clips one at a time, in a common coordinate frame and with consistent instance IDs.

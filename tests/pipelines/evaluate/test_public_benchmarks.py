@@ -21,6 +21,7 @@ from worldreel.pipelines.evaluate.labels import by_protocol
 from worldreel.pipelines.evaluate.labels.run import evaluate_labels
 from worldreel.shared.clip import AnnotatedClip, Cameras, Depth, Motion
 from worldreel.shared.errors import InputError
+from worldreel.shared.origin import Origin
 from worldreel.shared.source_map import SourceMap
 
 START_S = 1305031229.5
@@ -152,7 +153,7 @@ def test_clips_of_different_scales_are_joined_and_their_export_scores_the_same(t
         poses = clip.cameras.world_from_cam.copy()
         poses[:, :3, 3] *= scale
         cameras = replace(clip.cameras, world_from_cam=poses, metric=False)
-        depth = replace(clip.depth, z=clip.depth.z * scale, metric=False)
+        depth = replace(clip.depth, z=clip.depth.z * scale, metric=False, origin=Origin.ESTIMATED)
         clips.append(clip.with_(id=f"clip{first}", source=str(source), cameras=cameras, depth=depth))
     run = write_run(tmp_path / "run", *clips)
     worldreel(
