@@ -470,8 +470,10 @@ def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[
             dtype = bool if field.name in ("dynamic", "valid", "visible", "scene_flow_valid") else np.float32
             arrays[field.name] = _zeros(metadata["shapes"][f"{label_name}.{field.name}"], dtype)
 
-    scalars = {name: tuple(value) if isinstance(value, list) else value for name, value in values.items()}
-    if issubclass(label_class, Scaled):
+    scalars: dict[str, Any] = {
+        name: tuple(value) if isinstance(value, list) else value for name, value in values.items()
+    }
+    if label_name in metadata["origins"]:
         scalars["origin"] = Origin(metadata["origins"][label_name])
     return label_class(**scalars | arrays)
 

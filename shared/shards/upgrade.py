@@ -137,7 +137,7 @@ def _infer_scale(metadata: Mapping[str, Any]) -> dict[str, Any]:
 def _mark_guessed_meters(table: pa.Table) -> pa.Table:
     """Gives the score `is_scale_guessed` to the rows of an index whose meters would be mistaken for measured ones."""
     name = SCORE + _GUESSED
-    guessed = table[name].to_pylist() if name in table.column_names else [None] * len(table)
+    guessed: list[float | None] = table[name].to_pylist() if name in table.column_names else [None] * len(table)
     suspects = [number for number, metric in enumerate(table["metric"].to_pylist()) if metric and not guessed[number]]
     if not suspects:
         return table

@@ -11,6 +11,7 @@ import yaml
 
 from tests.support.command import KNOWN_FOCAL, worldreel
 from worldreel.pipelines import recipes
+from worldreel.pipelines.export import descriptions
 from worldreel.shared import shards
 from worldreel.shared.shards.selection import read_selection
 
@@ -154,7 +155,11 @@ def test_export_publication_and_audit_of_an_earlier_release_can_be_repeated(rele
     dataset_folder = release / "out"
     (clip,) = shards.read_clips(dataset_folder)
 
-    worldreel("export", dataset_folder, "--format=npz", "--to", tmp_path / "exported", "--workers=1")
+    # An outdated export is left alone if it has the frames of the source video, which is not stored here.
+    record = json.loads((tmp_path / f"exported/exported/{clip.id}.json").read_text())
+    is_outdated = "focal_source" not in record["sequences"][0]
+    code = int(is_outdated and descriptions.has_source_frames(record))
+    worldreel("export", dataset_folder, "--format=npz", "--to", tmp_path / "exported", "--workers=1", code=code)
     worldreel("publish", dataset_folder, tmp_path / "published", "--workers=1")
     worldreel("publish", release / "run", tmp_path / "published-model")
     worldreel("evaluate", "audit", dataset_folder, tmp_path / "audit", "--repair", tmp_path / "repaired", "--workers=1")

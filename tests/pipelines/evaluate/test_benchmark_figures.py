@@ -32,6 +32,7 @@ from worldreel.shared import label_files, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import write_whole
+from worldreel.shared.origin import Origin
 from worldreel.shared.shards import codecs
 
 POSES = random_path(12)
@@ -113,7 +114,8 @@ def reversed_run(tmp_path: Path) -> Path:
     source = write_tum(tmp_path / "truth/desk", clip.cameras.world_from_cam)
     for image, frame in zip(sorted(source.iterdir()), clip.rgb[::-1]):
         files.image(image, frame)
-    estimates = {"cameras": replace(clip.cameras, metric=False), "depth": replace(clip.depth, metric=False)}
+    estimated = {"metric": False, "origin": Origin.ESTIMATED}
+    estimates = {"cameras": replace(clip.cameras, **estimated), "depth": replace(clip.depth, **estimated)}
     return Path(write_run(tmp_path / "run", clip.with_(source="desk.mp4", frames=np.arange(9), **estimates)))
 
 
