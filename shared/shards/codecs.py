@@ -19,6 +19,7 @@ Every decoder raises InputError, one sentence, for bytes that are not a member o
 """
 
 import io
+import itertools
 import json
 import math
 import sys
@@ -357,16 +358,16 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
             limits.check_video_size("the stored video", stream.codec_context.height, stream.codec_context.width)
             stream.codec_context.thread_count = 1
             stream.codec_context.options = {"err_detect": "explode"}
-            frames = [
+            frames = (
                 converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray()
                 for frame in container.decode(stream)
-            ]
+            )
+            if (first := next(frames, None)) is None:
+                raise InputError("the video has no frames")
+            # A list of the frames would double the memory.
+            return np.fromiter(itertools.chain([first], frames), np.dtype((np.uint8, first.shape)))
     except (av.FFmpegError, IndexError, OverflowError) as error:
         raise InputError(f"no video ({error})") from None
-
-    if not frames:
-        raise InputError("the video has no frames")
-    return np.stack(frames)
 
 
 def _rate(fps: float) -> Fraction:
