@@ -49,6 +49,7 @@ _NEVER_EXPECTED = {
     *("rigid_key_px", "rigid_outliers", "rigid_patches", "estimated_key_px", "edge_outliers", "scale_drift"),
     *("depth_ratio_4", "depth_ratio_8", "focal_rel_ci", "pose_anomaly", "pose_jerk", "motion_strength", "mask_lost"),
     *("sf_reproj_px", "sf_kept", "unseen_share", "size_error", "points_error", "travel_relief", "uncalibrated_travel"),
+    *(f"sf_model_{name}" for name in ("camera", "bias", "error", "size", "unearned")),
 }
 
 _ALSO_OVER_FOUR_FRAMES = ("sf_reproj_px", "sf_static", "size_error")

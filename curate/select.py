@@ -40,6 +40,7 @@ from .verdicts import (
     evidence,
     jitter,
     missing_scene_flow,
+    model_record,
     motion_filters,
     quality,
     removed_duplicates,
@@ -190,9 +191,10 @@ def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[st
     marks = successors.inherit_marks(dataset_folder, marks)
     lists = [successors.inherit_list(dataset_folder, listed) for listed in clip_lists.read(dataset_folder, recipe)]
     removed_originals = successors.inherit_originals(dataset_folder, removed_duplicates.read(dataset_folder))
+    record = model_record.ModelRecord(dataset_folder, recipe)
     for index in _rebatch(shards.iter_index(dataset_folder, columns)):
         timed_index = time_jumps.prepare(dataset_folder, index, marks, split=recipe.split_at_jumps)
-        judged = rules.judge(timed_index, recipe, marks, lists, removed_originals)
+        judged = rules.judge(record.add_to(timed_index), recipe, marks, lists, removed_originals)
         quality.reject_accumulated_errors(judged, recipe)
         time_jumps.reject(judged)
         yield judged
@@ -259,6 +261,7 @@ def _build_preliminary_rows(
         **_map_distinct_rows(_encode_label_exclusions, exclusion_columns.OF_LABELS, num_frames, excluded),
         **_map_distinct_rows(encode_regions, exclusion_columns.OF_REGIONS, *judged.regions.values()),
         **_map_distinct_rows(encode_untested, [CURATED.field("untested")], *untested.values()),
+        untested_weight=judged.table["untested_weight"],
         usable=judged.is_chosen,
         allowed=judged.is_allowed,
         unwanted=judged.is_unwanted,

@@ -79,7 +79,12 @@ _CHANGED_DEFAULTS: dict[str, dict[str, dict[str, float | None]]] = {
     "53de6f2": {"checks.degenerate.is_focal_weak": {"note_above": 0}, "checks.focal.fov_deg": {"flag_above": 100}},
     "5667d73": {},
     "a1270cd": {},
-    "7c6b4e7": {"checks.degenerate.is_tracking_lost": {"flag_above": 0, "fail_above": None}},
+    "7c6b4e7": {
+        "checks.degenerate.is_tracking_lost": {"flag_above": 0, "fail_above": None},
+        "checks.model_motion.sf_model_bias": {"fail_above": 0.3},
+        "checks.model_motion.sf_model_camera": {"fail_above": 0.3},
+        "checks.model_motion.sf_model_error": {"fail_above": 0.6},
+    },
 }
 """The releases that stored all options, oldest first. Each has the defaults that were changed after it, by group.
 

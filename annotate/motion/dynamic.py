@@ -111,7 +111,7 @@ class FindDynamic:
         overruled = attached if attached.any() else refuted
         if clip.raw_scene_flow is not None and clip.raw_scene_flow.z is not None:
             ids = None if instances is None else instances.ids
-            by_model = model_mask.derive(clip, clip.raw_scene_flow, dynamic | excluded, ids)
+            by_model = model_mask.derive(clip, clip.raw_scene_flow, dynamic, excluded, ids)
             dynamic = dynamic | (by_model.moving & ~excluded)
             doubtful = doubtful | by_model.doubtful
             overruled = overruled | by_model.moving

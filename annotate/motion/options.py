@@ -133,7 +133,7 @@ class Motion(Annotator):
                 *(f"sf_model_{name}" for name in ("error", "bias", "camera", "tested")),
             ),
             is_fallback=True,
-            version=7,
+            version=8,
             options=options("max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
         return (instances, dynamic, scene_flow) if has_detector else (dynamic, scene_flow)

@@ -141,7 +141,8 @@ def _follow_optical_flow(view: "View", mask: "Tensor") -> tuple["Tensor", "Tenso
 def _follow_scene_flow(view: "View") -> tuple["Tensor", "Tensor"]:
     """Does the same along a 4-D model's scene flow, which keeps the objects that the optical flow loses.
 
-    A point is judged if the next frame shows a surface at its depth, and is sure whether that surface moves.
+    A point is judged if the next frame shows a surface at its depth, and is sure whether that surface moves. A moving
+    point without a valid vector counts as steady, because a model's error says nothing against the mask.
     """
     import torch
 
@@ -164,7 +165,8 @@ def _follow_scene_flow(view: "View") -> tuple["Tensor", "Tensor"]:
     judged = is_visible & view.grid(motion.scene_flow_valid) & (view.z[:-1] > 0)
     if motion.unknown is not None:
         judged &= ~torch.from_numpy(motion.unknown[pixels]).any(0)
-    return torch.from_numpy(motion.dynamic_in_scene[pixels]), judged
+    is_unfollowed = view.grid(motion.dynamic_in_scene[:-1]) & ~view.grid(motion.scene_flow_valid)
+    return torch.from_numpy(motion.dynamic_in_scene[pixels]) | is_unfollowed, judged | is_unfollowed
 
 
 def _find_gaps(areas: np.ndarray) -> np.ndarray:

@@ -100,24 +100,38 @@ class SceneFlow(Check):
 
 
 class ModelMotion(Check):
-    """Checks the scene flow of a 4-D model, such as 4RC, against the video. Smaller errors than these thresholds
-    lower the training weight of the object that has them."""
+    """Checks the scene flow of a 4-D model, such as 4RC, against the video. An error costs only the model's own
+    vectors, so the clip stays kept. Errors below these thresholds lower the weight of the object that has them."""
 
     complaint: ClassVar[str] = "the 4-D model's scene flow contradicts the video"
     complaints_by_score: ClassVar = {
         "sf_model_bias": "the 4-D model's scene flow is too long, too short or reversed",
         "sf_model_camera": "the 4-D model's scene flow includes the camera's motion",
+        "sf_model_size": "the 4-D model's objects grow or shrink as they move",
+        "sf_model_unearned": "the 4-D model's scene flow is untested, and the model has not passed in other clips",
     }
     doubts: ClassVar = SCENE_FLOW
-    is_confidence: ClassVar[bool] = True
-    sf_model_camera: Thresholds | None = Thresholds(fail_above=0.3)
+    sf_model_camera: RegionThresholds | None = RegionThresholds(exclude_above=0.3)
     """The share of the camera's motion that the model's vectors show on the static scene, where they should be 0."""
-    sf_model_bias: Thresholds | None = Thresholds(fail_above=0.3)
-    """The share by which the vectors are longer or shorter, on average, than the motion that the video shows. It is
+    sf_model_bias: RegionThresholds | None = RegionThresholds(exclude_above=0.3)
+    """The share by which the vectors are longer or shorter, in the median, than the motion that the video shows. It is
     about 0.5 for halved vectors and 2 for reversed ones. Noise counts little."""
-    sf_model_error: Thresholds | None = Thresholds(fail_above=0.6)
+    sf_model_error: RegionThresholds | None = RegionThresholds(exclude_above=0.6)
     """The mean error of the vectors over four frames, as a share of their length. Predicting no motion gives 1.
     Only pixels whose colors the video finds again are tested."""
+    sf_model_size: RegionThresholds | None = RegionThresholds(exclude_above=0.7)
+    """The same as `body_size.size_error`. A model's noise also stretches an object, so only its confirmed vectors
+    count, and only their net change of size."""
+    sf_model_unearned: RegionThresholds | None = RegionThresholds(exclude_above=0.9)
+    """The share of the vectors that are untested and have no weight, because the same model did not pass in most of
+    its tested clips. `curate` computes it from the whole dataset folder, so it is not stored."""
+
+    @staticmethod
+    def measure(view: "View") -> dict[str, float]:
+        """Measures how much a model's vectors make its objects grow or shrink. `annotate` gives the other scores."""
+        if not (view.has_model_vectors and view.is_depth_estimated):
+            return {}
+        return _score_size_changes("sf_model_size", _with_confirmed_vectors(view.clip), net=True)
 
 
 class BodySize(FormerBodySize):
@@ -139,20 +153,11 @@ class BodySize(FormerBodySize):
     def measure(view: "View") -> dict[str, float]:
         """Estimates the error of each object's scene flow from how much that flow makes the object grow or shrink.
 
-        The error is relative to the object's motion. Clips with ground-truth depth get no score. A 4-D model's
-        noise also stretches an object, so only its confirmed vectors count, and only their net change of size.
+        The error is relative to the object's motion. Clips with ground-truth depth or a 4-D model get no score.
         """
-        if not view.is_depth_estimated:
+        if view.has_model_vectors or not view.is_depth_estimated:
             return {}
-        clip = _with_confirmed_vectors(view.clip)
-        scores = {}
-        for stride in SCENE_FLOW_STRIDES.values():
-            if changes := size_changes(clip, stride, net=view.has_model_vectors):
-                pixels, depth_motion_error, motion_length, z = np.transpose(list(changes.values()))
-                errors = depth_motion_error / (motion_length + stride * SIZE_NOISE * z)
-                measured = _score_instances_and_clip("size_error", changes, pixels, errors)
-                scores |= {name: max(error, scores.get(name, 0.0)) for name, error in measured.items()}
-        return scores
+        return _score_size_changes("size_error", view.clip, net=False)
 
 
 class UnseenMotion(Check):
@@ -179,6 +184,18 @@ class UnseenMotion(Check):
         return _score_instances_and_clip(
             "unseen_share", sums, pixels, (1 - 1 / gap) * unsteady / length.clip(min=1e-12)
         )
+
+
+def _score_size_changes(score: str, clip: AnnotatedClip, *, net: bool) -> dict[str, float]:
+    """Returns the errors of motion that the objects' changes of size imply: the worse over one and over four frames."""
+    scores = {}
+    for stride in SCENE_FLOW_STRIDES.values():
+        if changes := size_changes(clip, stride, net=net):
+            pixels, depth_motion_error, motion_length, z = np.transpose(list(changes.values()))
+            errors = depth_motion_error / (motion_length + stride * SIZE_NOISE * z)
+            measured = _score_instances_and_clip(score, changes, pixels, errors)
+            scores |= {name: max(error, scores.get(name, 0.0)) for name, error in measured.items()}
+    return scores
 
 
 def _with_confirmed_vectors(clip: AnnotatedClip) -> AnnotatedClip:

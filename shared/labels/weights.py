@@ -26,6 +26,10 @@ UNCERTAIN_SKY_CONFIDENCE = 1 / 32
 
 Shards store it exactly, and the confidences that come from a standard deviation are multiples of 1/16.
 """
+UNTESTED_CONFIDENCE = 1 / 32
+"""The confidence of scene flow that marks the vectors of a 4-D model which the video could not test."""
+MAX_UNTESTED_WEIGHT = 0.5
+"""The most weight that a model can earn for such vectors, because untested is not confirmed."""
 UNCONFIRMED_FLOW = 0.5
 """The loss weight of an object's estimated flow where its scene flow is invalid, as after a failed cycle check."""
 PARTS = frozenset({"overlay", "cameras", "depth", "motion.dynamic", "motion.sky", "motion.scene_flow_valid"})
@@ -53,6 +57,8 @@ class WindowExclusions:
     unsure_depth: bool = False
     """Whether depth of a low confidence is excluded."""
     pixels: PixelFilter = field(default_factory=PixelFilter)
+    untested_weight: float | None = None
+    """The weight that a 4-D model has earned for its untested vectors. With None, they keep their low confidence."""
 
     @classmethod
     def of(cls, exclusions: Collection[Exclusion], pixels: PixelFilter) -> "WindowExclusions":
@@ -97,7 +103,21 @@ def mark_invalid(clip: AnnotatedClip, exclusions: WindowExclusions) -> Annotated
         key_valid = None if key_valid is None else key_valid & usable[::KEY_STRIDE][:-1]
         valid = motion.scene_flow_valid & usable[:-1]
         clip = clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
-    return pixel_filter.apply(clip, exclusions.hard_filter)
+    return pixel_filter.apply(_without_unearned_vectors(clip, exclusions), exclusions.hard_filter)
+
+
+def _without_unearned_vectors(clip: AnnotatedClip, exclusions: WindowExclusions) -> AnnotatedClip:
+    """Returns the clip with a 4-D model's untested vectors marked as invalid, if they have earned no weight."""
+    motion = clip.motion
+    if motion is None or exclusions.untested_weight != 0:
+        return clip
+
+    valid, key_valid = motion.scene_flow_valid, motion.key_scene_flow_valid
+    if motion.scene_flow_confidence is not None:
+        valid = valid & (motion.scene_flow_confidence != UNTESTED_CONFIDENCE)
+    if key_valid is not None and motion.key_scene_flow_confidence is not None:
+        key_valid = key_valid & (motion.key_scene_flow_confidence != UNTESTED_CONFIDENCE)
+    return clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
 
 
 class SceneFlowWeights(NamedTuple):
@@ -252,12 +272,19 @@ class LabelWeights:
         along = self._weight_by_confidence(moving & ~self._exclusions.excluded_motion(motion, starts), starts)
 
         confidence = motion.scene_flow_confidence if stride == 1 else motion.key_scene_flow_confidence
-        if confidence is not None and self._exclusions.pixels.soft_weights:
-            across = np.minimum(across, confidence / np.float32(FULL_CONFIDENCE))
+        if confidence is not None:
+            across = np.minimum(across, self._weight_of_model_vectors(confidence))
             along = np.minimum(along, across)
 
         focal_weight = np.float32(self._focal_weight)
         return SceneFlowWeights(across=static + across * focal_weight, along=static + along * focal_weight)
+
+    def _weight_of_model_vectors(self, confidence: Weight) -> Weight:
+        """Weights a 4-D model's vectors by their confidence, and the untested ones by what the model has earned."""
+        weight = confidence / np.float32(FULL_CONFIDENCE)
+        if self._exclusions.untested_weight is not None:
+            weight[confidence == UNTESTED_CONFIDENCE] = self._exclusions.untested_weight
+        return weight if self._exclusions.pixels.soft_weights else (weight > 0).astype(np.float32)
 
     @property
     def has_object_motion(self) -> bool:

@@ -29,7 +29,9 @@ OF_REGIONS = pa.schema(
         ("behind_scene", pa.bool_()),  # whether the moving pixels that lie behind the static scene are excluded
     ]
 )
-NAMES = (*OF_LABELS.names, *OF_REGIONS.names)
+UNTESTED_WEIGHT = pa.field("untested_weight", pa.float32())
+"""The weight that a 4-D model has earned for the vectors which the video could not test. Null without such a model."""
+NAMES = (*OF_LABELS.names, *OF_REGIONS.names, UNTESTED_WEIGHT.name)
 SUMMARY = "trusted"
 """The only column that `unusable_labels` and `map_unusable_labels` need."""
 _EVERY_INSTANCE = -1
@@ -128,7 +130,8 @@ def for_index_row(row: ClipRow, *, all_instances: bool) -> dict[str, Any]:
     columns = {name: row.get(name) for name in OF_REGIONS.names}
     if all_instances:
         columns["doubted_instances"] = [_EVERY_INSTANCE]
-    return {name: value for name, value in columns.items() if value}
+    unearned = {UNTESTED_WEIGHT.name: 0.0} if row.get("untested_weight") == 0 else {}
+    return {name: value for name, value in columns.items() if value} | unearned
 
 
 def fingerprints(batch: pa.RecordBatch) -> pa.Array:
@@ -158,17 +161,20 @@ def fingerprints(batch: pa.RecordBatch) -> pa.Array:
 def further_fingerprints(batch: pa.RecordBatch, *, soft_weights: bool, partial_clips: bool) -> list[str]:
     """Summarizes for each clip the exclusions that affect training, but that `fingerprints` leaves out.
 
-    These are the labels of kept clips, unsure depth unless training has `soft_weights`, and the frames that passed
-    curation unless it has `partial_clips`. Checkpoints store a hash of these strings too.
+    These are the labels of kept clips, the weight of untested vectors, unsure depth unless training has `soft_weights`,
+    and the frames that passed curation unless it has `partial_clips`. Checkpoints store a hash of these strings too.
     """
 
     def fingerprint(row: ColumnValues) -> str:
-        depth = "doubted_depth" if row.get("doubted_depth") and not soft_weights else ""
+        pixels = "doubted_depth" if row.get("doubted_depth") and not soft_weights else ""
+        if row.get("untested_weight") is not None:
+            pixels += f"untested_weight={row['untested_weight']}"
         if row["keep"]:
-            return f"{depth} {_fingerprint_labels(row) if unusable_labels(row) else ''}"
-        return f"{depth} {'' if partial_clips else row.get('kept_frames')}{row.get('jumps') or ''}"
+            return f"{pixels} {_fingerprint_labels(row) if unusable_labels(row) else ''}"
+        return f"{pixels} {'' if partial_clips else row.get('kept_frames')}{row.get('jumps') or ''}"
 
-    return map_rows(batch, ("keep", "kept_frames", "jumps", "doubted_depth", *OF_LABELS.names), fingerprint)
+    names = ("keep", "kept_frames", "jumps", "doubted_depth", UNTESTED_WEIGHT.name, *OF_LABELS.names)
+    return map_rows(batch, names, fingerprint)
 
 
 def _fingerprint_labels(row: ColumnValues) -> str:

@@ -59,7 +59,8 @@ def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
 def exclusions_in(row: ClipRow, window: Frames, pixels: PixelFilter = NO_EXCLUSIONS.pixels) -> WindowExclusions:
     """Collects the labels, objects and pixels that curation has excluded anywhere in a frame range of a clip."""
     exclusions = [exclusion for exclusion in exclusion_columns.decode(row) if exclusion.touches(window)]
-    return WindowExclusions.of(exclusions, pixel_filter_of(row, pixels))
+    grouped = WindowExclusions.of(exclusions, pixel_filter_of(row, pixels))
+    return replace(grouped, untested_weight=row.get("untested_weight"))
 
 
 def pixel_filter_of(row: ClipRow, pixels: PixelFilter) -> PixelFilter:

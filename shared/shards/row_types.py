@@ -94,6 +94,7 @@ class SelectionRow(_CommonColumns):
     doubted_instances: NotRequired[list[int]]
     doubted_depth: NotRequired[bool]
     behind_scene: NotRequired[bool]
+    untested_weight: NotRequired[float | None]
     split_key: NotRequired[int]
     shard_version: NotRequired[str]
 

@@ -95,6 +95,7 @@ USABILITY = pa.schema(
         ("untested", pa.list_(pa.string())),  # the labels that nothing in the clip could test
         *exclusion_columns.OF_LABELS,
         *exclusion_columns.OF_REGIONS,
+        exclusion_columns.UNTESTED_WEIGHT,
     ]
 )
 """What can be used of each clip, and its quality."""

@@ -6,6 +6,7 @@ counts, and try other thresholds without a shard.
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -88,9 +89,10 @@ def count(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -> ClipCo
     if motion is None or not motion.dynamic.any():
         return counts
 
-    without_filter = LabelWeights(clip, WindowExclusions(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
-    with_filter = LabelWeights(clip, WindowExclusions(pixels=pixels))
-    with_occlusion = LabelWeights(mark_behind_scene(clip, row), WindowExclusions(pixels=pixel_filter_of(row, pixels)))
+    only_pixels = partial(WindowExclusions, untested_weight=row.get("untested_weight"))
+    without_filter = LabelWeights(clip, only_pixels(pixels=PixelFilter(soft_weights=pixels.soft_weights)))
+    with_filter = LabelWeights(clip, only_pixels(pixels=pixels))
+    with_occlusion = LabelWeights(mark_behind_scene(clip, row), only_pixels(pixels=pixel_filter_of(row, pixels)))
     for name, target in TARGETS.items():
         weighted = target.weigh(without_filter) >= MIN_WEIGHT
         filtered = target.weigh(with_filter) >= MIN_WEIGHT if pixels.parts else weighted

@@ -59,18 +59,21 @@ def _score(
 ) -> dict[str, float]:
     """Returns the scores by which `curate` judges the model's vectors.
 
-    A mistake of convention counts over one frame as over four. Noise counts only over four frames, which training
-    uses, because a good model's noise can exceed the motion between adjacent frames.
+    A wrong length counts over one frame as over four. The other errors count only over four frames, which training
+    uses, because a good model's error can exceed the motion between adjacent frames.
     """
-    camera_shares = [camera_motion.measure_share(clip, model.vectors, model.valid, 1)]
-    if model.key_vectors is not None and model.key_valid is not None:
-        camera_shares.append(camera_motion.measure_share(clip, model.key_vectors, model.key_valid, KEY_STRIDE))
+    if of_steps.tested_share is None and of_key_steps.tested_share is None:  # no vector of the model is stored
+        return {}
+    if model.key_vectors is not None and model.key_valid is not None and model.key_valid.any():
+        camera_share = camera_motion.measure_share(clip, model.key_vectors, model.key_valid, KEY_STRIDE)
+    else:
+        camera_share = camera_motion.measure_share(clip, model.vectors, model.valid, 1)
 
     measured = {
         "sf_model_error": [of_key_steps.error],
-        "sf_model_tested": [of_key_steps.tested_share],
+        "sf_model_tested": [of_key_steps.tested_share or 0.0],
         "sf_model_bias": [of_steps.bias, of_key_steps.bias],
-        "sf_model_camera": camera_shares,
+        "sf_model_camera": [camera_share],
     }
     known = {name: [value for value in values if value is not None] for name, values in measured.items()}
     return {name: max(values) for name, values in known.items() if values}

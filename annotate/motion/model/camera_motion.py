@@ -45,7 +45,7 @@ def measure_share(
     noise = _mean_length(given - causes @ factors)
     harmless = max(noise, HARMLESS_SHARE * _measure_object_motion(clip, vectors, valid, stride))
     sizes = _mean_length(causes)
-    return float((np.abs(factors).clip(max=1) * sizes / (sizes + harmless + MIN_CAMERA_MOTION * stride)).max())
+    return float((factors.clip(0, 1) * sizes / (sizes + harmless + MIN_CAMERA_MOTION * stride)).max())
 
 
 def _measure_object_motion(clip: AnnotatedClip, vectors: np.ndarray, valid: np.ndarray, stride: int) -> float:

@@ -2,10 +2,10 @@
 
 Our own scene flow agrees with our optical flow by construction. A model's is independent, so it disagrees a little,
 and sometimes the optical flow is the wrong one. The colors therefore decide which of several candidates shows where a
-pixel really goes. On a plain object, only the test of `outlines` can.
+pixel really goes. Where none fits, as on a plain object, the pixel is untested.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import numpy as np
 from jaxtyping import Bool, Float, Float32
@@ -13,10 +13,7 @@ from jaxtyping import Bool, Float, Float32
 from ....shared.clip import AnnotatedClip, Flow
 from . import matching, regions
 from .frame_pair import FramePair, Pixels, Positions, centers
-from .outlines import WRONG_FACTORS
 
-DEPTH_NOISE = 0.02
-"""How much a good model's depth of an object varies between frames, as a share of that depth."""
 MIN_TESTED_SHARE = 0.1
 """An object or a clip counts as tested if this share of its pixels is. Fewer may match by chance."""
 
@@ -31,10 +28,11 @@ class PixelTests:
     objects: np.ndarray
     """The number of each pixel's object."""
     is_tested: Bool[np.ndarray, " N"]
+    beats_standing_still: Bool[np.ndarray, " N"]
+    """Whether the vectors of the pixel's object explain the later frame clearly better than no motion does."""
     predicted: Float[np.ndarray, "N 3"]
     observed: Float[np.ndarray, "N 3"]
     """The motion that the video shows. It is meaningless at untested pixels."""
-    depth_noise_px: float
 
     @property
     def length_px(self) -> Float[np.ndarray, " N"]:
@@ -44,17 +42,8 @@ class PixelTests:
 
     @property
     def error_px(self) -> Float[np.ndarray, " N"]:
-        """By how much each vector misses, beyond the noise of the depth maps. It is 0 at untested pixels."""
-        misses = self.predicted - self.observed
-        in_image = np.linalg.norm(misses[:, :2], axis=-1)
-        in_depth = (np.abs(misses[:, 2]) - self.depth_noise_px).clip(min=0)
-        return np.hypot(in_image, in_depth).clip(max=2 * self.length_px) * self.is_tested
-
-    def with_correction(self, factor: float) -> "PixelTests":
-        """Takes this multiple of the vectors for the observed motion of the objects that the colors could not test."""
-        is_plain = (regions.average(self.is_tested, self.objects) < MIN_TESTED_SHARE)[self.objects]
-        observed = np.where(is_plain[:, None], factor * self.predicted, self.observed)
-        return replace(self, is_tested=self.is_tested | is_plain, observed=observed)
+        """By how much each vector misses. It is 0 at untested pixels."""
+        return np.linalg.norm(self.predicted - self.observed, axis=-1).clip(max=2 * self.length_px) * self.is_tested
 
 
 def collect(clip: AnnotatedClip, flow: Flow, n: int, pixels: Pixels, vectors: Float32[np.ndarray, "N 3"]) -> PixelTests:
@@ -69,40 +58,30 @@ def collect(clip: AnnotatedClip, flow: Flow, n: int, pixels: Pixels, vectors: Fl
 
     points = pair.unproject(pixels)
     in_camera = vectors @ clip.cameras.world_from_cam[start, :3, :3]
-    static, moved, *multiples = (pair.project(points + factor * in_camera) for factor in (0, 1, *WRONG_FACTORS))
-    candidates = [moved[0], centers(pixels) + flow.forward[n][pixels], *(uv for uv, _ in multiples)]
+    static, moved = pair.project(points), pair.project(points + in_camera)
+    candidates = [moved[0], centers(pixels) + flow.forward[n][pixels]]
     if flow.stride > 1:  # small steps keep an object that one large step loses
         candidates.append(_follow_flow(clip.flow.forward[pair.start : pair.end], pair, pixels))
     observed_uv, is_tested = _choose_by_color(pair, pixels, objects, candidates)
 
-    focal_px = clip.cameras.intrinsics[pair.end, 0]
-    px_per_depth = focal_px / points[:, 2]
-    predicted = np.column_stack((moved[0] - static[0], px_per_depth * (moved[1] - static[1])))
+    # The depth maps contradict a vector only beyond their own noise.
+    later_z = pair.z[pair.end][pair.nearest_pixels(observed_uv)]
+    noise = regions.DEPTH_NOISE * later_z
+    observed_z = np.where(later_z > 0, moved[1].clip(later_z - noise, later_z + noise), moved[1])
+
+    px_per_depth = clip.cameras.intrinsics[pair.end, 0] / points[:, 2]
+    predicted, observed = (
+        np.column_stack((uv - static[0], px_per_depth * (z - static[1])))
+        for uv, z in (moved, (observed_uv, observed_z))
+    )
+    ratios = regions.compare_with_standing_still(pair, pixels, in_camera, objects)
     return PixelTests(
         objects=objects,
         is_tested=is_tested & pair.is_inside(observed_uv),
+        beats_standing_still=(ratios > regions.CONFIRMED_RATIO)[objects],
         predicted=predicted,
-        observed=_add_motion_in_depth(pair, observed_uv, static, px_per_depth, predicted),
-        depth_noise_px=float(focal_px * DEPTH_NOISE),
+        observed=observed,
     )
-
-
-def _add_motion_in_depth(
-    pair: FramePair,
-    observed_uv: Positions,
-    static: tuple[Positions, np.ndarray],
-    px_per_depth: Float[np.ndarray, " N"],
-    predicted: Float[np.ndarray, "N 3"],
-) -> Float[np.ndarray, "N 3"]:
-    """Returns the observed motion, with the change of depth that the depth maps show at the observed positions."""
-    static_uv, static_z = static
-    in_image = observed_uv - static_uv
-    observed_z = pair.z[pair.end][pair.nearest_pixels(observed_uv)]
-    in_depth = np.where(observed_z > 0, px_per_depth * (observed_z - static_z), predicted[:, 2])
-
-    # At an outline, the depth may be that of another surface.
-    largest = 3 * np.maximum(np.linalg.norm(predicted, axis=-1), np.linalg.norm(in_image, axis=-1))
-    return np.column_stack((in_image, in_depth.clip(-largest, largest)))
 
 
 def _follow_flow(steps: Float32[np.ndarray, "S H W 2"], pair: FramePair, pixels: Pixels) -> Positions:

@@ -1,10 +1,11 @@
 """Derives a motion mask from a model's vectors.
 
-A region moves if its vectors stand out from the noise, and the video does not speak against them. This needs no
-texture, and no motion in the image, so it also finds a plain object and one that the camera follows.
+A region moves if its vectors stand out from the noise, and the video confirms them. If the video cannot tell, it is in
+doubt. An outline is evidence enough, so this also finds a plain object and one that the camera follows.
 """
 
 from dataclasses import replace
+from itertools import pairwise
 from typing import NamedTuple
 
 import cv2
@@ -42,10 +43,12 @@ class ModelMasks(NamedTuple):
     doubtful: Masks
 
 
-def derive(clip: AnnotatedClip, model: RawSceneFlow, not_static: Masks, ids: InstanceIds | None) -> ModelMasks:
+def derive(
+    clip: AnnotatedClip, model: RawSceneFlow, dynamic: Masks, excluded: Masks, ids: InstanceIds | None
+) -> ModelMasks:
     """Finds what a model's vectors move. The instances of `ids` move as a whole.
 
-    `not_static` marks what other evidence keeps out of the static scene, on which the noise is measured.
+    `dynamic` marks what other evidence moves, and `excluded` the sky and overlays. The noise is measured on the rest.
     """
     assert model.z is not None
     assert clip.cameras is not None
@@ -54,6 +57,7 @@ def derive(clip: AnnotatedClip, model: RawSceneFlow, not_static: Masks, ids: Ins
     if model.key_vectors is not None and model.key_valid is not None:
         steps[KEY_STRIDE] = model.key_vectors, model.key_valid
 
+    not_static = dynamic | excluded
     significance = {}
     may_move = not_static.copy()
     for stride, (vectors, valid) in steps.items():
@@ -70,7 +74,14 @@ def derive(clip: AnnotatedClip, model: RawSceneFlow, not_static: Masks, ids: Ins
         for n, frame_significance in enumerate(significance[stride]):
             pair = FramePair(rgb=clip.rgb, z=model.z, cameras=cameras, start=n * stride, end=(n + 1) * stride)
             _mark_frames_of_pair(masks, pair, vectors[n], frame_significance, has_steps)
-    return masks if ids is None else masks._replace(moving=_add_whole_instances(masks.moving, ids))
+
+    # A surface that moves in one frame is not called static in the next, so that the masks do not flicker.
+    moving = masks.moving if ids is None else _add_whole_instances(masks.moving, ids)
+    no_motion = np.zeros_like(model.vectors[0])
+    for start, end in (*pairwise(range(len(clip.rgb))), *pairwise(reversed(range(len(clip.rgb))))):
+        pair = FramePair(rgb=clip.rgb, z=model.z, cameras=cameras, start=start, end=end)
+        masks.doubtful[end] |= _carry(pair, (moving[start] | dynamic[start]) & (model.z[start] > 0), no_motion, 0)[0]
+    return masks._replace(moving=moving)
 
 
 def _mark_frames_of_pair(
@@ -82,12 +93,8 @@ def _mark_frames_of_pair(
 ) -> None:
     """Adds what one map of vectors moves to the masks of its own frame, and of the frames up to its end."""
     z = pair.z[pair.start]
-    stands_out = significance > MOVING_SIGMAS
-
-    # Along a depth edge, a thin or distant object cannot be told from a network's noise.
-    masks.doubtful[pair.start] |= stands_out & regions.near_depth_edge(z)
-
-    moving = regions.keep_plausible(pair, stands_out, vectors)
+    moving, unrefuted = regions.judge(pair, significance > MOVING_SIGMAS, vectors)
+    masks.doubtful[pair.start] |= unrefuted
     if not moving.any():
         return
     newly_found = regions.keep_new(moving, masks.moving[pair.start])

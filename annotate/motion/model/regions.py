@@ -1,4 +1,4 @@
-"""Judges the connected regions of a mask, so that a blob of noise is not taken for a moving object."""
+"""Judges the connected regions of a mask by whether their vectors explain the later frame better than no motion."""
 
 import cv2
 import numpy as np
@@ -17,31 +17,23 @@ REFUTED_RATIO = 0.5
 """Below this ratio, the video refutes the region."""
 COLOR_NOISE = 2.0
 """The error of colors, in 8-bit levels, below which one hypothesis cannot fit better than another."""
-DEPTH_NOISE = 0.002
-"""The same for depth, as a share of the depth."""
+DEPTH_NOISE = 0.02
+"""How much a good model's depth of an object varies between frames, as a share of that depth."""
 MAX_DEPTH_ERROR = 0.06
 """A point that misses a surface by this share of its depth is on another one. A larger miss says no more."""
-MIN_OUTLINED_SHARE = 0.5
-"""A region has the outline of an object if this share of its boundary lies in front of what surrounds it."""
-MAX_EDGE_SHARE = 0.8
-"""A region is only a seam if more than this share of it lies within three pixels of a depth edge."""
 _EDGE_WINDOW = np.ones((7, 7), np.uint8)
 """A model's vectors and its depth may end a few pixels apart."""
 
 
-def keep_plausible(pair: FramePair, mask: Mask, vectors: Float32[np.ndarray, "H W 3"]) -> Mask:
-    """Keeps the regions whose motion the video confirms, and those that look like an object unless it refutes them.
-
-    Noise fades out over a continuous surface, whereas an object's vectors end where its depth does.
-    """
+def judge(pair: FramePair, mask: Mask, vectors: Float32[np.ndarray, "H W 3"]) -> tuple[Mask, Mask]:
+    """Returns the regions of a mask whose motion the video confirms, and those whose motion it does not refute."""
     mask = _drop_resting_pixels(pair, _drop_halo(mask, pair.z[pair.start]), vectors)
     if not mask.any():
-        return mask
+        return mask, mask
     regions = number(mask)
     pixels = pixels_of(mask)
-    ratios = _compare_with_standing_still(pair, pixels, vectors[pixels], regions[pixels])
-    is_kept = (ratios > CONFIRMED_RATIO) | (_look_like_objects(regions, pair.z[pair.start]) & (ratios > REFUTED_RATIO))
-    return mask & is_kept[regions]
+    ratios = compare_with_standing_still(pair, pixels, vectors[pixels], regions[pixels])[regions]
+    return mask & (ratios > CONFIRMED_RATIO), mask & (ratios > REFUTED_RATIO)
 
 
 def keep_new(mask: Mask, known: Mask) -> Mask:
@@ -71,47 +63,40 @@ def _drop_resting_pixels(pair: FramePair, mask: Mask, vectors: Float32[np.ndarra
     return remaining
 
 
-def _compare_with_standing_still(
+def compare_with_standing_still(
     pair: FramePair, pixels: Pixels, vectors: Float[np.ndarray, "N 3"], regions: Int32[np.ndarray, " N"]
 ) -> Float[np.ndarray, " R"]:
     """Returns for each region how many times worse the later frame's colors and depths fit it if it does not move."""
     points = pair.unproject(pixels)
-    if_static, if_moved = pair.project(points), pair.project(points + vectors)
-    is_judged = pair.is_inside(if_static[0]) & pair.is_inside(if_moved[0])
+    static_colors, static_depths, is_place_seen = _measure_errors(pair, pixels, points)
+    moved_colors, moved_depths, is_end_seen = _measure_errors(pair, pixels, points + vectors)
 
-    def measure_error(uv: np.ndarray, z: np.ndarray) -> np.ndarray:
-        color_errors = np.sqrt(pair.color_errors(pixels, uv))
-        depth_errors = np.abs(pair.z[pair.end][pair.nearest_pixels(uv)] - z) / points[:, 2]
-        color_error = average(color_errors, regions, is_judged) + COLOR_NOISE
-        depth_error = average(depth_errors.clip(max=MAX_DEPTH_ERROR), regions, is_judged) + DEPTH_NOISE
-        return color_error * depth_error
+    # Nothing contradicts a point that moves out of sight, so it only counts whether it has left its place.
+    vanishes = is_place_seen & ~is_end_seen
+    moved_colors = np.where(vanishes, static_colors, moved_colors)
+    moved_depths = np.where(vanishes, 0, moved_depths)
 
-    return measure_error(*if_static) / measure_error(*if_moved)
-
-
-def _look_like_objects(regions: Int32[np.ndarray, "H W"], z: Float32[np.ndarray, "H W"]) -> Bool[np.ndarray, " R"]:
-    """Marks the regions around which the depth steps back or the sky begins, unless they are a seam along that edge."""
-    is_inside = regions > 0
-    is_boundary = is_inside & (cv2.erode(is_inside.view(np.uint8), np.ones((3, 3), np.uint8)) == 0)
-
-    known_z = _with_far_sky(z)
-    nearest_inside = cv2.erode(np.where(is_inside, known_z, np.inf), _EDGE_WINDOW)
-    farthest_outside = cv2.dilate(known_z * ~is_inside, _EDGE_WINDOW)
-    is_step = farthest_outside / STEP_RATIO > nearest_inside
-    is_outlined = average(is_step.ravel(), regions.ravel(), is_boundary.ravel()) >= MIN_OUTLINED_SHARE
-
-    # Networks are noisiest along depth edges, so a region must also have an interior.
-    return is_outlined & (average(near_depth_edge(z).ravel(), regions.ravel()) < MAX_EDGE_SHARE)
+    is_judged = pair.is_inside(pair.project(points)[0])
+    color_ratios, depth_ratios = (
+        (average(static, regions, is_judged) + noise) / (average(moved, regions, is_judged) + noise)
+        for static, moved, noise in (
+            (static_colors, moved_colors, COLOR_NOISE),
+            (static_depths, moved_depths, DEPTH_NOISE),
+        )
+    )
+    return color_ratios * depth_ratios
 
 
-def near_depth_edge(z: Float32[np.ndarray, "H W"]) -> Mask:
-    """Marks the pixels within three pixels of a step in depth, or of the sky."""
-    known_z = _with_far_sky(z)
-    return cv2.dilate(known_z, _EDGE_WINDOW) / STEP_RATIO > cv2.erode(known_z, _EDGE_WINDOW)
-
-
-def _with_far_sky(z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
-    return np.where(z > 0, z, np.finfo(np.float32).max)
+def _measure_errors(
+    pair: FramePair, pixels: Pixels, points: Float[np.ndarray, "N 3"]
+) -> tuple[Float[np.ndarray, " N"], Float[np.ndarray, " N"], Bool[np.ndarray, " N"]]:
+    """Returns the color and depth errors if the pixels are at `points` in the later frame, and which are in sight."""
+    uv, z = pair.project(points)
+    later_z = pair.z[pair.end][pair.nearest_pixels(uv)]
+    depth_errors = (later_z - z) / pair.z[pair.start][pixels]
+    is_hidden = (later_z > 0) & (depth_errors < -MAX_DEPTH_ERROR)
+    color_errors = np.sqrt(pair.color_errors(pixels, uv))
+    return color_errors, np.abs(depth_errors).clip(max=MAX_DEPTH_ERROR), pair.is_inside(uv) & ~is_hidden
 
 
 def number(mask: Mask) -> Int32[np.ndarray, "H W"]:

@@ -167,7 +167,7 @@ def test_wrong_scene_flow_over_four_frames_is_excluded_although_the_steps_are_ex
 
     verdicts = curation.judge(label_externally(tmp_path, truth, arrays).scores)
 
-    assert verdicts["model_motion"][0] == "fail"
+    assert verdicts["model_motion"][0] == "pass", "it excludes the vectors, and keeps the clip"
 
 
 def test_wrong_motion_along_the_ray_over_four_frames_changes_the_size(truth):

@@ -7,102 +7,81 @@ import pytest
 
 from tests.support import jointed, model_vectors
 from tests.support.model_vectors import Errors
-from worldreel.annotate.motion.model import camera_motion, confidence, evidence, outlines, regions
+from worldreel.annotate.motion.model import camera_motion, confidence, evidence, regions
 from worldreel.annotate.motion.model.frame_pair import FramePair
 from worldreel.curate import measure
 from worldreel.shared.clip import Cameras
+from worldreel.shared.labels.weights import UNTESTED_CONFIDENCE
 
 
 def render(action="walks", camera="traveling"):
     return jointed.scene(0, action=action, camera=camera, frames=9, height=128, width=192).clip
 
 
-def find_correction(clip, vectors, stride=4):
-    return outlines.find_correction(clip, stride, vectors, clip.motion.dynamic[:-stride:stride])
+def judge(truth, vectors):
+    return confidence.judge(truth, truth.flow, vectors.astype(np.float32), truth.motion.dynamic[:-1])
 
 
-@pytest.mark.parametrize("factor", [0.25, 0.5, 2, 4, -1, 10, 100, 1000])
-def test_outlines_reveal_the_factor_of_noisy_vectors(factor):
+@pytest.mark.parametrize("factor", [0.5, 1, 1.5, -1])
+def test_bias_is_the_wrong_factor_of_noisy_vectors(factor):
     truth = render()
-    vectors = model_vectors.predict(truth, Errors(factor=factor, noise=0.1))
+    vectors = model_vectors.predict(truth, Errors(factor=factor, noise=0.1))["scene_flow"]
 
-    assert find_correction(truth, vectors["scene_flow"], stride=1) == 1 / factor
+    assert judge(truth, vectors).bias == pytest.approx(abs(factor - 1), abs=0.1)
 
 
-def test_vectors_that_end_in_empty_space_are_useless():
+def test_pixels_that_stand_still_do_not_test_a_model():
     truth = render()
+    wall = np.zeros_like(truth.motion.dynamic)
+    wall[:, :30] = True
+    clip = truth.with_(motion=replace(truth.motion, dynamic=wall & ~truth.motion.dynamic))
 
-    assert find_correction(truth, truth.motion.key_scene_flow[..., [1, 0, 2]]) == 0
+    findings = judge(clip, np.zeros_like(truth.motion.scene_flow))
 
-
-@pytest.mark.parametrize(("vector", "correction"), [((1, 0.35, 0), None), ((1, 1, 0), 0), ((2, 0.4, 0), 0)])
-def test_vectors_may_miss_a_small_fast_ball_only_by_a_good_models_error(vector, correction):
-    room = render(camera="fixed")
-    rows, columns = np.indices(room.shape[1:])
-    step_px = 6
-    is_ball = np.stack([np.hypot(rows - 64, columns - 40 - step_px * t) < 4 for t in range(9)])
-    z = np.where(is_ball, np.float32(4), np.float32(8))
-    clip = room.with_(depth=replace(room.depth, z=z), motion=replace(room.motion, dynamic=is_ball))
-    length_m = 4 * step_px * 4 / room.cameras.intrinsics[0, 0]
-    vectors = np.full((2, *room.shape[1:], 3), length_m * np.array(vector), np.float32)
-
-    assert find_correction(clip, vectors) == correction
+    assert findings.tested_share < 0.01
+    assert findings.error is None
 
 
-def test_outlines_are_tested_along_the_cameras_axes():
-    truth = render()
-    turn = np.diag(np.float32([-1, 1, -1, 1]))
-    cameras = replace(truth.cameras, world_from_cam=turn @ truth.cameras.world_from_cam)
-
-    assert find_correction(truth.with_(cameras=cameras), truth.motion.key_scene_flow @ turn[:3, :3]) is None
-
-
-def test_correction_leaves_the_objects_alone_that_the_colors_have_tested():
-    is_textured = np.array([True, False])
-    motion = np.ones((2, 3))
+@pytest.mark.parametrize(
+    ("error_px", "beats_standing_still", "expected"),
+    [(0, True, [1, UNTESTED_CONFIDENCE]), (7, True, [0.125, 0.125]), (0, False, [1, 0])],
+)
+def test_untested_pixel_is_never_better_than_the_tested_ones_of_its_object(error_px, beats_standing_still, expected):
+    predicted = np.tile((10.0, 0, 0), (2, 1))
     tests = evidence.PixelTests(
-        objects=np.array([1, 2]), is_tested=is_textured, predicted=motion, observed=motion, depth_noise_px=0
+        objects=np.array([1, 1]),
+        is_tested=np.array([True, False]),
+        beats_standing_still=np.full(2, beats_standing_still),
+        predicted=predicted,
+        observed=predicted - (error_px, 0, 0),
     )
 
-    assert (tests.with_correction(-1).error_px > 0).tolist() == [False, True]
+    assert confidence._rate_pixels(tests, noise_px=0.1).tolist() == expected
 
 
-@pytest.mark.parametrize("action", jointed.ACTIONS)
-def test_noise_and_flickering_depth_are_no_mistake(action):
-    truth = render(action)
-    vectors = model_vectors.predict(truth, Errors(noise=0.3))
-    flicker = 1 + 0.02 * (-1) ** np.arange(9)[:, None, None] * truth.motion.dynamic
-    clip = truth.with_(depth=replace(truth.depth, z=(flicker * truth.depth.z).astype(np.float32)))
+@pytest.mark.parametrize("factor", [0, -1, 1])
+def test_vectors_of_a_plain_object_must_beat_standing_still(factor):
+    truth = model_vectors.paint_plain(render())
 
-    assert find_correction(clip, vectors["scene_flow"], stride=1) is None
-    assert find_correction(clip, vectors["key_scene_flow"]) is None
+    confidences = judge(truth, factor * truth.motion.scene_flow).confidence[truth.motion.dynamic[:-1]]
+
+    assert (confidences == (UNTESTED_CONFIDENCE if factor == 1 else 0)).mean() > 0.95
 
 
-def test_noisy_vectors_are_not_too_long_although_shorter_ones_miss_less_often():
-    truth = jointed.scene(10, frames=9, height=128, width=192).clip
-    vectors = model_vectors.predict(truth, Errors(noise=0.4), seed=10)
+def test_vectors_that_lead_behind_a_post_are_not_contradicted():
+    truth = jointed.scene(103, frames=9, height=128, width=192).clip
+    is_dynamic = truth.motion.dynamic[:-4:4]
 
-    assert find_correction(truth, vectors["scene_flow"], stride=1) is None
+    findings = confidence.judge(truth, truth.key_flow, truth.motion.key_scene_flow, is_dynamic)
 
-
-def measure_bias(excess_in_image, excess_in_space):
-    """Takes each frame's excess, as a share of its motion."""
-    frames = [
-        confidence._FrameTotals(
-            num_pixels=1, num_tested=1, length_px=1, error_px=0, excess_in_image=(image, 1), excess_in_space=(space, 1)
-        )
-        for image, space in zip(excess_in_image, excess_in_space)
-    ]
-    _, _, bias = confidence._summarize(frames, noise_px=0.1)
-    return bias
+    assert (findings.confidence[is_dynamic] > 0).mean() > 0.95
 
 
-def test_bias_must_show_in_the_image_and_in_space_and_in_most_frames():
-    steady, absent, in_one_frame = [0.5] * 4, [0] * 4, [2, 0, 0, 0]
+def test_offset_against_the_motion_of_the_camera_is_not_taken_for_it():
+    truth = render()
+    leak = model_vectors.predict(truth, Errors(factor=0, includes_camera=True))["scene_flow"]
 
-    assert measure_bias(steady, steady) == pytest.approx(0.5)
-    assert measure_bias(steady, absent) == measure_bias(absent, steady) == 0
-    assert measure_bias(in_one_frame, in_one_frame) < 0.1
+    assert camera_motion.measure_share(truth, -leak, np.ones(leak.shape[:-1], bool), stride=1) < 0.05
 
 
 @pytest.mark.parametrize(("object_speed", "is_gross"), [(1, True), (30, False)])
@@ -122,16 +101,16 @@ def make_still_pair(rgb, z):
     return FramePair(rgb=np.stack([rgb] * 2), z=np.stack([z] * 2), cameras=cameras, start=0, end=1)
 
 
-def test_plain_box_may_move_but_not_a_seam_along_its_edge():
+@pytest.mark.parametrize(("vector", "is_in_doubt"), [((0.001, 0, 0.002), True), ((0, 0, -0.1), False)])
+def test_plain_box_that_stands_still_is_never_confirmed(vector, is_in_doubt):
     z = np.full((60, 60), 6, np.float32)
     z[10:50, 10:50] = 2
     pair = make_still_pair(np.zeros((60, 60, 3), np.uint8), z)
-    vectors = np.full((60, 60, 3), 0.001, np.float32)
-    box = z == 2
-    seam = box & (np.arange(60) < 12)
 
-    assert np.array_equal(regions.keep_plausible(pair, box, vectors), box)
-    assert not regions.keep_plausible(pair, seam, vectors).any()
+    confirmed, unrefuted = regions.judge(pair, z == 2, np.full((60, 60, 3), vector, np.float32))
+
+    assert not confirmed.any()
+    assert unrefuted.any() == is_in_doubt
 
 
 def test_noise_on_the_floor_does_not_join_the_person_who_stands_on_it():
@@ -144,7 +123,7 @@ def test_noise_on_the_floor_does_not_join_the_person_who_stands_on_it():
     floor &= ~person
     vectors = truth.motion.scene_flow[0] @ truth.cameras.world_from_cam[0, :3, :3] + floor[..., None] * (0.08, 0, 0)
 
-    moving = regions.keep_plausible(pair, person | floor, vectors.astype(np.float32))
+    moving, _ = regions.judge(pair, person | floor, vectors.astype(np.float32))
 
     assert moving[person].mean() > 0.9
     assert moving[floor].mean() < 0.2
@@ -160,4 +139,5 @@ def test_change_of_size_is_not_judged_by_a_few_confirmed_vectors(num_confirmed_f
 
     clip = truth.with_(motion=motion, depth=estimated_depth)
 
-    assert ("size_error" in measure.scores(clip)) == is_measured
+    assert ("sf_model_size" in measure.scores(clip)) == is_measured
+    assert "size_error" not in measure.scores(clip), "it could fail the clip"

@@ -12,8 +12,10 @@ from worldreel.annotate.motion.model import mask
 from worldreel.annotate.motion.model.noise import measure_significance
 from worldreel.curate import measure
 from worldreel.shared import shards
+from worldreel.shared.labels.exclusions import Frames
 from worldreel.shared.labels.pixel_filter import near_step
-from worldreel.shared.labels.weights import LabelWeights
+from worldreel.shared.labels.weights import UNTESTED_CONFIDENCE, LabelWeights
+from worldreel.shared.shards import kept
 
 pytestmark = pytest.mark.slow
 
@@ -26,6 +28,16 @@ def run(folder, truth, **errors):
     return model_vectors.run(folder, truth, model_vectors.predict(truth, Errors(**errors)))
 
 
+def run_beside_a_tested_clip(folder, truth, **errors):
+    """Returns the outcome of `truth` in a folder in which the same model also labeled a textured walker."""
+    cases = [(clip, model_vectors.predict(clip, Errors(**errors))) for clip in (truth, render(action="walks"))]
+    return model_vectors.run_all(folder, cases)[0]
+
+
+def measure_weights(outcome, stride):
+    return LabelWeights(outcome.clip, kept.exclusions_in(outcome.row, Frames(0, 8))).scene_flow(stride)
+
+
 def failed_scores(outcome):
     return {reason.split()[1] for reason in outcome.row["reasons"]}
 
@@ -33,7 +45,7 @@ def failed_scores(outcome):
 @pytest.mark.parametrize("is_plain", [False, True])
 def test_undetected_object_that_the_camera_follows_is_dynamic_and_trained(is_plain, tmp_path):
     truth = render(action="passes_post", camera="following")
-    outcome = run(tmp_path, model_vectors.paint_plain(truth) if is_plain else truth)
+    outcome = run_beside_a_tested_clip(tmp_path, model_vectors.paint_plain(truth) if is_plain else truth)
 
     assert outcome.trained_share > 0.95
     assert outcome.clip.motion.dynamic[0][~truth.motion.dynamic[0]].mean() < 0.001
@@ -42,7 +54,7 @@ def test_undetected_object_that_the_camera_follows_is_dynamic_and_trained(is_pla
 
 def test_frames_between_vectors_over_four_frames_are_not_static(tmp_path):
     truth = render(action="enters_and_leaves", camera="turning")
-    outcome = run(tmp_path, truth, arrays=("key_scene_flow",))
+    outcome = run_beside_a_tested_clip(tmp_path, truth, arrays=("key_scene_flow",))
 
     assert outcome.trained_share > 0.95
     assert outcome.clip.motion.static()[truth.motion.dynamic].mean() < 0.05
@@ -50,7 +62,7 @@ def test_frames_between_vectors_over_four_frames_are_not_static(tmp_path):
 
 @pytest.mark.parametrize("kind", [{}, {"has_outliers": True}, {"is_along_ray": True}], ids=str)
 def test_noise_of_a_good_model_is_trained_and_leaves_the_room_static(kind, tmp_path):
-    outcome = run(tmp_path, render(), noise=0.2, **kind)
+    outcome = run_beside_a_tested_clip(tmp_path, render(), noise=0.2, **kind)
 
     assert outcome.trained_share > 0.85
     assert outcome.dynamic_room_share < 0.01
@@ -63,7 +75,8 @@ def test_larger_noise_lowers_the_weight_of_a_stored_clip_and_of_its_frame_ranges
     def measure_weight(clip, stride):
         weights = LabelWeights(clip).scene_flow(stride)
         assert (weights.along <= weights.across).all()
-        return weights.across[clip.motion.dynamic[:-stride:stride]].mean()
+        confidence = clip.motion.scene_flow_confidence if stride == 1 else clip.motion.key_scene_flow_confidence
+        return weights.across[clip.motion.dynamic[:-stride:stride] & (confidence > UNTESTED_CONFIDENCE)].mean()
 
     for stride in (1, 4):
         assert measure_weight(exact.clip, stride) > 0.95
@@ -90,30 +103,54 @@ def test_confidence_is_read_with_the_validity_mask_as_training_reads_it(tmp_path
     ],
     ids=str,
 )
-def test_gross_error_excludes_the_scene_flow(errors, score, tmp_path):
+def test_gross_error_costs_only_the_vectors(errors, score, tmp_path):
     outcome = run(tmp_path, render(), **errors)
 
     assert score in failed_scores(outcome)
     assert outcome.trained_share == 0
+    assert outcome.is_whole
+    assert measure_weights(outcome, 4).along[~render().motion.dynamic[:-4:4]].mean() > 0.9
 
 
-def test_halved_vectors_are_excluded_although_the_optical_flow_loses_the_object(tmp_path):
-    outcome = run(tmp_path, render(action="enters_and_leaves", camera="turning"), factor=0.5)
+@pytest.mark.parametrize("factor", [1, 1.5])
+def test_untested_vectors_get_the_weight_that_the_model_earned_in_another_clip(factor, tmp_path):
+    truth = model_vectors.paint_plain(render(action="passes_post", camera="following"))
 
-    assert "sf_model_bias" in failed_scores(outcome)
+    outcome = run_beside_a_tested_clip(tmp_path, truth, factor=factor)
+
+    is_right = factor == 1
+    assert np.median(outcome.weights) == outcome.weights.max() == (0.5 if is_right else 0)
+    assert ("scene_flow" in outcome.row["trusted"]) == ("scene_flow" in outcome.row["untested"]) == is_right
 
 
-def test_halved_vectors_are_excluded_although_the_object_is_plain(tmp_path):
-    outcome = run(tmp_path, model_vectors.paint_plain(render(action="passes_post")), factor=0.5)
+def test_untested_vectors_of_a_model_without_a_record_are_not_trained(tmp_path):
+    outcome = run(tmp_path, model_vectors.paint_plain(render()))
 
-    assert "sf_model_bias" in failed_scores(outcome)
+    assert "sf_model_unearned" in failed_scores(outcome)
+    assert outcome.is_whole
+    assert not outcome.weights.any()
 
 
-def test_vectors_with_swapped_axes_are_excluded_although_the_object_is_plain(tmp_path):
-    truth = model_vectors.paint_plain(render(action="walks"))
-    swapped = {name: vectors[..., [1, 0, 2]] for name, vectors in model_vectors.predict(truth, Errors()).items()}
+@pytest.mark.parametrize(("seed", "offset_m"), [(0, 0.02), (104, 0.1)])
+def test_steady_error_on_each_piece_of_furniture_costs_no_other_label(seed, offset_m, tmp_path):
+    scene = jointed.scene(seed, frames=9, height=128, width=192)
+    errors = Errors(noise=0.01, object_offset_m=offset_m, is_steady=True)
+    vectors = model_vectors.predict(scene.clip, errors, seed, model_vectors.number_objects(scene))
 
-    assert "sf_model_error" in failed_scores(model_vectors.run(tmp_path, truth, swapped))
+    outcome = model_vectors.run(tmp_path, scene.clip, vectors)
+
+    assert outcome.is_whole
+    assert outcome.dynamic_room_share < 0.01
+
+
+def test_missed_object_is_not_trained_as_standing_still_and_costs_no_other_label(tmp_path):
+    truth = jointed.scene(103, frames=9, height=128, width=192).clip
+
+    outcome = run(tmp_path, truth, factor=0, offset_m=0.01)
+
+    is_found = (outcome.clip.motion.dynamic & truth.motion.dynamic)[:-4:4]
+    assert outcome.clip.motion.key_scene_flow_valid[is_found].mean() < 0.05
+    assert outcome.is_whole
 
 
 def test_noise_that_exceeds_the_motion_between_adjacent_frames_excludes_nothing(tmp_path):
@@ -146,7 +183,8 @@ def derive_masks(truth, vectors, *, camera_unit=1.0, ids=None):
     world_from_cam[:, :3, 3] *= camera_unit
     clip = truth.with_(cameras=replace(truth.cameras, world_from_cam=world_from_cam))
     model = RawSceneFlow.of_model(truth.depth.z, truth.cameras.world_from_cam, vectors.astype(np.float32), None)
-    return mask.derive(clip, model, np.zeros(truth.shape, bool), ids)
+    nowhere = np.zeros(truth.shape, bool)
+    return mask.derive(clip, model, nowhere, nowhere, ids)
 
 
 def test_masks_do_not_depend_on_the_unit_of_the_cameras():
@@ -185,13 +223,6 @@ def test_instance_moves_as_a_whole_only_if_a_good_part_of_it_does():
 
     assert derive_masks(truth, vectors, ids=person).moving[0][person[0] > 0].all()
     assert derive_masks(truth, vectors, ids=room).moving.mean() < 0.1
-
-
-def test_vectors_that_nothing_can_test_get_half_the_weight_and_are_reported(tmp_path):
-    outcome = run(tmp_path, model_vectors.paint_plain(render()))
-
-    assert np.median(outcome.weights) == pytest.approx(0.5)
-    assert "scene_flow" in outcome.row["untested"]
 
 
 def test_patch_of_wall_that_only_the_model_moves_stays_static(tmp_path):
