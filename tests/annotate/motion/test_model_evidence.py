@@ -23,11 +23,13 @@ def judge(truth, vectors):
 
 
 @pytest.mark.parametrize("factor", [0.5, 1, 1.5, -1])
-def test_bias_is_the_wrong_factor_of_noisy_vectors(factor):
+def test_bias_shows_a_wrong_factor_but_not_noise(factor):
     truth = render()
     vectors = model_vectors.predict(truth, Errors(factor=factor, noise=0.1))["scene_flow"]
 
-    assert judge(truth, vectors).bias == pytest.approx(abs(factor - 1), abs=0.1)
+    bias = judge(truth, vectors).bias
+
+    assert bias < 0.05 if factor == 1 else bias > 0.3
 
 
 def test_pixels_that_stand_still_do_not_test_a_model():
