@@ -21,16 +21,16 @@ DEPTH_NOISE = 0.02
 """How much a good model's depth of an object varies between frames, as a share of that depth."""
 MAX_DEPTH_ERROR = 0.06
 """A point that misses a surface by this share of its depth is on another one. A larger miss says no more."""
-_EDGE_WINDOW = np.ones((7, 7), np.uint8)
-"""A model's vectors and its depth may end a few pixels apart."""
+HALO_REACH = 0.04
+"""How far a model may blur an object's vectors into the background, as a share of the image's longer side."""
 
 
 def judge(pair: FramePair, mask: Mask, vectors: Float32[np.ndarray, "H W 3"]) -> tuple[Mask, Mask]:
     """Returns the regions of a mask whose motion the video confirms, and those whose motion it does not refute."""
-    mask = _drop_resting_pixels(pair, _drop_halo(mask, pair.z[pair.start]), vectors)
+    mask = _drop_resting_pixels(pair, mask, vectors)
     if not mask.any():
         return mask, mask
-    regions = number(mask)
+    regions = _number_with_halos_apart(mask, pair.z[pair.start])
     pixels = pixels_of(mask)
     ratios = compare_with_standing_still(pair, pixels, vectors[pixels], regions[pixels])[regions]
     return mask & (ratios > CONFIRMED_RATIO), mask & (ratios > REFUTED_RATIO)
@@ -42,11 +42,13 @@ def keep_new(mask: Mask, known: Mask) -> Mask:
     return mask & (average(known.ravel(), regions.ravel()) < 0.5)[regions]
 
 
-def _drop_halo(mask: Mask, z: Float32[np.ndarray, "H W"]) -> Mask:
-    """Removes the background that a region covers just outside an object's outline, where a model blurs its vectors."""
-    is_near_boundary = cv2.erode(mask.view(np.uint8), _EDGE_WINDOW) == 0
-    nearest_z = cv2.erode(np.where(mask, z, np.float32("inf")), _EDGE_WINDOW)
-    return mask & ~(is_near_boundary & (z / STEP_RATIO > nearest_z))
+def _number_with_halos_apart(mask: Mask, z: Float32[np.ndarray, "H W"]) -> Int32[np.ndarray, "H W"]:
+    """Numbers the regions of a mask. The background around an outline, where a model blurs its vectors, is its own."""
+    side = 2 * round(HALO_REACH * max(z.shape)) + 1
+    nearest_z = cv2.erode(np.where(mask, z, np.float32("inf")), np.ones((side, side), np.uint8))
+    is_halo = mask & (z / STEP_RATIO > nearest_z)
+    in_front = number(mask & ~is_halo)
+    return np.where(is_halo, number(is_halo) + in_front.max(), in_front)
 
 
 def _drop_resting_pixels(pair: FramePair, mask: Mask, vectors: Float32[np.ndarray, "H W 3"]) -> Mask:

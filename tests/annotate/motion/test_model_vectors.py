@@ -206,6 +206,16 @@ def test_noise_along_depth_edges_leaves_the_room_static():
     assert moving[~truth.motion.dynamic].mean() < 0.01
 
 
+def test_vectors_that_are_blurred_at_the_outline_do_not_move_the_wall_behind_it():
+    truth = render()
+    blurred = model_vectors.predict(truth, Errors(blur_px=2.5))["scene_flow"]
+
+    moving = derive_masks(truth, blurred).moving
+
+    assert moving[truth.motion.dynamic].mean() > 0.8
+    assert moving[~truth.motion.dynamic].mean() < 0.003
+
+
 def test_distant_walkers_are_not_static_although_they_are_as_thin_as_a_seam():
     truth = jointed.scene(3, frames=9, height=128, width=192, far_walkers=3).clip
 
