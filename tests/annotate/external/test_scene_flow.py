@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import worldreel
-from tests.support import command, curation, jointed, labeling
+from tests.support import command, curation, jointed, labeling, model_vectors
 from worldreel.annotate import drivers
 from worldreel.curate import measure
 from worldreel.pipelines.evaluate.ground_truth.truth import GroundTruth
@@ -152,8 +152,8 @@ def test_evaluation_measures_each_array_in_the_frame_of_the_first_camera(truth):
     assert wrong["scene_flow.epe3d"] < 1e-4
 
 
-def add_camera_motion(vectors, arrays):
-    return vectors - np.diff(arrays["world_from_cam"][::4, :3, 3], axis=0)[:, None, None]
+def add_camera_motion(vectors, truth):
+    return vectors - np.diff(truth.cameras.world_from_cam[::4, :3, 3], axis=0)[:, None, None]
 
 
 @pytest.mark.parametrize(
@@ -162,12 +162,12 @@ def add_camera_motion(vectors, arrays):
     ids=["half", "reversed", "camera"],
 )
 def test_wrong_scene_flow_over_four_frames_is_excluded_although_the_steps_are_exact(truth, spoil, tmp_path):
-    arrays = list_arrays(truth, "scene_flow", "key_scene_flow")
-    arrays["key_scene_flow"] = spoil(arrays["key_scene_flow"], arrays)
+    vectors = {"scene_flow": truth.motion.scene_flow, "key_scene_flow": spoil(truth.motion.key_scene_flow, truth)}
 
-    verdicts = curation.judge(label_externally(tmp_path, truth, arrays).scores)
+    outcome = model_vectors.run(tmp_path, truth, vectors)
 
-    assert verdicts["model_motion"][0] == "pass", "it excludes the vectors, and keeps the clip"
+    assert "scene_flow" not in outcome.row["trusted"]
+    assert outcome.is_whole
 
 
 def test_wrong_motion_along_the_ray_over_four_frames_changes_the_size(truth):
