@@ -5,7 +5,6 @@ A rank's passes follow each other in one endless sequence of *places*. An *epoch
 
 import logging
 import os
-import pickle
 import tempfile
 import time
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ from typing import Literal
 
 import psutil
 import torch
+from pydantic import TypeAdapter
 
 from ...shared.process.system import locked
 from .ranks import RankInfo
@@ -25,6 +25,8 @@ log = logging.getLogger(__name__)
 
 _SHARED_BYTES = 2**19
 """Enough for the schedules of a hundred ranks, which share this memory if one process has started them."""
+_NO_RANK = -1
+"""The key of the schedule of a process that is no rank, or not yet."""
 _REMEMBERED_TEAMS = 8
 
 
@@ -165,12 +167,15 @@ class Schedule:
             )
 
 
+_SCHEDULES = TypeAdapter(dict[int, Schedule])
+
+
 class SharedSchedules:
     """Keeps each rank's schedule in shared memory, because loader workers end with their epoch."""
 
     def __init__(self, seed: int) -> None:
         self._memory = torch.zeros(_SHARED_BYTES, dtype=torch.uint8).share_memory_()
-        self._write({None: Schedule(cursor=Cursor(next=Epoch(seed=seed)))})
+        self._write({_NO_RANK: Schedule(cursor=Cursor(next=Epoch(seed=seed)))})
 
     def __setstate__(self, state: dict[str, torch.Tensor]) -> None:
         self._memory = state["_memory"].share_memory_()  # a plain pickle has copied it
@@ -178,18 +183,18 @@ class SharedSchedules:
     @contextmanager
     def open(self, rank_info: RankInfo) -> Iterator[Schedule]:
         """Gives exclusive access to a rank's schedule. It begins as a copy of that from before the ranks started."""
-        rank = rank_info.rank if rank_info.num_ranks > 1 else None
+        rank = rank_info.rank if rank_info.num_ranks > 1 else _NO_RANK
         path = Path(tempfile.gettempdir(), f"worldreel-{os.getuid()}-stream.lock")
         with path.open("a") as lock, locked(lock.fileno()):
             schedules = self._read()
             if rank not in schedules:
-                schedules[rank] = self._read()[None]
+                schedules[rank] = self._read()[_NO_RANK]
             yield schedules[rank]
             self._write(schedules)
 
-    def _read(self) -> dict[int | None, Schedule]:
-        return pickle.loads(self._memory.numpy().data)  # it ignores the bytes after the object
+    def _read(self) -> dict[int, Schedule]:
+        return _SCHEDULES.validate_json(self._memory.numpy().tobytes().partition(b"\0")[0])
 
-    def _write(self, schedules: dict[int | None, Schedule]) -> None:
-        data = pickle.dumps(schedules)
+    def _write(self, schedules: dict[int, Schedule]) -> None:
+        data = _SCHEDULES.dump_json(schedules) + b"\0"
         self._memory.numpy().data[: len(data)] = data
