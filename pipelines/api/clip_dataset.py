@@ -9,7 +9,7 @@ from torch.utils.data import Dataset
 
 from .folders import Folders
 from .items import Item, ItemReader, WindowChoice
-from .ranks import detect_rank
+from .ranks import detect_rank, is_accelerates_count
 from .splits import Split
 
 
@@ -70,6 +70,9 @@ class ClipDataset(Dataset[Item]):
         self._epoch = torch.tensor(-1)
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         """How often this rank has read each clip."""
+        self._reads_before_epoch = 0
+        self._loaders_count: int | None = 0
+        """What a loader of Accelerate last passed to `set_epoch`, or None if the user has set an epoch since."""
         self._share_with_workers()
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -84,10 +87,19 @@ class ClipDataset(Dataset[Item]):
     def set_epoch(self, epoch: SupportsInt) -> None:
         """Selects the random windows of this epoch, so that they depend only on the seed, the clip and the epoch.
 
-        Call it before every epoch or never. Without it, each read of a clip gives the clip's next window. A loader that
-        Accelerate prepared calls it with its own number of finished epochs, so call `set_epoch` on that loader.
+        Call it before every epoch or never. Without it, each read of a clip gives the clip's next window.
         """
-        self._epoch.fill_(int(epoch))
+        number, num_reads = int(epoch), int(self._num_reads.sum())
+        if not is_accelerates_count(self, number):
+            self._epoch.fill_(number)
+            self._loaders_count = None
+        else:
+            # Accelerate calls this before every pass. Its count ignores the user's epoch and the passes that end early.
+            if self._loaders_count is not None:
+                step = number - self._loaders_count or int(num_reads > self._reads_before_epoch)
+                self._epoch.fill_(max(max(int(self._epoch), 0) + step, 0))
+            self._loaders_count = number
+        self._reads_before_epoch = num_reads
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(clips={len(self)}, frames={self.frames}, size={self.size})"

@@ -39,15 +39,17 @@ def detect_rank() -> RankInfo:
 
 def find_running_loader() -> tuple[Any, Any]:
     """Returns the loader that Accelerate is iterating, and the user's iterable dataset in it, or twice None."""
-    if "accelerate" not in sys.modules:
-        return None, None
-    from accelerate.state import GradientState
-
-    loader = GradientState().active_dataloader
+    loader = _find_active_loader()
     dataset: Any = None if loader is None else loader.dataset
     if not isinstance(dataset, IterableDataset):
         return None, None
     return loader, cast(Any, dataset).dataset if _is_shard(dataset) else dataset
+
+
+def is_accelerates_count(dataset: object, epoch: int) -> bool:
+    """Whether `epoch` is the number of finished passes of a loader that Accelerate is iterating over `dataset`."""
+    loader = _find_active_loader()
+    return loader is not None and loader.dataset is dataset and loader.iteration == epoch
 
 
 def describe_loader(loader: Any) -> PreparedLoader:
@@ -69,6 +71,14 @@ def describe_workers_loader() -> PreparedLoader | None:
 
 def is_lightning_loaded() -> bool:
     return "lightning.pytorch" in sys.modules or "pytorch_lightning" in sys.modules
+
+
+def _find_active_loader() -> Any:
+    if "accelerate" not in sys.modules:
+        return None
+    from accelerate.state import GradientState
+
+    return GradientState().active_dataloader
 
 
 def _is_shard(dataset: object) -> bool:

@@ -173,18 +173,21 @@ def test_a_set_epoch_gives_the_same_window_however_often_a_clip_is_sampled(out: 
     assert read_starts(dataset) == read_starts(dataset)
 
 
-def test_under_accelerate_the_loaders_epoch_chooses_the_windows(out: Path) -> None:
+@pytest.mark.parametrize("ends_early", [False, True])
+@pytest.mark.parametrize("setter", [None, "dataset", "loader"])
+def test_under_accelerate_each_pass_has_the_next_windows_or_those_that_were_set(out: Path, setter, ends_early) -> None:
     from accelerate.data_loader import prepare_data_loader
 
     plain = worldreel.ClipDataset(out, **RANDOM)
     expected = [read_starts(plain) for _ in STARTS]
-    loader = DataLoader(worldreel.ClipDataset(out, **RANDOM), batch_size=NUM_CLIPS, collate_fn=read_starts)
+    dataset = worldreel.ClipDataset(out, **RANDOM)
+    loader = DataLoader(dataset, batch_size=NUM_CLIPS, collate_fn=read_starts)
     loader = prepare_data_loader(loader, num_processes=1, process_index=0, dispatch_batches=False)
 
-    next(iter(loader))  # a preview takes no window away
-    assert read_epochs(loader, 2) == expected[:2]
-    loader.set_epoch(4)
-    assert list(loader) == expected[4:]
+    for epoch in range(2 if setter else 0, len(STARTS)):
+        if setter:
+            {"dataset": dataset, "loader": loader}[setter].set_epoch(epoch)
+        assert ([next(iter(loader))] if ends_early else list(loader)) == [expected[epoch]]
 
 
 def test_a_stream_with_a_fixed_epoch_length_changes_the_windows_after_each_pass(out: Path) -> None:
