@@ -11,15 +11,16 @@ Errors that pass one by one can together give a lower grade than a failure. Thei
 """
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
-from jaxtyping import Float, Float32
+from jaxtyping import Float, Float32, Int64
 
 from ...shared.labels.exclusions import ACROSS, Exclusion
 from ...shared.shards.index import SCORE
 from .. import frame_ranges
-from ..check import Check, Side, describe_failure, thresholds_of
+from ..check import Check, describe_failure, thresholds_of
 from ..config import CurateRecipe
 from . import evidence, rules
 from .rules import Finding, JudgedTable
@@ -38,6 +39,28 @@ COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion", f"{SCORE}frozen", *evidence.COLU
 """The columns of an index that the quality reads beside those of the checks."""
 
 
+class _Error(NamedTuple):
+    """A score that measures an error of some labels."""
+
+    score: str
+    labels: tuple[str, ...]
+    ideal: float
+    """The score without any error: 1 where a higher score is better, as for a fraction of good pixels, or else 0."""
+    threshold: float
+    allowance: Float32[np.ndarray, " N"] | float
+
+    def normalize(self, table: pa.Table) -> Float[np.ndarray, " N"]:
+        """Returns each clip's error as a fraction of the one at which it fails, or 0 if it was not measured."""
+        ratio = (rules.column(table, self.score) - self.ideal) / (self.threshold - self.ideal)
+        return np.nan_to_num(ratio / self.allowance).clip(min=0)
+
+    def find_suspicious_ranges(self, table: pa.Table) -> Int64[np.ndarray, " N"]:
+        """Returns a bit mask of each clip's frame ranges with a suspicious error. Without any, all bits are set."""
+        names = enumerate(frame_ranges.score_names(self.score))
+        masks = sum((self._replace(score=name).normalize(table) > SUSPICIOUS) * 2**number for number, name in names)
+        return np.where(masks == 0, frame_ranges.ALL, masks)
+
+
 def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " N"]:
     """Grades the labels of each clip from 0 to 1, for ranking. A clip that was not annotated gets 0.
 
@@ -49,7 +72,7 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
     graded_checks = set[str]()
     for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
         for name, check in checks:
-            if ratios := [ratio for _, _, ratio in _normalize_errors(judged.table, check, allowance)]:
+            if ratios := [error.normalize(judged.table) for error in _list_errors(check, allowance)]:
                 grade[rows] *= _grade(np.max(ratios, axis=0)[rows])
                 graded_checks.add(name)
 
@@ -72,26 +95,35 @@ def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " 
 def reject_accumulated_errors(judged: JudgedTable, recipe: CurateRecipe) -> None:
     """Fails the labels whose suspicious errors together grade a clip below `FAIL_FACTOR`, though each of them passes.
 
-    That takes at least two checks. A clip that a review keeps is not judged.
+    That takes at least two checks. An error of single frame ranges costs only those, as its failure would. A clip that
+    a review keeps is not judged.
     """
-    allowance = _motion_allowance(judged.table)
-    for checks, rows in rules.group_rows_by_thresholds(judged.table, recipe):
+    table = judged.table
+    allowance = _motion_allowance(table)
+    for checks, rows in rules.group_rows_by_thresholds(table, recipe):
         grade = np.ones(len(rows))
         suspects = []
         for _, check in checks:
             worst = np.zeros(len(rows))
-            for score, side, ratio in _normalize_errors(judged.table, check, allowance):
-                is_suspicious = (ratio[rows] > SUSPICIOUS) & (ratio[rows] <= 1)
-                worst = np.maximum(worst, ratio[rows] * is_suspicious)
-                suspects.append((describe_failure(check, score, side)[0], is_suspicious))
+            for error in _list_errors(check, allowance):
+                ratio = error.normalize(table)[rows]
+                is_suspicious = (ratio > SUSPICIOUS) & (ratio <= 1)
+                worst = np.maximum(worst, ratio * is_suspicious)
+                suspects.append((error, is_suspicious))
             grade *= _grade(worst)
 
         fails = (grade < FAIL_FACTOR) & (judged.marks[rows] != "keep")
-        for labels, is_suspicious in suspects:
-            judged.fail(rows[fails & is_suspicious], labels, frame_ranges.ALL)
-        if fails.any():
-            reasons = [f"quality: these errors alone give {value:.2f}, below {FAIL_FACTOR}" for value in grade[fails]]
-            judged.findings.append(Finding("quality", rows[fails], reasons))
+        if not fails.any():
+            continue
+        for error, is_suspicious in suspects:
+            failed_rows = rows[fails & is_suspicious]
+            judged.fail(failed_rows, error.labels, error.find_suspicious_ranges(table)[failed_rows])
+
+        reasons = []
+        for index in np.flatnonzero(fails):
+            names = " and ".join(error.score for error, is_suspicious in suspects if is_suspicious[index])
+            reasons.append(f"quality: {names} together give {grade[index]:.2f}, below {FAIL_FACTOR}")
+        judged.findings.append(Finding("quality", rows[fails], reasons))
 
 
 def _grade(ratio: Float[np.ndarray, " N"]) -> Float[np.ndarray, " N"]:
@@ -110,23 +142,15 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
     return np.sqrt((flow_px / USUAL_FLOW_PX).clip(min=1)).astype(np.float32)
 
 
-def _normalize_errors(
-    table: pa.Table, check: Check | None, allowance: Float32[np.ndarray, " N"]
-) -> Iterator[tuple[str, Side, Float[np.ndarray, " N"]]]:
-    """Yields each score of a check of label errors, its failing side, and each clip's error over the threshold.
-
-    Where a higher score is better, as for a fraction of good pixels, 1 - score is taken as the error. It is 0 if the
-    score was not measured.
-    """
+def _list_errors(check: Check | None, allowance: Float32[np.ndarray, " N"]) -> Iterator[_Error]:
+    """Yields the errors of labels that a check can fail. Those of the geometry get the `allowance` for fast motion."""
     if check is None or not check.is_confidence:
         return
 
-    def allow(ratio: Float[np.ndarray, " N"]) -> Float[np.ndarray, " N"]:
-        return np.nan_to_num(ratio / (allowance if "depth" in check.doubts else 1)).clip(min=0)
-
+    allowed = allowance if "depth" in check.doubts else 1
     for score, thresholds in thresholds_of(check).items():
-        values = rules.column(table, "size_error" if score == "large_size_error" else score)  # small objects count too
+        stored = "size_error" if score == "large_size_error" else score  # small objects count too
         if thresholds.fail_above:
-            yield score, "above", allow(values / thresholds.fail_above)
+            yield _Error(stored, describe_failure(check, score, "above")[0], 0, thresholds.fail_above, allowed)
         if thresholds.fail_below is not None and thresholds.fail_below < 1:
-            yield score, "below", allow((1 - values) / (1 - thresholds.fail_below))
+            yield _Error(stored, describe_failure(check, score, "below")[0], 1, thresholds.fail_below, allowed)

@@ -55,3 +55,18 @@ def test_failed_label_does_not_cost_a_suspicious_one(tmp_path: Path) -> None:
 
 def test_review_overrules_accumulated_errors(tmp_path: Path) -> None:
     assert curated(tmp_path, DEPTH_ERRORS, {"clip": "keep"})["keep"]
+
+
+@pytest.mark.parametrize("share", [0.98, 1.05], ids=["suspicious", "failing"])
+def test_errors_of_one_frame_range_cost_only_that_range(share: float, tmp_path: Path) -> None:
+    scores = {}
+    for score, threshold in {"rigid_flow_worst_px": 3.2, "depth_ratio_worst": 0.2}.items():
+        scores |= {score: share * threshold, f"{score}@0": 0.1 * threshold, f"{score}@5": share * threshold}
+
+    assert curated(tmp_path, scores)["kept_frames"] == [{"first": 0, "last": 40}]
+
+
+def test_reason_names_the_suspicious_errors_even_if_they_have_no_flag(tmp_path: Path) -> None:
+    clip = curated(tmp_path, {"fb_ok": 0.51, "mask_error": 0.147, "scale_drift": 0.01})
+
+    assert clip["reasons"] == ["quality: fb_ok and mask_error together give 0.27, below 0.3"]
