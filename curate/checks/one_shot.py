@@ -7,8 +7,11 @@ from ..check import Check, Thresholds
 if TYPE_CHECKING:
     from ..label_grid import View
 
-SUSPECTED_CUT = 5.0
-"""The score `cut` above which a clip is searched for cuts. That score sees all source frames, also between a clip's."""
+SUSPECTED_CUT = 2.0
+"""The score `cut` above which a clip is searched for cuts. That score sees all source frames, also between a clip's.
+
+Two cuts beside each other give less than 4, and about 2.5 in a moving scene.
+"""
 
 
 class OneShot(Check):
@@ -19,7 +22,7 @@ class OneShot(Check):
     transition_share: Thresholds | None = Thresholds(fail_above=0.0)
     """The fraction of frames that belong to a dissolve, fade or wipe."""
     num_cuts: Thresholds | None = Thresholds(fail_above=0.0)
-    """The number of cuts to another scene within a clip of a video. It is 0 unless the score `cut` exceeds 5."""
+    """The number of cuts to another scene within a clip of a video. It is 0 unless the score `cut` exceeds 2."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -11,7 +11,7 @@ from tests.support import videos
 from tests.support.curation import curate_recipe, row, write
 from tests.support.disturbances import panning
 from worldreel.annotate.ingest.cut import Cut, screen_and_cut
-from worldreel.annotate.ingest.screen import Screen
+from worldreel.annotate.ingest.screen import Screen, measure_largest_jump
 from worldreel.annotate.ingest.shots import CutDetector
 from worldreel.curate import measure, select
 from worldreel.shared import video
@@ -77,3 +77,13 @@ def test_a_stored_clip_with_a_cut_is_reported_and_dropped_once_it_is_scored(tmp_
     summary = select.curate(write(tmp_path, rows), curate_recipe({}))
 
     assert (summary.outdated, summary.kept, summary.failed_by["one_shot.num_cuts"]) == (1, 2, 1)
+
+
+def test_a_stored_clip_is_searched_although_two_cuts_hide_each_other_from_the_score_cut() -> None:
+    rgb = montage(9)
+    rgb[4] = montage(1, 1)[1]
+    steps = np.abs(np.diff(rgb.mean(-1), axis=0)).mean((1, 2))
+    scores = {"cut": measure_largest_jump(steps)}
+    clip = AnnotatedClip(id="insert", rgb=rgb, fps=8.0, source="insert", frames=np.arange(9), scores=scores)
+
+    assert measure.scores(clip, ["one_shot"])["num_cuts"] == 2
