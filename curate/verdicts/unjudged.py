@@ -31,6 +31,7 @@ def count_outdated(judged: JudgedTable) -> int:
     may_hold_cut = (rules.column(judged.table, "cut") > SUSPECTED_CUT) & ~has["num_cuts"]
     travels = rules.column(judged.table, "parallax") > 0
     may_be_flat = travels & (rules.column(judged.table, "static_cover") > 0) & ~has["relief"]
+    may_be_flat &= ~has["num_cuts"]  # that score is as new, so the clip has too little depth to measure its relief
     return int((judged.is_chosen & (may_be_saved | may_hold_transition | may_hold_cut | may_be_flat)).sum())
 
 

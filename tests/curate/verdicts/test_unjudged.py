@@ -86,6 +86,7 @@ def test_traveling_clip_that_was_never_checked_for_relief_is_outdated(tmp_path: 
     rows = [
         row("old", score_static_cover=0.9, score_parallax=0.5),
         row("new", score_static_cover=0.9, score_parallax=0.5, score_relief=0.4),
+        row("new, with too little depth", score_static_cover=0.01, score_parallax=0.5, score_num_cuts=0.0),
         row("fixed", score_static_cover=0.9, score_parallax=0.0),
     ]
     assert select.curate(write(tmp_path, rows), curate_recipe({})).outdated == 1
