@@ -90,11 +90,12 @@ class SceneFlow(Check):
         with_depth = moving if view.z is None else moving & (view.z[:-1] > 0)
         strides = () if view.has_model_vectors else SCENE_FLOW_STRIDES.values()
         errors_px = [px for stride in strides if (px := _reprojection_px(view, stride)) is not None]
+        speed = quantile((length / view.durations)[valid & moving], 0.99)
 
         return {
             "sf_static": max(static, default=None),
             "sf_kept": float(valid[with_depth].double().mean()) if with_depth.double().mean() > MIN_MASK else None,
-            "sf_speed": quantile((length / view.durations)[valid & moving], 0.99),
+            "sf_speed": _measure_speed_of_all_pixels(view) if speed is None else speed,
             "sf_reproj_px": max(errors_px, default=None),
         }
 
@@ -184,6 +185,15 @@ class UnseenMotion(Check):
         return _score_instances_and_clip(
             "unseen_share", sums, pixels, (1 - 1 / gap) * unsteady / length.clip(min=1e-12)
         )
+
+
+def _measure_speed_of_all_pixels(view: "View") -> float | None:
+    """Measures `sf_speed` of objects that the grid misses. Without that score, they count as lacking scene flow."""
+    motion = view.clip.motion
+    assert motion is not None
+    pixels = np.nonzero(motion.dynamic_in_scene[:-1] & motion.scene_flow_valid)
+    speeds = np.linalg.norm(motion.scene_flow[pixels], axis=-1) / np.diff(view.clip.frame_times)[pixels[0]]
+    return float(np.quantile(speeds, 0.99) / view.median_depth) if len(speeds) else None
 
 
 def _score_size_changes(score: str, clip: AnnotatedClip, *, net: bool) -> dict[str, float]:

@@ -15,6 +15,7 @@ from tests.support.curation import ALL
 from tests.support.wrong_labels import write_run
 from worldreel.curate import measure, select
 from worldreel.curate.verdicts.explain import explain, list_reasons
+from worldreel.curate.verdicts.missing_scene_flow import is_missing
 from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.export.publish.data_card import PublicationSummary
 from worldreel.shared import shards
@@ -77,3 +78,14 @@ def test_scene_flow_is_usable_if_the_objects_have_some_or_nothing_moves(has_obje
 
     assert tuple(row["trusted"]) == LABELS
     assert "no scene flow" not in render_card(out)
+
+
+def test_object_between_the_points_that_the_checks_sample_keeps_its_scene_flow() -> None:
+    clip = scene.clip("static", frames=2, height=96, width=128, focal=100.0)
+    dynamic = np.zeros(clip.shape, bool)
+    dynamic[:, 40, 30:60] = True
+    scene_flow = dynamic[:-1, ..., None] * np.float32([0.01, 0, 0])
+    motion = replace(clip.motion, dynamic=dynamic, scene_flow=scene_flow, scene_flow_valid=dynamic[:-1])
+    scores = measure.scores(clip.with_(motion=motion), ["motion", "scene_flow"])
+
+    assert not is_missing(lambda name: scores.get(name, np.nan))
