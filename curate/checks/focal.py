@@ -21,6 +21,11 @@ class Focal(Check):
     }
     content: ClassVar = {"focal_drift": ("the camera zooms too little", "the camera zooms")}
     doubts: ClassVar = GEOMETRY
+    advice: ClassVar = {
+        "uncalibrated_travel": "A camera that travels straight ahead does not reveal its focal length. If you know the "
+        "lens, repeat `annotate` with `--redo --set cameras.horizontal_fov_deg=DEGREES`. Otherwise, use a depth "
+        "network that predicts it, as `--redo --recipe light` does."
+    }
     focal_drift: Thresholds | None = None
     """How much the camera zooms: the range of the focal length during the clip, divided by its median."""
     fov_deg: Thresholds | None = Thresholds(fail_below=14.0, flag_below=18.0, flag_above=115.0, fail_above=130.0)

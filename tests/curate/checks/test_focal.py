@@ -1,12 +1,13 @@
 """The default focal length is good enough for a camera that stays near one place, but not for one that travels."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from tests.support import scene
-from tests.support.curation import judge
-from worldreel.curate import measure
+from tests.support.curation import ALL, judge, printed, row, write
+from worldreel.curate import measure, select
 
 
 @pytest.mark.parametrize(
@@ -20,3 +21,9 @@ def test_travel_fails_only_with_the_default_focal_length(focal_source: str, trav
     clip = clip.with_(cameras=replace(clip.cameras, world_from_cam=poses, focal_source=focal_source))
 
     assert ("focal" in judge(measure.scores(clip, ["focal"]))) == fails
+
+
+def test_curate_says_how_to_state_the_lens(tmp_path: Path) -> None:
+    summary = select.curate(write(tmp_path, [row("drive", score_uncalibrated_travel=1.0)]), ALL)
+
+    assert any("--set cameras.horizontal_fov_deg=" in line for line in printed(summary))
