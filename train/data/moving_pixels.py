@@ -73,6 +73,8 @@ def fingerprint(row: SelectionRow, pixels: PixelFilter) -> str:
     inputs = [targets.VERSION, repr(pixels), *(row[name] for name in ("clip_id", "shard", "work_key", "parts"))]
     if excludes_behind_scene(row):
         inputs.append(name_behind_scene())
+    if (untested_weight := row.get("untested_weight")) is not None:
+        inputs.append(untested_weight)
     return digest(inputs)
 
 

@@ -15,6 +15,7 @@ from tests.support.training import examples, unreliable
 from worldreel import ClipDataset, stream_clips
 from worldreel.curate import select
 from worldreel.shared import shards
+from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.train.config import (
     LABELS,
     Decoder,
@@ -23,7 +24,7 @@ from worldreel.train.config import (
     Reading,
     Size,
 )
-from worldreel.train.data import latent_cache, reader, targets
+from worldreel.train.data import latent_cache, moving_pixels, reader, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
@@ -175,3 +176,9 @@ def test_latent_cache_identity_changes_with_the_version_of_the_targets(monkeypat
     today = latent_cache.identity(examples.built().vae, "", "")
     monkeypatch.setattr(targets, "VERSION", 1)
     assert latent_cache.identity(examples.built().vae, "", "") != today
+
+
+def test_counts_of_moving_pixels_are_not_reused_after_a_model_has_earned_another_weight() -> None:
+    row = {"clip_id": "a", "shard": "a.tar", "work_key": "a", "parts": []}
+    keys = {moving_pixels.fingerprint(row | {"untested_weight": weight}, PixelFilter()) for weight in (None, 0.0, 0.5)}
+    assert len(keys) == 3
