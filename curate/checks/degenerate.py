@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from ...shared.labels.exclusions import LOST_BETWEEN
+from ...shared.origin import Origin
 from ..check import FLOW, GEOMETRY, Check, NoteThresholds, Thresholds
 from ..frame_ranges import reduce_by_frame_range
 
@@ -10,6 +11,8 @@ if TYPE_CHECKING:
     from ..label_grid import View
 
 _REJECT = Thresholds(fail_above=0)
+MIN_STATIC_SHARE = 0.03
+"""The least share of the surfaces in view that must be known to be static, for cameras to be solved on them."""
 
 
 class Degenerate(Check):
@@ -40,7 +43,8 @@ class Degenerate(Check):
     the flow contradicts the path of given cameras."""
     is_dynamic_dominated: Thresholds | None = _REJECT
     """1 if moving objects fill so much of the image that the camera poses may have been fitted to an object instead
-    of the background, or if the camera seems fixed although most of the image moves."""
+    of the background, or if the camera seems fixed although most of the image moves. Also 1 if almost no surface is
+    known to be static, unless the cameras were measured."""
     is_flow_unreliable: Thresholds | None = _REJECT
     """1 if too little of the optical flow between keyframes passes the forward-backward test."""
     is_depth_ambiguous: Thresholds | None = _REJECT
@@ -65,9 +69,22 @@ class Degenerate(Check):
         if view.clip.cameras is None:
             return {}
         scores = {name: float(name.removeprefix("is_") in view.camera_flags) for name in Degenerate.model_fields}
+        if view.clip.origins.cameras is not Origin.MEASURED and _lacks_static_surface(view):
+            scores["is_dynamic_dominated"] = 1.0
+
         after, before = map(view.clip.scores.get, LOST_BETWEEN)
         if not scores["is_tracking_lost"] or after is None or before is None:
             return scores
 
         is_lost = (view.clip.frames[1:] > after) & (view.clip.frames[:-1] < before)
         return scores | reduce_by_frame_range("is_tracking_lost", is_lost.astype(float))
+
+
+def _lacks_static_surface(view: "View") -> bool:
+    """Returns whether nearly all that the clip shows, apart from the sky and overlays, moves or may move."""
+    motion = view.clip.motion
+    if motion is None:
+        return False
+    is_static = view.grid(motion.static())
+    num_static = (view.static & is_static).sum()
+    return bool(num_static < MIN_STATIC_SHARE * (num_static + (view.scene & ~is_static).sum()))
