@@ -61,10 +61,12 @@ def _choose_depth(clip: Inputs, raw: RawDepth, flow: FlowModel) -> tuple[Depth, 
 
     is_in_meters = raw.metric and cameras.metric and not raw.from_network
     can_triangulate = len(clip.rgb) > 1 and raw.valid.any()
-    needs_confidence = _is_judged_as_estimate(clip, raw) and raw.confidence is None
-    if raw.in_unit_of_cameras and needs_confidence and can_triangulate and not raw.inverse:
+    can_judge = can_triangulate and raw.confidence is None and not raw.inverse
+    is_uncorrected_estimate = not raw.from_network and raw.origin is not Origin.MEASURED
+    needs_confidence = _is_judged_as_estimate(clip, raw) if raw.in_unit_of_cameras else is_uncorrected_estimate
+    if (raw.in_unit_of_cameras or is_in_meters) and needs_confidence and can_judge:
         depth, scores = _add_confidence(clip, raw, flow)
-        return depth, ScaleFit(has_scale_of_cameras=True), scores
+        return depth, ScaleFit(has_scale_of_cameras=raw.in_unit_of_cameras), scores
     if raw.in_unit_of_cameras or is_in_meters or not can_triangulate:
         depth = _invalidate(raw.plain(), np.full(clip.shape, raw.inverse))
         return depth, ScaleFit(has_scale_of_cameras=raw.in_unit_of_cameras), {}
@@ -77,6 +79,9 @@ def _choose_depth(clip: Inputs, raw: RawDepth, flow: FlowModel) -> tuple[Depth, 
 
     if not raw.from_network:
         depth, log_unit, scores = _rescale_to_cameras(clip, raw, triangulation)
+        if needs_confidence and can_judge:
+            depth, _, judged_scores = judge(clip, depth, flow)
+            scores |= judged_scores
         return depth, ScaleFit(has_scale_of_cameras="depth_scale" in scores, log_unit=log_unit), scores
 
     depth, log_unit, scores = _correct_network_depth(clip, raw, triangulation)

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from typing import ClassVar
 
+import numpy as np
 import pytest
 
 from tests.support import labeling, scene
@@ -14,6 +15,7 @@ from worldreel.annotate.plan import Plan
 from worldreel.annotate.runner import Runner
 from worldreel.shared import shards
 from worldreel.shared.clip import Cameras, Depth, RawDepth
+from worldreel.shared.labels.weights import LabelWeights
 from worldreel.shared.origin import Origin
 
 
@@ -180,3 +182,18 @@ def test_redo_notices_that_only_the_origin_of_a_label_has_changed():
     clips = [truth().with_(cameras=replace(truth().cameras, **change)) for change in changes]
 
     assert len({provenance.fingerprint(clip, Labels.from_clip(clip)) for clip in clips}) == len(clips)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_poses", [False, True])
+def test_uncorrected_depth_of_a_plug_in_is_down_weighted_where_the_parallax_refutes_it(has_poses):
+    true = scene.clip("orbit", frames=9, height=96, width=128, focal=120.0)
+    clip = labeling.bare(true, known_intrinsics=true.cameras.intrinsics[0], cameras=true.cameras if has_poses else None)
+    z = true.depth.z.copy()
+    z[..., :32] *= 1.6
+    raw = RawDepth(z=z, valid=z > 0, metric=True, source="mine", from_network=False)
+
+    weight = LabelWeights(with_plug_in(clip, raw_depth=raw)).depth()
+
+    assert np.median(weight[..., :32]) < 0.5
+    assert np.median(weight[..., 32:]) == 1
