@@ -46,7 +46,7 @@ def fingerprint(clip: AnnotatedClip, dataset_labels: Labels) -> str:
     numbers = (np.ascontiguousarray(value) for value in values if isinstance(value, np.ndarray | float | bool))
     hashes: list[Any] = [[value.shape, zlib.crc32(value.data)] for value in numbers]
     if clip.cameras is not None:
-        hashes.append(clip.cameras.focal_source)
+        hashes += [clip.cameras.focal_source, clip.cameras.degenerate]
     origins = [label.origin for label in (clip.cameras, clip.depth) if label is not None]
     return digest([*hashes, *origins])
 

@@ -71,6 +71,8 @@ class Facts:
     focal_source: str | None = None
     """See `Cameras.focal_source`. With None, the focal length is `given` only if the cameras are measured."""
     focal_rel_ci: float | None = None
+    degenerate: str | None = None
+    """The flags that the cameras come with. See `Cameras.degenerate`."""
     refines_depth: bool = False
     """True if triangulation may correct the estimated depth."""
     trusts_poses: bool = True

@@ -335,6 +335,7 @@ def _read_cameras(labels: LabelFile, matched: MatchedLabels, clip: AnnotatedClip
         intrinsics=np.stack([source_map.clip_intrinsics(tuple(row), clip.shape[1:]) for row in source_intrinsics]),
         metric=False,
         source=labels.format,
+        degenerate=origins.degenerate,
         focal_source=origins.focal_source,
         focal_rel_ci=origins.focal_rel_ci,
     )

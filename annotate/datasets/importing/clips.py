@@ -137,6 +137,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
             metric=facts.metric,
             source=source,
             origin=origin,
+            degenerate=facts.degenerate,
             focal_source=facts.focal_source or ("given" if facts.is_measured else "network"),
             focal_rel_ci=facts.focal_rel_ci,
         )

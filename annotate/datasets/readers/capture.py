@@ -150,6 +150,7 @@ class _CaptureScene(Scene):
             depth_origin=None if config.metric else stated.depth_origin(exported.get("scale_source", "arbitrary")),
             focal_source=stated.focal_source,
             focal_rel_ci=stated.focal_rel_ci,
+            degenerate=stated.degenerate,
             refines_depth=config.refine,
             trusts_poses=config.trust_poses,
             is_turned=self._usual_orientation != AS_STORED,

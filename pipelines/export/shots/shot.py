@@ -11,12 +11,12 @@ from ....annotate.ingest.sampling import measure_unevenness
 from ....annotate.joining import result
 from ....annotate.joining.result import Piece, Placement
 from ....shared.clip import AnnotatedClip, Flow, focal_sigma
-from ....shared.label_files.stated_origins import StatedOrigins
+from ....shared.label_files.stated_origins import StatedOrigins, join_solver_flags
 from ....shared.origin import Origin
 from ....shared.process import heartbeat
 from ....shared.scale import ScaleSource, least_reliable, source_of_row
 from ....shared.shards import codecs
-from ....shared.shards.kept import longest_kept_range
+from ....shared.shards.kept import kept_exclusions, longest_kept_range
 from ....shared.shards.row_types import IndexRow
 from . import object_depth, seam_depth
 from .instances import ShotInstances, link_instances
@@ -201,7 +201,7 @@ class Shot:
 
     @functools.cached_property
     def origins(self) -> StatedOrigins:
-        """What an import may assume about the focal length and the depth. The least reliable clip decides."""
+        """What an import may assume about the cameras and the depth. The least reliable clip decides."""
         cameras = [clip.cameras for clip in self.clips(("cameras",), undistort=False) if clip.cameras is not None]
         # Most clips have estimated cameras and guessed meters, and their depth need not be read.
         may_be_measured = self.scale_source == "measured" or any(one.origin is not Origin.ESTIMATED for one in cameras)
@@ -210,8 +210,13 @@ class Shot:
             return StatedOrigins(has_measured_depth=has_measured_depth)
 
         weakest = max(cameras, key=lambda label: (focal_sigma(label), label.focal_source != "given"))
+        # A clip that was cut to frames with usable cameras has left its break behind.
+        doubted = (row for row in self.rows if not longest_kept_range(row) or "cameras" in kept_exclusions(row).labels)
         return StatedOrigins(
-            focal_source=weakest.focal_source, focal_rel_ci=weakest.focal_rel_ci, has_measured_depth=has_measured_depth
+            focal_source=weakest.focal_source,
+            focal_rel_ci=weakest.focal_rel_ci,
+            has_measured_depth=has_measured_depth,
+            degenerate=join_solver_flags(row["degenerate"] for row in doubted),
         )
 
     def _has_measured_depth(self, row: IndexRow) -> bool:

@@ -11,7 +11,9 @@ from tests.pipelines.export.test_round_trip import export
 from tests.support.labeled_videos import annotate, ground_truth, only_clip
 from tests.support.miniatures import imported
 from worldreel.annotate.datasets.readers.capture import Capture
+from worldreel.pipelines.export.shots.shot import Shot
 from worldreel.pipelines.sources.imports.exports import ExportRecords
+from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.label_files import open_labels
@@ -79,7 +81,8 @@ def test_export_of_an_earlier_release_vouches_for_nothing(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("name", "value"), [("focal_source", "known"), ("focal_rel_ci", np.nan), ("has_measured_depth", "no")]
+    ("name", "value"),
+    [("focal_source", "known"), ("focal_rel_ci", np.nan), ("has_measured_depth", "no"), ("degenerate", 1)],
 )
 def test_wrong_statement_in_a_label_file_is_refused(tmp_path: Path, name: str, value: object) -> None:
     cameras = ground_truth().cameras
@@ -87,3 +90,33 @@ def test_wrong_statement_in_a_label_file_is_refused(tmp_path: Path, name: str, v
 
     with pytest.raises(InputError, match=f"a.npz: `{name}` is"):
         open_labels(str(tmp_path / "a.npz"))
+
+
+def with_lost_tracking() -> AnnotatedClip:
+    clip = ground_truth()
+    return clip.with_(cameras=replace(clip.cameras, degenerate="low_parallax,tracking_lost"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "source"), [("npz", "npz"), ("nerfstudio", "capture")])
+def test_lost_tracking_is_still_known_after_an_import(tmp_path: Path, name: str, source: str) -> None:
+    export(with_lost_tracking(), name, tmp_path)
+
+    annotate(f"{source}:{tmp_path / 'to'}", tmp_path / "again")
+
+    assert "tracking_lost" in only_clip(tmp_path / "again").cameras.flags
+
+
+@pytest.mark.parametrize(("excluded", "expected"), [((), None), (("cameras",), "tracking_lost")])
+def test_frames_beside_a_break_are_exported_without_its_flag(excluded: tuple[str, ...], expected: str | None) -> None:
+    clip = with_lost_tracking()
+    trusted = [label for label in ("video", "flow", "cameras", "depth", "dynamic") if label not in excluded]
+    row = shards.index_row(clip) | {"keep": False, "kept_frames": [{"first": 0, "last": 2}], "trusted": trusted}
+
+    assert Shot.of_clip(row, lambda row, parts: clip.cut(0, 2)).origins.degenerate == expected
+
+
+def test_record_of_an_earlier_release_gives_the_flags_of_its_clips() -> None:
+    clips = [{"degenerate": None}, {"degenerate": "planar,depth_ambiguous"}]
+
+    assert StatedOrigins.of_record("a.json", {"clips": clips}).degenerate == "depth_ambiguous"
