@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 from torch.utils.data import get_worker_info
+from webdataset.pipeline import DataPipeline
 
 from ...shared.errors import InputError
 from ...shared.shards.row_types import SelectionRow
@@ -67,15 +68,17 @@ class ClipSource:
         attributes, detected = state
         vars(self).update(attributes, _senders={os.getpid(): detected})
 
-    def find_accelerates_loader(self) -> Any:
-        """Returns the loader that Accelerate is iterating, or None if there is none, or if it reads another stream."""
+    def find_accelerates_loader(self) -> tuple[Any, PreparedLoader | None]:
+        """Returns the loader that Accelerate is iterating and its description, unless it reads another stream."""
         loader, dataset = find_running_loader()
-        source, *_ = getattr(dataset, "pipeline", [None])
-        return None if isinstance(source, ClipSource) and source is not self else loader
+        source = dataset.pipeline[0] if isinstance(dataset, DataPipeline) else None
+        if loader is None or (isinstance(source, ClipSource) and source is not self):
+            return None, None
+        return loader, describe_loader(loader, is_direct=source is self)
 
     def _detect(self) -> tuple[RankInfo, PreparedLoader | None]:
-        loader = self.find_accelerates_loader()
-        return detect_rank(), None if loader is None else describe_loader(loader)
+        _, prepared = self.find_accelerates_loader()
+        return detect_rank(), prepared
 
     def find_reader(self, length: int | None, repetitions: int) -> Reader:
         """Describes the calling process. The arguments are those of `Share`.
@@ -85,6 +88,7 @@ class ClipSource:
         """
         worker = get_worker_info()
         rank_info, prepared = (worker and self._senders.get(os.getpid())) or self._detect()
+        prepared = prepared if prepared and prepared.may_read_in(worker) else None
         divider = describe_workers_loader() or (prepared if prepared and prepared.num_ranks > 1 else None)
         rank, num_ranks = self._ranks or ((0, 1) if divider else (rank_info.rank, rank_info.num_ranks))
 

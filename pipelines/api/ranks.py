@@ -1,7 +1,7 @@
 """Detects how a user's training loop is distributed: the process's rank, and whether Accelerate divides the data."""
 
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
 import torch
@@ -28,6 +28,12 @@ class PreparedLoader:
     """How many consecutive items the loader takes from one worker. If it gets fewer, it repeats or drops items."""
     needs_tensors: bool = False
     """Whether the items are sent to other ranks as they are, which fails for text."""
+    workers: tuple[int, str] | None = None
+    """The number of its workers and the type of their dataset, if it has any. No other process then reads for it."""
+
+    def may_read_in(self, worker: Any) -> bool:
+        """Whether the loader may read in this loader worker, or with None, in the main process."""
+        return self.workers in (None, worker and _identify_workers(worker))
 
 
 def detect_rank() -> RankInfo:
@@ -52,15 +58,22 @@ def is_accelerates_count(dataset: object, epoch: int) -> bool:
     return loader is not None and loader.dataset is dataset and loader.iteration == epoch
 
 
-def describe_loader(loader: Any) -> PreparedLoader:
-    """Describes a loader that Accelerate has prepared for an iterable dataset."""
+def describe_loader(loader: Any, *, is_direct: bool) -> PreparedLoader:
+    """Describes a loader that Accelerate has prepared for an iterable dataset.
+
+    `is_direct` says that this dataset is the stream itself, so that nothing changes its items on their way.
+    """
     from accelerate.data_loader import DataLoaderDispatcher
 
+    workers = _identify_workers(loader) if loader.num_workers else None
     if _is_shard(loader.dataset):
-        return _describe_shard(loader.dataset)
-    needs_tensors = isinstance(loader, DataLoaderDispatcher) and loader.collate_fn is default_collate
-    num_ranks = detect_rank().num_ranks
-    return PreparedLoader(num_ranks=num_ranks, items_per_step=loader.batch_size or 1, needs_tensors=needs_tensors)
+        return replace(_describe_shard(loader.dataset), workers=workers)
+    return PreparedLoader(
+        num_ranks=detect_rank().num_ranks,
+        items_per_step=loader.batch_size or 1,
+        needs_tensors=is_direct and isinstance(loader, DataLoaderDispatcher) and loader.collate_fn is default_collate,
+        workers=workers,
+    )
 
 
 def describe_workers_loader() -> PreparedLoader | None:
@@ -79,6 +92,10 @@ def _find_active_loader() -> Any:
     from accelerate.state import GradientState
 
     return GradientState().active_dataloader
+
+
+def _identify_workers(loader_or_worker: Any) -> tuple[int, str]:
+    return loader_or_worker.num_workers, type(loader_or_worker.dataset).__qualname__
 
 
 def _is_shard(dataset: object) -> bool:

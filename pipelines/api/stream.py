@@ -15,7 +15,7 @@ from .clip_source import ClipSource, Handler, Reader
 from .epochs import Cursor, SharedSchedules
 from .folders import Folders
 from .items import Item, ItemReader, WindowChoice
-from .ranks import describe_loader, detect_rank, is_lightning_loaded
+from .ranks import detect_rank, is_lightning_loaded
 from .shares import Epoch, Segment
 from .splits import Split
 from .stages import Stages
@@ -96,15 +96,15 @@ class _ClipPipeline(FluidWrapper):
 
     def set_epoch(self, epoch: SupportsInt) -> None:
         """Makes the following iterations read this epoch, until one has reached its end."""
-        loader = self._source.find_accelerates_loader()
+        loader, prepared = self._source.find_accelerates_loader()
         with self._schedules.open(detect_rank()) as schedule:
-            if loader is None or loader.iteration != epoch:
+            if prepared is None or loader.iteration != epoch:
                 schedule.set_epoch(int(epoch))
                 return
 
             share = self._find_reader().share
             keeps_places = Stages(self).keep_places and self.repetitions == 1
-            may_move_on = describe_loader(loader).num_ranks == 1 or share.is_endless or keeps_places
+            may_move_on = prepared.num_ranks == 1 or share.is_endless or keeps_places
             schedule.follow_loader(int(epoch), may_move_on=may_move_on)
 
     def state_dict(self) -> dict[str, Any]:

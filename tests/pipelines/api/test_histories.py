@@ -9,7 +9,7 @@ from itertools import chain, islice
 
 import pytest
 import torch
-from torch.utils.data import DataLoader, DistributedSampler
+from torch.utils.data import DataLoader, DistributedSampler, IterableDataset
 
 import worldreel
 from tests.pipelines.api import law
@@ -296,3 +296,34 @@ def test_accelerates_ranks_resume_at_an_epoch_and_count_on(out, way):
             (new if way == "loader" else new.dataset.dataset).set_epoch(2)
 
         assert [list(new) for _ in range(3)] == [list(loader) for _ in range(3)]
+
+
+class Numbers(IterableDataset):
+    """A user's own dataset around the stream, whose items have no text."""
+
+    def __init__(self, clips):
+        self.clips = clips
+
+    def __iter__(self):
+        return (IDS.index(item["id"]) for item in self.clips)
+
+
+def test_accelerate_may_dispatch_a_dataset_that_removes_the_streams_text(out):
+    from accelerate import PartialState
+    from accelerate.data_loader import prepare_data_loader
+
+    loader = prepare_data_loader(DataLoader(Numbers(stream(out)), 4), PartialState(cpu=True).device, put_on_device=True)
+    numbers = []
+    for batch in loader:
+        numbers += batch.tolist()
+        assert next(iter(stream(out)))["id"] == IDS[0]  # another stream, as for validation
+    assert numbers == list(range(len(IDS)))
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+def test_a_stream_divides_its_clips_while_accelerate_iterates_another_dataset(out, monkeypatch, workers):
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    monkeypatch.setenv("RANK", "1")
+    _, training = prepare_ranks(lambda: Numbers(stream(out)), workers=1)
+    next(iter(training))
+    assert [name for name, _ in flatten(load(samples(out), workers))] == IDS[1::2]
