@@ -9,7 +9,7 @@ from torch.utils.data import Dataset
 
 from .folders import Folders
 from .items import Item, ItemReader, WindowChoice
-from .ranks import detect_rank, is_accelerates_count
+from .ranks import LoaderCalls, detect_rank, find_loader_of
 from .splits import Split
 
 
@@ -71,6 +71,7 @@ class ClipDataset(Dataset[Item]):
         self._num_reads = torch.zeros(len(self._rows), dtype=torch.int64)
         """How often this rank has read each clip."""
         self._reads_before_epoch = 0
+        self._loader_calls = LoaderCalls()
         self._loaders_count: int | None = 0
         """What a loader of Accelerate last passed to `set_epoch`, or None if the user has set an epoch since."""
         self._share_with_workers()
@@ -90,7 +91,7 @@ class ClipDataset(Dataset[Item]):
         Call it before every epoch or never. Without it, each read of a clip gives the clip's next window.
         """
         number, num_reads = int(epoch), int(self._num_reads.sum())
-        if not is_accelerates_count(self, number):
+        if not self._loader_calls.is_from(find_loader_of(self), number):
             self._epoch.fill_(number)
             self._loaders_count = None
         else:

@@ -3,6 +3,7 @@
 import sys
 from dataclasses import dataclass, replace
 from typing import Any, cast
+from weakref import WeakKeyDictionary
 
 import torch
 from torch.utils.data import IterableDataset, default_collate, get_worker_info
@@ -36,6 +37,28 @@ class PreparedLoader:
         return self.workers in (None, worker and _identify_workers(worker))
 
 
+class LoaderCalls:
+    """Tells the calls of `set_epoch` that a loader of Accelerate makes when it starts from those of the user."""
+
+    def __init__(self) -> None:
+        self._last_starts = WeakKeyDictionary[Any, tuple[int, int]]()
+
+    def __reduce__(self) -> tuple[type, tuple[()]]:
+        return LoaderCalls, ()
+
+    def is_from(self, loader: Any, epoch: int) -> bool:
+        """Records a call, and returns whether this running loader, which may be None, has made it.
+
+        A loader passes its number of finished passes. One that was left early still counts as running, and Accelerate
+        lists it once more for each start.
+        """
+        if loader is None or loader.iteration != epoch:
+            return False
+        start = epoch, loader.gradient_state.dataloader_references.count(loader)
+        is_new, self._last_starts[loader] = self._last_starts.get(loader) != start, start
+        return is_new
+
+
 def detect_rank() -> RankInfo:
     """Detects this process's rank. A forked loader worker inherits it, but a spawned worker cannot detect it."""
     rank, num_ranks, _, _ = pytorch_worker_info()
@@ -52,10 +75,10 @@ def find_running_loader() -> tuple[Any, Any]:
     return loader, cast(Any, dataset).dataset if _is_shard(dataset) else dataset
 
 
-def is_accelerates_count(dataset: object, epoch: int) -> bool:
-    """Whether `epoch` is the number of finished passes of a loader that Accelerate is iterating over `dataset`."""
+def find_loader_of(dataset: object) -> Any:
+    """Returns the loader that Accelerate is iterating over this map-style dataset, or None."""
     loader = _find_active_loader()
-    return loader is not None and loader.dataset is dataset and loader.iteration == epoch
+    return loader if loader is not None and loader.dataset is dataset else None
 
 
 def describe_loader(loader: Any, *, is_direct: bool) -> PreparedLoader:

@@ -15,7 +15,7 @@ from .clip_source import ClipSource, Handler, Reader
 from .epochs import Cursor, SharedSchedules
 from .folders import Folders
 from .items import Item, ItemReader, WindowChoice
-from .ranks import detect_rank, is_lightning_loaded
+from .ranks import LoaderCalls, detect_rank, is_lightning_loaded
 from .shares import Epoch, Segment
 from .splits import Split
 from .stages import Stages
@@ -93,12 +93,13 @@ class _ClipPipeline(FluidWrapper):
         self._source = source
         self._schedules = SharedSchedules(torch.initial_seed() % 2**63)
         self._iterators = Iterators()
+        self._loader_calls = LoaderCalls()
 
     def set_epoch(self, epoch: SupportsInt) -> None:
         """Makes the following iterations read this epoch, until one has reached its end."""
         loader, prepared = self._source.find_accelerates_loader()
         with self._schedules.open(detect_rank()) as schedule:
-            if prepared is None or loader.iteration != epoch:
+            if prepared is None or not self._loader_calls.is_from(loader, int(epoch)):
                 schedule.set_epoch(int(epoch))
                 return
 

@@ -5,6 +5,7 @@
 
 import random
 from collections import Counter
+from functools import partial
 from itertools import chain, islice
 
 import pytest
@@ -327,3 +328,16 @@ def test_a_stream_divides_its_clips_while_accelerate_iterates_another_dataset(ou
     _, training = prepare_ranks(lambda: Numbers(stream(out)), workers=1)
     next(iter(training))
     assert [name for name, _ in flatten(load(samples(out), workers))] == IDS[1::2]
+
+
+@pytest.mark.parametrize("reader", [worldreel.ClipDataset, partial(worldreel.stream_clips, shuffle=True)])
+def test_epoch_0_can_be_set_after_a_preview_of_accelerates_loader(out, reader):
+    epochs = []
+    for num_previews in (0, 2):
+        clips = reader(out, frames=9, labels=["cameras"], seed=0)
+        loader, _ = prepare_ranks(lambda clips=clips: clips)
+        for _ in range(num_previews):
+            next(iter(loader))
+        clips.set_epoch(0)
+        epochs.append(list(map(law.name_sample, flatten(loader))))
+    assert epochs[0] == epochs[1]
