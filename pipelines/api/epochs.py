@@ -101,17 +101,20 @@ class Schedule:
         """Follows the count of finished epochs that a loader of Accelerate passes to `set_epoch` whenever it starts.
 
         The count knows nothing of an epoch that the user has set or restored on the stream, so only its change counts.
-        If it stands still, the last iteration was left early, perhaps on this rank alone. `may_move_on` says whether
-        the ranks' items still fit together if only some of them begin another pass.
+        If it stands still, the last iteration was left early. `may_move_on` says whether the ranks' items still fit
+        together if only some of them begin another pass. Otherwise each start of the loader begins the next epoch,
+        whatever else a rank has read.
         """
         change, self.loaders_count = count - self.loaders_count, count
         if self.cursor.held_by == "user":
             self.cursor.held_by = "loader"
-        elif change or not (may_move_on and self.cursor.next.is_set):
+        elif change or not self.cursor.next.is_set:
             self.cursor.hold(max(self.cursor.next.number + change, 0), "loader")
-            self.num_repeats = 0 if change else self.num_repeats
-        elif self.cursor.running is not None:
-            self.cursor.held_by = ""
+        elif self.cursor.running is not None or not self.cursor.held_by:
+            if may_move_on:
+                self.cursor.held_by = ""
+            else:
+                self.cursor.hold(self.cursor.next.number + 1, "loader")
 
     def begin(self, share: Share, key: tuple[int, ...], cursor: Cursor | None = None) -> Epoch:
         """Returns the epoch of a new iteration. The first worker of the loader iteration `key` decides for the others.
@@ -159,8 +162,8 @@ class Schedule:
         return next((team for team in reversed(self.teams) if team.key == key), None)
 
     def _warn_of_repeats(self, share: Share) -> None:
-        self.num_repeats += bool(self.cursor.held_by)
-        if self.cursor.held_by and self.num_repeats == 4 and share.rank == 0:
+        self.num_repeats += 1
+        if self.cursor.held_by == "user" and self.num_repeats == 4 and share.rank == 0:
             log.warning(
                 f"The stream begins epoch {self.cursor.next.number} for the fourth time, with the same clips. "
                 "A loop that ends its epochs early must call set_epoch before each of them."

@@ -60,7 +60,7 @@ def stream_clips(
     **Call `set_epoch(n)` on all ranks before each epoch.** Every iteration then reads epoch `n`, until one has reached
     its end. Each epoch divides the clips anew among the ranks. Without `shuffle`, it begins at another clip, so that
     `drop_last` does not always drop the same ones. Without `set_epoch`, each iteration reads a new epoch, but each
-    rank keeps its clips. Accelerate calls `set_epoch` for you; call it yourself too if your loop ends epochs early.
+    rank keeps its clips. Accelerate calls `set_epoch` for you.
 
     `with_epoch(n)` gives each worker `n` steps in an epoch, which continues where the last finished one ended. A stage
     that drops clips, such as `select`, needs it in distributed training. Other clips then fill the epoch.
@@ -103,9 +103,9 @@ class _ClipPipeline(FluidWrapper):
                 schedule.set_epoch(int(epoch))
                 return
 
-            share = self._find_reader().share
-            keeps_places = Stages(self).keep_places and self.repetitions == 1
-            may_move_on = prepared.num_ranks == 1 or share.is_endless or keeps_places
+            stages = Stages(self)
+            keeps_places = stages.keep_places if self._find_reader().share.shuffle else stages.are_unbuffered
+            may_move_on = prepared.num_ranks == 1 or (keeps_places and self.repetitions == 1)
             schedule.follow_loader(int(epoch), may_move_on=may_move_on)
 
     def state_dict(self) -> dict[str, Any]:

@@ -253,27 +253,47 @@ def test_accelerates_ranks_have_all_clips_after_previews_on_one_rank(out, buffer
 
     loaders = prepare_ranks(make, workers)
     epochs = []
-    for _ in range(2):
+    for epoch in range(2):
         next(iter(loaders[0].dataset.dataset))
         next(iter(loaders[0]))
+        for loader in loaders if buffer else ():  # only the program knows that this was no short epoch
+            loader.dataset.dataset.set_epoch(epoch)
         epochs.append([flatten(loader) for loader in loaders])
         law.check_pass(epochs[-1], IDS, multiple=4)
     assert epochs[0][1] != epochs[1][1]
 
 
-@pytest.mark.parametrize("pipeline", ["plain", "endless", "shuffle stage, with set_epoch"])
-def test_accelerates_ranks_see_all_clips_if_they_always_end_early(out, pipeline):
-    def make():
-        clips = samples(out, shuffle=True)
-        return {"plain": lambda: clips, "endless": clips.repeat}.get(pipeline, lambda: clips.shuffle(2))()
-
+@pytest.mark.parametrize(
+    "extend",
+    [
+        pytest.param(lambda clips: clips, id="plain"),
+        pytest.param(lambda clips: clips.repeat(), id="endless"),
+        pytest.param(lambda clips: clips.shuffle(2), id="shuffle stage"),
+        pytest.param(lambda clips: clips.select(bool), id="filtered"),
+        pytest.param(lambda clips: clips.with_epoch(8), id="long epochs"),
+    ],
+)
+def test_accelerates_ranks_see_all_clips_if_they_always_end_early(out, extend):
+    """A preview of the stream on one rank must not make the ranks get the same clips."""
+    loaders = prepare_ranks(lambda: extend(samples(out, shuffle=True)))
     seen = set()
-    for loader in prepare_ranks(make):
-        for epoch in range(15):
-            if "set_epoch" in pipeline:
-                loader.dataset.dataset.set_epoch(epoch)
-            seen.update(name for name, _ in next(iter(loader)))
+    for _ in range(15):
+        next(iter(loaders[0].dataset.dataset))
+        step = [sample for loader in loaders for sample in next(iter(loader))]
+        assert len(set(step)) == 4
+        seen.update(name for name, _ in step)
     assert seen == set(IDS)
+
+
+def test_accelerates_short_epochs_add_up_to_a_pass_if_the_loop_counts_their_steps(out):
+    loaders = prepare_ranks(lambda: samples(out, shuffle=True).with_epoch(4))
+    seen = [name for _ in range(3) for loader in loaders for name, _ in next(iter(loader))]
+    assert sorted(seen[:11]) == IDS
+
+
+def test_a_filtered_validation_stream_that_ends_early_repeats_its_clips_under_accelerate(out):
+    loader, _ = prepare_ranks(lambda: stream(out).select(bool).map(lambda item: item["id"]))
+    assert [next(iter(loader)) for _ in range(3)] == 3 * [IDS[:2]]
 
 
 def test_a_loop_that_repeats_the_beginning_of_one_epoch_is_warned(out, caplog):
