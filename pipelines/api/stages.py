@@ -8,8 +8,6 @@ from typing import Any
 
 from webdataset import filters
 
-from ...shared.errors import InputError
-
 _MAPS = (filters.map, filters.map_dict, filters.map_tuple, filters.to_tuple)
 _PER_ITEM = (*_MAPS, filters.select)
 
@@ -45,7 +43,7 @@ class Stages:
                 batch_sizes = batch_sizes[:-1]
         return math.prod(batch_sizes)
 
-    def run(self, segments: Iterable[Iterator[Any]], seed: str, *, may_drop: bool) -> Iterator[Any]:
+    def run(self, segments: Iterable[Iterator[Any]], seed: str) -> Iterator[Any]:
         """Passes the items of consecutive segments through all stages. `seed` is for `shuffle` stages that have none.
 
         Stages that hold clips back start anew for each segment, so that they hold none when the epoch ends.
@@ -54,17 +52,15 @@ class Stages:
 
         def run_stages(stages: list[Any], items: Iterator[Any]) -> Iterator[Any]:
             for stage in stages:
-                items = self._run_stage(stage, items, rng, may_drop)
+                items = self._run_stage(stage, items, rng)
             return items
 
         buffered, unbuffered = self._stages[: self._num_buffered], self._stages[self._num_buffered :]
         return run_stages(unbuffered, chain.from_iterable(run_stages(buffered, items) for items in segments))
 
-    def _run_stage(self, stage: Any, inputs: Iterator[Any], rng: random.Random, may_drop: bool) -> Iterator[Any]:
+    def _run_stage(self, stage: Any, inputs: Iterator[Any], rng: random.Random) -> Iterator[Any]:
         if _is_filter(stage, filters.batched):
             return _run_in_chunks(stage, inputs, _batch_size(stage))
-        if _is_filter(stage, *_PER_ITEM) and not may_drop:
-            return _run_without_dropping(stage, inputs)
 
         # webdataset would seed the order by the clock. Under Accelerate, all ranks must see the same order.
         if _is_filter(stage, filters.shuffle) and stage.kw.get("rng") is None and stage.kw.get("seed") is None:
@@ -76,18 +72,6 @@ def _run_in_chunks(stage: Any, inputs: Iterator[Any], size: int) -> Iterator[Any
     """Runs `batched` on one batch at a time, because it would read a clip ahead."""
     for first in inputs:
         yield from stage(chain([first], islice(inputs, size - 1)))
-
-
-def _run_without_dropping(stage: Any, inputs: Iterator[Any]) -> Iterator[Any]:
-    for item in inputs:
-        outputs = list(stage(iter([item])))
-        if not outputs:
-            raise InputError(
-                "a stage of the stream has dropped a clip, so the ranks would take unequal numbers of steps, and "
-                "training would hang. Give the epochs a length with `.with_epoch(n)`. If your ranks do not wait for "
-                "each other, pass `rank` and `world_size` to stream_clips."
-            )
-        yield from outputs
 
 
 def _batch_size(stage: Any) -> int:

@@ -232,8 +232,7 @@ class _ClipPipeline(FluidWrapper):
                 yield read(segment)
 
         seed = f"{epoch.seed} {share.rank} {share.worker} {epoch.start}"
-        outputs = stages.run(read_segments(), seed, may_drop=not (has_end and reader.needs_equal_steps))
-        for number, output in enumerate(outputs):
+        for number, output in enumerate(stages.run(read_segments(), seed)):
             last_with_output = progress.position
             if number >= num_skipped:
                 yield output

@@ -64,8 +64,8 @@ def test_two_ranks_cover_all_clips_per_epoch_in_equal_steps_with_torch_accelerat
             law.check_pass(by_rank, map(str, clips), multiple=multiple)
     assert "5 clips do not divide among 2 ranks, so each pass repeats 1" in stderr
     assert "dispatch_batches=False" in rank0["text"]
+    assert sorted(rank0["dropping"]["pass"] + rank1["dropping"]["pass"]) == [1, 2, 5]
     for rank in (rank0, rank1):
-        assert "with_epoch" in rank["dropping"]["refusal"]
         assert [len(numbers) for numbers in rank["dropping"]["epochs"]] == [6, 6]
     assert {number for rank in (rank0, rank1) for number in rank["dropping"]["epochs"][0]} == {1, 2, 5}
 

@@ -115,13 +115,9 @@ def refusal_of_text(out: str) -> str:
 
 
 def drop_clips(out: str) -> dict[str, object]:
-    """Trains on a stream whose filter leaves the ranks unequally many clips, which needs `with_epoch`."""
+    """A filter leaves the ranks unequally many clips. Evaluation can read them so, but training needs `with_epoch`."""
     clips = worldreel.stream_clips(out, labels=["cameras"], shuffle=True).select(lambda item: item["id"] in "125")
-    try:
-        refusal = str(len(list(clips)))
-    except InputError as error:
-        refusal = str(error)
-    return {"refusal": refusal, "epochs": plain(clips.with_epoch(6), batch_size=2)}
+    return {"pass": numbers(list(clips)).tolist(), "epochs": plain(clips.with_epoch(6), batch_size=2)}
 
 
 def main(out: str, folder: str) -> None:
