@@ -87,3 +87,10 @@ def test_a_stored_clip_is_searched_although_two_cuts_hide_each_other_from_the_sc
     clip = AnnotatedClip(id="insert", rgb=rgb, fps=8.0, source="insert", frames=np.arange(9), scores=scores)
 
     assert measure.scores(clip, ["one_shot"])["num_cuts"] == 2
+
+
+def test_frames_that_are_far_apart_are_no_cut_if_the_video_between_them_is_smooth() -> None:
+    frames = np.array([0, 1, 2, 3, 40])
+    clip = AnnotatedClip(id="fast", rgb=montage(4, 1), fps=8.0, source="fast", frames=frames, scores={"cut": 1.2})
+
+    assert measure.scores(clip, ["one_shot"])["num_cuts"] == 0

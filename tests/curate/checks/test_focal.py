@@ -12,7 +12,11 @@ from worldreel.curate import measure, select
 
 @pytest.mark.parametrize(
     ("focal_source", "travel_m", "fails"),
-    [("prior", 3.0, True), ("prior", 0.2, False), ("self_calibrated", 3.0, False), ("network", 3.0, False)],
+    [
+        ("prior", 3.0, True),
+        ("prior", 0.2, False),
+        *((source, 3.0, False) for source in ("given", "metadata", "lines", "network", "self_calibrated")),
+    ],
 )
 def test_travel_fails_only_with_the_default_focal_length(focal_source: str, travel_m: float, fails: bool) -> None:
     clip = scene.clip("static", frames=2, height=48, width=64, focal=64.0)
