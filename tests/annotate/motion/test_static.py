@@ -59,6 +59,15 @@ def test_person_who_fills_the_frame_is_unknown_because_the_camera_may_move_along
     assert unconfirmed(truth, person=person)[person].all()
 
 
+def test_person_is_unknown_if_most_of_the_background_contradicts_the_fixed_camera() -> None:
+    truth = scene.clip("static", **SIZE)
+    person = patch_of(truth)
+    drift = (patch_of(truth, np.s_[:, :, 22:])[1:, ..., None] * (0, 1)).astype(np.float32)
+    flow = replace(truth.flow, forward=truth.flow.forward + drift, backward=truth.flow.backward - drift)
+
+    assert unconfirmed(truth.with_(flow=flow), person=person)[person].all()
+
+
 @pytest.mark.parametrize(
     ("depth_factor", "is_static"), [(1.1, True), (0.5, False), (np.inf, False)], ids=["confirms", "contradicts", "none"]
 )
@@ -151,15 +160,19 @@ def test_followed_box_that_the_motion_network_misses_has_no_loss_weight() -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("opacity", "is_object"), [(0.35, False), (1.0, True)])
-def test_shape_that_stays_in_the_image_is_no_object_if_the_scene_shows_through(opacity: float, is_object: bool) -> None:
+@pytest.mark.parametrize(
+    ("opacity", "flags", "is_object"), [(0.35, None, False), (1.0, None, True), (0.35, "static_camera", True)]
+)
+def test_shape_that_stays_in_the_image_is_no_object_if_the_scene_shows_through_and_the_camera_moves(
+    opacity: float, flags: str | None, is_object: bool
+) -> None:
     truth = scene.clip("lateral", frames=17, height=96, width=128, focal=120.0)
     letters = np.zeros(truth.shape[1:], np.uint8)
     cv2.putText(letters, "stock", (20, 28), cv2.FONT_HERSHEY_DUPLEX, 1, 1, 3)
     alpha = opacity * letters[..., None]
     marked = truth.with_(rgb=(truth.rgb * (1 - alpha) + 255 * alpha).astype(np.uint8))
     mark = np.broadcast_to(letters > 0, truth.shape)
-    clip = bare(marked, cameras=truth.cameras, flow=truth.flow, key_flow=truth.key_flow)
+    clip = bare(marked, cameras=replace(truth.cameras, degenerate=flags), flow=truth.flow, key_flow=truth.key_flow)
     stage = telling(mark, None)
 
     motion = label(clip, until="dynamic", dynamic=stage).motion

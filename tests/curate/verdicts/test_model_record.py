@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
@@ -53,6 +54,18 @@ def test_model_earns_nothing_for_another_model_or_for_its_own_worse_clip(tmp_pat
     rows = select(tmp_path, [*good, model_row("worse", error=0.5), model_row("other", "new"), curation.row("own")])
 
     assert [rows[name]["untested_weight"] for name in ("good0", "worse", "other", "own")] == [0.5, 0.25, 0, None]
+
+
+def test_imported_vectors_earn_nothing_for_another_dataset(tmp_path):
+    rows = select(tmp_path, [model_row("good", error=0.01), model_row("plain") | {"dataset": "other"}])
+
+    assert rows["plain"]["untested_weight"] == 0
+
+
+def test_resumed_run_notices_another_weight():
+    rows = pa.RecordBatch.from_pylist([{"keep": True, "untested_weight": weight} for weight in (None, 0.25, 0.5)])
+
+    assert len(set(exclusion_columns.further_fingerprints(rows, soft_weights=True, partial_clips=False))) == 3
 
 
 def test_record_follows_the_users_thresholds(tmp_path):
