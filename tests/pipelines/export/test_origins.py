@@ -11,7 +11,8 @@ from tests.pipelines.export.test_round_trip import export
 from tests.support.labeled_videos import annotate, ground_truth, only_clip
 from tests.support.miniatures import imported
 from worldreel.annotate.datasets.readers.capture import Capture
-from worldreel.pipelines.export.shots.shot import Shot
+from worldreel.annotate.joining.result import Piece
+from worldreel.pipelines.export.shots.shot import Shot, World
 from worldreel.pipelines.sources.imports.exports import ExportRecords
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
@@ -120,3 +121,11 @@ def test_record_of_an_earlier_release_gives_the_flags_of_its_clips() -> None:
     clips = [{"degenerate": None}, {"degenerate": "planar,depth_ambiguous"}]
 
     assert StatedOrigins.of_record("a.json", {"clips": clips}).degenerate == "depth_ambiguous"
+
+
+def test_shot_states_the_least_certain_focal_length_of_its_clips() -> None:
+    clips = {"a": ground_truth().with_(id="a"), "b": with_guesses().with_(id="b")}
+    rows = [shards.index_row(clip) for clip in clips.values()]
+    world = World(rows=rows, piece=Piece(clips=range(2)), read=lambda row, parts: clips[row["clip_id"]])
+
+    assert Shot(world=world, rows=rows).origins == GUESSED
