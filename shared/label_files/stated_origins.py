@@ -40,7 +40,8 @@ class StatedOrigins:
         flags = stated["degenerate"]
         if flags is not None and not isinstance(flags, str):
             raise InputError(f"{uri}: `degenerate` is {flags!r:.40}, expected camera flags that are joined by commas")
-        return cls(**stated | {"degenerate": join_solver_flags([flags])})
+        stated["degenerate"] = join_solver_flags([flags])
+        return cls(**stated)
 
     @classmethod
     def of_record(cls, uri: str, sequence: Mapping[str, Any]) -> "StatedOrigins":
