@@ -92,9 +92,14 @@ def list_clip_ids(dataset_folder: str) -> set[str]:
 
 
 def _list_withheld(dataset_folder: str, held_out: Collection[str]) -> dict[str, str]:
-    """Says for each clip that a selection drops for its content or holds out, by its ID, which of these applies."""
+    """Says for each clip that a selection drops for its content or holds out, by its ID, which of these applies.
+
+    Without a selection, a clip has the split that came with its video.
+    """
     if not selection.has_selection(dataset_folder):
-        return {}
+        tables = shards.iter_index(dataset_folder, ["clip_id", "split"])
+        rows = (row for table in tables for row in table.to_pylist() if row["split"] in held_out)
+        return {row["clip_id"]: f"is in the split {row['split']} of" for row in rows}
 
     fates = {}
     for rows in selection.iter_row_groups(dataset_folder, ["clip_id", "split", "unwanted"]):

@@ -18,14 +18,19 @@ from worldreel.shared.errors import InputError
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*the reader leaves out")]
 
 
-def write(folder: Path, splits: dict[str, str], *options: str, **marks: str) -> Path:
-    """Writes and curates a shard for each clip. IDs that begin with the same word show the same footage."""
+def write_shards(folder: Path, splits: dict[str, str]) -> Path:
+    """Writes a shard for each clip. IDs that begin with the same word show the same footage."""
     for name, split in splits.items():
         footage = name.split("-")[0]
         rgb = np.random.default_rng(list(footage.encode())).integers(0, 256, law.labels().rgb.shape, np.uint8)
         clip = law.labels().with_(id=name, rgb=rgb, source=f"/videos/{name}.mp4", flow=None, motion=None)
         row = shards.index_row(clip, dataset=footage[0]) | {"split": split, "source_sha256": footage}
         shards.write_shard(folder / "shards", name, [(name, shards.encode(clip, shards.Store()), row)])
+    return folder
+
+
+def write(folder: Path, splits: dict[str, str], *options: str, **marks: str) -> Path:
+    write_shards(folder, splits)
     no_checks = [f"checks.{name}=null" for name in Checks.model_fields]
     select.curate(str(folder), curate_recipe(ALL, ["duplicates=null", *no_checks, *options]), marks=marks)
     return folder
@@ -50,6 +55,17 @@ def test_footage_that_one_folder_withholds_is_not_read_from_another(make: Callab
         assert read(folders, "train") == ["both", "both", "own"]
     assert read(folders, "all") == ["both", "both", "exam", "exam-test", "held", "own"]
     assert read(folders[1:] * 2, "train") == ["both", "gone-train", "held-train", "own"]
+
+
+def test_a_folder_that_is_not_curated_holds_out_the_splits_that_came_with_its_videos(tmp_path: Path) -> None:
+    folders = [
+        write_shards(tmp_path / "a", {"held": "test", "both": "train"}),
+        write_shards(tmp_path / "b", {"held-train": "train", "both-train": "train"}),
+    ]
+
+    assert [clip.id for clip in worldreel.read_clips(folders, split="train", labels=[])] == ["both", "both-train"]
+    with pytest.raises(InputError, match="shows footage of held, which is in the split test"):
+        worldreel.read_clip(folders, "held-train")
 
 
 def test_each_folder_keeps_its_pixel_filter_and_its_place_in_any_list(folders: list[Path]) -> None:
