@@ -64,7 +64,8 @@ class Model(lightning.LightningModule):
     def training_step(self, batch: dict) -> torch.Tensor:
         video = batch["rgb"] / 127.5 - 1
         inputs = torch.cat((video[:, :1].expand_as(video), batch["plucker"]), dim=-1)
-        loss = (self.layers(inputs) - video).square().mean()
+        errors = (self.layers(inputs) - video).square().flatten(1).mean(1)
+        loss = (errors * batch["weight"]).mean()  # the stream gives each clip once, whatever its sampling weight
 
         samples = [f"{clip[:8]}@{frames[0]}" for clip, frames in zip(batch["id"], batch["source_frames"].tolist())]
         step = f"step {self.global_step}, epoch {self.current_epoch}, rank {self.global_rank}"

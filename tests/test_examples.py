@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 
 from tests.pipelines.api.test_windows import write_curated
 from tests.support import scene
@@ -104,6 +105,20 @@ def test_plucker_maps_of_the_lightning_example_pass_through_the_points_that_the_
     assert np.abs(moment).max() > 0.1
     np.testing.assert_allclose(np.linalg.norm(direction, axis=-1), 1, atol=1e-5)
     np.testing.assert_allclose(np.cross(clip.pointmap(), direction), moment, atol=1e-3)
+
+
+def test_lightning_example_weights_the_loss_of_each_clip(tmp_path: Path) -> None:
+    example = runpy.run_path(str(ROOT / "examples/resume_with_lightning.py"))
+    clips = ClipDataset(write_curated(tmp_path, map(scene.tiny, ("orbit", "dolly"))), labels=["rgb", "cameras"])
+    batch = torch.utils.data.default_collate([example["add_plucker_maps"](item) for item in clips])
+    model = example["Model"]()
+
+    first, second, both = (
+        model.training_step(batch | {"weight": torch.tensor(weights)}).item()
+        for weights in ([1.0, 0.0], [0.0, 1.0], [3.0, 0.5])
+    )
+
+    assert both == pytest.approx(3 * first + 0.5 * second)
 
 
 def test_generation_example_writes_a_clip_and_an_html_page_for_each_prompt(
