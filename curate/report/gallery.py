@@ -85,12 +85,13 @@ def build_cards(target: Output, recipe: CurateRecipe) -> list[Card]:
 
 
 def withdraw(target: Output, clip_ids: set[str]) -> None:
-    """Deletes these clips' preview videos and pages, and the report's lists if the selection has one of them."""
+    """Deletes these clips' preview videos, pages and scores, and the report's page if the selection has one of them."""
+    score_table.drop_clips(target, clip_ids)
     stems = {_FOLDER + _stem(clip_id) for clip_id in clip_ids}
     keys = [key for key in target.results if key.rpartition("-")[0] in stems]
     selected = iter_row_groups(target.folder, ["clip_id"], with_removed=True)
     if any(clip_ids.intersection(rows["clip_id"].to_pylist()) for rows in selected):
-        keys += ["report/index.html", score_table.PATH]
+        keys.append("report/index.html")
     target.commit(dict.fromkeys(keys))
 
 

@@ -4,12 +4,14 @@ An index has columns only for the scores of its own clips. Given several indexes
 the first, and polars refuses them.
 """
 
+from collections.abc import Collection
 from typing import BinaryIO
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import parquet
 
-from ...shared import shards
+from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.output import Output
 from ...shared.shards import current, removals
@@ -25,9 +27,31 @@ def write(target: Output) -> None:
     fingerprint = digest([versions, sorted(removals.clip_ids(target.folder))])
     if all(versions.values()) and target.is_up_to_date(PATH, fingerprint):
         return
+    _put(target, _read_scores(target.folder), fingerprint)
 
+
+def exists(dataset_folder: str) -> bool:
+    return files.exists(files.join(dataset_folder, PATH))
+
+
+def drop_clips(target: Output, clip_ids: Collection[str]) -> None:
+    """Rewrites the table without the rows of these clips."""
+    if PATH not in target.results or not exists(target.folder):
+        return
+    data = files.read_bytes(target.uri(PATH))
+    try:
+        scores = parquet.read_table(pa.BufferReader(data))
+        others = scores.filter(~pc.field("clip_id").isin(pa.array(clip_ids, pa.string())))
+    except (pa.ArrowException, OSError):  # a damaged table must not stop a removal
+        target.commit({PATH: None})
+        return
+    if len(others) < len(scores):
+        _put(target, others, fingerprint="")
+
+
+def _put(target: Output, scores: pa.Table, fingerprint: str) -> None:
     def write_table(file: BinaryIO) -> None:
-        parquet.write_table(_read_scores(target.folder), file, compression="zstd")
+        parquet.write_table(scores, file, compression="zstd")
 
     target.put(PATH, fingerprint, {PATH: write_table})
 

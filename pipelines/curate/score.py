@@ -12,12 +12,13 @@ from typing import Any, TypedDict, cast
 
 from ...curate import measure
 from ...curate.missing_scores import InstalledChecks, MissingScores, select_new_scores
+from ...curate.report import score_table
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ...shared.shards import current
+from ...shared.shards import current, selection
 from ...shared.shards.index import SCORE
 from ...shared.shards.read_ahead import map_ahead
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
@@ -80,6 +81,10 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
             scoring = _Scoring(indexes, checks, cpu_workers, retry=retry)
             counts = scoring.run()
             updates.close()
+
+    if score_table.exists(target.folder):
+        with selection.write(target.folder) as curation:
+            score_table.write(curation)
 
     summary = f"Added scores to {number(counts['scored'], 'clip')}. {number(counts['complete'], 'clip')} needed none."
     if counts["unmeasured"]:

@@ -13,17 +13,21 @@ from worldreel.shared.shards import selection
 pytestmark = pytest.mark.slow
 
 
-def add_shard(out, name, **scores):
+def add_shard(out, name, without=None, **scores):
     clip = scene.tiny(name)
-    clip = clip.with_(scores=measure.scores(clip) | scores)
+    clip = clip.with_(scores={key: value for key, value in measure.scores(clip).items() if key != without} | scores)
     items = [(clip.id, shards.encode(clip, shards.Store(codec="plain")), shards.index_row(clip))]
     shards.write_shard(out / "shards", name, items)
     return clip
 
 
+def load(out):
+    return pandas.read_parquet(out / "report" / "scores.parquet").set_index("clip_id")
+
+
 def curate_and_load(out):
     worldreel("curate", out, "--set", "report.previews=0")
-    return pandas.read_parquet(out / "report" / "scores.parquet").set_index("clip_id")
+    return load(out)
 
 
 def test_table_has_the_scores_of_every_shard_and_follows_the_dataset(tmp_path):
@@ -39,11 +43,26 @@ def test_table_has_the_scores_of_every_shard_and_follows_the_dataset(tmp_path):
         assert table.loc[clip.id].dropna().to_dict() == pytest.approx(expected)
 
 
-def test_scores_of_a_removed_clip_are_deleted(tmp_path):
-    clip = add_shard(tmp_path, "dolly")
-    curate_and_load(tmp_path)
+def test_only_the_scores_of_a_removed_clip_are_deleted(tmp_path):
+    removed, other = add_shard(tmp_path, "dolly"), add_shard(tmp_path, "orbit")
+    before = curate_and_load(tmp_path)
 
     with selection.write(tmp_path) as target:
-        gallery.withdraw(target, {clip.id})
+        gallery.withdraw(target, {removed.id})
 
-    assert not (tmp_path / "report" / "scores.parquet").exists()
+    pandas.testing.assert_frame_equal(load(tmp_path), before.loc[[other.id]])
+
+    table = tmp_path / "report" / "scores.parquet"
+    table.write_bytes(table.read_bytes()[:-9])
+    with selection.write(tmp_path) as target:
+        gallery.withdraw(target, {other.id})
+    assert not table.exists()
+
+
+def test_table_gets_the_scores_that_are_added_later(tmp_path):
+    clip = add_shard(tmp_path, "dolly", without="fb_ok")
+    assert "score.fb_ok" not in curate_and_load(tmp_path)
+
+    worldreel("tools", "score", tmp_path)
+
+    assert load(tmp_path).loc[clip.id, "score.fb_ok"] == pytest.approx(measure.scores(clip)["fb_ok"])
