@@ -10,6 +10,7 @@ from collections import Counter
 from functools import partial
 from itertools import islice
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -442,3 +443,27 @@ def test_a_stream_keeps_its_selection_in_a_file_that_it_deletes(out, tmp_path, m
     del clips
     gc.collect()
     assert list(Path(tmp_path).glob("worldreel-*-selection-*")) == [foreign]
+
+
+def test_a_rank_keeps_its_own_seed_if_it_loads_the_state_of_the_first(out, monkeypatch):
+    monkeypatch.setenv("WORLD_SIZE", "2")
+
+    def make(rank):
+        monkeypatch.setenv("RANK", str(rank))
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(rank)
+            return windows(out, shuffle=True)
+
+    state = save_after(make(0), 2)
+    resumed = make(1)
+    resumed.load_state_dict(state)
+    assert list(resumed) == list(make(1))[2:]
+
+
+def test_an_epoch_that_was_set_is_repeated_if_only_one_worker_has_finished_it(out, monkeypatch):
+    """Real workers would finish or not depending on their speed, so this process acts as the first of two."""
+    clips = windows(out, shuffle=True, seed=0)
+    clips.set_epoch(1)
+    worker = SimpleNamespace(id=0, num_workers=2, seed=0, dataset=clips)
+    monkeypatch.setattr("torch.utils.data._utils.worker._worker_info", worker)
+    assert list(clips) == list(clips)
