@@ -28,7 +28,7 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A clip of 13 frames with all labels, and one that has only cameras, depth and flow."""
     clip = scene.tiny("orbit", frames=13)
     overlay, sky = np.zeros((2, *clip.shape), bool)
-    overlay[2:, 20:28, 24:40] = sky[:, :6] = True
+    overlay[2:, 20:28, 24:40] = overlay[8:, 30:34, 24:40] = sky[:, :6] = True
     steps = np.random.default_rng(0).normal(0, 0.5, (3, 48, 64, 2)).astype(np.float32)
     motion = replace(
         clip.motion,

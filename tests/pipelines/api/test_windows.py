@@ -87,6 +87,18 @@ def test_by_default_the_epochs_show_all_frames(make: Callable, frames: int, epoc
     assert list(seen.values()) == [set(range(25))] * NUM_CLIPS
 
 
+@pytest.mark.parametrize(("weights", "starts"), [(False, STARTS[2:]), (True, STARTS)])
+def test_windows_avoid_an_excluded_label_unless_weights_mark_it(out: Path, weights: bool, starts: list[int]) -> None:
+    reader = ItemReader(str(out), "train", 9, None, ["cameras"], weights, window=None)
+    row = next(reader.rows()).to_pylist()[0]
+    row["trusted"].remove("cameras")
+    row["trusted_frames"]["cameras"] = [{"first": 8, "last": 24}]
+
+    items = (reader.read(reader.choose_window(row, seed=0, epoch=epoch)) for epoch in range(len(STARTS)))
+
+    assert {int(item["source_frames"][0]) for item in items} == set(starts)
+
+
 def test_workers_of_a_pickled_dataset_go_through_all_windows(out: Path) -> None:
     """Ray Train sends a dataset to its ranks in this way, which ends the sharing of memory."""
     dataset = pickle.loads(pickle.dumps(worldreel.ClipDataset(out, frames=21, labels=["cameras"])))
