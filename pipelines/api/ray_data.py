@@ -41,7 +41,7 @@ def ray_dataset(
 
     * `shuffle=True` gives each iteration another order. Prefer it to Ray's `random_shuffle`, which holds all items.
     * `seed` determines these orders and the random windows. The iterations are then the epochs 0, 1, 2 and so on.
-      Without `seed` and `epoch`, every iteration is random.
+      Without `seed` and `epoch`, every iteration is random. Ray Train keeps the order only with its `preserve_order`.
     * `epoch` makes every iteration give the items that the other readers give after `set_epoch(epoch)`.
 
     Like Ray's own readers, it starts Ray unless you have called `ray.init`. Every machine needs worldreel, and access

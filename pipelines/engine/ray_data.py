@@ -50,6 +50,8 @@ def make_dataset(
 
     # Each dataset has its own copy of the user's context.
     dataset.context.target_max_block_size = min(dataset.context.target_max_block_size or block_bytes, block_bytes)
+    if seed is not None:  # otherwise the items come in the order in which their tasks finish
+        dataset.context.execution_options.preserve_order = True
     return dataset
 
 

@@ -121,6 +121,7 @@ def test_a_block_holds_one_item_and_the_context_of_the_user_is_unchanged(
 def test_iterations_with_a_seed_keep_the_readers_law_even_after_a_preview(out: Path) -> None:
     dataset = worldreel.ray_dataset(out, shuffle=True, seed=1, **CAMERAS)
     dataset.take(1)
+    assert dataset.context.execution_options.preserve_order  # one task at a time would keep the order anyway
 
     epochs = [list_windows(dataset.iter_rows()) for _ in STARTS]
 

@@ -45,7 +45,6 @@ def for_datasets(object_store_bytes: int = 80_000_000) -> Iterator[Any]:
 
         context = ray.data.DataContext.get_current()
         context.execution_options.resource_limits = ray.data.ExecutionResources.for_limits(cpu=1)
-        context.execution_options.preserve_order = True
         context.enable_progress_bars = False
         options = {"include_dashboard": False, "_node_ip_address": "127.0.0.1"}
         ray.init(address="local", num_cpus=3, object_store_memory=object_store_bytes, **options)
