@@ -20,7 +20,7 @@ from pyarrow import parquet
 from tests.support.tars import matches_its_index
 from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.shared import files, shards
-from worldreel.shared.clip import AnnotatedClip, Points
+from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import lone_tars
 from worldreel.shared.shards.index import INDEX
@@ -90,7 +90,7 @@ def test_stored_pointmaps_are_derived_from_depth_on_request_or_kept_as_given(mak
     assert dense.points is not None
     np.testing.assert_allclose(dense.pointmap(), clip.pointmap(), atol=1e-5)
 
-    bent = Points(p_cam=dense.points.p_cam + 1, valid=dense.points.valid, metric=True, source="fisheye")
+    bent = dataclasses.replace(dense.points, p_cam=dense.points.p_cam + 1, source="fisheye")
     assert_equal(
         shards.decode(clip.id, shards.encode(clip.with_(points=bent), PLAIN)), clip.with_(points=bent), exact=True
     )
