@@ -170,7 +170,9 @@ def further_fingerprints(batch: pa.RecordBatch, *, soft_weights: bool, partial_c
         if row.get("untested_weight") is not None:
             pixels += f"untested_weight={row['untested_weight']}"
         if row["keep"]:
-            return f"{pixels} {_fingerprint_labels(row) if unusable_labels(row) else ''}"
+            # Objects without scene flow have no weight, whether or not the selection says that they lack it.
+            without_effect = {"scene_flow"} if lacks_label(row, "scene_flow") else set()
+            return f"{pixels} {_fingerprint_labels(row) if unusable_labels(row) - without_effect else ''}"
         return f"{pixels} {'' if partial_clips else row.get('kept_frames')}{row.get('jumps') or ''}"
 
     names = ("keep", "kept_frames", "jumps", "doubted_depth", UNTESTED_WEIGHT.name, *OF_LABELS.names)
