@@ -258,7 +258,8 @@ def _describe_effect(check: Check, effect: str, labels: tuple[str, ...]) -> str:
     if effect == "exclude" and "depth" in labels:
         return "keeps the clip, and excludes its low-confidence depth"
     if effect == "exclude":
-        return "keeps the clip, and excludes the motion in depth of the objects that exceed the threshold"
+        part = "scene flow" if ACROSS in labels else "motion in depth"
+        return f"keeps the clip, and excludes the {part} of the objects that exceed the threshold"
 
     label_names = ", ".join(label for label in labels if label != ACROSS)
     return f"excludes {label_names} from training; the other labels stay usable"

@@ -19,7 +19,7 @@ class ClipDataset(Dataset[Item]):
     Each item is a dict with the tensors of its labels, and with `source_frames`, the number of each frame in the source
     video. It also has the plain values `id`, `source`, `split`, `caption`, `fps`, `metric`, `scale_source` and its
     sampling `weight`. All items have the same keys and shapes, so a plain `DataLoader` can batch them. To train on
-    several ranks, use a `DistributedSampler`.
+    several ranks, use a `DistributedSampler`, and multiply your loss by `weight`.
 
     * `out` is a curated dataset folder, on a disk or in a bucket, or a list of them. As in `worldreel train`, footage
       that one folder holds out is no training item of another, and dropped or removed footage is no item at all.
