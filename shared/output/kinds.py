@@ -66,7 +66,10 @@ ALL = tuple(kind for kind in dict(vars()).values() if isinstance(kind, Kind))
 """All kinds that can own a folder. A folder without a record is of the first kind whose mark it has."""
 
 CURATION = Kind(
-    "curation", "a selection", ("selection.parquet",), "report/index.html report/summary.json report/clips/*-????????.*"
+    "curation",
+    "a selection",
+    ("selection.parquet",),
+    "report/index.html report/summary.json report/scores.parquet report/clips/*-????????.*",
 )
 """The output of `curate`: selection.parquet and the report.
 
