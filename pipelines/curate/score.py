@@ -82,9 +82,7 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
             counts = scoring.run()
             updates.close()
 
-    if score_table.exists(target.folder):
-        with selection.write(target.folder) as curation:
-            score_table.write(curation)
+    _update_score_table(target.folder)
 
     summary = f"Added scores to {number(counts['scored'], 'clip')}. {number(counts['complete'], 'clip')} needed none."
     if counts["unmeasured"]:
@@ -99,6 +97,17 @@ def add_scores(out: str, *, workers: int | None = None, address: str | None = No
             "Restore or remove damaged clips, or fix the check that failed. Then repeat the command."
         )
     return counts["all"]
+
+
+def _update_score_table(dataset_folder: str) -> None:
+    """Updates the report's table of scores, if there is one. It belongs to `curate`, which may be at work."""
+    if not score_table.exists(dataset_folder):
+        return
+    try:
+        with selection.write(dataset_folder) as curation:
+            score_table.write(curation)
+    except InputError as error:
+        messages.warning(f"{score_table.PATH} gets the new scores only from the next `curate`.", str(error))
 
 
 class Scorer:

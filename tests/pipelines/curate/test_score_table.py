@@ -1,5 +1,7 @@
 """All scores of a dataset load in one call, although its indexes have different columns."""
 
+import shutil
+
 import pandas
 import pytest
 
@@ -66,3 +68,24 @@ def test_table_gets_the_scores_that_are_added_later(tmp_path):
     worldreel("tools", "score", tmp_path)
 
     assert load(tmp_path).loc[clip.id, "score.fb_ok"] == pytest.approx(measure.scores(clip)["fb_ok"])
+
+
+def test_copy_without_the_hidden_record_keeps_its_table_current(tmp_path):
+    removed, other = add_shard(tmp_path, "dolly"), add_shard(tmp_path, "orbit")
+    curate_and_load(tmp_path)
+    shutil.rmtree(tmp_path / ".worldreel")
+
+    with selection.write(tmp_path) as target:
+        gallery.withdraw(target, {removed.id})
+
+    assert list(load(tmp_path).index) == [other.id]
+
+
+def test_scores_are_added_while_curate_is_at_work(tmp_path):
+    clip = add_shard(tmp_path, "dolly", without="fb_ok")
+    curate_and_load(tmp_path)
+
+    with selection.write(tmp_path):
+        worldreel("tools", "score", tmp_path)
+
+    assert curate_and_load(tmp_path).loc[clip.id, "score.fb_ok"] > 0
