@@ -36,3 +36,16 @@ def test_cameras_need_a_static_surface_unless_they_were_measured(
     )
 
     assert ("degenerate" in judge(Degenerate.measure(View(clip)))) == fails
+
+
+def test_an_overlay_is_no_static_surface() -> None:
+    truth = scene.clip("lateral", frames=2, height=48, width=64, focal=60.0)
+    overlay = np.zeros(truth.shape, bool)
+    overlay[:, :12] = True
+    clip = truth.with_(
+        overlay=overlay,
+        cameras=replace(truth.cameras, origin=Origin.ESTIMATED),
+        motion=replace(truth.motion, dynamic=np.zeros_like(overlay), unknown=~overlay),
+    )
+
+    assert Degenerate.measure(View(clip))["is_dynamic_dominated"] == 1
