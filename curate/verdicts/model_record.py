@@ -46,7 +46,8 @@ class ModelRecord:
             weights = np.fmin(earned, self._rate_clips(index))
 
         index = index.append_column(UNTESTED_WEIGHT.name, pa.array(weights, mask=~has_vectors))
-        return index.append_column(SCORE + "sf_model_unearned", pa.array((1 - tested_share) * (weights == 0)))
+        unearned_share = (1 - tested_share) * (weights == 0)
+        return index.append_column(SCORE + "sf_model_unearned", pa.array(unearned_share, mask=~has_vectors))
 
     @cached_property
     def _weight_by_model(self) -> dict[Model, float]:
