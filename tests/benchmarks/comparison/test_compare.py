@@ -23,7 +23,10 @@ DEFAULT_FOCAL = 0.2
     "pipelines/api/stream.py": """
 import functools
 def _with_another_seed(stream):
-    return functools.wraps(stream)(lambda out, seed=0, **options: stream(out, seed=seed + 1, **options))
+    @functools.wraps(stream)
+    def make_stream(out, **options):
+        return stream(out, **options | ({"seed": options.get("seed", 0) + 1} if options["shuffle"] else {}))
+    return make_stream
 stream_clips = _with_another_seed(stream_clips)
 """,
     "pipelines/api/clip_dataset.py": """
