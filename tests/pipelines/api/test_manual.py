@@ -1,6 +1,5 @@
 """The Python code of docs/use-labels.md runs, and prints what the page shows."""
 
-import glob
 import os
 import re
 import shutil
@@ -11,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.pipelines import test_weights_law as law
-from tests.pipelines.api.test_windows import curate_without_checks
 from tests.support import manual
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from worldreel.curate.checks import Checks
 from worldreel.shared import shards
 
 
@@ -47,11 +46,12 @@ def test_the_manuals_table_has_every_score_although_the_indexes_have_different_c
         clip = law.labels().with_(id=name)
         row = shards.index_row(clip) | {f"score.only_{name}": 1.0}
         shards.write_shard(tmp_path / "out" / "shards", name, [(name, shards.encode(clip, shards.Store()), row)])
-    curate_without_checks(tmp_path / "out")
+    no_checks = (f"--set=checks.{name}=null" for name in Checks.model_fields)
+    worldreel("curate", tmp_path / "out", "--set=report.previews=0", "--set=duplicates=null", *no_checks)
     monkeypatch.chdir(tmp_path)
-    names = {"glob": glob.glob}
+    names = {}
 
-    exec(re.search(r"^import pandas\n\n(.+\n){3}", find_blocks("python"), re.MULTILINE)[0], names)
+    exec(re.search(r"^import pandas\n\n(.+\n){2}", find_blocks("python"), re.MULTILINE)[0], names)
 
     table = names["table"].set_index("clip_id")
     assert table.loc["a", "score.only_a"] == table.loc["b", "score.only_b"] == 1
