@@ -211,7 +211,7 @@ def upgrade_selection(table: pa.Table) -> pa.Table:
 def _upgrade_object_motion(table: pa.Table) -> pa.Table:
     """Converts the column `object_motion` of an index or a selection, if it was stored without `has_ground`."""
     field = INDEX.field("object_motion")
-    if field.name not in table.column_names or table.field(field.name).type == field.type:
+    if field.name not in table.column_names or table.field(field.name).type in (field.type, pa.null()):
         return table
     rows = [motions and list(map(_upgrade_direction, motions)) for motions in table[field.name].to_pylist()]
     return table.set_column(table.column_names.index(field.name), field, pa.array(rows, field.type))
