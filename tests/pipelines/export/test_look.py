@@ -3,7 +3,6 @@
 import re
 import shutil
 import sys
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -77,14 +76,10 @@ def test_rerun_export_says_which_package_to_install(
 def test_viewer_defaults_to_the_kept_clip_with_the_fewest_warnings(truth: AnnotatedClip, tmp_path: Path) -> None:
     folder = str(tmp_path)
     ids = ("one", "two")
-    assert truth.cameras is not None
-    flagged_cameras = replace(truth.cameras, degenerate="tracking_lost")
+    scores = measure.scores(truth)
 
     for flagged_id in ids:  # whichever comes first in the selection
-        items = [
-            replace(truth, id=name, cameras=flagged_cameras if name == flagged_id else truth.cameras) for name in ids
-        ]
-        scored_clips = [clip.with_(scores=measure.scores(clip)) for clip in items]
+        scored_clips = [truth.with_(id=name, scores=scores | {"letterbox": 0.2 * (name == flagged_id)}) for name in ids]
         rows = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored_clips]
         shards.write_shard(f"{folder}/{flagged_id}/shards", "a-000000", rows)
         assert select.curate(f"{folder}/{flagged_id}", CurateRecipe()).kept == 2
