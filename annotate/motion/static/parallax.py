@@ -2,13 +2,17 @@
 
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
 import cv2
 import numpy as np
+from jaxtyping import UInt8
 
 from ...fixed.masks import apply_morphology, find_components
 from ...flow.fields import read
 from .spans import Map, Mask, Masks, Span, Vectors, length
+
+Frames = UInt8[np.ndarray, "T H W 3"]
 
 NOISE_PX = 0.5
 MIN_POINTS = 20
@@ -20,6 +24,8 @@ MAX_FLOW_ERROR = 0.1
 """The error of flow, as a share of its length."""
 MIN_AREA = 0.05
 """The least area of a contradicting region, as a share of the frame. Networks often misplace smaller surfaces."""
+MAX_MATCH_RATIO = 0.6
+"""A feature is distinctive if its best match is nearer than this share of the distance to the second best."""
 MIN_SPLIT_SPANS = 0.25
 """The share of the spans that must show two motions. Flow fails now and then in any fast video."""
 
@@ -93,7 +99,7 @@ def find_contradictions(prediction: Prediction) -> Mask:
     return np.isin(labels, np.unique(labels[large]))
 
 
-def has_two_motions(predictions: list[Prediction]) -> bool:
+def has_two_motions(rgb: Frames, predictions: list[Prediction]) -> bool:
     """Returns whether a large part of the supposed static scene fits the cameras at no depth at all.
 
     The cameras may then have been solved on an animal that fills the frame, so that it stands still by construction.
@@ -102,9 +108,32 @@ def has_two_motions(predictions: list[Prediction]) -> bool:
 
     def is_split(prediction: Prediction) -> bool:
         tolerance_px = prediction.noise_px + MAX_FLOW_ERROR * length(prediction.flow)
-        return bool(_keep_large(prediction.is_testable & (prediction.miss_px > tolerance_px)).any())
+        region = _keep_large(prediction.is_testable & (prediction.miss_px > tolerance_px))
+        return bool(region.any()) and not _features_are_static(rgb, prediction.span, region)
 
     return bool(np.mean([is_split(prediction) for prediction in predictions]) >= MIN_SPLIT_SPANS)
+
+
+def _features_are_static(rgb: Frames, span: Span, region: Mask) -> bool:
+    """Returns whether a region's distinctive features fit a static scene. Flow slips on a pattern, such as a fence."""
+    sift: Any = cv2.SIFT.create()
+    (starts, first), (ends, last) = (
+        sift.detectAndCompute(cv2.cvtColor(rgb[t], cv2.COLOR_RGB2GRAY), None) for t in (span.first, span.last)
+    )
+    if min(len(starts), len(ends)) < MIN_POINTS:
+        return False
+
+    to_grid = np.divide(region.shape[::-1], rgb.shape[2:0:-1])
+    flow = np.zeros_like(span.flow)
+    is_matched = np.zeros_like(region)
+    for best, second in cv2.BFMatcher().knnMatch(first, last, k=2):
+        if best.distance < MAX_MATCH_RATIO * second.distance:
+            start, end = to_grid * starts[best.queryIdx].pt, to_grid * ends[best.trainIdx].pt
+            cell = int(start[1]), int(start[0])
+            flow[cell], is_matched[cell] = end - start, region[cell]
+
+    miss_px = length(flow - span.static_flow(span.triangulate(flow)))[is_matched]
+    return len(miss_px) >= MIN_POINTS and bool(np.median(miss_px) < NOISE_PX)
 
 
 def _keep_large(mask: Mask) -> Mask:

@@ -51,7 +51,7 @@ def find_unconfirmed(
     may_move = dynamic | unknown
     predictions = [parallax.predict(span, nearness[span.first], is_scene[span.first], may_move) for span in clip_spans]
 
-    if travels and parallax.has_two_motions(predictions):
+    if travels and parallax.has_two_motions(clip.rgb, predictions):
         return np.ones(clip.shape, bool)
 
     unconfirmed = np.zeros(ids.shape, bool)

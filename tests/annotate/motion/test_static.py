@@ -122,6 +122,21 @@ def test_nothing_is_static_if_the_cameras_explain_only_one_of_two_large_parts() 
     assert (unconfirmed(truth.with_(flow=flow)) | truth.motion.dynamic).all()
 
 
+@pytest.mark.slow
+def test_flow_that_slips_is_no_second_motion_if_the_features_stand_still() -> None:
+    truth = scene.clip("lateral", frames=5, height=240, width=320, focal=300.0)
+    slip = (patch_of(truth, np.s_[:, :, :130])[1:, ..., None] * (0, 8)).astype(np.float32)
+    flow = replace(truth.flow, forward=truth.flow.forward + slip, backward=truth.flow.backward - slip)
+
+    assert unconfirmed(truth.with_(flow=flow)).mean() < 0.5
+
+    # The same flow is a second motion if the frames really show it.
+    rgb = truth.rgb.copy()
+    for t, frame in enumerate(rgb):
+        frame[:, :130] = np.roll(frame[:, :130], 8 * t, axis=0)
+    assert unconfirmed(truth.with_(flow=flow, rgb=rgb))[~truth.motion.dynamic].all()
+
+
 def test_noisy_poses_are_no_second_motion() -> None:
     truth = scene.clip("lateral", **SIZE)
     cameras = replace(truth.cameras, world_from_cam=jittered(truth.cameras.world_from_cam, degrees=1))
