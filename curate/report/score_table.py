@@ -14,7 +14,7 @@ from pyarrow import parquet
 from ...shared import files, shards
 from ...shared.config import digest
 from ...shared.output import Output
-from ...shared.shards import current, removals
+from ...shared.shards import current, removals, undecided
 from ...shared.shards.index import SCORE
 
 PATH = "report/scores.parquet"
@@ -24,10 +24,11 @@ def write(target: Output) -> None:
     """Collects the scores of a dataset folder's indexes, unless the table was made from the same indexes."""
     listed = current.list_current(current.folder_of(target.folder))
     versions = {name: shard.version for name, shard in listed.items()}
-    fingerprint = digest([versions, sorted(removals.clip_ids(target.folder))])
+    left_out = sorted({*removals.clip_ids(target.folder), *undecided.clip_ids(target.folder)})
+    fingerprint = digest([versions, left_out])
     if all(versions.values()) and target.is_up_to_date(PATH, fingerprint):
         return
-    _put(target, _read_scores(target.folder), fingerprint)
+    _put(target, _without(_read_scores(target.folder), left_out), fingerprint)
 
 
 def exists(dataset_folder: str) -> bool:
@@ -41,12 +42,18 @@ def drop_clips(target: Output, clip_ids: Collection[str]) -> None:
     data = files.read_bytes(target.uri(PATH))
     try:
         scores = parquet.read_table(pa.BufferReader(data))
-        others = scores.filter(~pc.field("clip_id").isin(pa.array(clip_ids, pa.string())))
+        others = _without(scores, clip_ids)
     except (pa.ArrowException, OSError):  # a damaged table must not stop a removal
         target.commit({PATH: None})
         return
     if len(others) < len(scores):
         _put(target, others, fingerprint="")
+
+
+def _without(scores: pa.Table, clip_ids: Collection[str]) -> pa.Table:
+    if not clip_ids:
+        return scores  # filtering would copy the table
+    return scores.filter(~pc.field("clip_id").isin(pa.array(clip_ids, pa.string())))
 
 
 def _put(target: Output, scores: pa.Table, fingerprint: str) -> None:
