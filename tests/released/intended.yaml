@@ -1,4 +1,4 @@
 # How a folder of the last release changes on purpose when the present code resumes it. Empty this file at a release.
 # Each reason lists its differences exactly as test_last_release.py prints them. There are no wildcards.
 Scene flow is not called usable if no moving pixel has any:
-  - curate.verdicts.145fa91d1f1cf828844df2730c31fb82.trusted was ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"], is ["video", "flow", "cameras", "depth", "dynamic"]
+  - curate.verdicts.CLIP.trusted was ["video", "flow", "cameras", "depth", "dynamic", "scene_flow"], is ["video", "flow", "cameras", "depth", "dynamic"]

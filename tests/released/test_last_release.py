@@ -6,6 +6,7 @@
 
 import json
 import os
+import re
 import shutil
 import sys
 import tomllib
@@ -28,6 +29,7 @@ pytestmark = pytest.mark.slow
 
 ABSENT = "absent"
 HERE = Path(__file__).parent
+CLIP_ID = re.compile(r"[0-9a-f]{32}")  # it depends on the temporary folder
 DRIVER = """
 import pathlib, cv2, numpy as np
 from protocol import serve
@@ -151,7 +153,7 @@ def test_folders_of_the_last_release_resume_with_unchanged_options(seen) -> None
     (added,) = now["curate"]["verdicts"].keys() - then["curate"]["verdicts"].keys()
 
     differences = [
-        f"{path} was {json.dumps(before)}, is {json.dumps(after)}"
+        f"{CLIP_ID.sub('CLIP', path)} was {json.dumps(before)}, is {json.dumps(after)}"
         for path, before, after in compare(then, now)
         if added not in path
     ]
