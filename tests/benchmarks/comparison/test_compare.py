@@ -25,7 +25,7 @@ import functools
 def _with_another_seed(stream):
     @functools.wraps(stream)
     def make_stream(out, **options):
-        return stream(out, **options | ({"seed": options.get("seed", 0) + 1} if options["shuffle"] else {}))
+        return stream(out, **options | ({"seed": options.get("seed", 0) + 1} if options.get("shuffle") else {}))
     return make_stream
 stream_clips = _with_another_seed(stream_clips)
 """,
