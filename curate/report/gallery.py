@@ -21,6 +21,7 @@ from ..find import read_index_rows
 from ..verdicts import explain
 from . import clip_page, score_table
 from .panels import WeightedClip, draw_panels, find_frames_with_depth, mosaic, weigh_depth
+from .strips import Strip
 
 MOST_ROWS = 20_000
 """The number of rows after which sampling stops. Rows are in hash order, so the first ones are a fair sample."""
@@ -64,7 +65,12 @@ class Card:
     labels: bool = True
     """Whether the clip has labels to show. Those that were screened out or failed have none."""
     damage: str = ""
-    """Why there is no preview of a clip that was chosen to have one."""
+    """Why a clip that has labels lacks its strip or its preview."""
+    strip: Strip | None = None
+    groups: tuple[str, ...] = ()
+    """The keys of the `listing.GROUPS` for which the clip is listed. A clip without labels is in none."""
+    near: str = ""
+    """In the group `near`, the score that is close to its threshold, such as `size_error 0.68, threshold 0.7`."""
 
 
 def build_cards(target: Output, recipe: CurateRecipe) -> list[Card]:
