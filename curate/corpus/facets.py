@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ...shared.shards.index import SCORE
+from ...shared.shards.kept import WEIGHTING, sampling_weights
 from ..config import Facet
 
 FACETS: tuple[Facet, ...] = get_args(Facet)
@@ -67,17 +68,29 @@ class Composition:
     def add(self, table: pa.Table) -> None:
         """Tallies a batch of curated clips by camera motion, object motion, object class and source video.
 
-        For each value, such as `pan_left`, it counts the annotated and the kept clips, and sums their sampling weights.
+        For each value, such as `pan_left`, it counts the annotated, the kept and the partly usable clips. It also sums
+        the weights with which the recipes that fine-tune sample them, which are 0 for held-out clips.
         """
-        table = table.select(["keep", "weight", *map(column, FACETS)]).filter(table["annotated"])
+        table = table.select([*WEIGHTING, "split", *map(column, FACETS)]).filter(table["annotated"])
+        if not len(table):
+            return
+        (batch,) = table.combine_chunks().to_batches()
+        is_training = table["split"].to_numpy() == "train"
+        tallies = {
+            "annotated": np.ones(len(table), int),
+            "kept": table["keep"],
+            "partial": table["partial_weight"].to_numpy() > 0,
+            "weight": sampling_weights(batch, partial_clips=True) * is_training,
+        }
+
         for facet, counts in self._counts.items():
             names = table[column(facet)]
             counted = list(dict.fromkeys([*counts, *names.unique()[:MOST_COUNTED].to_pylist()]))[:MOST_COUNTED]
             names = pc.if_else(pc.is_in(names, pa.array(counted, pa.string())), names, "")  # pyright: ignore[reportAttributeAccessIssue]
 
-            by_name = table.append_column("name", names).group_by("name", use_threads=False)
-            for row in by_name.aggregate([("keep", "count"), ("keep", "sum"), ("weight", "sum")]).to_pylist():
-                counts[row["name"]].update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
+            by_name = pa.table({"name": names, **tallies}).group_by("name", use_threads=False)
+            for row in by_name.aggregate([(tally, "sum") for tally in tallies]).to_pylist():
+                counts[row["name"]].update({tally: row[f"{tally}_sum"] for tally in tallies})
 
     def build_charts(self) -> dict[str, list[dict[str, Any]]]:
         """Builds the data for the report's bar charts, which show what kinds of clips the dataset contains.
@@ -87,7 +100,7 @@ class Composition:
 
         Returns:
             The bars by property. Each counts the clips before and after curation, and sums their sampling weights:
-            `{"camera_motion": [{"name": "pan_left", "annotated": 90, "kept": 70, "weight": 62.5}, ...], ...}`.
+            `{"camera_motion": [{"name": "pan_left", "annotated": 90, "kept": 70, "partial": 5, "weight": 62.5}, ...]}`.
         """
         bars_by_property = {}
         for facet, counts in self._counts.items():

@@ -1,5 +1,6 @@
 """The statistics of a selection: exact counts of all clips, and a sample of scores for the histograms."""
 
+import re
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
@@ -37,6 +38,7 @@ class Summary:
     failed_only_by: Counter[str] = field(default_factory=Counter)
     """For each threshold or filter, the number of clips that it alone rejects."""
     flagged_by: Counter[str] = field(default_factory=Counter)
+    """For each threshold, the number of clips that it flags, and that nothing rejects."""
     not_judged_by: Counter[str] = field(default_factory=Counter)
     """For each threshold that the user set, the number of annotated clips that lack its score."""
     outcome: Counter[str] = field(default_factory=Counter)
@@ -94,6 +96,8 @@ class Summary:
     """The number of clips that are partly usable, and that had another verdict in the previous selection."""
     sample: pa.Table | None = None
     """The scores, outcomes and reasons of a random sample of the clips; see `ScoreSample`."""
+    _flag_gates: dict[str, str] = field(default_factory=dict)
+    """The threshold that gives each reason for a flag, by the reason's text without its value."""
 
     def count(self, judged: JudgedTable) -> None:
         """Counts a batch's clips by their annotation status, and by the thresholds and filters that they violate."""
@@ -117,7 +121,7 @@ class Summary:
                 self.failed_by[finding.gate] += len(rows)
                 self.failed_only_by[finding.gate] += int((failures[rows] == 1).sum())
             elif finding.outcome == "flag":
-                self.flagged_by[finding.gate] += len(rows)
+                self._flag_gates[re.sub(_VALUE, r"\1\2", finding.reasons[0])] = finding.gate
 
     def count_decided(self, table: pa.Table) -> None:
         """Adds a batch of the final selection to the statistics: outcomes, main reasons, and totals of kept clips."""
@@ -137,6 +141,11 @@ class Summary:
         for reason, number in _count_first_reasons(not_kept).items():
             self.main_reasons[_extract_check_name(reason)] += number
             self.main_complaints[complaint(reason)] += number
+
+        flagged = table["reasons"].filter(table["level"].to_numpy() == OUTCOMES.index("flag"))
+        for reason, number in _count_reasons(flagged).items():
+            if reason in self._flag_gates:  # the others are exclusions
+                self.flagged_by[self._flag_gates[reason]] += number
 
         is_flagged = kept["level"].to_numpy() > 0
         for complaints, rows in ((self.flag_complaints, is_flagged), (self.exclusion_complaints, ~is_flagged)):
@@ -186,13 +195,19 @@ class Summary:
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the statistics as a dictionary for JSON, without the scores of single clips."""
-        values = {name: value for name, value in vars(self).items() if name not in ("sample", "kept_qualities")}
+        internal = ("sample", "kept_qualities", "_flag_gates")
+        values = {name: value for name, value in vars(self).items() if name not in internal}
         return {name: dict(value) if isinstance(value, Counter) else value for name, value in values.items()}
 
 
 def _count_first_reasons(table: pa.Table) -> Counter[str]:
     """Counts the clips that have reasons by their first one, without the part that differs from clip to clip."""
-    reasons = pc.list_flatten(pc.list_slice(table["reasons"], 0, 1))  # pyright: ignore[reportAttributeAccessIssue]
+    return _count_reasons(pc.list_slice(table["reasons"], 0, 1))  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def _count_reasons(reasons_by_clip: pa.ChunkedArray) -> Counter[str]:
+    """Counts all reasons of some clips, without the part that differs from clip to clip."""
+    reasons = pc.list_flatten(reasons_by_clip)  # pyright: ignore[reportAttributeAccessIssue]
     return Counter(pc.replace_substring_regex(reasons, _VALUE, r"\1\2").to_pylist())  # pyright: ignore[reportAttributeAccessIssue]
 
 

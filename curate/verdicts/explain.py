@@ -48,9 +48,16 @@ _COMPLAINTS = {
     "mixture": "its dataset is not in the mixture",
     "keep_list": "not in your list of clips to keep",
     "drop_list": "in your list of clips to drop",
-    "review": "rejected in a review",
+    "review": "a review rejects the clip or one of its labels",
 }
 """The plain explanations of rejections by a filter, a review or a comparison with other clips."""
+_REVIEW_COMPLAINTS = {
+    "review: a person said drop": "dropped in a review",
+    "review: a person said wrong depth": "a review says that the depth is wrong",
+    "review: a person said wrong camera": "a review says that the camera is wrong",
+    "review: a person said wrong mask": "a review says that the motion mask is wrong",
+}
+_ORIGINAL = re.compile(r"(?:duplicates|removed|dropped|splits): .*?(?:looks like|footage of) (.+)")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -206,6 +213,11 @@ def list_reasons(selected: ColumnValues) -> list[str]:
     return ["Excluded: scene flow of all objects"] * is_excluded + selected["reasons"]
 
 
+def find_original(reasons: Iterable[str]) -> str:
+    """Returns the ID of the clip whose footage a rejected clip repeats, or an empty string if no reason names one."""
+    return next((match[1] for match in map(_ORIGINAL.fullmatch, reasons) if match), "")
+
+
 def usability_rows(selected: SelectionRow) -> list[tuple[str, str]]:
     """Returns a clip's quality, usable labels and untested labels as rows of name and text, if it has them."""
     quality = selected.get("quality")
@@ -272,7 +284,7 @@ def plain_reasons(reasons: Iterable[str], *, as_stored: bool = False) -> dict[st
         if gate in Checks.model_fields:
             details.setdefault(complaint(reason), []).append(_describe_score(text, as_stored=as_stored))
         elif gate in _COMPLAINTS and not as_stored:
-            details[complaint(reason)] = [] if gate in clip_lists.OPTIONS else [text]
+            details[complaint(reason)] = [] if gate in (*clip_lists.OPTIONS, "review") else [text]
         else:
             details.setdefault(reason[:1].upper() + reason[1:], [])
     return {words: "; ".join(scores) for words, scores in details.items()}
@@ -302,7 +314,7 @@ def complaint(reason: str) -> str:
     if reason == NO_LICENCE:
         words = "it has no licence"
     elif field is None:
-        words = _COMPLAINTS.get(name, name)
+        words = _REVIEW_COMPLAINTS.get(reason) or _COMPLAINTS.get(name, name)
     elif score := text.rpartition(" is ")[0]:
         _, words = describe_failure(field.default, score, "below" if ", below " in text else "above")
     else:
