@@ -17,7 +17,7 @@ from ....shared.process import device, heartbeat, limits
 from ..tasks import Done, Outcome, Task, Worker
 from . import worker_process
 from .guard import Guard, describe_machine
-from .sizing import Machine
+from .sizing import Machine, assign_gpus
 
 _FILES_PER_PROCESS = 9
 """The open files needed for each worker process: its guard holds five, and four more while it starts the process."""
@@ -96,13 +96,10 @@ class LocalPool:
         self._gpus: dict[int, str] = {}
 
         # Each group takes the next share of the GPUs, and sees only those.
-        gpus_taken = 0.0
-        for numbers in groups(workers):
+        shares = [(workers[numbers[0]].networks or workers[numbers[0]]).gpus for numbers in groups(workers)]
+        for numbers, indices in zip(groups(workers), assign_gpus(shares)):
             networks = workers[numbers[0]].networks
-            first_gpu = int(gpus_taken + 1e-6)
-            gpu_share = (networks or workers[numbers[0]]).gpus
-            group_gpus = gpus[first_gpu : first_gpu + max(1, round(gpu_share))] if gpu_share else []
-            gpus_taken += gpu_share
+            group_gpus = gpus[indices.start : indices.stop]
             environment = {"CUDA_VISIBLE_DEVICES": ",".join(group_gpus)} if gpus else None
             self._gpus |= dict.fromkeys(numbers, ",".join(group_gpus))
 

@@ -1,6 +1,7 @@
 """Chooses how many workers fit the machines' cores, memory and GPUs, and which of them share their networks."""
 
 import math
+from collections.abc import Iterable
 from dataclasses import replace
 
 from ....shared.errors import InputError
@@ -23,10 +24,18 @@ _MEAN_MEMORY = 0.5
 """The share of its `memory_bytes` that a worker holds on average."""
 _USABLE_MEMORY = 0.8
 """The share of a machine's memory that its workers may need."""
+_ROUNDING = 1e-6
+"""The tolerance for sums of fractions, such as ten times 0.1 GPUs."""
 
 
 def fit_workers(
-    annotator: Worker, assistant: Worker, fleet: Fleet, machines: list[Machine], *, grows: bool
+    annotator: Worker,
+    assistant: Worker,
+    fleet: Fleet,
+    machines: list[Machine],
+    *,
+    grows: bool,
+    max_group_size: int | None = None,
 ) -> list[Worker]:
     """Chooses how many workers run on the machines, and returns the specification of each.
 
@@ -35,6 +44,7 @@ def fit_workers(
         assistant: The template of a worker that only cuts videos and packs shards. If labeling uses GPUs, such
             workers run on spare cores. If there are none, a local labeling worker may begin in this role.
         grows: Whether the cluster may add machines, so that `fleet.workers` may exceed what fits now.
+        max_group_size: The most workers that share one copy of the networks, unless `fleet.workers_per_gpu` is set.
 
     Raises:
         InputError: If the cluster cannot grow, and no worker fits, or fewer than `fleet.workers`.
@@ -42,8 +52,10 @@ def fit_workers(
     annotator = replace(annotator, cpus=fleet.cpus or annotator.cpus)
     if annotator.cpus <= 0:
         raise InputError(f"A worker would reserve {annotator.cpus:g} CPUs. Set the method's `cpus` to more than 0.")
-    fit = _fit_groups if annotator.networks else _fit_unshared
-    workers, cpus, all_fit = fit(annotator, fleet, machines, grows)
+    if annotator.networks:
+        workers, cpus, all_fit = _fit_groups(annotator, fleet, machines, grows, max_group_size)
+    else:
+        workers, cpus, all_fit = _fit_unshared(annotator, fleet, machines, grows)
 
     uses_gpus = (annotator.networks or annotator).gpus
     num_assistants = (fleet.cpu_workers or _count_assistants(workers, cpus, machines)) if uses_gpus else 0
@@ -62,8 +74,30 @@ def count_default_workers(machines: list[Machine], worker: Worker) -> int:
 
 def count_gpus(workers: list[Worker]) -> int:
     """The number of GPUs that these workers and their network processes use."""
+    return max((gpus.stop for gpus in assign_gpus(list_gpu_shares(workers))), default=0)
+
+
+def list_gpu_shares(workers: list[Worker]) -> list[float]:
+    """Returns the share of a GPU that each copy of the networks reserves, in a network process or in a worker."""
     networks = {worker.group: worker.networks for worker in workers if worker.networks}
-    return math.ceil(sum(worker.gpus for worker in networks.values() or workers) - 1e-6)
+    return [worker.gpus for worker in networks.values() or workers if worker.gpus]
+
+
+def assign_gpus(shares: Iterable[float]) -> list[range]:
+    """Returns the indices of the GPUs that each share gets, if they fill one GPU after the other.
+
+    As in Ray, a fraction comes from a single GPU, and a share above 1 takes whole GPUs.
+    """
+    assigned = []
+    current = range(0)
+    free = 0.0
+    for share in shares:
+        if share > free + _ROUNDING:
+            current = range(current.stop, current.stop + math.ceil(share))
+            free = 1.0
+        free = max(free - share, 0.0)
+        assigned.append(current if share else range(0))
+    return assigned
 
 
 def _count_assistants(workers: list[Worker], cpus: float, machines: list[Machine]) -> int:
@@ -98,7 +132,9 @@ def _count_unshared(machine: Machine, worker: Worker) -> int:
     return int(min(by_cores, max(by_memory, 1), machine.get("processes", math.inf)))
 
 
-def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
+def _fit_groups(
+    worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool, max_group_size: int | None
+) -> tuple[list[Worker], float, bool]:
     """Divides workers into groups that each share one copy of the networks, usually one per GPU or CPU machine.
 
     Returns the workers, the cores that they reserve, and whether all fit now. Groups are sized for the smallest
@@ -118,7 +154,9 @@ def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
         by_memory = (_USABLE_MEMORY * memory - networks.memory_bytes) / worker.memory_bytes
         by_cores = min(cores, _MAX_CORES_PER_GROUP * worker.cpus) / worker.cpus + _WAITING_WORKERS
         by_files = min(machine.get("processes", math.inf) / count for machine, count in capacities) - 1
-        group_size = fleet.workers_per_gpu or max(1, int(min(by_cores, by_memory, by_files)))
+        group_size = fleet.workers_per_gpu or max(
+            1, int(min(by_cores, by_memory, by_files, max_group_size or math.inf))
+        )
 
     max_groups = sum(count for _, count in capacities)
     if not grows:
@@ -140,8 +178,12 @@ def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
 
 
 def _count_fitting(machine: Machine, cpus: float, gpus: float) -> int:
-    by_cpu = machine.get("CPU", 0.0) / cpus
-    return math.floor(1e-6 + (min(by_cpu, machine.get("GPU", 0.0) / gpus) if gpus else by_cpu))
+    """How many processes with these needs fit on a machine. What is left of one GPU is not added to another."""
+    by_cpus = math.floor(machine.get("CPU", 0.0) / cpus + _ROUNDING)
+    if not gpus:
+        return by_cpus
+    shares_per_gpu = max(math.floor(1 / gpus + _ROUNDING), 1)
+    return min(by_cpus, int(machine.get("GPU", 0.0)) // math.ceil(gpus) * shares_per_gpu)
 
 
 def _check_fit(

@@ -161,6 +161,26 @@ def test_local_workers_see_only_the_gpu_that_holds_their_shared_networks(monkeyp
     assert [guard._environment["CUDA_VISIBLE_DEVICES"] for guard in guards] == ["3", "7", "3", "7", "3", "7", ""]
 
 
+@pytest.mark.parametrize(
+    ("share", "expected"),
+    [
+        (0.6, ["0", "1", "2", "3"]),
+        (0.5, ["0", "0", "1", "1", "2", "2", "3", "3"]),
+        (0.4, ["0", "0", "1", "1", "2", "2", "3", "3"]),
+        (1.5, ["0,1", "2,3"]),
+    ],
+)
+def test_each_gpu_holds_only_whole_shares(monkeypatch: pytest.MonkeyPatch, share: float, expected: list[str]) -> None:
+    monkeypatch.setattr(pools, "this_machine", lambda with_gpus: _machine(16, 128, 4))
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0,1,2,3")
+    options = [f"{part}.gpus={share}" for part in ("flow", "depth", "motion", "caption")]
+    workers = pools.workers(annotate_recipe("open", options), None)
+
+    with closing(pool.LocalPool(workers)) as local:
+        assert [guard._environment["CUDA_VISIBLE_DEVICES"] for guard in local._network_guards] == expected
+    assert sizing.count_gpus(workers) == 4
+
+
 @pytest.mark.slow
 def test_a_failure_names_the_gpu_of_its_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,7")
