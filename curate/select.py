@@ -7,7 +7,7 @@ The same clips give the same selection, whatever files and order they come in.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, nullcontext
 from itertools import compress
 from typing import Any, NamedTuple
@@ -74,7 +74,7 @@ def curate(
     recipe: CurateRecipe,
     dry_run: bool = False,
     to: str | None = None,
-    marks: Mapping[str, str] | None = None,
+    marks: reviews.Reviews | reviews.Written | None = None,
 ) -> Summary:
     """Selects the clips to train on, writes the selection with its options and reviews, and returns its statistics.
 
@@ -91,13 +91,16 @@ def curate(
     """
     with nullcontext() if dry_run else selection.write(to or out_uri):
         if marks is None:
-            marks = reviews.update(reviews.read_stored(out_uri) or {}, recipe.reviews)
-        reviews.check_new(out_uri, marks, recipe.reviews)
+            stored = reviews.read_stored(out_uri)
+            marks = reviews.apply_file(stored, recipe.reviews) if recipe.reviews else stored
+        elif not isinstance(marks, reviews.Reviews):
+            marks = reviews.read_forgotten(out_uri).with_written(marks)
+        reviews.check_new(out_uri, marks.by_clip, recipe.reviews)
         return _select(out_uri, recipe, marks, to or out_uri, dry_run=dry_run)
 
 
 def _select(
-    dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str], target: str, *, dry_run: bool
+    dataset_folder: str, recipe: CurateRecipe, marks: reviews.Reviews, target: str, *, dry_run: bool
 ) -> Summary:
     """Curates a dataset: filters and deduplicates its clips, and assigns sampling weights and train/test splits.
 
@@ -113,7 +116,7 @@ def _select(
     may_write_cache = target == dataset_folder and not dry_run
 
     with closing(SortedRows()) as rows, closing(Corpus(dataset_folder, recipe, may_write=may_write_cache)) as corpus:
-        for judged in _read_and_judge(dataset_folder, recipe, marks):
+        for judged in _read_and_judge(dataset_folder, recipe, marks.by_clip):
             clip_hashes = hash_texts(judged.table["clip_id"])
             source_hashes = splitter.hash_sources(judged.table)
             given_splits = splitter.read_given_splits(judged.table, clip_hashes)
@@ -166,7 +169,7 @@ def _select(
     return summary
 
 
-def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: Mapping[str, str]) -> Iterator[JudgedTable]:
+def _read_and_judge(dataset_folder: str, recipe: CurateRecipe, marks: reviews.MarksByClip) -> Iterator[JudgedTable]:
     """Reads the dataset's index in batches, and yields each with its verdicts from thresholds, filters and reviews."""
     columns = {
         *_COPIED,

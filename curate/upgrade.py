@@ -134,7 +134,7 @@ def find_release_defaults(text: str, options: Options) -> Options | None:
     return defaults
 
 
-def recover_reviews(dataset_folder: str) -> dict[str, str]:
+def recover_reviews(dataset_folder: str) -> dict[str, list[str]]:
     """Recovers the verdicts of human reviewers, by clip ID, from a dataset that an earlier release curated.
 
     Those releases saved a verdict only as a rejection reason in selection.parquet, so `keep` verdicts are lost.
@@ -143,12 +143,12 @@ def recover_reviews(dataset_folder: str) -> dict[str, str]:
         return {}
 
     prefix = "review: a person said "
-    marks = {}
+    marks: dict[str, list[str]] = {}
     for rows in iter_selection(dataset_folder, ["clip_id", "reasons"]):
         for row in rows:
             for reason in row["reasons"]:
                 if reason.startswith(prefix):
-                    marks[row["clip_id"]] = reason.removeprefix(prefix)
+                    marks.setdefault(row["clip_id"], []).append(reason.removeprefix(prefix))
     return marks
 
 

@@ -92,7 +92,7 @@ class Corpus:
             "is_allowed": judged.is_allowed | judged.is_chosen,
             "is_unwanted": judged.is_unwanted,
             "is_unlicensed": is_unlicensed,
-            "is_restored": judged.marks == "keep",
+            "is_restored": judged.is_marked_keep,
             "is_compared": is_compared,
             "passes_checks": passes_checks,
             "copy_rank": ranking.rank_copies(judged, given_splits),

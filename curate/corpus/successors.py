@@ -19,6 +19,7 @@ from ...shared.process.terminal import number
 from ...shared.shards import replaced
 from ...shared.shards.row_types import IndexRow
 from ..verdicts.clip_lists import ClipList
+from ..verdicts.reviews import MarksByClip
 from .footage.datasets import find_copies, list_clip_ids
 
 log = logging.getLogger(__name__)
@@ -38,12 +39,14 @@ class _Successors:
     """The replaced clips whose video has no clips any more, for example because its file has changed."""
 
 
-def inherit_marks(dataset_folder: str, marks: Mapping[str, str]) -> dict[str, str]:
+def inherit_marks(dataset_folder: str, marks: MarksByClip) -> MarksByClip:
     """Returns the reviews with `drop` for each successor of a dropped clip, unless that one is marked `keep`."""
-    successors = _find_with_copies(dataset_folder, [clip_id for clip_id, mark in marks.items() if mark == "drop"])
-    heirs = {new: old for new, old in successors.predecessors.items() if marks.get(new) not in ("keep", "drop")}
+    successors = _find_with_copies(dataset_folder, [clip_id for clip_id in marks if "drop" in marks[clip_id]])
+    heirs = {
+        new: old for new, old in successors.predecessors.items() if {"keep", "drop"}.isdisjoint(marks.get(new, ()))
+    }
     _report_heirs(heirs, "Your reviews drop")
-    return {**marks, **dict.fromkeys(heirs, "drop")}
+    return {**marks, **dict.fromkeys(heirs, ("drop",))}
 
 
 def inherit_list(dataset_folder: str, clip_list: ClipList) -> ClipList:

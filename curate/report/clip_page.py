@@ -78,6 +78,7 @@ def page(
     scale_source: ScaleSource | None = None,
     pieces: Sequence[PieceLink] = (),
     notes: Sequence[str] = (),
+    reviews: Mapping[str, Any] | None = None,
 ) -> str:
     """Renders the HTML page that shows a clip in 3-D, with its scores and its curation result.
 
@@ -91,6 +92,7 @@ def page(
         scale_source: Where the unit comes from. Give it if the row lacks the clip's scores.
         pieces: Links to the pages of the video's segments, which are shown as a timeline if there are several.
         notes: Lines to show below the title.
+        reviews: The result of `reviews.for_page`, which gives a page in report/clips the buttons for marks.
     """
     notes = privacy.anonymize(notes, known=[row["source"]])
     row = privacy.anonymize(dict(row))
@@ -123,6 +125,7 @@ def page(
         clip_id=row["clip_id"],
         pieces=pieces,
         notes=notes,
+        reviews=reviews,
         tables=[{"title": "Clip", "rows": _clip_table(row)}, {"title": "Labels", "rows": label_rows}],
         checks=[check for check in checks if check["scores"]],
         scripts=[Markup(script) for script in scripts],

@@ -112,7 +112,7 @@ def reject_accumulated_errors(judged: JudgedTable, recipe: CurateRecipe) -> None
                 suspects.append((error, is_suspicious))
             grade *= _grade(worst)
 
-        fails = (grade < FAIL_FACTOR) & (judged.marks[rows] != "keep")
+        fails = (grade < FAIL_FACTOR) & ~judged.is_marked_keep[rows]
         if not fails.any():
             continue
         for error, is_suspicious in suspects:

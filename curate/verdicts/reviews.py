@@ -1,12 +1,26 @@
-"""The marks that a reviewer gave to clips in the report. The dataset folder keeps each mark until it is revoked."""
+"""The marks that a reviewer gave to clips. The dataset folder keeps each mark until it is taken back.
 
+A file that a person wrote maps clip IDs to marks. A file that a page saved lists changes instead: new marks, each with
+an ID of its own, and the IDs of the marks that were withdrawn. The dataset remembers all these IDs. So a change acts
+once, however often and in whatever order files are applied, and a page cannot withdraw a mark that it never showed.
+"""
+
+import hashlib
+import itertools
 import json
 import logging
-from collections.abc import Mapping
+import secrets
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import pydantic
 
 from ...shared import files, shards, tables
 from ...shared.errors import InputError
-from ...shared.process import terminal
+from ...shared.process import messages, terminal
 from ...shared.shards import absent, removals, replaced
 from ..check import DEPTH, GEOMETRY, MASKS, WHOLE_CLIP
 
@@ -15,61 +29,256 @@ log = logging.getLogger(__name__)
 EXCLUDED_BY_MARK = {"drop": WHOLE_CLIP, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""
 MARKS = ("keep", *EXCLUDED_BY_MARK)
-"""The marks that a reviewer can give. All but the first reject the clip or some of its labels."""
+"""The marks that a reviewer can give. All but the first reject the clip or some of its labels, and can be combined."""
+WRONG_LABELS = frozenset(MARKS) - {"keep", "drop"}
 REVOKED = "none"
-"""The mark that revokes an earlier one in a file of reviews. An empty text or null does too."""
+"""The mark that takes back all marks of a clip. An empty text, an empty list or null does too."""
 STORED = "selection.reviews.json"
-"""The name of the file in the dataset folder that holds the current marks. It has the format of any file of reviews."""
+"""The file in the dataset folder that holds the current marks, in the format of a file that a person writes."""
+RECORD = ".worldreel/reviews.json"
+"""The file in the dataset folder that holds the IDs of the dataset and its marks, in the format that a page saves."""
+MAX_NAMED_CLIPS = 20
+
+MarksByClip = Mapping[str, tuple[str, ...]]
+"""The marks of each reviewed clip, by its ID, in the order of `MARKS`."""
+Written = Mapping[str, str | Sequence[str]]
+"""Reviews as a person writes them. A single wrong label adds to a clip's others; anything else replaces its marks."""
 
 
-def read(uri: str) -> dict[str, str]:
-    """Reads a file of manual reviews as marks by clip ID. Raises InputError if it does not hold reviews."""
-    return update({}, uri)
+class Mark(NamedTuple):
+    """A mark that was given to a clip. If it is withdrawn and given again, it has another ID."""
+
+    id: str
+    clip: str
+    mark: str
 
 
-def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
-    """Merges a JSON file of manual reviews into `marks`, which maps clip IDs to verdicts such as `keep` or `drop`.
+@dataclass(frozen=True)
+class Reviews:
+    """The marks of a dataset, or the changes to them that a page has saved."""
 
-    The file may add, change or revoke marks. Returns a new dictionary, and raises InputError if the file is invalid.
-    """
-    if not uri:
-        return dict(marks)
+    dataset: str = field(default_factory=lambda: secrets.token_hex(8))
+    """A random ID, which tells the dataset from others with the same name and the same clips."""
+    marks: tuple[Mark, ...] = ()
+    withdrawn: frozenset[str] = frozenset()
+    """The IDs of the marks that do not count any more."""
+
+    @cached_property
+    def by_clip(self) -> MarksByClip:
+        names = defaultdict[str, set[str]](set)
+        for given in self.marks:
+            names[given.clip].add(given.mark)
+        return {clip: _in_order(marks) for clip, marks in names.items()}
+
+    def with_marks(self, wanted: Mapping[str, Collection[str]]) -> "Reviews":
+        """Returns reviews with exactly the `wanted` marks. Existing ones keep their IDs, and others are withdrawn."""
+        kept = [given for given in self.marks if given.mark in wanted.get(given.clip, ())]
+        withdrawn = self.withdrawn | {given.id for given in set(self.marks).difference(kept)}
+        new = [
+            Mark(_derive_id(clip, mark, withdrawn), clip, mark)
+            for clip, marks in wanted.items()
+            for mark in marks
+            if mark not in self.by_clip.get(clip, ())
+        ]
+        return Reviews(self.dataset, (*kept, *new), withdrawn)
+
+    def with_written(self, written: Written) -> "Reviews":
+        """Applies reviews that a person wrote."""
+        wanted: dict[str, Collection[str]] = dict(self.by_clip)
+        for clip, review in written.items():
+            if not isinstance(review, str):
+                wanted[clip] = review
+            elif review in WRONG_LABELS:
+                wanted[clip] = WRONG_LABELS.intersection((*wanted.get(clip, ()), review))
+            else:
+                wanted[clip] = (review,)
+        return self.with_marks(wanted)
+
+    def with_changes(self, changes: "Reviews") -> tuple["Reviews", list[Mark]]:
+        """Applies those changes of a page that are new. Also returns the marks that it refuses.
+
+        `keep` contradicts every other mark. A page withdraws the marks that it shows before it contradicts them, so a
+        remaining contradiction is with a decision that the reviewer did not see. That decision stays.
+        """
+        withdrawn = self.withdrawn | changes.withdrawn
+        marks = [given for given in self.marks if given.id not in withdrawn]
+        seen = withdrawn | {given.id for given in marks}
+        is_kept = {given.clip: given.mark == "keep" for given in marks}
+        refused = []
+        for given in sorted(changes.marks, key=lambda given: given.mark == "keep"):
+            if given.id not in seen:
+                agrees = is_kept.setdefault(given.clip, given.mark == "keep") == (given.mark == "keep")
+                (marks if agrees else refused).append(given)
+        return Reviews(self.dataset, tuple(marks), withdrawn | {given.id for given in refused}), refused
+
+
+_REVIEWS = pydantic.TypeAdapter(Reviews)
+
+
+def _in_order(marks: Collection[str]) -> tuple[str, ...]:
+    return tuple(mark for mark in MARKS if mark in marks)
+
+
+def _derive_id(clip: str, mark: str, withdrawn: Collection[str]) -> str:
+    """Returns an unused ID for a mark that no page gave. It is the same each time that the dataset is read."""
+    ids = (hashlib.sha256(json.dumps([clip, mark, number]).encode()).hexdigest()[:16] for number in itertools.count())
+    return next(mark_id for mark_id in ids if mark_id not in withdrawn)
+
+
+def read(uri: str) -> Reviews | Written:
+    """Reads a file of reviews: the changes that a page saved, or what a person wrote. Raises InputError if invalid."""
     if uri.lower().endswith((".csv", ".tsv", ".parquet", ".jsonl")):
         raise InputError(
             f"{uri}: is a table, expected the reviews.json that the report saves. "
             "To filter clips with a table, use --set keep_list=FILE or drop_list=FILE"
         )
 
-    reviews = tables.read_json(uri)
-    if not isinstance(reviews, dict) or not all(isinstance(mark, str | None) for mark in reviews.values()):
+    content = tables.read_json(uri)
+    if not isinstance(content, dict):
         raise InputError(f"{uri}: expected a JSON object that maps clip IDs to marks, such as `keep` or `drop`.")
-
-    reviews = {clip.strip(): " ".join((mark or "").lower().split()) or REVOKED for clip, mark in reviews.items()}
-    if unknown := sorted(set(reviews.values()) - {*MARKS, REVOKED}):
-        raise InputError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}, {REVOKED}")
-    return {clip: mark for clip, mark in {**marks, **reviews}.items() if mark != REVOKED}
+    if {"dataset", "marks"} <= content.keys():
+        return _parse_changes(content, uri)
+    return {clip.strip(): _parse_review(review, clip, uri) for clip, review in content.items()}
 
 
-def read_stored(dataset_folder: str) -> dict[str, str] | None:
-    """Reads the reviews that are stored with the dataset, or returns None if it has no such file."""
+def _parse_changes(content: Mapping[str, Any], uri: str) -> Reviews:
+    try:
+        changes = _REVIEWS.validate_python(content)
+    except pydantic.ValidationError as error:
+        first = error.errors()[0]
+        place = ".".join(map(str, first["loc"]))
+        raise InputError(f"{uri}: is not as the report saved it ({place}: {first['msg']}). Save it again.") from None
+    if unknown := [given for given in changes.marks if given.mark not in MARKS]:
+        raise InputError(f"{uri}: says {unknown[0].mark!r} of {unknown[0].clip}, expected one of: {', '.join(MARKS)}")
+    return changes
+
+
+def _parse_review(review: Any, clip: str, uri: str) -> str | tuple[str, ...]:
+    """Parses what a person wrote about one clip: a mark, or a list of all its marks."""
+    marks = set()
+    for text in review if isinstance(review, list) else [review]:
+        mark = " ".join((text or "").lower().split()) or REVOKED if isinstance(text, str | None) else text
+        if mark not in (*MARKS, REVOKED):
+            raise InputError(f"{uri}: says {mark!r} of {clip}, expected one of: {', '.join(MARKS)}, {REVOKED}")
+        marks.add(mark)
+    if len(marks) > 1 and (alone := marks & {"keep", REVOKED}):
+        raise InputError(f"{uri}: combines {min(alone)!r} with another mark for {clip}. Remove one of them.")
+    return _in_order(marks) if isinstance(review, list) or REVOKED in marks else marks.pop()
+
+
+def read_stored(dataset_folder: str) -> Reviews:
+    """Reads the reviews of a dataset. Its file of marks decides, because a person or an old release may write that."""
+    marks_uri = files.join(dataset_folder, STORED)
+    stored = read(marks_uri) if files.exists(marks_uri) else {}
+    if isinstance(stored, Reviews):
+        raise InputError(f"{marks_uri}: was saved by the report. Move it elsewhere, and apply it with `--reviews`.")
+    return _read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
+
+
+def read_forgotten(dataset_folder: str) -> Reviews:
+    """Returns a dataset's reviews with all marks withdrawn, so that no page or old file brings them back."""
+    return _read_record(dataset_folder).with_marks({})
+
+
+def _read_record(dataset_folder: str) -> Reviews:
+    uri = files.join(dataset_folder, RECORD)
+    if not files.exists(uri):
+        return Reviews()
+    try:
+        return _REVIEWS.validate_json(tables.read_text(uri))
+    except pydantic.ValidationError:
+        raise InputError(
+            f"{uri}: is damaged. Restore it or delete it. The dataset then keeps its reviews, "
+            "but marks that you have not applied yet must be given again."
+        ) from None
+
+
+def store(dataset_folder: str, reviews: Reviews) -> None:
+    """Replaces the reviews that the dataset folder keeps. A folder that never had any gets no file of marks."""
+    # The marks come first. If a change were recorded as applied before it is, a kill in between would lose it.
     uri = files.join(dataset_folder, STORED)
-    return read(uri) if files.exists(uri) else None
+    if reviews.marks or files.exists(uri):
+        written = {clip: marks if len(marks) > 1 else marks[0] for clip, marks in reviews.by_clip.items()}
+        files.write_whole(uri, json.dumps(written, indent=1, sort_keys=True).encode())
+    files.write_whole(files.join(dataset_folder, RECORD), json.dumps(_to_json(reviews)).encode())
 
 
-def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) -> None:
+def _to_json(reviews: Reviews) -> dict[str, Any]:
+    marks = [given._asdict() for given in sorted(reviews.marks)]
+    return {"dataset": reviews.dataset, "marks": marks, "withdrawn": sorted(reviews.withdrawn)}
+
+
+def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | None:
+    """Returns what the templates in `report/marks.html` need to show and change the reviews of these clips.
+
+    Returns None if `curate` has not given the dataset an ID, without which no page can save marks for it.
+    """
+    if not files.exists(files.join(dataset_folder, RECORD)):
+        return None
+    reviews = read_stored(dataset_folder)
+    shown = set(clip_ids)
+    of_page = replace(reviews, marks=tuple(given for given in reviews.marks if given.clip in shown))
+    return _to_json(of_page) | {"ids": sorted(given.id for given in reviews.marks)}
+
+
+def apply_file(reviews: Reviews, uri: str, *, again: bool = False) -> Reviews:
+    """Applies a file of reviews, and warns where it contradicts a decision.
+
+    With `again`, the marks that a page saved count even if they were applied and withdrawn before. Raises InputError
+    if the file is invalid, or was saved for another dataset.
+    """
+    content = read(uri)
+    if not isinstance(content, Reviews):
+        updated = reviews.with_written(content)
+        _warn_of_replaced_marks(uri, reviews.by_clip, updated.by_clip)
+        return updated
+
+    if content.dataset != reviews.dataset:
+        raise InputError(
+            f"{uri}: was saved in the report of another dataset. Pass the file that you saved in this dataset's "
+            f"report. To take over the reviews of another dataset, apply the file there, and pass its {STORED}."
+        )
+    if again:
+        reviews = replace(reviews, withdrawn=reviews.withdrawn - {given.id for given in content.marks})
+    updated, refused = reviews.with_changes(content)
+    if refused:
+        _warn(
+            f"{uri}: contradicts reviews that its page did not show, and these stay. To change them, reload the "
+            "report, and mark the clips again.",
+            [f"{clip}: stays {_quote(updated.by_clip[clip])}, not {_quote([mark])}" for _, clip, mark in refused],
+        )
+    return updated
+
+
+def _warn_of_replaced_marks(uri: str, before: MarksByClip, after: MarksByClip) -> None:
+    """Names the decisions that a written file replaces, because nothing says whether the file is older than they."""
+    if clips := [clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, marks)}]:
+        lines = [f"{clip}: was {_quote(before[clip])}, is now {_quote(after[clip])}" for clip in clips]
+        _warn(f"{uri}: replaces your earlier reviews of {terminal.number(len(clips), 'clip')}.", lines)
+
+
+def _warn(text: str, lines: Sequence[str]) -> None:
+    more = [f"and {len(lines) - MAX_NAMED_CLIPS:,} more"] if len(lines) > MAX_NAMED_CLIPS else []
+    messages.warning(text, *lines[:MAX_NAMED_CLIPS], *more)
+
+
+def _quote(marks: Iterable[str]) -> str:
+    return " and ".join(f"`{mark}`" for mark in marks)
+
+
+def check_new(dataset_folder: str, marks: MarksByClip, uri: str | None) -> None:
     """Checks that the manual reviews imported from the file `uri` refer to clips of this dataset.
 
     `marks` holds both the stored and the imported reviews. Unknown clip IDs cause a warning. If all IDs in `marks` are
     unknown although the dataset is complete, the file must belong to another dataset, and InputError is raised.
     """
-    stored = read_stored(dataset_folder) or {}
-    if not uri or marks.keys() <= stored.keys():
+    if not uri or not (unknown := marks.keys() - read_stored(dataset_folder).by_clip.keys()):
         return
 
-    unknown = set(marks) - stored.keys() - removals.clip_ids(dataset_folder)
+    unknown -= removals.clip_ids(dataset_folder)
     for table in shards.iter_index(dataset_folder, ["clip_id"]):
         unknown.difference_update(table["clip_id"].to_pylist())
-    unknown -= replaced.find_ids(dataset_folder, [clip_id for clip_id in unknown if marks[clip_id] == "drop"])
+    unknown -= replaced.find_ids(dataset_folder, [clip_id for clip_id in unknown if "drop" in marks[clip_id]])
     if not unknown:
         return
 
@@ -82,10 +291,3 @@ def check_new(dataset_folder: str, marks: Mapping[str, str], uri: str | None) ->
             f"{problem}, and no other clips. Pass the reviews file that you saved in this dataset's report."
         )
     log.warning(terminal.plain(problem))
-
-
-def store(dataset_folder: str, marks: Mapping[str, str]) -> None:
-    """Replaces the marks that the dataset folder keeps. A folder that never had any gets no file."""
-    uri = files.join(dataset_folder, STORED)
-    if marks or files.exists(uri):
-        files.write_whole(uri, json.dumps(dict(marks), indent=1, sort_keys=True).encode())

@@ -41,7 +41,7 @@ from ..checks.motion import DERIVED_MASKS, MIN_DETECTED, MIN_MASK
 from ..config import CurateRecipe, checks_for
 from . import licences, motion_filters
 from .clip_lists import ClipList
-from .reviews import EXCLUDED_BY_MARK
+from .reviews import EXCLUDED_BY_MARK, MarksByClip
 
 Rows = Int64[np.ndarray, " N"]
 FAIL = OUTCOMES.index("fail")
@@ -88,8 +88,8 @@ class JudgedTable:
         self.is_unwanted = np.zeros(len(table), bool)
         """True for the clips whose footage a person rejects, wherever it appears: by a review, in `drop_list`, or by a
         threshold on a score that they supplied. Other filters, such as the licence, say nothing about a duplicate."""
-        self.marks = np.full(len(table), "")
-        """Each clip's manual review, such as `keep` or `drop`, or an empty string."""
+        self.is_marked_keep = np.zeros(len(table), bool)
+        """True for the clips that a review marks `keep`, to which no threshold applies."""
         self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
         """For each exclusion that leaves a clip kept, True at the rows that have it."""
         self._keep = keep
@@ -250,7 +250,7 @@ class JudgedTable:
 def judge(
     table: pa.Table,
     recipe: CurateRecipe,
-    reviews: Mapping[str, str] | None = None,
+    reviews: MarksByClip | None = None,
     lists: Sequence[ClipList] = (),
     removed_originals: Mapping[str, str] | None = None,
 ) -> JudgedTable:
@@ -259,20 +259,17 @@ def judge(
     Args:
         table: The clips' index rows.
         recipe: The thresholds and filters.
-        reviews: Manual verdicts by clip ID, such as `drop`. `keep` overrules the thresholds and `removed_originals`.
+        reviews: The marks of each clip, such as `drop`. `keep` overrules the thresholds and `removed_originals`.
         lists: The user's lists of clips to keep or to drop.
         removed_originals: For each duplicate of a removed clip, that clip's ID. Such duplicates are rejected.
     """
     judged = JudgedTable(table, recipe.keep)
     if reviews:
-        judged.marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
-    for mark, labels in EXCLUDED_BY_MARK.items():
-        rows = np.flatnonzero(judged.marks == mark)
-        judged.reject(Finding("review", rows, [f"review: a person said {mark}"] * len(rows), labels=labels))
+        _apply_reviews(judged, reviews)
 
     if removed_originals:
         originals = np.array([removed_originals.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], str)
-        rows = np.flatnonzero((originals != "") & (judged.marks != "keep"))
+        rows = np.flatnonzero((originals != "") & ~judged.is_marked_keep)
         judged.reject(
             Finding("removed", rows, [DUPLICATE_OF_REMOVED + original for original in originals[rows].tolist()])
         )
@@ -280,12 +277,12 @@ def judge(
     for finding in _apply_metadata_filters(judged, recipe, lists):
         judged.reject(finding)
     for checks, rows in group_rows_by_thresholds(table, recipe):
-        unreviewed = rows[judged.marks[rows] != "keep"]
+        unreviewed = rows[~judged.is_marked_keep[rows]]
         for finding in _find_unscored(judged, checks, unreviewed):
             judged.reject(finding)
         judged.apply_checks(checks, unreviewed)
 
-    judged.is_unwanted |= (judged.marks == "drop") | judged.is_rejected_by("drop_list")
+    judged.is_unwanted |= judged.is_rejected_by("drop_list")
     return judged
 
 
@@ -401,6 +398,20 @@ def _apply_metadata_filters(judged: JudgedTable, recipe: CurateRecipe, lists: Se
         refusals = [refusal(pixels, tuple(annotators or ())) for pixels, annotators in terms]
         refused = np.flatnonzero(annotated & np.array([text != "" for text in refusals], bool))
         yield Finding("licences", refused, [refusals[row] for row in refused])
+
+
+def _apply_reviews(judged: JudgedTable, reviews: MarksByClip) -> None:
+    """Rejects the clips or the labels that a person has marked, with one reason for each mark."""
+    rows_by_mark = defaultdict[str, list[int]](list)
+    for row, clip_id in enumerate(judged.table["clip_id"].to_pylist()):
+        for mark in reviews.get(clip_id, ()):
+            rows_by_mark[mark].append(row)
+
+    judged.is_marked_keep[rows_by_mark["keep"]] = True
+    judged.is_unwanted[rows_by_mark["drop"]] = True
+    for mark, labels in EXCLUDED_BY_MARK.items():
+        rows = np.array(rows_by_mark[mark], np.int64)
+        judged.reject(Finding("review", rows, [f"review: a person said {mark}"] * len(rows), labels=labels))
 
 
 def _find_unscored(judged: JudgedTable, checks: Checks, rows: Rows) -> Iterator[Finding]:

@@ -1,6 +1,5 @@
 """Makes a clip partly usable if time jumps within it, so that no consumer takes the jump for an ordinary step."""
 
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -14,12 +13,13 @@ from ...shared.shards.read_ahead import map_ahead
 from ...shared.shards.row_types import IndexRow, with_columns
 from ...shared.shards.rows import time_columns
 from ...shared.video import timing
+from .reviews import MarksByClip
 from .rules import Finding, JudgedTable, column
 
 COLUMNS = ("shard", "parts", SCORE + "uneven_steps")
 
 
-def prepare(dataset_folder: str, index: pa.Table, marks: Mapping[str, str], *, split: bool) -> pa.Table:
+def prepare(dataset_folder: str, index: pa.Table, marks: MarksByClip, *, split: bool) -> pa.Table:
     """Returns index rows whose `jumps` are those to split at, and whose `fps` is the rate between these jumps.
 
     No clip is split without `split`, or if its review in `marks` says `keep`.
@@ -33,7 +33,7 @@ def prepare(dataset_folder: str, index: pa.Table, marks: Mapping[str, str], *, s
     rows = map_ahead(partial(_with_times, folder), index.take(positions).to_pylist(), folder)
     columns = {name: index[name].to_pylist() for name in ("fps", *TIMES.names)}
     for position, row in zip(positions, rows):
-        jumps = row["jumps"] if split and marks.get(row["clip_id"]) != "keep" else []
+        jumps = row["jumps"] if split and "keep" not in marks.get(row["clip_id"], ()) else []
         columns["seconds"][position] = row["seconds"]
         columns["jumps"][position] = jumps
         if jumps and row["seconds"]:

@@ -24,7 +24,7 @@ class Decisions:
     """The options and the manual reviews with which `curate` runs."""
 
     recipe: CurateRecipe
-    marks: dict[str, str]
+    marks: reviews.Reviews
     notes: list[str]
     """Messages for the user, such as which options and reviews of the previous run still apply."""
 
@@ -70,11 +70,15 @@ def resolve(
 
     # Reviews are stored with the dataset, so the file that they came from may be gone by now.
     revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
-    earlier_marks = {} if fresh or revokes_all else _read_previous_reviews(dataset_folder, saved)
+    forgets = fresh or revokes_all
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
-    is_gone = not reviews_file and saved is not None and file and file == saved.reviews and _is_unavailable(file)
-    marks = reviews.update(earlier_marks, None if is_gone else file)
-    if num_reused := sum(marks.get(clip) == mark for clip, mark in earlier_marks.items()):
+    is_remembered = not reviews_file and saved is not None and file == saved.reviews
+    earlier = reviews.read_forgotten(dataset_folder) if forgets else _read_previous_reviews(dataset_folder, saved)
+    if file is None or (is_remembered and _is_outdated(file, earlier)):
+        marks = earlier
+    else:
+        marks = reviews.apply_file(earlier, file, again=forgets)
+    if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):
         clips = number(num_reused, "clip")
         notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
     return Decisions(recipe=recipe.changed(reviews=file) if file else recipe, marks=marks, notes=notes)
@@ -136,6 +140,14 @@ def _check_list_urls(recipe: CurateRecipe) -> None:
             )
 
 
+def _is_outdated(reviews_file: str, stored: reviews.Reviews) -> bool:
+    """Returns whether the previous run's file of reviews is gone, or another dataset's download has taken its name."""
+    if _is_unavailable(reviews_file):
+        return True
+    content = reviews.read(reviews_file)
+    return isinstance(content, reviews.Reviews) and content.dataset != stored.dataset
+
+
 def _is_unavailable(file: str) -> bool:
     """Returns whether a file is missing, or is a web URL that cannot be read, for example for lack of a token."""
     try:
@@ -170,20 +182,19 @@ def read_options(dataset_folder: str) -> CurateRecipe | None:
         ) from None
 
 
-def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> dict[str, str]:
-    """Reads the manual reviews of the previous `curate` run, by clip ID.
+def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> reviews.Reviews:
+    """Reads the manual reviews of the previous `curate` run.
 
     Earlier releases stored only the path of the reviews file. If that file is missing, only the rejections can be
     recovered from the selection, and a warning says so.
     """
-    if (stored := reviews.read_stored(dataset_folder)) is not None:
+    stored = reviews.read_stored(dataset_folder)
+    if saved is None or not saved.reviews or files.exists(files.join(dataset_folder, reviews.STORED)):
         return stored
-    if saved is None or not saved.reviews:
-        return {}
 
-    marks = upgrade.recover_reviews(dataset_folder)
+    marks = stored.with_written(upgrade.recover_reviews(dataset_folder))
     if files.exists(saved.reviews):
-        return reviews.update(marks, saved.reviews)
+        return marks if _is_outdated(saved.reviews, marks) else reviews.apply_file(marks, saved.reviews)
     messages.warning(
         f"The reviews file {saved.reviews} is missing. The clips that you rejected in it stay rejected, but any `keep` "
         "marks must be given again."

@@ -335,8 +335,8 @@ def _updating_selection(target: Output | None, clip_ids: set[str], copies: dict[
 
     dataset_folder = target.folder
     gallery.withdraw(target, clip_ids)
-    marks = reviews.read_stored(dataset_folder) or {}
-    rejected = {copy: original for copy, original in copies.items() if marks.get(copy) != "keep"}
+    marks = reviews.read_stored(dataset_folder).by_clip
+    rejected = {copy: original for copy, original in copies.items() if "keep" not in marks.get(copy, ())}
     selection.drop_clips(dataset_folder, clip_ids, rejected)
     yield
     selection.update_clip_locations(dataset_folder)

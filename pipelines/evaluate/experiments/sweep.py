@@ -180,7 +180,8 @@ def _hash_dataset(dataset_folder: str) -> str:
         f"{files.join(folder, name)}.parquet {files.identity(shard.index)}{shard.version}\n"
         for name, shard in current.list_current(folder).items()
     ]
-    marks = map(str, sorted((reviews.read_stored(dataset_folder) or {}).items()))
+    reviewed = reviews.read_stored(dataset_folder).by_clip
+    marks = (str((clip_id, *reviewed[clip_id])) for clip_id in sorted(reviewed))
     return hashlib.blake2b("".join((*lines, *marks)).encode(), digest_size=16).hexdigest()
 
 

@@ -115,7 +115,9 @@ def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, t
     Prints and returns the report, and writes it to `to` if given. Raises InputError if no clip was reviewed.
     """
     _check_page(to)
-    marks = reviews.read(file)
+    # A page saves only changes, which mean nothing without the reviews that the dataset has.
+    is_from_page = isinstance(reviews.read(file), reviews.Reviews)
+    marks = reviews.apply_file(reviews.read_stored(dataset_folder) if is_from_page else reviews.Reviews(), file).by_clip
     judged, ids = _judge(dataset_folder, marks, recipe)
     if not ids:
         raise InputError(f"{dataset_folder}: holds none of the {len(marks)} clips that are reviewed in {file}")
@@ -124,7 +126,7 @@ def compare_with_reviews(dataset_folder: str, file: str, recipe: CurateRecipe, t
             f"Reviews that are ignored, because their clips are not in the dataset folder: {len(marks) - len(ids)}"
         )
 
-    reference = ReferenceVerdicts(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
+    reference = ReferenceVerdicts(name="the person", marks=np.array([" and ".join(marks[clip_id]) for clip_id in ids]))
     command = f"worldreel evaluate calibrate {dataset_folder} --reviews {file}"
     return _print_page(report.format_report(judged, reference, recipe, command), to)
 

@@ -50,7 +50,7 @@ def test_footage_is_unwanted_only_if_a_person_rejected_its_content(tmp_path: Pat
     index = shards.read_index(write(tmp_path, rows))
     options = ["checks.image.nsfw.fail_above=0.5", "checks.image.luminance.fail_below=5", "licences.commercial_ok=true"]
 
-    judged = rules.judge(index, curate_recipe(ALL, options), {"reviewed": "drop"})
+    judged = rules.judge(index, curate_recipe(ALL, options), {"reviewed": ("drop",)})
 
     assert not judged.is_allowed.any()
     assert set(index["clip_id"].filter(judged.is_unwanted).to_pylist()) == {"unsafe", "reviewed"}

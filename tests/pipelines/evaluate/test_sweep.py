@@ -231,7 +231,7 @@ def test_resuming_a_sweep_is_refused_after_the_datasets_reviews_selection_or_sha
     sweep.sweep(str(copy), str(tmp_path / "sweep"), recipe)
 
     if change == "review":
-        reviews.store(str(copy), {next(shards.read_clips(copy)).id: "keep"})
+        reviews.store(str(copy), reviews.Reviews().with_written({next(shards.read_clips(copy)).id: "keep"}))
     elif option := {"filter": "min_frames=17", "split": "splits.test=0.9"}.get(change):
         select.curate(str(copy), curate_recipe({}, ["duplicates=null", option]))
     else:

@@ -1,0 +1,140 @@
+"use strict";
+// The marks of a reviewer, with their buttons, keys and saving. The report and the clips' pages share this script.
+//
+// Every mark that is given gets an ID of its own, and to take a mark back is to withdraw its ID. The dataset records the
+// IDs that it has seen, so each change acts once, and a page cannot withdraw a mark that it never showed.
+// curate/verdicts/reviews.py applies the saved file by the same rules.
+const Marks = (() => {
+  const bar = document.getElementById("reviews");
+  if (!bar) return { start() {}, of: () => [], storedOf: () => [], isChanged: () => false };  // the page belongs to no curated dataset
+
+  const stored = JSON.parse(document.getElementById("stored-reviews").textContent);
+  const storedIds = new Set(stored.ids), storedWithdrawn = new Set(stored.withdrawn);
+  // The page does not say where the dataset is, because it may be handed on. Its own address does.
+  const folder = new URL(bar.dataset.folder, location);
+  // A copy of a dataset folder has the same ID, and a new dataset can have the place of an old one.
+  const prefix = `worldreel ${stored.dataset} ${folder.pathname} `;
+  const unstored = new Map();  // the changes that the browser refused to keep
+  let added, withdrawn, changedClips, marksByClip, savedText;
+
+  // Each change has an entry of its own in the browser's storage, so that no tab overwrites those of another.
+  function record(id, change) {
+    unstored.delete(id);
+    try {
+      if (change) localStorage.setItem(prefix + id, JSON.stringify(change));
+      else localStorage.removeItem(prefix + id);
+    } catch { if (change) unstored.set(id, change); }
+  }
+
+  function readChanges() {
+    const changes = new Map();
+    try {
+      for (const key of Object.keys(localStorage).filter((key) => key.startsWith(prefix))) {
+        changes.set(key.slice(prefix.length), JSON.parse(localStorage.getItem(key)));
+      }
+    } catch { /* a browser that keeps nothing still saves the file */ }
+    return [...new Map([...changes, ...unstored])].sort().map(([id, change]) => ({ id, ...change }));
+  }
+
+  // Finds the changes that the dataset has not applied, and the marks that each clip has with them.
+  function load() {
+    const changes = readChanges().filter(({ id }) => !storedWithdrawn.has(id));
+    added = changes.filter(({ id, mark }) => mark && !storedIds.has(id));
+    withdrawn = changes.filter(({ mark }) => !mark);
+    changedClips = new Set([...added, ...withdrawn].map(({ clip }) => clip));
+
+    const withdrawnIds = new Set(withdrawn.map(({ id }) => id)), isKeep = ({ mark }) => mark === "keep";
+    const kept = stored.marks.filter(({ id }) => !withdrawnIds.has(id));
+    marksByClip = new Map();
+    for (const given of [...kept, ...added.filter((given) => !isKeep(given)), ...added.filter(isKeep)]) {
+      const others = marksByClip.get(given.clip) ?? [];
+      if (others.every((other) => isKeep(other) === isKeep(given))) marksByClip.set(given.clip, [...others, given]);
+    }
+  }
+
+  const names = (marks = []) => [...new Set(marks.map(({ mark }) => mark))];
+  const of = (clip) => names(marksByClip.get(clip));
+  const storedOf = (clip) => names(stored.marks.filter((given) => given.clip === clip));
+  const isChanged = (clip) => changedClips.has(clip);
+
+  // Gives a mark, or takes it back if the clip is shown with it. Only wrong labels go together.
+  function toggle(clip, mark) {
+    const isGiven = !of(clip).includes(mark), isWrongLabel = (name) => name.startsWith("wrong ");
+    const stays = (other) => (isGiven ? isWrongLabel(mark) && isWrongLabel(other) : other !== mark);
+    const shown = marksByClip.get(clip) ?? [];
+    const overruled = added.filter((given) => given.clip === clip && !shown.includes(given));
+    const unsaved = new Set(readChanges().filter((change) => change.isUnsaved).map(({ id }) => id));
+    for (const { id } of [...shown.filter((given) => !stays(given.mark)), ...overruled]) {
+      record(id, unsaved.has(id) ? null : { clip });  // a mark that is in no file needs no withdrawal
+    }
+    if (isGiven) record(newId(), { clip, mark, isUnsaved: true });
+    show();
+    return isGiven;
+  }
+
+  function newId() {
+    return Array.from(crypto.getRandomValues(new Uint8Array(8)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  }
+
+  function show() {
+    load();
+    for (const group of document.querySelectorAll(".marks")) {
+      const { clip } = group.dataset;
+      group.classList.toggle("changed", isChanged(clip));
+      for (const button of group.querySelectorAll("button")) button.ariaPressed = String(of(clip).includes(button.dataset.mark));
+    }
+    bar.hidden = !changedClips.size;
+    bar.querySelector("output").textContent = `${changedClips.size} ${changedClips.size === 1 ? "clip" : "clips"} changed`;
+    document.dispatchEvent(new Event("marks"));
+  }
+
+  function fileText() {
+    const marks = added.map(({ id, clip, mark }) => ({ id, clip, mark }));
+    return JSON.stringify({ dataset: stored.dataset, marks, withdrawn: withdrawn.map(({ id }) => id) }, null, 1);
+  }
+
+  // The file holds all changes that the dataset has not applied, so it makes all earlier files unnecessary.
+  function save() {
+    show();
+    for (const { id, clip, mark } of added) record(id, { clip, mark });
+    savedText = fileText();
+    const link = document.createElement("a");
+    link.href = URL.createObjectURL(new Blob([savedText], { type: "application/json" }));
+    link.download = "reviews.json";
+    link.click();
+  }
+
+  // `current` returns the element around the buttons that a key presses, if any. `marked` is called after each press.
+  function start({ current, marked = () => {} }) {
+    function press(button, byKey) {
+      const group = button.closest(".marks"), { mark } = button.dataset;
+      marked({ group, mark, isGiven: toggle(group.dataset.clip, mark), byKey });
+    }
+
+    addEventListener("click", ({ target }) => { if (target.matches(".marks button")) press(target, false); });
+    addEventListener("keydown", (event) => {
+      if (event.ctrlKey || event.metaKey || event.altKey || event.repeat || event.defaultPrevented) return;
+      if (event.target.matches?.("select, textarea, input:not([type=range], [type=radio], [type=checkbox])")) return;
+      const key = event.key.toLowerCase();
+      const button = [...(current()?.querySelectorAll(".marks button") ?? [])].find(({ dataset }) => dataset.key === key);
+      if (button) press(button, true);
+      else if (key === "s" && !bar.hidden) save();
+      else return;
+      event.preventDefault();
+    });
+    bar.querySelector("button").onclick = save;
+
+    addEventListener("storage", show);
+    addEventListener("pageshow", show);  // Back can restore a page that missed the changes of others
+    addEventListener("beforeunload", (event) => { if (unstored.size && savedText !== fileText()) event.preventDefault(); });
+    if (location.protocol === "file:") {
+      const path = decodeURIComponent(folder.pathname).slice(0, -1);
+      const quoted = /^[\w./-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`;
+      for (const span of document.querySelectorAll(".folder")) span.textContent = quoted;
+    }
+    show();
+  }
+
+  load();
+  return { start, of, storedOf, isChanged };
+})();
