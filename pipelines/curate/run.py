@@ -3,12 +3,13 @@
 import itertools
 import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from ...curate import select
 from ...curate.config import CurateRecipe
 from ...curate.report import terminal_summary
 from ...curate.report.summary import Summary
+from ...curate.verdicts import reviews
 from ...curate.verdicts.explain import explain as explain_clip
 from ...shared import files
 from ...shared.errors import InputError
@@ -22,7 +23,7 @@ def curate(
     out: str,
     recipe: CurateRecipe,
     *,
-    marks: Mapping[str, str] | None = None,
+    marks: reviews.Reviews | reviews.Written | None = None,
     dry_run: bool = False,
     explain: str | None = None,
     notes: Sequence[str] = (),
