@@ -6,7 +6,6 @@ propagates the result to the whole clip.
 """
 
 from dataclasses import dataclass
-from functools import partial
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -127,8 +126,9 @@ def _segment_sky(
     predict = None if segment is None else segment(clip.rgb[sam_frames])
     shows_parallax = (WITHOUT_PARALLAX | UNRELIABLE).isdisjoint(clip.cameras.flags)
     regions: dict[int, list[_Region]] = {t: [] for t in frames}
-    for t, frame in frames.items():
-        for mask in sky_regions.outline_regions(frame, predict and partial(predict, sam_frames.index(t))):
+    outlines = sky_regions.outline_regions({sam_frames.index(t): frame for t, frame in frames.items()}, predict)
+    for (t, frame), masks in zip(frames.items(), outlines):
+        for mask in masks:
             verdict = judge_region(frame, mask)
             if verdict > Verdict.SURFACE and shows_parallax and _has_parallax(mask & frame.is_plain, views, flow, t):
                 verdict = Verdict.UNCERTAIN if verdict == Verdict.SKY else Verdict.SURFACE  # clouds may drift

@@ -1,11 +1,12 @@
-"""Outlines the regions at the top of one frame that may be sky, and fills the gaps in them.
+"""Outlines the regions at the top of a frame that may be sky, and fills the gaps in them.
 
 All lengths are in pixels of the grid of `warping.reduced`.
 """
 
-from collections.abc import Callable
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import repeat
 
 import cv2
 import numpy as np
@@ -13,7 +14,7 @@ from jaxtyping import UInt8
 
 from ...shared.geometry.nearest import nearest
 from ..flow import warping
-from ..instances.segmenter import Masks, Prompts
+from ..instances.segmenter import Masks, PredictMasks, Prompts, predict_in_few_calls
 from ..instances.tracking import MIN_PIXELS, MIN_QUALITY
 from .areas import MAX_GRADIENT, Mask, erode, find_plain, label_components, mean_by_region, quantile
 from .scene_layers.static import COLOR_NOISE
@@ -38,6 +39,9 @@ Snow and sea are nearer, hazy hills darker.
 """
 MAX_OCCLUDER_PX = 8
 """A sky that is not blue continues behind wires and branches up to this width. Its color is too common for more."""
+
+Spot = tuple[int, int]
+"""The row and the column of a pixel."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -75,33 +79,60 @@ class Frame:
         return np.gradient(np.log(self.z), axis=0) * len(self.z)
 
 
-def outline_regions(frame: Frame, predict: Callable[[Prompts], Masks] | None) -> list[Mask]:
-    """Outlines the regions around the plain spots at the top of a frame, the widest and brightest spots first.
+def outline_regions(frames: Mapping[int, Frame], predict: PredictMasks | None) -> list[list[Mask]]:
+    """Outlines the regions around the plain spots at the top of each frame, the widest and brightest spots first.
 
-    SAM's outlines, from `predict`, include clouds. Without them, a region ends at the first edge.
+    SAM's outlines, from `predict`, include clouds. Without them, a region ends at the first edge. The keys of `frames`
+    are those of `predict`. A spot depends on the earlier outlines of its frame, so a call has one spot of each frame.
     """
-    size = frame.z.shape
-    plain_areas = label_components(frame.is_plain)
-    untried = frame.is_plain.copy()
-    untried[max(round(TOP_SHARE * size[0]), 1) :] = False
-
-    regions = [] if predict else [_join_bright_areas(frame, untried)]
+    searches = {k: _Search(frame, has_sam=predict is not None) for k, frame in frames.items()}
     for _ in range(MAX_PROMPTS):
-        if untried.sum() < MIN_PIXELS:
-            break
-        priority = cv2.blur(untried * (frame.brightness + BLACK), (15, 7), borderType=cv2.BORDER_CONSTANT) * untried
-        row, column = np.unravel_index(priority.argmax(), size)
-        region = plain_areas == plain_areas[row, column]
-        if predict is not None:
-            masks = predict(np.array([[(column + 0.5) / size[1], (row + 0.5) / size[0]]], np.float32))
-            if masks.quality.max() > MIN_QUALITY:
-                region = warping.resized(masks.logits[:, masks.quality.argmax()], size, cv2.INTER_LINEAR)[0] > 0
+        spots = {k: search.choose_spot() for k, search in searches.items() if search.has_untried_spots}
+        prompts = {k: _to_prompt(spot, frames[k].z.shape) for k, spot in spots.items()}
+        outlines = repeat(None) if predict is None else predict_in_few_calls(predict, prompts)
+        for (k, spot), masks in zip(spots.items(), outlines):
+            searches[k].add_region(spot, masks)
+    return [[mask for mask in search.regions if erode(mask, 1).sum() >= MIN_PIXELS] for search in searches.values()]
 
-        untried &= erode(~region, 2)
-        untried[:, max(column - MAX_OCCLUDER_PX, 0) : column + MAX_OCCLUDER_PX] = False
-        if predict is not None or region[row].mean() > 1 / 3:  # a narrow plain area may be part of any facade
-            regions.append(region & frame.is_background & (frame.z >= MIN_DEPTH_SHARE * frame.z[row, column]))
-    return [region for region in regions if erode(region, 1).sum() >= MIN_PIXELS]
+
+def _to_prompt(spot: Spot, size: tuple[int, ...]) -> Prompts:
+    row, column = spot
+    return np.array([[(column + 0.5) / size[1], (row + 0.5) / size[0]]], np.float32)
+
+
+class _Search:
+    """The regions that have been outlined in one frame, and the plain spots at its top that are left to try."""
+
+    def __init__(self, frame: Frame, *, has_sam: bool) -> None:
+        self._frame = frame
+        self._plain_areas = label_components(frame.is_plain)
+        self._untried = frame.is_plain.copy()
+        self._untried[max(round(TOP_SHARE * len(frame.z)), 1) :] = False
+        self.regions = [] if has_sam else [_join_bright_areas(frame, self._untried)]
+
+    @property
+    def has_untried_spots(self) -> bool:
+        return bool(self._untried.sum() >= MIN_PIXELS)
+
+    def choose_spot(self) -> Spot:
+        """Returns the widest and brightest spot that has not been tried."""
+        brightness = self._untried * (self._frame.brightness + BLACK)
+        priority = cv2.blur(brightness, (15, 7), borderType=cv2.BORDER_CONSTANT) * self._untried
+        row, column = np.unravel_index(priority.argmax(), priority.shape)
+        return int(row), int(column)
+
+    def add_region(self, spot: Spot, masks: Masks | None) -> None:
+        """Adds the region around a spot: SAM's best mask for it if that is good, and otherwise its plain area."""
+        frame = self._frame
+        row, column = spot
+        region = self._plain_areas == self._plain_areas[spot]
+        if masks is not None and masks.quality.max() > MIN_QUALITY:
+            region = warping.resized(masks.logits[:, masks.quality.argmax()], frame.z.shape, cv2.INTER_LINEAR)[0] > 0
+
+        self._untried &= erode(~region, 2)
+        self._untried[:, max(column - MAX_OCCLUDER_PX, 0) : column + MAX_OCCLUDER_PX] = False
+        if masks is not None or region[row].mean() > 1 / 3:  # a narrow plain area may be part of any facade
+            self.regions.append(region & frame.is_background & (frame.z >= MIN_DEPTH_SHARE * frame.z[spot]))
 
 
 def _join_bright_areas(frame: Frame, at_top: Mask) -> Mask:

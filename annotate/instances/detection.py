@@ -8,10 +8,9 @@ from ...shared.clip import AnnotatedClip, Instances
 from ..annotator import FlowModel
 from ..flow.stage import refined_flow
 from ..labels import Labels
-from ..networks.cpu.idle_cores import map_frames
 from .detector import Detect
 from .segmenter import Segment
-from .tracking import MIN_QUALITY, Proposal, Tracker, is_mostly_free
+from .tracking import MIN_QUALITY, Proposal, ScoredMask, Tracker, is_mostly_free
 
 SURE_SCORE = 0.9
 """The least detection score that begins a track. A lower one can only continue a track."""
@@ -26,26 +25,28 @@ class DetectInstances:
     every: int
     long_side_px: int
     source: str
-    on_cpu: bool = False
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Detects movable objects in keyframes, segments them with SAM, and tracks their masks through the clip."""
         tracker = Tracker(clip, refined_flow(clip, flow, self.long_side_px), self.segment, self.every)
         empty_mask = np.zeros(tracker.size, bool)
         detections = dict(zip(tracker.keyframes, self.detect(clip.rgb[tracker.keyframes])))
+        boxes = {
+            t: np.array([detection.box for detection in found], np.float32).reshape(-1, 4)
+            for t, found in detections.items()
+        }
 
-        def propose(t: int) -> list[Proposal]:
-            """Segments frame t's detections, and drops duplicates and parts of objects, such as a car's driver."""
-            boxes = np.array([detection.box for detection in detections[t]], np.float32).reshape(-1, 4)
+        def propose(t: int, masks: list[ScoredMask]) -> list[Proposal]:
+            """Drops the duplicates and the parts of objects, such as a car's driver, from frame t's masks."""
             proposals = []
             occupied = empty_mask
-            for detection, (logits, quality) in zip(detections[t], tracker.predict_masks(t, boxes)):
+            for detection, (logits, quality) in zip(detections[t], masks):
                 if quality > MIN_QUALITY and is_mostly_free(logits > 0, occupied):
                     proposals.append(Proposal(logits=logits, name=detection.name, is_sure=detection.score > SURE_SCORE))
                     occupied = occupied | (logits > 0)
             return proposals
 
-        proposed = dict(zip(tracker.keyframes, map_frames(propose, tracker.keyframes, on_cpu=self.on_cpu)))
-        tracks = tracker.track(proposed.__getitem__, lambda t: empty_mask)
+        proposed = {t: propose(t, masks) for t, masks in tracker.predict_masks(boxes)}
+        tracks = tracker.track(proposed, lambda t: empty_mask)
         classes = tuple(track.name for track in tracks)
         return Labels(instances=Instances(ids=tracker.ids(tracks, clip.shape[1:]), classes=classes, source=self.source))

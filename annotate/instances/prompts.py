@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float32, Int32
 
 from ...shared.clip import Instances
 from ..flow import warping
-from .tracking import MIN_QUALITY, Mask, Proposal, Track, Tracker, is_mostly_free
+from .tracking import MIN_QUALITY, Mask, Proposal, ScoredMask, Track, Tracker, is_mostly_free
 
 MAX_POINTS = 8
 """The most point prompts in a keyframe. Each costs a core about 0.03 s."""
@@ -58,15 +58,16 @@ def add_moving_instances(
     motion_probability = warping.resized(probability, tracker.size, cv2.INTER_LINEAR)
     detected_ids = warping.resized_mask(detected.ids, tracker.size)
 
-    def propose(t: int) -> list[Proposal]:
-        occupied = detected_ids[t] > 0
-        masks = tracker.predict_masks(t, sample_point_prompts((motion_probability[t] > 0.5) & ~occupied))
+    def propose(t: int, masks: list[ScoredMask]) -> list[Proposal]:
         binary_masks = [(logits > 0, iou) for logits, iou in masks]
-        return [
-            Proposal(logits=masks[k][0]) for k in select_moving_masks(binary_masks, motion_probability[t], occupied)
-        ]
+        selected = select_moving_masks(binary_masks, motion_probability[t], detected_ids[t] > 0)
+        return [Proposal(logits=masks[k][0].copy()) for k in selected]  # a view would keep all masks in memory
 
-    tracks = tracker.track(propose, lambda t: detected_ids[t] > 0)
+    points = {
+        t: sample_point_prompts((motion_probability[t] > 0.5) & (detected_ids[t] == 0)) for t in tracker.keyframes
+    }
+    proposed = {t: propose(t, masks) for t, masks in tracker.predict_masks(points)}
+    tracks = tracker.track(proposed, lambda t: detected_ids[t] > 0)
     count = detected.count
     parents = [
         _find_parent_instance(track, tracker, detected_ids, motion_probability) or k

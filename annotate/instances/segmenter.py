@@ -1,7 +1,7 @@
 """Segments the objects at point or box prompts with Segment Anything 2.1."""
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
@@ -11,6 +11,7 @@ from jaxtyping import Float32, UInt8
 from ...shared.errors import InputError
 from ..networks.batches import in_batches
 from ..networks.cache import cached
+from ..networks.cpu.idle_cores import map_frames
 from ..networks.sharing import shareable
 from ..networks.weights import Network, get
 
@@ -34,6 +35,8 @@ The smaller one takes an eighth of the time and gives masks as good: the network
 of 512 px need padding.
 """
 PROMPTS_AT_ONCE = 64
+PROMPTS_PER_CALL = 128
+"""The most prompts that several frames share one call for. On a GPU, the masks of as many points take 100 MB."""
 FRAMES_AT_ONCE = 4
 """The batch size of SAM's encoder and of the detector on a GPU. A CPU takes one frame, which fits its cache."""
 
@@ -51,8 +54,8 @@ class Masks:
 Frames = UInt8[np.ndarray, "K H W 3"]
 Prompts = Float32[np.ndarray, "N C"]
 """Points (C = 2) or boxes (C = 4), as shares of a frame's width and height."""
-PredictMasks = Callable[[int, Prompts], Masks]
-"""Gives the masks for some prompts in the k-th frame."""
+PredictMasks = Callable[[Mapping[int, Prompts]], dict[int, Masks]]
+"""Gives the masks for the prompts in some frames. The keys are the indices of those frames."""
 Segment = Callable[[Frames], PredictMasks]
 """Gives the `PredictMasks` function of some frames of one clip.
 
@@ -94,6 +97,23 @@ def _build(variant: Variant, size_px: int) -> "Sam2":
     return Sam2(variant, size_px)
 
 
+def predict_in_few_calls(predict_masks: PredictMasks, prompts: Mapping[int, Prompts]) -> Iterator[Masks | None]:
+    """Yields the masks of each frame in turn, or None for a frame without prompts.
+
+    Consecutive frames share a call, because each call to the network process may wait behind those of other clips.
+    """
+    calls: list[dict[int, Prompts]] = [{}]
+    for k, frame_prompts in prompts.items():
+        if sum(map(len, calls[-1].values())) + len(frame_prompts) > PROMPTS_PER_CALL:
+            calls.append({})
+        calls[-1][k] = frame_prompts
+
+    for call in calls:
+        asked = {k: frame_prompts for k, frame_prompts in call.items() if len(frame_prompts)}
+        masks = predict_masks(asked) if asked else {}
+        yield from (masks.pop(k, None) for k in call)
+
+
 class CachingSegmenter:
     """Caches SAM's image embeddings of the latest frames, because two labeling stages prompt the same frames."""
 
@@ -108,7 +128,7 @@ class CachingSegmenter:
 
 
 class Segmenter:
-    """Runs SAM 2.1. Called with frames, it returns a function that segments prompts in any one of them.
+    """Runs SAM 2.1. Called with frames, it returns a function that segments prompts in any of them.
 
     `name` identifies the weights and the input size. Embeddings take up to 16 MiB a frame. They are kept in CPU
     memory, so that the clips of workers that share the network do not fill the GPU.
@@ -126,9 +146,10 @@ class Segmenter:
         self._precision = functools.partial(torch.autocast, device, torch.bfloat16, enabled=is_half)
 
     def __call__(self, rgb: Frames) -> PredictMasks:
-        """Returns a function that predicts SAM's masks for point or box prompts in the k-th frame of `rgb`.
+        """Returns a function that predicts SAM's masks for point or box prompts in some frames of `rgb`.
 
-        Frames are encoded in batches when they are first needed, and their embeddings are reused.
+        Frames are encoded in batches when they are first needed, and their embeddings are reused. Each frame's prompts
+        are decoded on their own, so its masks do not depend on the other frames of a call.
         """
         import torch
 
@@ -146,9 +167,13 @@ class Segmenter:
                 outputs = in_batches(lambda batch: self._decode(levels, prompts[batch]), len(prompts), PROMPTS_AT_ONCE)
             return [np.concatenate(parts) for parts in zip(*outputs)]
 
-        def predict_masks(k: int, prompts: Prompts) -> Masks:
+        def predict_cached(k: int, prompts: Prompts) -> Masks:
             logits, quality = cached(self._name, [rgb[k], prompts], lambda: predict(k, prompts))
             return Masks(logits=logits, quality=quality)
+
+        def predict_masks(prompts: Mapping[int, Prompts]) -> dict[int, Masks]:
+            masks = map_frames(lambda k: predict_cached(k, prompts[k]), list(prompts), on_cpu=self._device == "cpu")
+            return dict(zip(prompts, masks))
 
         return predict_masks
 

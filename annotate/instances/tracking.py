@@ -6,7 +6,7 @@ memory of SAM 2.1 is not used, because it costs a pass for each instance.
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -19,7 +19,7 @@ from ...shared.geometry.nearest import box_of
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
 from ..flow.fields import read
-from .segmenter import Segment
+from .segmenter import Masks, Prompts, Segment, predict_in_few_calls
 
 NUM_PIXELS = 240 * 384
 """The approximate number of pixels of the grid on which masks are tracked."""
@@ -43,6 +43,8 @@ COLOR_NOISE = 8.0
 
 Logits = Float32[np.ndarray, "h w"]
 Mask = Bool[np.ndarray, "h w"]
+ScoredMask = tuple[Logits, float]
+"""The logits of a mask from SAM, and its predicted IoU."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -83,25 +85,27 @@ class Tracker:
         self._flow = warping.reduced(flow)
         self._ask = segment(clip.rgb[self.keyframes])
 
-    def predict_masks(self, t: int, prompts: Float32[np.ndarray, "N C"]) -> list[tuple[Logits, float]]:
-        """Prompts SAM with points or boxes in keyframe t. Returns each mask's logits and predicted IoU."""
-        if not len(prompts):
-            return []
-        output = self._ask(self.keyframes.index(t), prompts)
+    def predict_masks(self, prompts: Mapping[int, Prompts]) -> Iterator[tuple[int, list[ScoredMask]]]:
+        """Prompts SAM with the points or boxes of some keyframes. Yields each keyframe's number with its masks."""
+        by_index = {self.keyframes.index(t): frame_prompts for t, frame_prompts in prompts.items()}
+        for t, output in zip(prompts, predict_in_few_calls(self._ask, by_index)):
+            yield t, [] if output is None else self._resize_masks(output)
+
+    def _resize_masks(self, output: Masks) -> list[ScoredMask]:
         logits = output.logits.reshape(-1, *output.logits.shape[2:]).clip(-MAX_LOGIT, MAX_LOGIT)
         return list(zip(warping.resized(logits, self.size, cv2.INTER_LINEAR), output.quality.ravel().tolist()))
 
-    def track(self, propose: Callable[[int], Sequence[Proposal]], occupied: Callable[[int], Mask]) -> list[Track]:
+    def track(self, proposed: Mapping[int, Sequence[Proposal]], occupied: Callable[[int], Mask]) -> list[Track]:
         """Links the candidate masks of all keyframes into object tracks, by their overlap after warping along the flow.
 
         Args:
-            propose: Returns the candidate masks of a keyframe.
+            proposed: The candidate masks of each keyframe.
             occupied: Returns the pixels of a keyframe into which no track may be extended.
         """
         tracks: list[Track] = []
         for before, t in pairwise([-1, *self.keyframes]):
             expected = self._warp_masks([track for track in tracks if before in track.logits], before, t)
-            proposals = [proposal for proposal in propose(t) if _is_large(proposal.logits > 0)]
+            proposals = [proposal for proposal in proposed[t] if _is_large(proposal.logits > 0)]
             for proposal, track in _match_by_iou(proposals, expected):
                 if track is None and proposal.is_sure:
                     track = self._reidentify(tracks, proposal, t)
@@ -189,7 +193,8 @@ class Tracker:
             track for track, mask in expected.items() if t not in track.logits and is_mostly_free(mask, occupied)
         ]
         boxes = np.array([_box(expected[track]) for track in missing], np.float32).reshape(-1, 4)
-        for track, (logits, quality) in zip(missing, self.predict_masks(t, boxes)):
+        ((_, masks),) = self.predict_masks({t: boxes})  # alone, since the next keyframe's boxes depend on the answer
+        for track, (logits, quality) in zip(missing, masks):
             mask = logits > 0
             if quality > MIN_QUALITY and iou(mask, expected[track]) > EXTEND_IOU and is_mostly_free(mask, occupied):
                 track.logits[t] = logits

@@ -161,7 +161,6 @@ class Motion(Annotator):
             every=self._every,
             long_side_px=self.long_side_px,
             source=source,
-            on_cpu=not self.gpus,
         )
 
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:

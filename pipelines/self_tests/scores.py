@@ -70,7 +70,7 @@ def _mask_iou(segment: Segment) -> float:
     """Prompts a segmenter with a point on the test scene's ball, and returns the IoU of its best mask."""
     truth = scene.render()
     center = np.argwhere(truth.ball).mean(0)[::-1] / (scene.WIDTH, scene.HEIGHT)
-    (logits,) = segment(truth.rgb[:1])(0, center[None].astype(np.float32)).logits
+    (logits,) = segment(truth.rgb[:1])({0: center[None].astype(np.float32)})[0].logits
     masks = [cv2.resize(mask_logits, (scene.WIDTH, scene.HEIGHT)) > 0 for mask_logits in logits]
     return max(float((mask & truth.ball).sum() / (mask | truth.ball).sum()) for mask in masks)
 

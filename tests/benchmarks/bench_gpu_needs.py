@@ -186,8 +186,7 @@ def host() -> None:
         detect(sampled_frames)
         predict_masks = segment(sampled_frames)
         for prompts in (np.zeros((3, 4), np.float32), np.zeros((2, 2), np.float32)):  # of the two stages
-            for k in range(len(sampled_frames)):
-                predict_masks(k, prompts)
+            predict_masks(dict.fromkeys(range(len(sampled_frames)), prompts))
 
     parts = ", ".join(f"{name} {spent:.2f}" for name, spent in seconds.items())
     print(

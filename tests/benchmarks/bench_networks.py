@@ -100,8 +100,7 @@ def masks_of(variant: segmenter.Variant, device: str) -> Callable[[AnnotatedClip
     points = ((np.indices((side, side)).reshape(2, -1).T + 0.5) / side).astype(np.float32)
 
     def run(clip: AnnotatedClip) -> object:
-        predict_masks = segment(clip.rgb)
-        return [predict_masks(k, points) for k in range(len(clip.rgb))]
+        return segment(clip.rgb)(dict.fromkeys(range(len(clip.rgb)), points))
 
     return run
 

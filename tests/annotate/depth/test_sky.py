@@ -1,5 +1,6 @@
 """Tests sky segmentation: the sky may have any color, and having its usual colors is not enough."""
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 import numpy as np
@@ -161,7 +162,7 @@ def test_haze_that_is_darker_than_the_scene_is_not_sky() -> None:
 def outlining(region: np.ndarray) -> Segment:
     """Stands in for SAM, and answers every prompt with `region`."""
     masks = Masks(logits=np.float32(np.where(region, 6, -6))[None, None], quality=np.float32([[0.95]]))
-    return lambda rgb: lambda k, prompts: masks
+    return lambda rgb: lambda prompts: dict.fromkeys(prompts, masks)
 
 
 def make_street(top: np.ndarray, z: np.ndarray = STREET_M, region: np.ndarray = ABOVE) -> AnnotatedClip:
@@ -223,17 +224,17 @@ def test_a_white_region_that_reaches_the_bottom_of_the_frame_is_uncertain() -> N
 
 
 @pytest.mark.parametrize(("every", "expected"), [(1, {0, 4, 8}), (4, {0, 1, 2})])
-def test_sam_is_prompted_in_a_few_of_the_trackers_keyframes(every: int, expected: set[int]) -> None:
+def test_sam_is_prompted_in_a_few_of_the_trackers_keyframes_at_once(every: int, expected: set[int]) -> None:
     clip = make_clip(shaded_blue_over_grass(3), STREET_M)
-    prompted = set()
+    calls = []
 
-    def predict(k: int, prompts: np.ndarray) -> Masks:
-        prompted.add(k)
-        return outlining(ABOVE)(clip.rgb)(k, prompts)
+    def predict(prompts: Mapping[int, np.ndarray]) -> dict[int, Masks]:
+        calls.append(set(prompts))
+        return outlining(ABOVE)(clip.rgb)(prompts)
 
     find_sky(clip, lambda rgb: predict, every)
 
-    assert prompted == expected
+    assert calls == [expected]
 
 
 def test_the_sky_stays_sky_in_a_pan_although_the_network_later_gives_it_the_depth_of_a_wall() -> None:

@@ -13,7 +13,7 @@ from tests.support.networks.true_masks import TrueMasks
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.instances import detector, prompts, segmenter
 from worldreel.annotate.instances.detection import DetectInstances
-from worldreel.annotate.instances.tracking import iou
+from worldreel.annotate.instances.tracking import Tracker, iou
 from worldreel.annotate.networks import weights
 from worldreel.shared.clip import AnnotatedClip, Flow, Instances, Motion
 from worldreel.shared.errors import InputError
@@ -42,6 +42,33 @@ def test_mask_part_missing_in_one_frame_is_restored_from_neighboring_frames() ->
     ids = stage(clip, Dis().load()).instances.ids
 
     assert iou(ids[3] == 1, object_mask[3]) > 0.9
+
+
+@pytest.mark.parametrize(
+    ("limit", "expected"), [(128, [[0, 1, 2, 3]]), (3, [[0, 1, 2], [3]]), (0, [[0], [1], [2], [3]])]
+)
+def test_a_stage_prompts_its_keyframes_in_as_few_calls_as_their_limit_allows(monkeypatch, limit, expected) -> None:
+    monkeypatch.setattr(segmenter, "PROMPTS_PER_CALL", limit)
+    clip = scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
+    masks = TrueMasks(clip, {1: "person"})
+
+    instances = detect_instances(clip, masks)
+
+    assert [list(call) for call in masks.calls] == expected
+    assert (instances.ids[::4] == clip.motion.instances[::4]).all()
+
+
+def test_points_of_all_keyframes_share_a_call_which_leaves_out_the_frames_without_motion() -> None:
+    clip = scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
+    masks = TrueMasks(clip)
+    probability = np.float32(clip.motion.dynamic)
+    probability[4] = 0
+    nothing = Instances(ids=np.zeros(clip.shape, np.int32), source="none")
+
+    instances, _ = prompts.add_moving_instances(nothing, Tracker(clip, clip.flow, masks, every=4), probability)
+
+    assert [list(call) for call in masks.calls] == [[0, 2, 3], [1]]  # the second call extends the track with a box
+    assert (instances.ids[::4] == clip.motion.instances[::4]).all()
 
 
 def test_point_prompts_cover_every_region_and_a_large_region_gets_more() -> None:
@@ -168,7 +195,7 @@ def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[floa
     rng = np.random.default_rng(0)
     frame = np.where(ball[..., None], (200, 60, 40), (90, 120, 90)) + rng.normal(0, 5, (120, 160, 3))
 
-    masks = segmenter.load("tiny", "cpu")(frame[None].clip(0, 255).astype(np.uint8))(0, np.float32([prompt]))
+    masks = segmenter.load("tiny", "cpu")(frame[None].clip(0, 255).astype(np.uint8))({0: np.float32([prompt])})[0]
 
     assert max(iou(cv2.resize(logits, (160, 120)) > 0, ball) for logits in masks.logits[0]) > 0.95
 

@@ -94,7 +94,7 @@ def test_sam_is_not_prompted_and_masks_are_empty_if_no_motion_is_predicted() -> 
     assert not clip.motion.instances.any()
     assert not clip.motion.dynamic.any()
     assert clip.scores["motion_mask_stability"] == 1
-    assert not masks.asked
+    assert not masks.calls
 
 
 @pytest.mark.slow

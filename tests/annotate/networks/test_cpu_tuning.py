@@ -115,10 +115,14 @@ def test_sam_reuses_the_embedding_of_a_frame_that_is_segmented_twice() -> None:
     rgb = scene.tiny().rgb
     point = np.float32([(0.5, 0.5)])
 
-    first, other, again = (segment(rgb.copy())(t, point).logits for t in (0, 1, 0))
+    first, other, again = (segment(rgb.copy())({t: point})[t].logits for t in (0, 1, 0))
 
     assert len(calls) == 2
     assert np.array_equal(first, again)
+
+    together = Segmenter("filled", net, "cpu")(rgb)({1: point, 0: point})
+    assert np.array_equal(together[0].logits, first)
+    assert np.array_equal(together[1].logits, other)
     assert not np.array_equal(first, other)
 
 

@@ -56,7 +56,7 @@ def moge2(gpus):
 
 def masks(gpus):
     segment = segmenter.load("tiny", "cuda" if gpus else "cpu")
-    return lambda clip: segment(clip.rgb[:3])(2, POINTS).logits
+    return lambda clip: segment(clip.rgb[:3])({2: POINTS})[2].logits
 
 
 def geometry_crafter(gpus):
@@ -122,7 +122,7 @@ def test_workers_that_share_sam_embed_each_frame_once_and_hold_no_gpu_memory(cli
             workers.append(motion._load_segment())
 
     def ask(worker, shift, k):
-        return worker(np.roll(clip.rgb[:2], shift, axis=2))(k, POINTS[:1]).logits
+        return worker(np.roll(clip.rgb[:2], shift, axis=2))({k: POINTS[:1]})[k].logits
 
     alone = ask(workers[0], 5, 1)
     allocated_before = torch.cuda.memory_allocated()

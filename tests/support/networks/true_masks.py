@@ -1,5 +1,7 @@
 """Fake detection and segmentation networks that answer from ground truth."""
 
+from collections.abc import Mapping
+
 import numpy as np
 
 from worldreel.annotate.instances import segmenter
@@ -13,22 +15,25 @@ class TrueMasks:
     """A fake segmenter and detector that answers from a clip's ground-truth masks. It detects the IDs in `classes`."""
 
     def __init__(self, clip: AnnotatedClip, classes: dict[int, str] | None = None) -> None:
-        self.asked = 0
+        self.calls: list[dict[int, int]] = []
+        """For each call to the segmenter, the number of prompts by frame."""
         self._known = {rgb.tobytes(): ids for rgb, ids in zip(clip.rgb, clip.motion.instances)}
         self._classes = classes or {}
 
     def __call__(self, rgb: np.ndarray) -> segmenter.PredictMasks:
-        """Returns a function that answers point or box prompts on frame `k` with ground-truth masks, in SAM's place."""
+        """Returns a function that answers point or box prompts with ground-truth masks, in SAM's place."""
 
-        def predict_masks(k: int, prompts: np.ndarray) -> segmenter.Masks:
-            ids = self._known[rgb[k].tobytes()]
-            self.asked += 1
-            logits = np.stack([np.where(ids == _prompted(ids, prompt), 6, -6) for prompt in prompts]).astype(
-                np.float32
-            )[:, None]
-            return segmenter.Masks(logits=logits, quality=np.full(logits.shape[:2], 0.9, np.float32))
+        def predict_masks(prompts: Mapping[int, np.ndarray]) -> dict[int, segmenter.Masks]:
+            self.calls.append({k: len(frame_prompts) for k, frame_prompts in prompts.items()})
+            return {k: self.segment_in(rgb[k], frame_prompts) for k, frame_prompts in prompts.items()}
 
         return predict_masks
+
+    def segment_in(self, rgb: np.ndarray, prompts: np.ndarray) -> segmenter.Masks:
+        """Returns the ground-truth mask of the instance at each point or box in one frame."""
+        ids = self._known[rgb.tobytes()]
+        logits = np.float32([[np.where(ids == _prompted(ids, prompt), 6, -6)] for prompt in prompts])
+        return segmenter.Masks(logits=logits, quality=np.full(logits.shape[:2], 0.9, np.float32))
 
     def detect(self, rgb: np.ndarray) -> list[list[Detection]]:
         return [self.detect_in(frame) for frame in rgb]
