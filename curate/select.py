@@ -156,6 +156,7 @@ def _select(
         summary.failed_by.update(corpus.rejections.counts)
         summary.requested_splits = splitter.requested
         decided = _finalize_selection(rows, corpus, splitter, recipe, summary, _read_previous_selection(target))
+        decided = reviews.warn_of_overruled_keeps(decided, marks.by_clip)
 
         if dry_run:
             deque(decided, maxlen=0)  # only counts

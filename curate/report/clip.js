@@ -420,7 +420,8 @@ function seek(frame) {
 
 function play() {
   const paused = stages[0].video.paused;
-  for (const { video } of stages) paused ? video.play().catch(() => {}) : video.pause();
+  if (paused) for (const { video } of stages) video.play().catch(() => {});
+  else seek(Number($("time").value));  // a video that merely pauses can be a frame ahead of the slider
 }
 
 const stages = [...document.querySelectorAll(".stage")].map((root, i) => new Stage(root, CLIPS[i]));
@@ -488,12 +489,21 @@ addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey) return;
   const keys = {
     " ": play, ArrowLeft: () => seek(Number($("time").value) - 1), ArrowRight: () => seek(Number($("time").value) + 1),
-    c: ride, r: reset, "+": () => zoom(0.85), "-": () => zoom(1.18),
+    v: ride, r: reset, "+": () => zoom(0.85), "-": () => zoom(1.18),
   };
-  if (!keys[event.key]) return;
+  if (!keys[event.key] || (event.key === " " && event.target.matches("button, summary"))) return;  // Space presses these
   event.preventDefault();
   keys[event.key]();
 });
+
+// The stages leave room in the window for everything down to the layers' buttons, and for the bar that saves reviews.
+const controls = [...document.querySelectorAll("header, nav, #layers, #reviews")];
+const fitting = new ResizeObserver(() => {
+  const height = controls.reduce((total, control) => total + control.offsetHeight, 0);
+  document.body.style.setProperty("--controls", `${height + 4}px`);
+});
+for (const control of controls) fitting.observe(control);
+if (!embedded) Marks.start({ current: () => document.querySelector("header") });
 
 Promise.all(stages.map((stage) => stage.open())).then(() => {
   document.body.dataset.ready = "yes";

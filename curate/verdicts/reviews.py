@@ -11,11 +11,13 @@ import json
 import logging
 import secrets
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
+import pyarrow as pa
+import pyarrow.compute as pc
 import pydantic
 
 from ...shared import files, shards, tables
@@ -255,6 +257,24 @@ def _warn_of_replaced_marks(uri: str, before: MarksByClip, after: MarksByClip) -
     if clips := [clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, marks)}]:
         lines = [f"{clip}: was {_quote(before[clip])}, is now {_quote(after[clip])}" for clip in clips]
         _warn(f"{uri}: replaces your earlier reviews of {terminal.number(len(clips), 'clip')}.", lines)
+
+
+def warn_of_overruled_keeps(selection: Iterable[pa.Table], marks: MarksByClip) -> Iterator[pa.Table]:
+    """Yields the tables of a selection, and then names the clips that it drops although they are marked `keep`."""
+    marked = pa.array([clip for clip in marks if "keep" in marks[clip]], pa.string())
+    lines = []
+    for table in selection:
+        dropped = table.select(["clip_id", "keep", "reasons"]).filter(
+            pc.field("clip_id").isin(marked) & ~pc.field("keep")
+        )
+        lines += [f"{row['clip_id']}: {row['reasons'][0]}" for row in dropped.to_pylist()]
+        yield table
+    if lines:
+        _warn(
+            f"Dropped {terminal.number(len(lines), 'clip')} that you marked `keep`, which overrules only the checks. "
+            "To keep a duplicate instead of its original, also mark the original `drop`.",
+            sorted(lines),
+        )
 
 
 def _warn(text: str, lines: Sequence[str]) -> None:
