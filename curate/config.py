@@ -117,11 +117,12 @@ class Report(Config):
     """The HTML report, which shows what was kept and why."""
 
     clips: Annotated[int, Field(ge=0)] = 200
-    """How many randomly chosen clips the report lists. If possible, half of them are kept clips."""
+    """How many clips the report lists with pictures of their labels. At least half are a random sample. The others have
+    the best scores, are near a threshold, are flagged or are not kept. 0 reads no labels."""
     previews: Annotated[int, Field(ge=0)] = 12
     """How many of the listed clips get a video preview and a 3-D view. 0 makes `curate` faster."""
     sample: Annotated[int, Field(ge=100)] = 20_000
-    """How many randomly chosen clips the report's histograms are computed from."""
+    """How many randomly chosen clips the report's histograms, and its clips near a threshold, come from."""
 
 
 class CurateRecipe(Config):

@@ -14,6 +14,7 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.labels.weights import LabelWeights, Weight
 from ...shared.shards import kept
 from ...shared.shards.row_types import SelectionRow
+from ..verdicts import explain
 
 Video = UInt8[np.ndarray, "T H W 3"]
 
@@ -28,8 +29,10 @@ class WeightedClip(NamedTuple):
 
 
 def find_frames_with_depth(selected: SelectionRow) -> list[Frames]:
-    """Returns the frame ranges of a curated clip whose depth training uses by default."""
-    return kept.usable_ranges(selected, (("depth",),), min_frames=1, partial_clips=False)
+    """Returns the frame ranges of a curated clip whose depth is used by the recipes that fine-tune."""
+    if explain.verdict_of(selected) == explain.DROPPED:
+        return []
+    return kept.usable_ranges(selected, (("depth",),), min_frames=1, partial_clips=True)
 
 
 def weigh_depth(clip: AnnotatedClip, selected: SelectionRow | None, pixels: PixelFilter) -> Weight:
@@ -61,7 +64,7 @@ def draw_panels(clip: AnnotatedClip, weight: Weight, lacks_object_motion: bool =
 
     add("depth", ": red is near", depth and visualize.depth(depth.z, depth.valid))
     add("optical flow", "", flow and visualize.flow(flow.forward))
-    add("motion masks", "", motion and visualize.instances(clip.rgb, motion.instances, motion.dynamic))
+    add("motion masks", "", motion and visualize.masks(clip.rgb, motion, clip.overlay))
     if lacks_object_motion:
         add("usable scene flow", "", None)
     else:

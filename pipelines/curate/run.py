@@ -86,11 +86,11 @@ def _write_report(target: Output, dataset_folder: str, summary: Summary, recipe:
 
     score_table.write(target)
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
-    cards = gallery.build_cards(target, recipe)
+    cards = gallery.build_cards(target, recipe, summary.sample)
     if damaged := [card.damage for card in cards if card.damage]:
         clips = terminal.number(len(damaged), "clip")
         messages.warning(
-            f"The report lacks previews of {clips} that could not be read. The first error was: {damaged[0]}"
+            f"The report lacks pictures of {clips} that could not be read. The first error was: {damaged[0]}"
         )
 
     numbers = json.dumps(page.anonymize_summary(summary).to_dict(), indent=1) + "\n"

@@ -133,7 +133,7 @@ def _curate(demo_folder: Path, log: Path, when_selected: Callable[[], None]) -> 
         when_selected()
         report(dataset_folder, summary, recipe)
         with selection.write(dataset_folder) as target:
-            cards = sorted(gallery.build_cards(target, recipe), key=_showing_order)
+            cards = sorted(gallery.build_cards(target, recipe, summary.sample), key=_showing_order)
         look.look(dataset_folder, cards[0].clip_id, str(demo_folder / "look"))
 
     rows = []

@@ -8,6 +8,10 @@ from ..clip import Motion
 
 UNKNOWN = np.array((38, 38, 42), np.uint8)
 """Gray, for pixels without a valid label."""
+MIN_DEPTH_RATIO = 2.0
+"""The colors of depth span at least this ratio of far to near, so that the noise on a flat wall is not stretched."""
+_OVERLAY = np.array((255, 235, 0))
+_UNKNOWN_MOTION = np.array((60, 130, 255), np.uint8)
 
 
 def depth(z: Float32[np.ndarray, "T H W"], valid: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
@@ -15,7 +19,10 @@ def depth(z: Float32[np.ndarray, "T H W"], valid: Bool[np.ndarray, "T H W"]) -> 
     has_depth = valid & (z > 0)
     inverse = np.where(has_depth, 1 / np.where(has_depth, z, 1), 0)
     low, high = np.percentile(inverse[has_depth], (2, 98)) if has_depth.any() else (0.0, 1.0)
-    shade = np.clip((inverse - low) / max(high - low, 1e-12), 0, 1)
+    if high < MIN_DEPTH_RATIO * low:
+        low = (low + high) / (1 + MIN_DEPTH_RATIO)
+        high = MIN_DEPTH_RATIO * low
+    shade = np.clip((inverse - low) / (high - low), 0, 1)
     return np.where(has_depth[..., None], _turbo(shade), UNKNOWN)
 
 
@@ -35,7 +42,7 @@ def flow(pixels: Float32[np.ndarray, "P H W 2"], largest: float | None = None) -
 def scene_flow(motion: Motion) -> UInt8[np.ndarray, "P H W 3"]:
     """Colors motion along world x, y and z green, blue and red, and the paler the slower. Unknown motion is gray."""
     image = np.where(motion.scene_flow_valid[..., None], np.uint8(255), UNKNOWN)
-    moves = motion.scene_flow_valid & motion.dynamic[:-1]
+    moves = motion.scene_flow_valid & motion.dynamic[: len(motion.scene_flow)]
     if moves.any():
         vectors = motion.scene_flow[moves][:, (2, 0, 1)]
         speed = np.linalg.norm(vectors, axis=-1, keepdims=True).clip(min=1e-12)
@@ -81,6 +88,20 @@ def instances(
     colors = np.stack([(255, 40, 180), *(instance_color(number) for number in range(1, int(ids.max(initial=0)) + 1))])
     gray[dynamic] = 0.45 * gray[dynamic] + 0.55 * colors[ids[dynamic]]
     return gray
+
+
+def masks(
+    rgb: UInt8[np.ndarray, "T H W 3"], motion: Motion | None, overlay: Bool[np.ndarray, "T H W"] | None
+) -> UInt8[np.ndarray, "T H W 3"]:
+    """Renders the moving objects as `instances` does, overlays in yellow, and unknown motion with blue dots."""
+    nowhere = np.zeros(rgb.shape[:3], bool)
+    image = instances(rgb, motion.instances, motion.dynamic) if motion else marked(rgb, nowhere)
+    if motion and motion.unknown is not None:
+        y, x = np.indices(rgb.shape[1:3]) // max(2, max(rgb.shape[1:3]) // 150)
+        image[motion.unknown & (y % 2 == 0) & (x % 2 == 0)] = _UNKNOWN_MOTION
+    if overlay is not None:
+        image[overlay] = 0.3 * image[overlay] + 0.7 * _OVERLAY
+    return image
 
 
 def instance_color(number: int) -> UInt8[np.ndarray, " 3"]:

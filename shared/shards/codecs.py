@@ -23,7 +23,7 @@ import itertools
 import json
 import math
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
 from itertools import product
@@ -53,6 +53,7 @@ _TRACK_EXPONENT = 22  # differences, doubled by their zigzag, stay well within 3
 _TRIAL_STRIDE = 8  # every eighth pair of scene flow is compressed as a trial
 _UNCERTAINTY_BITS = 3  # mantissa bits that are rounded away, of f16's ten
 _MAX_EXPONENT = math.log(np.finfo(np.float32).max)
+FrameIndex = slice | list[int]
 ALL = slice(None)
 _GOP = 12
 _U2 = np.dtype(np.uint16)
@@ -90,7 +91,7 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
     return _pack(z, "log", quantize, delta=True, step=step, offset=log_nearest)
 
 
-def decode_depth(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "T H W"]:
+def decode_depth(data: bytes, frames: FrameIndex = ALL) -> Float32[np.ndarray, "T H W"]:
     """Decompresses the depth maps that `encode_depth` wrote. Invalid pixels and frames outside `frames` are 0."""
     planes, header = _unpack(data, "log", ndim=3)
     exponents = header.offset + header.step * np.arange(-1, 65535, dtype=np.float64)
@@ -124,7 +125,7 @@ def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coa
     return _pack(_channels_first(flow), "linear", quantize, delta=True, step=step, offset=-_CENTER * step)
 
 
-def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 2"]:
+def decode_flow(data: bytes, frames: FrameIndex = ALL) -> Float32[np.ndarray, "P H W 2"]:
     """Decompresses the optical flow that `encode_flow` wrote. Frame pairs outside `frames` are 0."""
     planes, header = _unpack(data, "linear", ndim=4)
     num_pairs, channels, height, width = header.shape
@@ -179,7 +180,7 @@ def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
     return _pack_half(uncertainty, _half_step(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
 
 
-def decode_half(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "*shape"]:
+def decode_half(data: bytes, frames: FrameIndex = ALL) -> Float32[np.ndarray, "*shape"]:
     """Decompresses scene flow, pointmaps or uncertainty from scaled float16. Frames outside `frames` are 0."""
     planes, header = _unpack(data, "half")
     if len(header.shape) not in (3, 4):
@@ -214,7 +215,7 @@ def encode_instances(instances: Int32[np.ndarray, "T H W"]) -> bytes:
     return _pack(instances, "int32")
 
 
-def decode_instances(data: bytes, frames: slice = ALL) -> Int32[np.ndarray, "T H W"]:
+def decode_instances(data: bytes, frames: FrameIndex = ALL) -> Int32[np.ndarray, "T H W"]:
     """Decompresses the instance ID maps that `encode_instances` wrote. Frames outside `frames` are 0."""
     planes, header = _unpack(data, "int32")
     instances = np.zeros(header.shape, np.int32)
@@ -342,8 +343,8 @@ They give the same result on every processor. Without full chroma interpolation,
 """
 
 
-def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
-    """Decodes an mp4 video. Raises InputError if it is damaged or has no frames."""
+def decode_rgb(mp4: bytes, only: Sequence[int] | None = None) -> UInt8[np.ndarray, "T H W 3"]:
+    """Decodes an mp4 video, or `only` some of its frames. Raises InputError if it is damaged or has no frames."""
     import av
     from av.video.reformatter import VideoReformatter
 
@@ -358,9 +359,9 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
             limits.check_video_size("the stored video", stream.codec_context.height, stream.codec_context.width)
             stream.codec_context.thread_count = 1
             stream.codec_context.options = {"err_detect": "explode"}
+            decoded = container.decode(stream) if only is None else _decode_from_keyframes(container, stream, only)
             frames = (
-                converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray()
-                for frame in container.decode(stream)
+                converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray() for frame in decoded
             )
             if (first := next(frames, None)) is None:
                 raise InputError("the video has no frames")
@@ -368,6 +369,18 @@ def decode_rgb(mp4: bytes) -> UInt8[np.ndarray, "T H W 3"]:
             return np.fromiter(itertools.chain([first], frames), np.dtype((np.uint8, first.shape)))
     except (av.FFmpegError, IndexError, OverflowError) as error:
         raise InputError(f"no video ({error})") from None
+
+
+def _decode_from_keyframes(container: Any, stream: Any, numbers: Sequence[int]) -> Iterator[Any]:
+    """Yields single frames of a video that `encode_rgb` wrote, each decoded from the keyframe before it."""
+    packets = list(container.demux(stream))  # the last one is empty, and drains the decoder
+    for number in numbers:
+        start = max((index for index, packet in enumerate(packets[: number + 1]) if packet.is_keyframe), default=0)
+        stream.codec_context.flush_buffers()
+        frames = itertools.chain.from_iterable(map(stream.decode, packets[start:]))
+        if (frame := next(itertools.islice(frames, number - start, None), None)) is None:
+            raise InputError(f"the video has no frame {number}")
+        yield frame
 
 
 def _rate(fps: float) -> Fraction:
@@ -513,7 +526,7 @@ def _unpack(data: bytes, kind: str, ndim: int | None = None) -> tuple[UInt8[np.n
 
 
 def _decode_images(
-    planes: UInt8[np.ndarray, "2 n"], header: _Header, frames: slice
+    planes: UInt8[np.ndarray, "2 n"], header: _Header, frames: FrameIndex
 ) -> Iterator[tuple[tuple[int, ...], UInt16[np.ndarray, "H W"]]]:
     """Rebuilds the 16-bit images of the requested frames from their byte planes, and undoes any delta coding.
 
@@ -525,7 +538,7 @@ def _decode_images(
     codes = np.empty((height, width), np.uint16)
     scratch = np.empty((height, width), np.uint16)
 
-    for index in product(range(len(low))[frames], *map(range, header.shape[1:-2])):
+    for index in product(np.arange(len(low))[frames].tolist(), *map(range, header.shape[1:-2])):
         codes[...] = high[index]
         scratch[...] = low[index]
         codes <<= 8

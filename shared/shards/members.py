@@ -7,7 +7,7 @@ together with `json`.
 
 import json
 import zlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import MISSING, asdict, fields
 from types import MappingProxyType
 from typing import Any
@@ -212,7 +212,45 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
         if suffix in expected:
             label_name, decoded = _decode_fields(clip_id, suffix, data, frames)
             arrays.setdefault(label_name, {}).update(decoded)
+    return _build_clip(clip_id, arrays, metadata)
 
+
+def decode_pairs(clip_id: str, members: Members, starts: Sequence[int]) -> list[AnnotatedClip]:
+    """Decodes the labels of a few pairs of consecutive frames, as one clip of two frames for each of `starts`.
+
+    This takes a fraction of the time and memory of `decode`. The frames are black, and the clips have no labels of
+    latent frames and no tracks.
+    """
+    metadata = verify_members(clip_id, members)
+    num_frames = len(metadata["frames"])
+    length = min(2, num_frames)
+    shapes = metadata["shapes"]
+
+    def pair(start: int, num_entries: int) -> range:
+        """Returns a pair's entries in an array that has one for each frame, or one for each pair."""
+        return range(start, start + length - (num_frames - num_entries))
+
+    pairs: list[dict[str, dict[str, np.ndarray]]] = [{} for _ in starts]
+    for suffix in members.keys() & (metadata["crc32"] | metadata.get("crc32_added", {})):
+        if "key_" in suffix or suffix.startswith(("rgb", "tracks", "input_image")):
+            continue
+        num_entries = shapes.get(suffix.rpartition(".")[0], [num_frames])[0]
+        wanted = sorted({entry for start in starts for entry in pair(start, num_entries)})
+        label_name, decoded = _decode_fields(clip_id, suffix, members[suffix], wanted)
+        for start, arrays in zip(starts, pairs):
+            cut = {name: array[pair(start, num_entries)] for name, array in decoded.items()}
+            arrays.setdefault(label_name, {}).update(cut)
+
+    metadata.pop("source_map", None)
+    metadata["shapes"] = {name: [len(pair(0, shape[0])), *shape[1:]] for name, shape in shapes.items()}
+    return [
+        _build_clip(clip_id, arrays, metadata | {"frames": metadata["frames"][start : start + length]})
+        for start, arrays in zip(starts, pairs)
+    ]
+
+
+def _build_clip(clip_id: str, arrays: dict[str, dict[str, np.ndarray]], metadata: dict[str, Any]) -> AnnotatedClip:
+    """Builds a clip from its JSON metadata, and from the decoded arrays of each label."""
     try:
         rgb = arrays.pop("rgb", {}).get("rgb", _zeros(metadata["shapes"]["rgb"], np.uint8))
         overlay = arrays.pop("overlay", {}).get("overlay")
@@ -243,7 +281,9 @@ def decode(clip_id: str, members: Mapping[str, bytes], frames: range | None = No
         ) from None
 
 
-def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.ndarray | dict[str, np.ndarray] | None:
+def decode_member(
+    suffix: str, data: bytes, frames: Sequence[int] | None = None
+) -> np.ndarray | dict[str, np.ndarray] | None:
     """Decodes one file of a stored clip into an array, with the codec that its suffix implies.
 
     `cameras.npz` gives a dictionary of two arrays. `json` and unknown suffixes give None. If `frames` is given, the
@@ -411,7 +451,9 @@ def _encode_array(
         raise InputError(f"{clip_id}: {name}: {error}") from None
 
 
-def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None) -> tuple[str, dict[str, np.ndarray]]:
+def _decode_fields(
+    clip_id: str, suffix: str, data: bytes, frames: Sequence[int] | None
+) -> tuple[str, dict[str, np.ndarray]]:
     """Decodes one file of a clip, and returns the name of its label and the arrays for that label's fields.
 
     For example, `flow.forward.wrz` gives `("flow", {"forward": array})`.
@@ -434,14 +476,14 @@ def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None)
     return label_name, {field or label_name: array}
 
 
-def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
+def _decode_compact(stem: str, data: bytes, frames: Sequence[int] | None) -> np.ndarray:
     """Decompresses the array named `stem`. If `frames` is given, the other frames may be left as zeros."""
     encode, decode = _COMPACT[stem]
     if frames is None or encode in (codecs.encode_mask, codecs.encode_tracks):  # these cost little
         return decode(data)
     if "key_" in stem:
         return decode(data, slice(frames[0] // KEY_STRIDE, frames[-1] // KEY_STRIDE + 1))
-    return decode(data, slice(frames.start, frames.stop, frames.step))
+    return decode(data, slice(frames.start, frames.stop, frames.step) if isinstance(frames, range) else list(frames))
 
 
 def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:

@@ -8,7 +8,6 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from tests.support import living
 from tests.support.curation import ALL, curate_recipe, printed, row, selected, write
 from worldreel.curate import choices, find, select
 from worldreel.curate.checks import Checks
@@ -144,17 +143,6 @@ def test_mixture_gives_each_dataset_its_share_of_the_sampling_weight(tmp_path: P
 
     with pytest.raises(InputError, match="asks for spring, but no clip of that dataset is kept"):
         select.curate(out, curate_recipe(ALL, ["mixture={spring: 1}"]))
-
-
-def test_report_gallery_balances_kept_and_dropped_clips_even_if_few_are_kept(tmp_path: Path) -> None:
-    rows = [row(f"c{i}", score_rigid_flow_px=9.0 if i % 20 else 0.1) for i in range(400)]
-    out = write(tmp_path, rows)
-
-    for clips, kept in ((20, 10), (60, 20), (9, 5)):
-        recipe = curate_recipe(ALL, [f"report.clips={clips}", "report.previews=0"])
-        select.curate(out, recipe)
-        cards = living.cards(out, recipe)
-        assert (len(cards), sum(card.keep for card in cards)) == (clips, kept)
 
 
 def test_dataset_mixture_shares_hold_after_filtering_by_frame_rate(tmp_path: Path) -> None:

@@ -39,9 +39,11 @@ def test_viewer_shows_the_depth_weights_of_training_after_the_pixel_filter_of_cu
     assert 0 < shown_weight(folder).sum() < before_curation.sum()
 
 
-@pytest.mark.parametrize(("kept_frames", "used"), [([{"first": 4, "last": 8}], [4, 5, 6, 7, 8]), ([], [])])
-def test_frames_that_curate_did_not_keep_have_no_weight(kept_frames: list[dict], used: list[int]) -> None:
-    selected = {"keep": False, "num_frames": 9, "kept_frames": kept_frames}
+@pytest.mark.parametrize(("partial_weight", "used"), [(0.5, [4, 5, 6, 7, 8]), (0.0, [])])
+def test_usable_depth_has_a_weight_unless_the_clip_is_dropped(partial_weight: float, used: list[int]) -> None:
+    """The clip has no frame in which all labels are usable."""
+    selected = {"keep": False, "num_frames": 9, "kept_frames": [], "partial_weight": partial_weight}
+    selected |= {"trusted": ["video", "flow", "cameras"], "trusted_frames": {"depth": [{"first": 4, "last": 8}]}}
     weight = panels.weigh_depth(scene.tiny(), selected, PixelFilter())
     assert np.flatnonzero(weight.any(axis=(1, 2))).tolist() == used
 

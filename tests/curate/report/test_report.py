@@ -93,25 +93,27 @@ def test_report_reuses_clip_previews_and_deletes_those_no_longer_shown(
     before = sorted((Path(out) / "report" / "clips").iterdir())
     (page,) = Path(out).glob("report/clips/drifting-*.html")
     assert "The scale of depth drifts" in page.read_text()
-    monkeypatch.setattr(shards, "read_clip", lambda *_: pytest.fail("a shard was read again"))
+    for reader in ("read_clip", "read_members"):
+        monkeypatch.setattr(shards, reader, lambda *_: pytest.fail("a shard was read again"))
 
     curation.curate(out, curate_recipe(ALL, ["checks.scale_drift=null"]))
     assert sorted((Path(out) / "report" / "clips").iterdir()) == before
     assert "The scale of depth drifts" not in page.read_text()
 
-    curation.curate(out, curate_recipe(ALL, ["report.previews=1"]))
-    assert len(list((Path(out) / "report" / "clips").iterdir())) == 3
+    curation.curate(out, curate_recipe(ALL, ["report.previews=1", "report.clips=2"]))
+    suffixes = Counter(path.suffix for path in (Path(out) / "report" / "clips").iterdir())
+    assert suffixes == {".jpg": 2, ".html": 1, ".js": 1, ".mp4": 1}
 
 
 @pytest.mark.slow
-def test_report_without_previews_reads_no_shard(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_without_clips_reads_no_shard(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise AssertionError("a shard was read")
 
     monkeypatch.setattr(shards, "read_clip", refuse)
     monkeypatch.setattr(shards, "read_members", refuse)
-    curation.curate(out, curate_recipe(ALL, ["report.previews=0"]))
-    assert "<video" not in (Path(out) / "report" / "index.html").read_text()
+    curation.curate(out, curate_recipe(ALL, ["report.clips=0"]))
+    assert not Path(out, "report", "clips").exists()
 
 
 @pytest.mark.slow
@@ -130,7 +132,7 @@ def test_report_shows_an_error_instead_of_the_preview_of_a_corrupt_clip(
     (tmp_path / "shards" / "a-000001.tar").write_bytes(b"")
 
     assert curation.curate(str(tmp_path), ALL).kept == 3
-    assert "lacks previews of 3 clips that could not be read" in capsys.readouterr().err
+    assert "lacks pictures of 3 clips that could not be read" in capsys.readouterr().err
     page = Path(tmp_path, "report", "index.html").read_text()
     assert page.count("<video") == 1
     assert re.search(rf"cannot be read: [^<]*a-000000.tar: clip {whole['clip_id']}: flow.forward.\w+ is corrupt", page)
