@@ -3,6 +3,7 @@
 import os
 import resource
 import shutil
+from collections import Counter
 from importlib.metadata import distributions
 from typing import Any
 
@@ -40,24 +41,44 @@ def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None
         marker_file = files.join(out, f"worldreel-cluster-check-{os.getpid()}")
         files.write_whole(marker_file, b"")
     try:
-        answers = machines.ask(
-            address,
-            find_problems,
-            name,
-            recipe.model_dump(mode="json"),
-            _read_package_versions(),
-            source,
-            out,
-            marker_file,
-            needed_keys=needed_keys.for_annotators(recipe) | keys.for_storage(source, out, recipe),
-        )
+        with ray_pool.connected(address):
+            answers = machines.ask(
+                address,
+                find_problems,
+                name,
+                recipe.model_dump(mode="json"),
+                _read_package_versions(),
+                source,
+                out,
+                marker_file,
+                needed_keys=needed_keys.for_annotators(recipe) | keys.for_storage(source, out, recipe),
+            )
+            used_gpus = machines.find_used_gpus(address)
     finally:
         if marker_file is not None:
             files.remove(marker_file)
 
-    report(answers, needs_gpus=any(stage.gpus for stage in recipe.plan.stages))
+    if num_unchecked := int(sum(answer.gpus for answer in answers.values())) - len(used_gpus):
+        messages.warning(f"{number(num_unchecked, 'GPU')} could not be reserved for the check. Is another job running?")
+    report(_add_shared_gpus(answers, used_gpus), needs_gpus=any(stage.gpus for stage in recipe.plan.stages))
     if unchecked := [option for option, uri in (("--source", source), ("--out", out)) if uri is None]:
         messages.note(f"To also check that every machine can access your data, add {' and '.join(unchecked)}.")
+
+
+def _add_shared_gpus(
+    answers: dict[str, machines.Answer], used_gpus: list[machines.UsedGpu]
+) -> dict[str, machines.Answer]:
+    """Adds a problem to a machine's answer for each of its devices that Ray gives out as several GPUs."""
+    counts = Counter(gpu for _, gpu in used_gpus)
+    answers = dict(answers)
+    for machine, gpu in sorted(set(used_gpus)):
+        if counts[gpu] > 1 and machine in answers:
+            problem = (
+                f"{counts[gpu]} ranks or labeling workers that reserve a GPU each would all use {gpu}; run `ray start` "
+                "once on each machine, and list each GPU only once in CUDA_VISIBLE_DEVICES"
+            )
+            answers[machine] = answers[machine]._replace(lines=[*answers[machine].lines, problem])
+    return answers
 
 
 def report(answers: dict[str, machines.Answer], *, needs_gpus: bool) -> None:

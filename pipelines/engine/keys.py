@@ -5,7 +5,6 @@ Ray does not encrypt what it sends, so each command names the keys that its work
 
 import os
 from collections.abc import Collection
-from typing import Any
 
 HUB = frozenset(("HF_TOKEN",))
 S3 = frozenset(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"))
@@ -17,6 +16,6 @@ def for_storage(*locations: object) -> frozenset[str]:
     return S3 if any("s3://" in str(location) for location in locations) else NONE
 
 
-def runtime_env(keys: Collection[str]) -> dict[str, Any]:
-    """Returns the runtime environment that gives a Ray actor or task those of these keys that are set here."""
-    return {"env_vars": {name: os.environ[name] for name in keys if os.environ.get(name)}}
+def read(keys: Collection[str]) -> dict[str, str]:
+    """Returns those of these keys that are set here, as environment variables for a Ray actor or task."""
+    return {name: os.environ[name] for name in keys if os.environ.get(name)}

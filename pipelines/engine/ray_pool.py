@@ -9,12 +9,13 @@ import functools
 import hashlib
 import importlib.util
 import logging
+import math
 import os
 import shutil
 import socket
 import tempfile
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -22,6 +23,7 @@ from typing import Any
 
 from ...shared import version
 from ...shared.errors import InputError
+from ...shared.process import limits
 from . import keys
 from .tasks import Done, Failure, Outcome, Task, Worker
 from .workers.pool import LocalPool, completed_future, groups
@@ -37,6 +39,10 @@ _HEAD_FAILED = "Initialization failure from server"
 _PATIENCE_S = 600.0
 """How long the scheduler waits for a lost head, in seconds. A machine takes minutes to start."""
 _POLL_S = 5.0
+_MEMORY_TIMEOUT_S = 60.0
+"""How long the machines may take to report their memory."""
+_ASSIGN_GPUS = {"RAY_EXPERIMENTAL_NOSET_CUDA_VISIBLE_DEVICES": "0"}
+"""Makes Ray show an actor only its own GPUs. Some images turn that off, and all actors would then use the first GPU."""
 _ROOT = Path(__file__).parents[2]
 """The folder of worldreel's packages.
 
@@ -102,8 +108,24 @@ class RayPool:
         """For each worker, the last known stage of its task, and the request for the next one."""
 
     def machines(self) -> list[Machine]:
-        """Resources of every machine that is alive."""
-        return [node["Resources"] for node in self._ray.nodes() if node["Alive"]]
+        """Returns the resources of every machine that is alive.
+
+        Their `memory` includes Ray's object store, which our work leaves almost empty. But it is never more than the
+        machine reports: KubeRay declares all of a container's memory, and the store on top of it.
+        """
+        nodes = [node for node in self._ray.nodes() if node["Alive"]]
+        calls = [on_machine(self._ray, node, limits.memory_gib).remote() for node in nodes]
+        self._ray.wait(calls, num_returns=len(calls), timeout=_MEMORY_TIMEOUT_S)
+        return [self._with_usable_memory(node["Resources"], call) for node, call in zip(nodes, calls)]
+
+    def _with_usable_memory(self, resources: Machine, reported_gib: Any) -> Machine:
+        """Corrects a machine's `memory` with the result of the Ray task `reported_gib`, unless that has failed."""
+        try:
+            real_bytes = self._ray.get(reported_gib, timeout=0.1) * 2**30
+        except self._ray.exceptions.RayError:  # if the machine is at fault, its workers report why
+            return resources
+        declared_bytes = resources.get("memory", math.inf) + resources.get("object_store_memory", 0.0)
+        return resources | {"memory": min(declared_bytes, real_bytes)}
 
     def start(self, number: int) -> Future[Outcome]:
         """Starts or restarts a worker in its Ray actor, after reconnecting to the cluster if necessary."""
@@ -158,12 +180,10 @@ class RayPool:
             self._ray.kill(actor.handle)
         reserved = self.workers[number].networks or self.workers[number]
         remote = self._ray.remote(_WorkerGroupActor).options(
-            num_cpus=reserved.cpus,
-            num_gpus=reserved.gpus,
+            **actor_options(reserved.cpus, reserved.gpus, self.keys),
             max_concurrency=2 * len(numbers),  # each worker has a task and a request for its stage
             max_restarts=0,
             max_task_retries=0,
-            runtime_env=keys.runtime_env(self.keys),
         )
         return _Actor(remote.remote([self.workers[other] for other in numbers]), numbers)
 
@@ -216,6 +236,30 @@ def list_machines(address: str) -> list[Machine]:
     """The resources of each running machine of a cluster. Raises InputError if no cluster answers."""
     with contextlib.closing(RayPool(address)) as pool:
         return pool.machines()
+
+
+def actor_options(cpus: float, gpus: float, needed_keys: Collection[str] = keys.NONE) -> dict[str, Any]:
+    """Returns the options of a Ray actor that reserves these cores and GPUs, sees no other GPU, and gets these secrets.
+
+    They hold for any connection, also one that the caller's program has made.
+    """
+    return {
+        "num_cpus": cpus,
+        "num_gpus": math.ceil(gpus) if gpus > 1 else gpus,  # Ray divides only a single GPU
+        "runtime_env": {"env_vars": keys.read(needed_keys) | _ASSIGN_GPUS},
+    }
+
+
+def on_machine(
+    ray: Any, node: dict[str, Any], function: Callable[..., Any], variables: Mapping[str, str] | None = None
+) -> Any:
+    """Returns `function` as a Ray task that runs on this one of `ray.nodes()`, even if all its cores are reserved."""
+    from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+    return ray.remote(num_cpus=0, max_retries=0)(function).options(
+        scheduling_strategy=NodeAffinitySchedulingStrategy(node["NodeID"], soft=False),
+        runtime_env={"env_vars": dict(variables or {})},
+    )
 
 
 def _describe_lost_worker(error: Exception | str) -> Failure:
@@ -299,6 +343,17 @@ def connect(address: str | None, *, shows_output: bool = False) -> tuple[Any, bo
             if not attempts_left or _HEAD_FAILED not in str(error):
                 raise InputError(f"--address {address}: {explain(error)}") from None
     return ray, True
+
+
+@contextlib.contextmanager
+def connected(address: str, *, shows_output: bool = False) -> Iterator[Any]:
+    """Yields the `ray` module, connected as by `connect`. A connection that existed before the block outlasts it."""
+    ray, must_shut_down = connect(address, shows_output=shows_output)
+    try:
+        yield ray
+    finally:
+        if must_shut_down:
+            ray.shutdown()
 
 
 @functools.cache

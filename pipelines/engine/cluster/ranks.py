@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from ....shared.errors import InputError, StorageError
 from ....shared.process import messages, signals, spawning, system
 from ....shared.process.terminal import number
-from .. import keys, ray_pool
+from .. import ray_pool
 from . import network
 
 Outcome = TypeVar("Outcome")
@@ -185,12 +185,8 @@ def run_on_cluster(
     ranks write a checkpoint and end. Raises InputError if the cluster has no room, if the recipe or the data are
     invalid, or if a rank dies. The ranks get the secrets that `needed_keys` names.
     """
-    ray, must_shut_down = ray_pool.connect(address, shows_output=True)
-    try:
+    with ray_pool.connected(address, shows_output=True) as ray:
         return _train_on(ray, train, ranks, needed_keys)
-    finally:
-        if must_shut_down:
-            ray.shutdown()
 
 
 def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None, needed_keys: Collection[str]) -> Outcome:
@@ -236,7 +232,7 @@ def _describe_ranks(addresses: list[tuple[str, int]]) -> list[dict[str, str]]:
             "WORLD_SIZE": str(len(addresses)),
             "RANK": str(rank),
             "LOCAL_WORLD_SIZE": str(ranks_per_host[host]),  # the ranks of a machine divide its cores and its memory
-            "LOCAL_RANK": "0",  # Ray shows each actor only its own GPU
+            "LOCAL_RANK": "0",  # each actor sees only its own GPU
         }
         for rank, (host, _) in enumerate(addresses)
     ]
@@ -251,10 +247,8 @@ def _start_actors(
     actor = ray.remote(_Rank)
     return [
         actor.options(
-            num_cpus=per_rank["CPU"],
-            num_gpus=per_rank.get("GPU", 0),
+            **ray_pool.actor_options(per_rank["CPU"], per_rank.get("GPU", 0), needed_keys),
             max_concurrency=2,  # `stop` is called while `train` runs
-            runtime_env=keys.runtime_env(needed_keys),
             scheduling_strategy=PlacementGroupSchedulingStrategy(group, placement_group_bundle_index=rank),
         ).remote()
         for rank in range(ranks)
