@@ -10,7 +10,7 @@ from itertools import islice
 from queue import SimpleQueue
 
 from ...shared.errors import InputError, StorageError
-from .tasks import RULES, Done, Failure, Outcome, PendingTask, Task, is_given_up
+from .tasks import RULES, Device, Done, Failure, Outcome, PendingTask, Task, is_given_up
 from .workers.pool import WorkerPool
 
 
@@ -19,8 +19,9 @@ def map_tasks(
 ) -> Iterator[tuple[Task, Outcome]]:
     """Runs tasks on a pool of workers, and yields each with its result or failure as soon as it finishes.
 
-    A task is tried again if its worker crashes, hangs or is lost. After a lack of memory, it gets a machine to itself.
-    No worker starts unless there is a task for it. Tasks that the caller appends to `follow_ups` run before the others.
+    A task is tried again if its worker crashes, hangs or is lost. After a lack of memory, it gets a machine to itself,
+    or a GPU if only that was full. No worker starts unless there is a task for it. Tasks that the caller appends to
+    `follow_ups` run before the others.
 
     Raises:
         InputError: If the workers cannot start.
@@ -46,10 +47,11 @@ class _Dispatcher:
         self._idle: list[int] = []
         self._running: dict[int, Task] = {}
         self._answers = SimpleQueue[tuple[int, Future[Outcome]]]()
-        self._machines: dict[int, str] = {}
-        """The name of the machine on which each worker was started last."""
-        self._waiting_alone = deque[Task]()
-        self._running_alone: set[int] = set()
+        self._devices: dict[int, Device] = {}
+        """The machine and the GPU on which each worker was started last."""
+        self._waiting_alone = deque[PendingTask]()
+        self._running_alone: dict[int, Device] = {}
+        """For each worker that retries a task after a lack of memory, the machine or the GPU that it has to itself."""
         self._retried: dict[str, PendingTask] = {}
         """The unfinished tasks that have failed before, by their keys."""
         self._failed_starts = Counter[int]()
@@ -58,8 +60,7 @@ class _Dispatcher:
     def dispatch(self, tasks: Iterator[Task]) -> bool:
         """Gives tasks to idle workers, and starts more workers if tasks still wait. Returns whether work remains."""
         self.waiting.extend(islice(tasks, max(len(self._pool.workers) - len(self.waiting), 0)))
-        reserved_machines = self._dispatch_alone()
-        free_workers = [worker for worker in self._idle if self._machines[worker] not in reserved_machines]
+        free_workers = self._list_idle_outside(self._dispatch_alone())
         while self.waiting and free_workers:
             self._submit(free_workers.pop(), self.waiting.popleft())
 
@@ -77,13 +78,13 @@ class _Dispatcher:
         outcome = future.result()
         task = self._running.pop(worker, None)
         self._starting.discard(worker)
-        self._running_alone.discard(worker)
+        self._running_alone.pop(worker, None)
 
         if isinstance(outcome, Done):
             self._idle.append(worker)
             del self._failed_starts[worker]
             if task is None:
-                self._machines[worker] = outcome.value.get("node", "")
+                self._devices[worker] = Device(outcome.value.get("node", ""), outcome.value.get("gpu", ""))
         else:
             self._recover(worker, outcome, was_starting=task is None or outcome.starting)
 
@@ -92,26 +93,28 @@ class _Dispatcher:
         self._retried.pop(task.key, None)
         return task, outcome
 
-    def _dispatch_alone(self) -> set[str]:
-        """Retries tasks that ran out of memory, each on a machine that runs nothing else.
+    def _dispatch_alone(self) -> list[Device]:
+        """Retries tasks that ran out of memory, each on a machine or a GPU that runs nothing else.
 
-        A machine is first reserved, and gets the task once its other tasks have finished. Returns the reserved
-        machines, which must get no other task.
+        Such a device is first reserved, and gets the task once its other tasks have finished. Returns the reserved
+        devices, which must get no other task.
         """
-        reserved_machines = {self._machines[worker] for worker in self._running_alone}
-        if not self._waiting_alone:
-            return reserved_machines
+        reserved = list(self._running_alone.values())
+        for pending in list(self._waiting_alone):
+            # The order is fixed, so that the same devices stay reserved until their other tasks have finished.
+            worker = min(self._list_idle_outside(reserved), key=lambda idle: self._devices[idle], default=None)
+            if worker is None:
+                break
+            room = pending.room_on(self._devices[worker])
+            reserved.append(room)
+            if not any(room.covers(self._devices[busy]) for busy in self._running):
+                self._waiting_alone.remove(pending)
+                self._running_alone[worker] = room
+                self._submit(worker, pending.task)
+        return reserved
 
-        busy_machines = {self._machines[worker] for worker in self._running}
-        idle_workers = {self._machines[worker]: worker for worker in self._idle}
-
-        # The order is fixed, so that the same machines stay reserved until their other tasks have finished.
-        for machine in sorted(idle_workers.keys() - reserved_machines)[: len(self._waiting_alone)]:
-            reserved_machines.add(machine)
-            if machine not in busy_machines:
-                self._running_alone.add(idle_workers[machine])
-                self._submit(idle_workers[machine], self._waiting_alone.popleft())
-        return reserved_machines
+    def _list_idle_outside(self, reserved: list[Device]) -> list[int]:
+        return [worker for worker in self._idle if not any(room.covers(self._devices[worker]) for room in reserved)]
 
     def _submit(self, worker: int, task: Task) -> None:
         self._idle.remove(worker)
@@ -157,8 +160,10 @@ class _Dispatcher:
         if not failure.starting and not self._use_attempt(pending, failure):
             return False
 
-        queue = self._waiting_alone if pending.alone else self.waiting
-        queue.appendleft(task)
+        if pending.alone:
+            self._waiting_alone.appendleft(pending)
+        else:
+            self.waiting.appendleft(task)
         return True
 
     def _use_attempt(self, pending: PendingTask, failure: Failure) -> bool:
@@ -167,7 +172,9 @@ class _Dispatcher:
             return False
 
         retry_policy = RULES[failure.kind]
-        pending.alone |= retry_policy.alone
+        if retry_policy.alone:
+            pending.alone = True
+            pending.needs_only_gpu = failure.is_gpu_full
 
         # Failures that the task caused have a lower limit than external ones, such as a lost machine.
         if retry_policy.blames:

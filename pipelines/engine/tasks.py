@@ -54,7 +54,7 @@ class RetryRule:
     wait_s: float = 0.0
     """The wait before the second attempt. It doubles before each further one, up to `MAX_WAIT_S`."""
     alone: bool = False
-    """Whether the next attempt gets a machine to itself."""
+    """Whether the next attempt gets a machine to itself, or a GPU if only that was full."""
     starts: int = 10
     """A worker that fails to start this often in a row is left out of a cluster, or stops a local command."""
 
@@ -121,6 +121,8 @@ class Failure:
     """The worker's last output, or the traceback."""
     is_fatal: bool = False
     """Whether the process that reported the failure must be replaced, for example because CUDA is broken in it."""
+    is_gpu_full: bool = False
+    """Whether the memory that ran out was a GPU's, and not the machine's."""
     starting: bool = False
     """Whether the worker failed while it loaded its models, so that the task was not tried."""
     unloaded_stages: tuple[str, ...] = ()
@@ -155,6 +157,10 @@ class Device(NamedTuple):
     def __str__(self) -> str:
         return f"GPU {self.gpu} of {self.node}" if self.gpu else self.node
 
+    def covers(self, other: "Device") -> bool:
+        """Whether `other` is this device, or a GPU of this machine."""
+        return self.node == other.node and self.gpu in ("", other.gpu)
+
 
 @dataclass(kw_only=True, eq=False)
 class PendingTask:
@@ -175,8 +181,14 @@ class PendingTask:
     """The time at which storage became unavailable for the task."""
     alone: bool = False
     """Whether the next attempt needs a machine to itself."""
+    needs_only_gpu: bool = False
+    """Whether one GPU to itself is enough for a task that must run `alone`."""
     began: float = 0.0
     """The start time of the last attempt."""
+
+    def room_on(self, device: Device) -> Device:
+        """Returns what must be empty for this task to run `alone` on a device: that GPU, or its whole machine."""
+        return device if self.needs_only_gpu else Device(device.node)
 
 
 def is_given_up(failures: list[Failure], fleet: Fleet) -> bool:

@@ -26,7 +26,6 @@ class Machine:
     memory_gib: float
     tasks: Counter[TaskKind] = field(default_factory=Counter)
     num_bytes: int = 0
-    num_alone: int = 0
     idle: set[int] = field(default_factory=set)
     """The workers that have started and have no task."""
     blocked: set[int] = field(default_factory=set)
@@ -35,7 +34,6 @@ class Machine:
     def count(self, pending: PendingTask, change: int) -> None:
         self.tasks[pending.task.kind] += change
         self.num_bytes += change * pending.task.num_bytes
-        self.num_alone += change * pending.alone
 
 
 class Placement:
@@ -55,7 +53,9 @@ class Placement:
 
         self.backlog = Backlog(fleet.clips_per_shard)
         self._alone = deque[PendingTask]()
-        """Tasks that need a machine to themselves."""
+        """Tasks that need a machine or a GPU to themselves."""
+        self._running_alone: dict[int, Device] = {}
+        """For each worker that runs such a task, the machine or the GPU that it has to itself."""
         self._largest: dict[TaskKind, Device] = {}
         """For each kind of task, the device that runs the tasks of `_alone`."""
         self._retries = defaultdict[TaskKind, deque[PendingTask]](deque)
@@ -130,6 +130,7 @@ class Placement:
         """Marks a worker as idle after its task, and wakes the workers that were waiting for room on its machine."""
         machine = self.machine_of[worker]
         machine.count(pending, -1)
+        self._running_alone.pop(worker, None)
         self.health[pending.task.kind].end(self.device_of(worker, pending.task.kind), pending)
         machine.idle.add(worker)
         self._to_ask |= {worker, *machine.blocked}
@@ -186,39 +187,54 @@ class Placement:
         if self.workers[worker].at_first and self.is_starting:
             kinds -= {"annotate"}  # this worker begins without models, and leaves labeling to the others
 
-        # An out-of-memory task is retried on the machine with the most memory, which labels no other clip meanwhile.
-        if machine.num_alone:
+        # No other clip is labeled where an out-of-memory task is retried, or where it is about to be.
+        own_device = self.device_of(worker, "annotate")
+        fits = partial(self._fits, machine)
+        if any(room.covers(own_device) for room in self._running_alone.values()):
             kinds -= {"annotate"}
-        elif self._alone and self._is_on_largest(worker, self._alone[0].task.kind):
-            if not machine.tasks["annotate"]:
+        elif self._alone and (largest := self._find_largest(self._alone[0].task.kind)) and largest.node == machine.name:
+            room = self._alone[0].room_on(largest)
+            if self._may_run_alone(worker, self._alone[0], largest):
+                self._running_alone[worker] = room
                 return self._alone.popleft()
-            kinds -= {"annotate"}
+            if room.covers(own_device):
+                kinds -= {"annotate"}
+            else:  # the other GPUs must leave it enough main memory
+                fits = partial(self._fits, machine, reserved_bytes=self._alone[0].task.num_bytes)
 
         for kind in kinds & self._retries.keys():
             device = self.device_of(worker, kind)
             for pending in islice(self._retries[kind], _RETRIES_OFFERED):
-                if self.health[kind].may_retry(worker, device, pending) and self._fits(machine, pending.task):
+                if self.health[kind].may_retry(worker, device, pending) and fits(pending.task):
                     self._retries[kind].remove(pending)
                     return pending
-        return self.backlog.take(kinds, partial(self._fits, machine))
+        return self.backlog.take(kinds, fits)
 
-    def _is_on_largest(self, worker: int, kind: TaskKind) -> bool:
-        """Tells whether this worker is on the machine with the most RAM, where out-of-memory tasks are retried.
-
-        One device (a GPU or a machine) is chosen for each kind of task. A device that is known to work is preferred
-        even to one with more RAM.
-        """
-        if kind not in self.workers[worker].kinds:
+    def _may_run_alone(self, worker: int, pending: PendingTask, device: Device) -> bool:
+        """Tells whether this worker can retry an out-of-memory task on `device` now, as the other clips have ended."""
+        kind = pending.task.kind
+        if kind not in self.workers[worker].kinds or self.device_of(worker, kind) != device:
             return False
-        if kind not in self._largest:
-            health = self.health[kind]
+        machine = self.machine_of[worker]
+        if pending.room_on(device).gpu:
+            return not self.health["annotate"].running[device] and self._fits(machine, pending.task)
+        return not machine.tasks["annotate"]
+
+    def _find_largest(self, kind: TaskKind) -> Device | None:
+        """Returns a device of the machine with the most RAM, where out-of-memory tasks of this kind are retried.
+
+        A device that is known to work is preferred even to one with more RAM. Returns None if no worker has started.
+        """
+        health = self.health[kind]
+        if kind not in self._largest and health.workers:
             self._largest[kind] = max(
                 health.workers,
                 key=lambda device: (health.is_sound(device), self.machines[device.node].memory_gib, device),
             )
-        return self.device_of(worker, kind) == self._largest[kind]
+        return self._largest.get(kind)
 
-    def _fits(self, machine: Machine, task: Task) -> bool:
-        """Whether the tasks of a machine stay within its memory. One task always runs."""
+    def _fits(self, machine: Machine, task: Task, reserved_bytes: int = 0) -> bool:
+        """Whether the tasks of a machine stay within its memory, less what is reserved. One task always runs."""
         limit = (self._fleet.in_flight_gib or machine.memory_gib / 2) * 2**30
-        return machine.num_bytes == 0 or machine.num_bytes + task.num_bytes <= limit
+        used_bytes = machine.num_bytes + reserved_bytes
+        return used_bytes == 0 or used_bytes + task.num_bytes <= limit

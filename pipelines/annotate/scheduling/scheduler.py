@@ -337,8 +337,9 @@ class Scheduler:
             if self._placement.health[task.kind].is_faulty(device):
                 self._exclude_device(device, task.kind, failure)
 
-        # After a lack of memory, the retry may get a machine to itself.
+        # After a lack of memory, the retry may get a machine or a GPU to itself.
         pending.alone = retry_policy.alone and (pending.is_decisive or not retry_policy.blames)
+        pending.needs_only_gpu = failure.is_gpu_full
         if failure.kind == "storage":
             self._wait_for_storage(pending, failure.message)
         elif not retry_policy.blames:  # the worker was killed or lost through no fault of the task

@@ -4,6 +4,7 @@ Libraries often wrap the error of a GPU in one of their own, so the whole chain 
 """
 
 import errno
+import re
 import traceback
 
 from ....annotate.drivers import protocol
@@ -13,6 +14,8 @@ from ..tasks import LOG_BYTES, Failure, FailureKind
 
 _STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}
 """Errors of storage, as libraries that write files themselves raise them."""
+_FULL_GPU = re.compile(r"OutOfMemoryError|(?i:\b(cuda|hip).(error..?)?out.of.memory)|\bCU[A-Z]+_\w*ALLOC")
+"""Tells a lack of GPU memory from one of main memory. From an external model, only the text of its error arrives."""
 
 
 def breaks_gpu(error: Exception) -> bool:
@@ -25,7 +28,10 @@ def explain(error: Exception, *, is_fatal: bool = False) -> Failure:
     kind = _classify(error, is_fatal)
     message = str(error) if kind in ("storage", "refused") else _with_root_cause(error)
     log = "" if kind == "storage" else _format_traceback(error)
-    return Failure(kind=kind, message=" ".join(message.split()), log=log, is_fatal=is_fatal)
+    is_gpu_full = kind == "out of memory" and any(
+        _FULL_GPU.search(f"{type(cause).__name__}: {cause}") for cause in protocol.causes(error)
+    )
+    return Failure(kind=kind, message=" ".join(message.split()), log=log, is_fatal=is_fatal, is_gpu_full=is_gpu_full)
 
 
 def _classify(error: Exception, is_fatal: bool) -> FailureKind:

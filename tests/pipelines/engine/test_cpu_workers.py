@@ -101,14 +101,14 @@ def test_last_remaining_clip_of_a_large_job_runs_in_a_subprocess() -> None:
 class RecordingPool:
     """Two machines with three workers each. The first attempts of task 0 fail, and all other tasks succeed."""
 
-    def __init__(self, kind: FailureKind, *, num_failures: int) -> None:
+    def __init__(self, kind: FailureKind, *, num_failures: int, is_gpu_full: bool = False) -> None:
         self.workers = [Worker(factory="")] * 6
         self.num_attempts = 0
         self.machines_by_key: dict[str, int] = {}
         """The machine of each task in progress."""
         self.busy_machines: set[int] = set()
         """The machines that have run other tasks during the last attempt of task 0."""
-        self._failure = Failure(kind=kind, message="")
+        self._failure = Failure(kind=kind, message="", is_gpu_full=is_gpu_full)
         self._num_failures = num_failures
 
     def start(self, number: int) -> Future[Outcome]:
@@ -140,6 +140,24 @@ def test_out_of_memory_task_is_retried_alone_on_one_machine_while_the_other_keep
 
     assert len(machines) == 40
     assert pool.busy_machines == {0, 1} - {machines["0"]}
+
+
+def test_task_that_filled_a_gpu_is_retried_alone_on_one_gpu_while_the_other_keeps_working() -> None:
+    class TwoGpus(RecordingPool):
+        """The same workers, on the two GPUs of one machine."""
+
+        def start(self, number: int) -> Future[Outcome]:
+            return completed_future(Done(value={"node": "a", "gpu": str(number % 2)}))
+
+    for is_gpu_full, num_working in ((True, 1), (False, 0)):
+        pool = TwoGpus("out of memory", num_failures=1, is_gpu_full=is_gpu_full)
+
+        tasks = (make_task(str(number), {}) for number in range(40))
+        gpus = {task.key: pool.machines_by_key.pop(task.key) for task, _ in map_tasks(pool, tasks)}
+
+        assert len(gpus) == 40
+        assert len(pool.busy_machines) == num_working
+        assert gpus["0"] not in pool.busy_machines
 
 
 @pytest.mark.parametrize(
