@@ -34,6 +34,8 @@ PUBLISHED = {
     "L": ("Ruicheng/moge-2-vitl-normal", "cb0e8bbd6b1e243589717c78e750b1ba4c093acf", 1_323_815_904),
 }
 """Hub id, revision and bytes of `model.pt`."""
+_WORKING_VALUES_PER_TOKEN = 66_000
+"""The peak of one frame's activations, counted by tests/benchmarks/bench_gpu_needs.py. The variants differ by 4 %."""
 
 
 class MoGe2(Annotator):
@@ -93,6 +95,9 @@ class MoGe2(Annotator):
                 alternative="" if self.weights else self._suggest_zoe_depth(),
             ),
         )
+
+    def working_bytes(self, frames: int, height: int, width: int) -> int:
+        return self.num_tokens * _WORKING_VALUES_PER_TOKEN * (4 if self.dtype == "float32" else 2)
 
     def _suggest_zoe_depth(self) -> str:
         """Tells the user with which options ZoeDepth replaces MoGe-2 on the same device."""
