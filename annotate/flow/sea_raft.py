@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 REVISIONS = {"S": "de21657a1519e5b14d2a9c10885ec369a8654c05"}
 """The pinned revision on the hub, for the variants of which one is known."""
 NUM_BYTES = {"S": 35_600_000, "M": 78_800_000, "L": 78_800_000}
+_WORKING_BYTES_PER_PIXEL = 425
+"""One pair's peak memory in float32, without its correlation, counted by tests/benchmarks/bench_gpu_needs.py."""
 
 
 class SeaRaft(Annotator):
@@ -71,6 +73,13 @@ class SeaRaft(Annotator):
                 build=self._build,
             ),
         )
+
+    def working_bytes(self, frames: int, height: int, width: int) -> int:
+        from ..networks.sea_raft import volume_mib
+
+        volume = min(volume_mib(height, width, self.scale), self.max_volume_mib / 2) * 2**20
+        activations = height * width * 4.0**self.scale * _WORKING_BYTES_PER_PIXEL
+        return int(volume + activations / (1 if self.precision == "float32" else 2))
 
     def check_compiler(self) -> None:
         """Raises InputError if this machine cannot compile the network. Unlike `check`, it concerns only workers."""

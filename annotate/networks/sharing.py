@@ -64,6 +64,11 @@ def loading_through(side: "Host | Client | None") -> Iterator[None]:
         _side.reset(token)
 
 
+def is_loading_proxies() -> bool:
+    """Whether `@shareable` functions return proxies here, because a network process holds the models."""
+    return isinstance(_side.get(), Client)
+
+
 Calls = tuple[tuple[uuid.UUID, tuple[Any, ...]], ...]
 """A chain of calls, each with an ID and its arguments.
 

@@ -17,7 +17,7 @@ from ...shared.config import Config
 from ...shared.errors import InputError, NotFound, StorageError
 from ...shared.files import denials, url_secrets
 from ...shared.process import device, heartbeat
-from . import download_errors
+from . import download_errors, sharing
 
 _PRETRAINED_BYTES = {
     "Intel/zoedepth-nyu-kitti": 1_380_374_404,
@@ -469,17 +469,30 @@ def _is_torch_file(path: Path) -> bool:
 def device_of(gpus: float) -> str:
     """Returns "cuda" if `gpus`, the requested fraction of a GPU, is positive, and "cpu" otherwise.
 
-    Raises InputError if a GPU is requested but none is usable.
+    Raises InputError if a GPU is requested but none is usable. A worker that only loads proxies leaves that check to
+    its network process, because it would initialize CUDA.
     """
     if gpus <= 0:
         return "cpu"
+    if not sharing.is_loading_proxies():
+        _prepare_gpu(gpus)
+    return "cuda"
+
+
+def _prepare_gpu(gpus: float) -> None:
+    """Checks that this process can use a GPU, and makes its products of float32 matrices exact.
+
+    NVIDIA's containers round their factors to TF32, whose steps are half a pixel for coordinates above 512.
+    """
+    import torch
+
     if device.default().type != "cuda":
         no_gpu_message = (
             f"an annotator asks for {gpus:g} GPUs, but this process sees none. To run it on the CPU, set its "
             "option gpus=0, as in --set depth.gpus=0."
         )
         raise InputError(device.why_unusable() or no_gpu_message)
-    return "cuda"
+    torch.backends.cuda.matmul.allow_tf32 = False
 
 
 def release_gpu_memory() -> None:

@@ -13,6 +13,7 @@ from ...annotate.annotator import Annotator
 from ...annotate.cameras.inputs.focal import calibrate
 from ...annotate.external.annotators import External, StartedModel
 from ...annotate.external.time_limits import Workload
+from ...annotate.networks import sharing
 from ...annotate.plan import Plan
 from ...annotate.provenance import ReadEarlier
 from ...annotate.runner import Runner
@@ -38,10 +39,13 @@ class Labeler:
     Loading raises InputError if they do not fit into the GPU, cannot be loaded, or fail a self-test.
     """
 
-    def __init__(self, recipe: AnnotateRecipe, threads: int, skipped_stages: Collection[str] = ()) -> None:
+    def __init__(
+        self, recipe: AnnotateRecipe, threads: int, skipped_stages: Collection[str] = (), copies_per_gpu: int = 1
+    ) -> None:
         """Loads the labeling stages of a recipe, after checking licences and GPU memory and testing their networks.
 
         `skipped_stages` are those whose labels come with the videos. They are left out, unless they are cheap to load.
+        `copies_per_gpu` counts the workers that load their own networks onto this one's GPU.
         """
         torch.set_num_threads(threads)
         # Loading a stage without a network costs less than restarting the worker for it later.
@@ -49,7 +53,8 @@ class Labeler:
 
         # The command has not checked the licence of an annotator that it expected to skip.
         preflight.check_annotators(recipe, self._skipped)
-        gpu_memory.check(recipe, self._skipped)
+        if not sharing.is_loading_proxies():  # otherwise the network process checks its GPU
+            gpu_memory.check(recipe, self._skipped, copies_per_gpu)
 
         # Caching lets the self-tests and the runner share one loaded copy of each stage.
         plan = Plan(tuple(replace(stage, load=functools.cache(stage.load)) for stage in recipe.plan.stages))

@@ -17,7 +17,7 @@ from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, count_gpus, fit_workers
 from ..recipes import AnnotateRecipe
-from . import needed_keys
+from . import gpu_memory, needed_keys
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
@@ -97,7 +97,7 @@ def workers(recipe: AnnotateRecipe, cluster: list[Machine] | None, **arguments: 
     fitted = _fit_to_machines(recipe, machines, grows=cluster is not None, **arguments)
     if count_gpus(fitted):
         _warn_of_unused_gpus(recipe, fitted, machines)
-    return fitted
+    return gpu_memory.with_copies(fitted)
 
 
 def _fit_to_machines(recipe: AnnotateRecipe, machines: list[Machine], *, grows: bool, **arguments: Any) -> list[Worker]:

@@ -37,7 +37,7 @@ from ..recipes import AnnotateRecipe
 from ..sources import Entry, datasets
 from ..sources.imports.frame_times import ExportedTimes
 from ..sources.imports.options import ImportOptions, NpzFolder
-from . import redo
+from . import gpu_memory, redo
 from .importer import LabelImporter, MatchedLabels
 
 if TYPE_CHECKING:
@@ -213,6 +213,7 @@ class TaskRunner:
         required_paths: tuple[str, ...] = (),
         revisions: dict[str, str] | None = None,
         skipped_stages: tuple[str, ...] = (),
+        copies_per_gpu: int = 1,
     ) -> None:
         """Prepares a worker process for the tasks of `worldreel annotate`.
 
@@ -225,6 +226,7 @@ class TaskRunner:
             required_paths: The paths that every machine of the cluster must be able to read.
             revisions: The hub revisions for networks that specify none, so that all machines load the same weights.
             skipped_stages: The stages that are not loaded, because the videos bring their labels.
+            copies_per_gpu: The number of workers that load their own networks onto this one's GPU.
 
         Raises:
             InputError: If one of the `required_paths` does not exist on this machine.
@@ -244,13 +246,13 @@ class TaskRunner:
         self._clip_source = functools.cache(functools.partial(create_clip_source, recipe=self._recipe))
         self._importer = LabelImporter(self._recipe.source, can_refine_cameras=self._recipe.plan.can_refine_cameras)
         self._exported_times = ExportedTimes(self._recipe.source)
-        self._labeler = self._load(threads, skipped_stages) if annotates else None
+        self._labeler = self._load(threads, skipped_stages, copies_per_gpu) if annotates else None
 
-    def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labeler":
+    def _load(self, threads: int, skipped_stages: tuple[str, ...], copies_per_gpu: int) -> "Labeler":
         from .labeler import Labeler  # not at the top: it imports torch
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
-            labeler = Labeler(self._recipe, threads, skipped_stages)
+            labeler = Labeler(self._recipe, threads, skipped_stages, copies_per_gpu)
         labeler.check_time_limits()
         labeler.trial()
         return labeler
@@ -364,17 +366,24 @@ def load_networks(
     threads: int,
     revisions: dict[str, str] | None = None,
     skipped_stages: tuple[str, ...] = (),
+    copies_per_gpu: int = 1,
 ) -> sharing.Host:
-    """Loads the neural networks of these labeling stages in a process that serves them to several workers."""
+    """Loads the neural networks of these labeling stages in a process that serves them to several workers.
+
+    Raises InputError if the GPU is too small for `copies_per_gpu` such processes.
+    """
     import torch
 
     cv2.setNumThreads(threads)
     torch.set_num_threads(threads)
     weights.pin(revisions or {})
 
+    options = AnnotateRecipe.model_validate(recipe)
+    gpu_memory.check(options, skipped_stages, copies_per_gpu)
+
     host = sharing.Host()
     with sharing.loading_through(host):
-        for stage in AnnotateRecipe.model_validate(recipe).plan.without(skipped_stages).stages:
+        for stage in options.plan.without(skipped_stages).stages:
             if stage.name in stages:
                 stage.load()
     return host

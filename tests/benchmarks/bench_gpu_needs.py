@@ -80,6 +80,7 @@ def memory() -> None:
             print_peak("GeometryCrafter: prior, 1 frame", lambda x: prior.maps(x, 9), (1, 3, HEIGHT, WIDTH))
 
         raft = sea_raft.SeaRAFT("M").eval()
+        print_peak("SEA-RAFT M, 1 pair", lambda x: raft(x.byte(), x.byte()), (1, 3, HEIGHT, WIDTH))
         print_peak("SEA-RAFT M, 4 pairs", lambda x: raft(x.byte(), x.byte()), (4, 3, HEIGHT, WIDTH))
 
 

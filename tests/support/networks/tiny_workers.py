@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from worldreel.pipelines.annotate import pools, worker
+from worldreel.pipelines.engine.workers import calls
 from worldreel.pipelines.recipes import ANNOTATE
 
 
@@ -31,7 +32,14 @@ def load_worker(**arguments):
         from tests.support.networks import tiny_networks
 
         tiny_networks.shrink_ours(pytest.MonkeyPatch())
+    if arguments["annotates"] and calls.caller:
+        for name in ("is_available", "get_device_properties", "_lazy_init"):
+            pytest.MonkeyPatch().setattr(f"torch.cuda.{name}", _refuse_cuda)
     return worker.TaskRunner(**arguments)
+
+
+def _refuse_cuda(*_):
+    raise AssertionError("a worker initializes CUDA, although its networks run in another process")
 
 
 def load_networks(**arguments):
