@@ -114,7 +114,7 @@ const Marks = (() => {
     addEventListener("click", ({ target }) => { if (target.matches(".marks button")) press(target, false); });
     addEventListener("keydown", (event) => {
       if (event.ctrlKey || event.metaKey || event.altKey || event.repeat || event.defaultPrevented) return;
-      if (event.target.matches?.("select, textarea, input:not([type=range], [type=radio], [type=checkbox])")) return;
+      if (event.target.matches?.("textarea, input:not([type=range], [type=radio], [type=checkbox])")) return;
       const key = event.key.toLowerCase();
       const button = [...(current()?.querySelectorAll(".marks button") ?? [])].find(({ dataset }) => dataset.key === key);
       if (button) press(button, true);

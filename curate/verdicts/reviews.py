@@ -254,8 +254,8 @@ def apply_file(reviews: Reviews, uri: str, *, again: bool = False) -> Reviews:
 
 def _warn_of_replaced_marks(uri: str, before: MarksByClip, after: MarksByClip) -> None:
     """Names the decisions that a written file replaces, because nothing says whether the file is older than they."""
-    if clips := [clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, marks)}]:
-        lines = [f"{clip}: was {_quote(before[clip])}, is now {_quote(after[clip])}" for clip in clips]
+    if clips := [clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, ())}]:
+        lines = [f"{clip}: was {_quote(before[clip])}, is now {_quote(after.get(clip, [REVOKED]))}" for clip in clips]
         _warn(f"{uri}: replaces your earlier reviews of {terminal.number(len(clips), 'clip')}.", lines)
 
 

@@ -12,15 +12,17 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from tests.support import scene, shot
+from tests.support import command, marking, scene, shot
 from tests.support.browser import CHROMIUM, Browser
 from worldreel.curate.config import CurateRecipe
+from worldreel.curate.report.panels import WeightedClip
+from worldreel.curate.verdicts import reviews
 from worldreel.pipelines import cli
 from worldreel.pipelines.common import viewer
-from worldreel.pipelines.curate import run as curation
-from worldreel.pipelines.curate import search
 from worldreel.pipelines.export import look
+from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip, Motion
+from worldreel.shared.labels.weights import LabelWeights
 
 pytestmark = pytest.mark.slow
 
@@ -237,28 +239,75 @@ def test_viewer_shows_the_same_clip_of_two_datasets_side_by_side(
     ]
 
 
-def test_curation_report_saves_manual_reviews_that_curate_then_applies(
-    run: str, browser: Browser, tmp_path: Path
+def test_viewer_of_a_report_marks_its_clip_and_shows_the_stored_review(
+    truth: AnnotatedClip, browser: Browser, tmp_path: Path
 ) -> None:
-    curation.curate(run, CurateRecipe())
-    browser.open((Path(run) / "report" / "index.html").as_uri())
-    order = browser.run("articles.map((article) => article.dataset.id)")
+    out = shot.store_with_blind_copy(truth, tmp_path / "out")
 
-    # Keep the first clip, and reject the second for its depth.
-    for key in ("ArrowRight", "k", "d"):
+    def curate_and_open(*options: str) -> Path:
+        command.worldreel("curate", out, "--set=duplicates=null", *options)
+        (page,) = Path(out).glob("report/clips/blind-*.html")
+        browser.open(f"{page.as_uri()}#0")
+        return page
+
+    curate_and_open()
+    for key in "dc":
         browser.key(key)
-    browser.run("$('save').click()")
-    saved = browser.profile / "reviews.json"
-    browser.wait("true", until=saved.exists)
-    assert json.loads(saved.read_text()) == {order[0]: "keep", order[1]: "wrong depth"}
+    assert not browser.run("view.riding"), "a key has one meaning"
+    page = curate_and_open(f"--reviews={marking.save(browser, tmp_path / 'saved.json')}")
+    assert reviews.read_stored(out).by_clip == {"blind": ("wrong depth", "wrong camera")}
+    assert str(tmp_path) not in page.read_text()
 
-    browser.open((Path(run) / "report" / "index.html").as_uri())
-    assert browser.run("Object.keys(reviews).length") == 2  # they outlive the page
-    browser.run("filters[0].value = 'Dropped'; filter()")
-    assert browser.run("articles.some((article) => !article.hidden && article.dataset.verdict !== 'Dropped')") is False
+    (tmp_path / "later.json").write_text(json.dumps({"blind": "drop"}))
+    curate_and_open(f"--reviews={tmp_path / 'later.json'}")
+    assert marking.pressed(browser) == {"blind": {"drop"}}
+    assert browser.run("$('reviews').hidden")
+
+    browser.open(f"{look.look(out, 'blind', str(tmp_path / 'look')).as_uri()}#0")
+    browser.key("x")
+    assert browser.run("document.querySelectorAll('.marks, #reviews').length") == 0, "this page is no part of a dataset"
     assert browser.errors == []
 
-    summary = curation.curate(run, CurateRecipe(reviews=str(saved)))
-    assert summary is not None
-    assert summary.failed_by["review"] == 1
-    assert [clip["clip_id"] for clip in search.list_clips(run, kept=True)] == [order[0]]
+
+@pytest.mark.parametrize(("width", "height"), [(1280, 800), (1280, 620), (390, 700)])
+def test_controls_cover_no_caption_and_fit_a_desktop_window(
+    browser: Browser, tmp_path: Path, width: int, height: int
+) -> None:
+    portrait = scene.clip("lateral", frames=5, height=64, width=48, focal=60.0)
+    notes = ["A reason that takes a line."] * 3
+    row = shards.index_row(portrait)
+    weighted = WeightedClip(portrait, LabelWeights(portrait).depth())
+    page = viewer.render_page({"": weighted}, row, None, CurateRecipe(), notes=notes, back="index.html")
+    (tmp_path / "page.html").write_text(page)
+    browser.size(width, height)
+    try:
+        browser.open(f"{(tmp_path / 'page.html').as_uri()}#0")
+        browser.run(PIXELS)
+        labels, bar, layers = (
+            browser.run(f"document.querySelector('{selector}').getBoundingClientRect().toJSON()")
+            for selector in (".labels", "nav", "#layers")
+        )
+        assert labels["bottom"] <= bar["top"]
+        assert browser.run("document.documentElement.scrollWidth") <= width
+        assert layers["bottom"] <= height or width < 700, "only a phone has to scroll"
+    finally:
+        browser.size(900, 600)
+
+
+def test_space_presses_a_focused_button_and_a_pause_stops_at_the_sliders_frame(
+    truth: AnnotatedClip, browser: Browser, tmp_path: Path
+) -> None:
+    browser.open(f"{viewer.show(truth, str(tmp_path)).as_uri()}#2")
+    browser.run("$('ride').focus()")
+    browser.key(" ")
+    assert browser.run("[view.riding, video.paused]") == [True, True]
+
+    browser.run("$('ride').blur()")
+    browser.key(" ")
+    assert not browser.run("video.paused")
+    # The video is ahead of the slider until the browser reports the new frame.
+    frames = browser.run("""
+        show(2); video.currentTime = 3.5 / clip.fps; play();
+        [video.paused, Number($('time').value), Math.floor(video.currentTime * clip.fps)]
+    """)
+    assert frames == [True, 2, 2]
