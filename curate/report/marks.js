@@ -15,7 +15,7 @@ const Marks = (() => {
   // A copy of a dataset folder has the same ID, and a new dataset can have the place of an old one.
   const prefix = `worldreel ${stored.dataset} ${folder.pathname} `;
   const unstored = new Map();  // the changes that the browser refused to keep
-  let added, withdrawn, changedClips, marksByClip, savedText;
+  let added, withdrawn, changedClips, marksByClip;
 
   // Each change has an entry of its own in the browser's storage, so that no tab overwrites those of another.
   function record(id, change) {
@@ -23,7 +23,10 @@ const Marks = (() => {
     try {
       if (change) localStorage.setItem(prefix + id, JSON.stringify(change));
       else localStorage.removeItem(prefix + id);
-    } catch { if (change) unstored.set(id, change); }
+    } catch {
+      if (change) unstored.set(id, change);
+      onbeforeunload = (event) => event.preventDefault();  // until they are saved, the changes live only in this page
+    }
   }
 
   function readChanges() {
@@ -97,9 +100,9 @@ const Marks = (() => {
   function save() {
     show();
     for (const { id, clip, mark } of added) record(id, { clip, mark });
-    savedText = fileText();
+    onbeforeunload = null;
     const link = document.createElement("a");
-    link.href = URL.createObjectURL(new Blob([savedText], { type: "application/json" }));
+    link.href = URL.createObjectURL(new Blob([fileText()], { type: "application/json" }));
     link.download = "reviews.json";
     link.click();
   }
@@ -126,7 +129,6 @@ const Marks = (() => {
 
     addEventListener("storage", show);
     addEventListener("pageshow", show);  // Back can restore a page that missed the changes of others
-    addEventListener("beforeunload", (event) => { if (unstored.size && savedText !== fileText()) event.preventDefault(); });
     if (location.protocol === "file:") {
       const path = decodeURIComponent(folder.pathname).slice(0, -1);
       const quoted = /^[\w./-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`;
