@@ -180,9 +180,10 @@ def _name_outcome(outcome: str, value: float | None, thresholds: Thresholds) -> 
 
 def _explain_excluded_instances(scores: Mapping[str, float], check: Check) -> Iterator[ExplainedScore]:
     """Yields the scores of single objects, such as `size_error#2`, that are above the check's `exclude_above`."""
+    thresholds_by_score = thresholds_of(check)
     for name, value in sorted(scores.items()):
         score, _, instance = name.partition(INSTANCE_SEPARATOR)
-        thresholds = thresholds_of(check).get(score)
+        thresholds = thresholds_by_score.get(score)
         limit = thresholds.exclude_above if isinstance(thresholds, RegionThresholds) else None
         if instance and limit is not None and value > limit:
             about = f"The score of object {instance}, whose motion in depth is excluded."
