@@ -17,14 +17,18 @@ from ..engine.tasks import Worker
 from ..engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from ..engine.workers.sizing import Machine, count_gpus, fit_workers
 from ..recipes import AnnotateRecipe
-from . import gpu_memory, needed_keys
+from . import gpu_memory, gpu_speed, needed_keys
+from .overview import size
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
 _PROCESS_BYTES = 2 << 30
 """The memory of a process with torch and the other libraries, before it gets a clip."""
-_WORKERS_TO_FILL_A_GPU = 4
-"""A clip of the recipe `open` spends about 30 % of its time on the GPU, so fewer workers leave the GPU waiting."""
+_FEWEST_WORKERS_PER_GPU = 3
+"""With fewer, a GPU is likely to wait. It is assumed for networks of unknown speed."""
+_SUGGESTED_WORKERS_PER_GPU = 8
+_RESOURCES = {"CPU": "cores", "memory": "memory", "processes": "open files (`ulimit -Hn`)"}
+"""What may limit the workers of a GPU, by its key in a `Machine`."""
 _SIZING_OPTIONS = ("workers", "workers_per_gpu", "share_networks", "cpus")
 """The options of `fleet` that decide how many workers label clips."""
 _TYPICAL_MACHINE: Machine = {"CPU": 8.0, "GPU": 1.0}
@@ -96,7 +100,11 @@ def workers(recipe: AnnotateRecipe, cluster: list[Machine] | None, **arguments: 
     machines = [this_machine(with_gpus=needs_gpus)] if cluster is None else cluster
     fitted = _fit_to_machines(recipe, machines, grows=cluster is not None, **arguments)
     if count_gpus(fitted):
-        _warn_of_unused_gpus(recipe, fitted, machines)
+        skipped_stages = arguments.get("skipped_stages", ())
+        if any(getattr(recipe.fleet, name) is not None for name in _SIZING_OPTIONS):
+            _warn_of_options(recipe, fitted, machines, skipped_stages)
+        else:
+            _warn_of_small_machines(recipe, fitted, machines, skipped_stages)
     return gpu_memory.with_copies(fitted)
 
 
@@ -110,33 +118,62 @@ def _fit_to_machines(recipe: AnnotateRecipe, machines: list[Machine], *, grows: 
 
     # A skipped stage keeps its share of a GPU, because a clip may still need it. But it alone does not require a GPU.
     plan = recipe.plan
-    loaded_plan = plan.without(arguments.get("skipped_stages", ()))
+    skipped_stages = arguments.get("skipped_stages", ())
+    loaded_plan = plan.without(skipped_stages)
     has_gpus = any(machine.get("GPU") for machine in machines)
     if annotator.gpus and not has_gpus and not any(stage.gpus for stage in loaded_plan.stages):
         plan = loaded_plan
         annotator = replace(annotator, gpus=0.0)
 
     annotator = _with_network_process(annotator, plan, recipe.fleet.share_networks)
-    return fit_workers(annotator, assistant, recipe.fleet, machines, grows=grows)
+    need = gpu_speed.count_needed_workers(recipe, skipped_stages)
+    max_group_size = need.most if need and need.is_limit and not recipe.fleet.workers else None
+    return fit_workers(annotator, assistant, recipe.fleet, machines, grows=grows, max_group_size=max_group_size)
 
 
-def _warn_of_unused_gpus(recipe: AnnotateRecipe, fitted: list[Worker], machines: list[Machine]) -> None:
-    """Warns if the user's options leave GPUs without workers, or give each GPU at most half the workers it needs."""
-    user_options = [name for name in _SIZING_OPTIONS if getattr(recipe.fleet, name) is not None]
-    if not user_options:
+def _warn_of_small_machines(
+    recipe: AnnotateRecipe, fitted: list[Worker], machines: list[Machine], skipped_stages: tuple[str, ...]
+) -> None:
+    """Warns if the machines have room for fewer workers than keep their GPUs busy, and says what they lack."""
+    need = gpu_speed.count_needed_workers(recipe, skipped_stages)
+    per_gpu = _count_per_gpu(fitted)
+    if need is None or per_gpu >= need.fewest:
         return
+
+    def is_scarce(resource: str) -> bool:
+        """Tells whether too few workers would fit if nothing but this resource limited them."""
+        plentiful = dict.fromkeys(_RESOURCES.keys() - {resource}, 2.0**60)
+        larger = [machine | plentiful for machine in machines if machine.get("GPU")]
+        return bool(larger) and _count_per_gpu(_fit_to_machines(recipe, larger, grows=True)) < need.fewest
+
+    if scarce := [name for resource, name in _RESOURCES.items() if is_scarce(resource)]:
+        worker_size = size(worker(recipe, annotates=True).memory_bytes)
+        messages.warning(
+            f"Each GPU gets only {number(round(per_gpu), 'worker')}, for lack of {' and '.join(scarce)}.",
+            _describe_cost(per_gpu, need),
+            f"A worker needs about one core and {worker_size} of main memory.",
+        )
+
+
+def _warn_of_options(
+    recipe: AnnotateRecipe, fitted: list[Worker], machines: list[Machine], skipped_stages: tuple[str, ...]
+) -> None:
+    """Warns if the user's options leave GPUs without workers, or give each GPU too few although more would fit."""
+    user_options = [name for name in _SIZING_OPTIONS if getattr(recipe.fleet, name) is not None]
+    need = gpu_speed.count_needed_workers(recipe, skipped_stages)
 
     # Compare with the workers that would start without the user's options.
     available_gpus = int(sum(machine.get("GPU", 0) for machine in machines))
     default_recipe = recipe.changed(fleet=recipe.fleet.changed(**dict.fromkeys(user_options)))
-    default_workers = _fit_to_machines(default_recipe, machines if available_gpus else [_TYPICAL_MACHINE], grows=True)
+    default_machines = machines if available_gpus else [_TYPICAL_MACHINE]
+    default_workers = _fit_to_machines(default_recipe, default_machines, grows=True, skipped_stages=skipped_stages)
     used_gpus = count_gpus(fitted)
-    per_gpu = _count_annotators(fitted) / used_gpus
-    needed_per_gpu = min(_count_annotators(default_workers) / count_gpus(default_workers), _WORKERS_TO_FILL_A_GPU)
+    per_gpu = _count_per_gpu(fitted)
     if used_gpus < count_gpus(default_workers):
-        problem = f"Only {used_gpus} of {available_gpus} GPUs get workers."
-    elif per_gpu <= needed_per_gpu / 2:
-        problem = f"Each GPU gets only {number(round(per_gpu), 'worker')}, which is too few to keep it busy."
+        problem = [f"Only {used_gpus} of {available_gpus} GPUs get workers."]
+    elif per_gpu < min(_count_per_gpu(default_workers), need.fewest if need else _FEWEST_WORKERS_PER_GPU):
+        problem = [f"Each GPU gets only {number(round(per_gpu), 'worker')}, which is too few to keep it busy."]
+        problem += [_describe_cost(per_gpu, need)] if need else []
     else:
         return
 
@@ -145,12 +182,24 @@ def _warn_of_unused_gpus(recipe: AnnotateRecipe, fitted: list[Worker], machines:
         options = " ".join(f"--set fleet.{name}=null" for name in user_options)
         remedies.append(f"To start the {_count_annotators(default_workers)} workers that fit, add `{options}`.")
     if used_gpus > available_gpus:
-        suggested_per_gpu = 2 * _WORKERS_TO_FILL_A_GPU
+        suggested_per_gpu = need.most if need and need.is_limit else _SUGGESTED_WORKERS_PER_GPU
         options = f"--set fleet.workers={suggested_per_gpu * used_gpus} --set fleet.workers_per_gpu={suggested_per_gpu}"
         if recipe.fleet.share_networks is False:
             options += " --set fleet.share_networks=null"
         remedies.append(f"To fill {number(used_gpus, 'GPU')} of a cluster that scales automatically, add `{options}`.")
-    messages.warning(problem, *remedies)
+    messages.warning(*problem, *remedies)
+
+
+def _describe_cost(per_gpu: float, need: gpu_speed.WorkerNeed) -> str:
+    busy_share = per_gpu / need.fewest
+    return (
+        f"This recipe needs {need.fewest} to {need.most}, so we forecast that the GPUs are idle for about "
+        f"{1 - busy_share:.0%} of the time, and that labeling takes {1 / busy_share:.1f} times as long."
+    )
+
+
+def _count_per_gpu(workers: list[Worker]) -> float:
+    return _count_annotators(workers) / max(count_gpus(workers), 1)
 
 
 def _count_annotators(workers: list[Worker]) -> int:

@@ -25,9 +25,10 @@ class Fleet(Config):
     """The total number of worker processes that label clips, on all machines together. With null, worldreel starts as
     many as the cores, memory and GPUs allow. If you set this on a GPU cluster, set `workers_per_gpu` too."""
     workers_per_gpu: Annotated[int, Field(ge=1)] | None = None
-    """How many workers share each GPU. A GPU needs about four to stay busy. With null, it gets as many as the machine's
-    cores and memory allow, up to 18. However, null means two if you set `workers` on a cluster, or if the workers do
-    not share their networks."""
+    """How many workers share each GPU. To stay busy, it needs at least 8 to 12 with `open`, and two or three with
+    `paper`. With null, it gets as many as the machine's cores and memory allow: up to 18, or three if it runs
+    GeometryCrafter. However, null means two if you set `workers` on a cluster, or if the workers do not share their
+    networks."""
     share_networks: bool | None = None
     """Whether several workers use the same loaded networks, which saves memory. With null, only networks on a GPU are
     shared. With true, networks on the CPU are shared too, but only one of them runs at a time. With false, each worker

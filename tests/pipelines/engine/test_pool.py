@@ -92,7 +92,7 @@ def _machine(cores: int, memory_gib: int, gpus: int) -> Machine:
     ("recipe", "options", "machines", "sizes", "assistants"),
     [
         ("open", [], [(16, 128, 1)], [18], 0),  # the cores are the limit
-        ("paper", [], [(16, 128, 1)], [18], 0),
+        ("paper", [], [(16, 128, 1)], [3], 4),  # GeometryCrafter is
         ("open", [], [(16, 256, 2)], [10, 10], 0),
         ("open", [], [(16, 32, 1)], [4], 4),  # the memory is
         ("open", [], [(16, 8, 1)], [1], 4),

@@ -1,0 +1,108 @@
+"""What we forecast for a recipe's networks on a GPU: the clips that they label in an hour, and the workers they need.
+
+The figures follow from published latencies and counted operations; docs/planning.md derives them. They hold for certain
+networks and clip sizes only, so other recipes get none.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any
+
+from ...annotate.annotator import Annotator
+from ...annotate.datasets.dataset import Dataset
+from ...annotate.depth.geometry_crafter import GeometryCrafter
+from ...annotate.text.base import Off
+from ...annotate.text.server import ServerCaptioner
+from ..recipes import ANNOTATE, AnnotateRecipe
+
+_CLIPS_PER_A100_HOUR = {"open": (440, 1180), "paper": (110,)}
+"""For each built-in recipe, one rate, or a cautious and a hopeful one."""
+_WITHOUT_EFFECT_ON_SPEED = {
+    "accept_licence",
+    "cpus",
+    "detector_licence",
+    "python",
+    "revision",
+    "semantic_masks",
+    "timeout_s",
+    "trust_poses",
+    "weights_dir",
+    "weights_licence",
+}
+"""The options of annotators that leave their time on a GPU as it is."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkerNeed:
+    """How many workers keep one GPU busy."""
+
+    fewest: int
+    """The number on fast cores."""
+    most: int
+    """The number on slow cores."""
+    is_limit: bool
+    """Whether workers beyond `most` would only wait, even if the GPU is faster than we forecast."""
+
+
+def count_needed_workers(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> WorkerNeed | None:
+    """Returns how many workers keep a GPU busy with the networks that a recipe runs, or None if that is unknown.
+
+    A worker computes for 32 to 57 s between a clip's calls to the GPU. GeometryCrafter alone takes the GPU about as
+    long, while all networks of `open` take 3 to 8 s.
+    """
+    if _has_ground_truth(recipe):
+        return None
+
+    kinds = _list_gpu_kinds(recipe, skipped_stages)
+    cut = recipe.cut
+    if isinstance(recipe.depth, GeometryCrafter) and recipe.depth.kind in kinds:
+        is_downscaled = recipe.depth.max_side_px < min(max(cut.height, cut.width), GeometryCrafter().max_side_px)
+        return None if is_downscaled else WorkerNeed(fewest=2, most=3, is_limit=True)
+
+    # MoGe-2 takes as long for a small frame as for a large one, so small clips need fewer workers.
+    built_in = ANNOTATE["open"]
+    is_small = cut.height * cut.width < built_in.cut.height * built_in.cut.width
+    if {"sea_raft", "moge2"} <= kinds <= _list_gpu_kinds(built_in) and not is_small:
+        return WorkerNeed(fewest=8, most=12, is_limit=False)
+    return None
+
+
+def _has_ground_truth(recipe: AnnotateRecipe) -> bool:
+    """Tells whether the source is a dataset with labels. Which networks still run is known only for each clip."""
+    return isinstance(recipe.source, Dataset)
+
+
+def _list_gpu_kinds(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> set[str]:
+    return {stage.kind for stage in recipe.plan.without(skipped_stages).stages if stage.gpus}
+
+
+def forecast_rates(recipe: AnnotateRecipe, skipped_stages: Collection[str] = ()) -> tuple[int, ...]:
+    """Returns the clips that a busy A100 labels in an hour: one rate, a cautious and a hopeful one, or none.
+
+    There is a rate only if the recipe has the networks and the clip size of `open` or `paper`. If it runs them all on
+    the CPU, the rate is the one that they would have on a GPU.
+    """
+    skips_networks = any(stage.networks for stage in recipe.plan.stages if stage.name in skipped_stages)
+    if skips_networks or _has_ground_truth(recipe):
+        return ()
+
+    on_gpu = {section for section, annotator in _by_section(recipe).items() if annotator.gpus}
+    for name, rates in _CLIPS_PER_A100_HOUR.items():
+        built_in = ANNOTATE[name]
+        sections = {section for section, annotator in _by_section(built_in).items() if annotator.gpus}
+        if isinstance(recipe.caption, Off | ServerCaptioner):  # the caption takes only a twentieth of the time
+            sections.remove("caption")
+        if on_gpu in (sections, set()) and _describe_work(recipe, sections) == _describe_work(built_in, sections):
+            return rates
+    return ()
+
+
+def _by_section(recipe: AnnotateRecipe) -> dict[str, Annotator]:
+    return {section: value for section, value in recipe if isinstance(value, Annotator)}
+
+
+def _describe_work(recipe: AnnotateRecipe, sections: set[str]) -> dict[str, Any]:
+    """Returns what decides how long the annotators in these sections of a recipe take for a clip on a GPU."""
+    ignored = {"gpus", *_WITHOUT_EFFECT_ON_SPEED}
+    options = {section: getattr(recipe, section).model_dump(exclude=ignored) for section in sections}
+    return options | {"cut": (recipe.cut.frames, recipe.cut.height * recipe.cut.width)}
