@@ -49,7 +49,13 @@ def show(
             messages.warning(question)
         try:
             estimates, basis = forecast.estimate(
-                source, files.absolute(out), recipe, limit=limit, address=address, video_folder=video_folder
+                source,
+                files.absolute(out),
+                recipe,
+                limit=limit,
+                address=address,
+                video_folder=video_folder,
+                skipped_stages=skipped_stages,
             )
         except (forecast.SampleError, files.NotFound) as error:
             messages.warning(f"There is no forecast of time and disk space: {error}")

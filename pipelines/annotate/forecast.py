@@ -28,7 +28,7 @@ from ..engine.tasks import Task
 from ..engine.workers import pool
 from ..recipes import AnnotateRecipe
 from ..sources import Entry
-from . import clip_counts, given_labels, pools, redo
+from . import clip_counts, gpu_speed, pools, redo
 from .overview import size
 from .scheduling.display import warn_of_crop
 from .worker import TaskRunner
@@ -52,12 +52,32 @@ class SampleError(InputError):
 
 
 @dataclass(frozen=True, kw_only=True)
+class _GpuCost:
+    """The GPU time that labeling one clip takes."""
+
+    hours: tuple[float, ...]
+    """One figure, or the ends of a range. It is empty if the time is unknown."""
+    where: str = ""
+    basis: str
+
+    def format_hours(self, num_clips: float) -> str:
+        if not self.hours:
+            return "unknown"
+        totals = [num_clips * hours for hours in self.hours]
+        if max(totals) < 0.1:
+            return f"less than 0.1 {self.where}"
+        figures = (f"{total:,.0f}" if total >= 10 else f"{total:.2g}" for total in totals)
+        return f"about {' to '.join(figures)} {self.where}"
+
+
+@dataclass(frozen=True, kw_only=True)
 class _ClipCost:
     """The average time and disk space that labeling one clip takes."""
 
     seconds: float
     network_seconds: float = 0.0
     """The part of `seconds` in shared networks, which work on one clip at a time."""
+    gpu: _GpuCost | None = None
     num_bytes: float
     basis: str
     """A sentence that says how the cost was measured."""
@@ -73,11 +93,13 @@ def estimate(
     limit: int | None,
     address: str | None,
     video_folder: str | None = None,
+    skipped_stages: tuple[str, ...] = (),
 ) -> tuple[list[tuple[str, str]], list[str]]:
     """Estimates how many clips a source of videos gives, and the time and disk space that labeling them takes.
 
-    Returns the estimates as rows of a table, and sentences that explain how they were made. Raises InputError if the
-    source cannot be listed, and SampleError if no sampled video is usable.
+    `skipped_stages` are those whose labels come with the videos. Returns the estimates as rows of a table, and
+    sentences that explain how they were made. Raises InputError if the source cannot be listed, and SampleError if no
+    sampled video is usable.
     """
     import_labels = recipe.cut.import_labels is not False
     entries = sources.entries(source, recipe.source, video_folder=video_folder, import_labels=import_labels)
@@ -87,7 +109,7 @@ def estimate(
     progress = _read_matching_progress(dataset_folder, recipe)
     if progress.complete and progress.timed_clips:
         num_clips = num_videos * progress.annotated / progress.videos
-        cost = _average_earlier_cost(progress, dataset_folder)
+        cost = _average_earlier_cost(progress, dataset_folder, recipe)
         basis = f"The {number(progress.videos, 'video')} in {dataset_folder} gave {number(progress.annotated, 'clip')}."
     else:
         predictions = clip_counts.predict(sample, recipe)
@@ -98,15 +120,17 @@ def estimate(
         sample_frames = sum(count.frames for count in predictions.by_video)
         num_clips = num_videos * sample_clips / len(sample)
         if progress.timed_clips:
-            cost = _average_earlier_cost(progress, dataset_folder)
+            cost = _average_earlier_cost(progress, dataset_folder, recipe)
         else:
-            cost = _measure_trial_cost(usable_videos, recipe, sample_frames / sample_clips)
-            if _runs_depth_network(source, recipe, video_folder):
+            mean_frames = sample_frames / sample_clips
+            cost = _measure_trial_cost(usable_videos, recipe, mean_frames)
+            cost = replace(cost, gpu=_forecast_gpu_cost(recipe, skipped_stages, mean_frames))
+            if _runs_depth_network(recipe, skipped_stages):
                 cost = replace(cost, num_bytes=cost.num_bytes * _DEPTH_NETWORK_FACTOR)
         basis = predictions.basis
 
     # Either the workers or the networks that they share are the bottleneck.
-    workers, num_network_copies = _count_workers(recipe, address)
+    workers, num_network_copies = _count_workers(recipe, address, skipped_stages)
     worker_seconds = num_clips * cost.seconds / min(workers, max(num_clips, 1))
     seconds = max(worker_seconds, num_clips * cost.network_seconds / num_network_copies)
 
@@ -114,9 +138,11 @@ def estimate(
     rows = [
         ("Clips", f"about {num_clips:,.0f} from {number(num_videos, 'video')}"),
         ("Time", time if cost.is_complete else f"{time}, plus the time of the networks"),
+        *([("GPU hours", cost.gpu.format_hours(num_clips))] if cost.gpu else []),
         ("Disk", f"about {size(num_clips * cost.num_bytes)}"),
     ]
-    return rows, [basis, cost.basis, *([] if progress.timed_clips else [_ADVICE])]
+    sentences = [basis, cost.basis, *([cost.gpu.basis] if cost.gpu else [])]
+    return rows, sentences if progress.timed_clips else [*sentences, _ADVICE]
 
 
 def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
@@ -142,10 +168,11 @@ def _read_matching_progress(dataset_folder: str, recipe: AnnotateRecipe) -> Prog
     return Progress()
 
 
-def _average_earlier_cost(progress: Progress, dataset_folder: str) -> _ClipCost:
+def _average_earlier_cost(progress: Progress, dataset_folder: str, recipe: AnnotateRecipe) -> _ClipCost:
     return _ClipCost(
         seconds=sum(progress.stage_seconds.values()) / progress.timed_clips,
         network_seconds=sum(progress.network_seconds.values()) / progress.timed_clips,
+        gpu=_average_gpu_cost(progress, recipe),
         num_bytes=progress.timed_bytes / progress.timed_clips,
         basis=f"Time and disk space are scaled from the {number(progress.timed_clips, 'clip')} in {dataset_folder}.",
     )
@@ -174,8 +201,43 @@ def _measure_trial_cost(entries: list[Entry], recipe: AnnotateRecipe, mean_frame
     raise SampleError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
 
 
-def _runs_depth_network(source: str, recipe: AnnotateRecipe, video_folder: str | None) -> bool:
-    plan = recipe.plan.without(recipe.plan.replaced_by(given_labels.predict(source, recipe, video_folder)))
+def _forecast_gpu_cost(recipe: AnnotateRecipe, skipped_stages: tuple[str, ...], mean_frames: float) -> _GpuCost | None:
+    """Forecasts the GPU time for a clip of `mean_frames` frames. Returns None if the recipe needs no GPU."""
+    uses_gpu = any(stage.gpus for stage in recipe.plan.without(skipped_stages).stages)
+    rates = gpu_speed.forecast_rates(recipe, skipped_stages)
+    if not rates:
+        basis = "GPU hours are forecast only if all networks of `open` or `paper` run unchanged, at their clip size."
+        return _GpuCost(hours=(), basis=basis) if uses_gpu else None
+
+    rates_text = " to ".join(f"{rate:,}" for rate in rates)
+    return _GpuCost(
+        hours=tuple(mean_frames / recipe.cut.frames / rate for rate in reversed(rates)),
+        where="on an A100" if uses_gpu else "if an A100 ran the networks instead of the CPU",
+        basis=(
+            f"The GPU hours are a forecast, not a measurement: they assume {rates_text} "
+            f"clips of {recipe.cut.frames} frames an hour, and enough workers to keep the GPU busy."
+        ),
+    )
+
+
+def _average_gpu_cost(progress: Progress, recipe: AnnotateRecipe) -> _GpuCost | None:
+    """Returns the GPU time of the clips that are labeled already, or None if the recipe needs no GPU."""
+    gpu_stages = [stage for stage in recipe.plan.stages if stage.gpus and stage.name in progress.stage_seconds]
+    if not gpu_stages:
+        return None
+    if not (progress.network_seconds and all(stage.is_shareable for stage in gpu_stages)):
+        return _GpuCost(hours=(), basis="GPU hours are measured only if the workers share all networks on the GPU.")
+
+    share = max(annotator.gpus for annotator in recipe.annotators)
+    hours = share * sum(progress.network_seconds.values()) / progress.timed_clips / 3600
+    basis = (
+        f"The GPU hours follow from their measured rate: a GPU that is kept busy labels {1 / hours:,.0f} in an hour."
+    )
+    return _GpuCost(hours=(hours,), where="at the measured rate", basis=basis)
+
+
+def _runs_depth_network(recipe: AnnotateRecipe, skipped_stages: tuple[str, ...]) -> bool:
+    plan = recipe.plan.without(skipped_stages)
     return any(stage.networks and "raw_depth" in stage.provides for stage in plan.stages)
 
 
@@ -204,7 +266,7 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str, cut: Cut) -
     return clip.row["num_frames"], sum(measurements["wall"].values()), measurements["bytes"]
 
 
-def _count_workers(recipe: AnnotateRecipe, address: str | None) -> tuple[int, int]:
+def _count_workers(recipe: AnnotateRecipe, address: str | None, skipped_stages: tuple[str, ...]) -> tuple[int, int]:
     """Counts the workers that would label clips, and how many times the networks would be loaded for them."""
     try:
         machines = None if address is None else ray_pool.list_machines(address)
@@ -212,6 +274,7 @@ def _count_workers(recipe: AnnotateRecipe, address: str | None) -> tuple[int, in
         messages.warning(f"The forecast does not know the size of the cluster: {error}")
         machines = []
     with contextlib.suppress(ValueError):
-        annotators = [worker for worker in pools.workers(recipe, machines) if "annotate" in worker.kinds]
+        workers = pools.workers(recipe, machines, skipped_stages=skipped_stages)
+        annotators = [worker for worker in workers if "annotate" in worker.kinds]
         return len(annotators), len(pool.groups(annotators))
     return recipe.fleet.workers or 1, recipe.fleet.workers or 1
