@@ -29,7 +29,7 @@ float8() {
 
 networks() { python $BENCH/bench_networks.py ${TINY:+--frames 2 --size 64 96 --only "sea_raft S bfloat16, 4"}; }
 
-# Clips a minute of `open` at the defaults: the networks are loaded once, and all cores feed them. It says how busy they are.
+# The clips per GPU hour of `open` at its defaults, and the share of the time in which the GPU is idle.
 # VIDEOS=FOLDER labels your footage, not a rendered clip.
 overlap() {
   python $BENCH/bench_overlap.py --real $TINY --size $SIZE ${VIDEOS:+--videos "$VIDEOS"} ${TINY:+--set fleet.workers=1} "$@"

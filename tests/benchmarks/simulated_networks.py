@@ -1,168 +1,267 @@
-"""Simulated networks for `bench_overlap.py`. Each waits for its published latency, and returns a plausible output.
+"""The networks of `open` on a simulated GPU, for `bench_overlap.py`. Only their forward passes are replaced.
 
-Depth, boxes and masks come from the ground truth of the synthetic clip, and flow from DIS. All clips are the same, so
-answers are computed once. The published latencies are from different GPUs, and partly in half precision.
+A forward pass occupies the device for its latency, and uses no core. The code around it is the real one, and copies in
+main memory stand for the transfers to and from the device. The outputs come from the ground truth of one synthetic
+clip, and flow from DIS. They are computed when that clip is recorded, and looked up when it is replayed.
+
+The simulation leaves out that Python must launch each kernel, and gives the small motion network no time.
 """
 
-import contextlib
 import functools
+import math
 import os
+import pickle
+import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import cv2
 import numpy as np
+import pytest
 import torch
+import transformers
 
+from tests.benchmarks.replayed_worker import FOLDER
+from tests.support.networks import tiny_networks
 from tests.support.networks.stand_in import StandIn
 from tests.support.networks.true_masks import TrueMasks
-from worldreel.annotate.annotator import PairFlow
 from worldreel.annotate.depth import moge2
-from worldreel.annotate.flow import warping
+from worldreel.annotate.flow import sea_raft, warping
 from worldreel.annotate.flow.dis import Dis
-from worldreel.annotate.flow.pairs import PairFlows
-from worldreel.annotate.flow.sea_raft import SeaRaft
 from worldreel.annotate.instances import detector, segmenter
 from worldreel.annotate.motion import evidence
+from worldreel.annotate.motion import options as motion_options
 from worldreel.annotate.networks import sharing
-from worldreel.pipelines.annotate import labeler, worker
+from worldreel.annotate.text import transformers as captioner
+from worldreel.pipelines.annotate import worker
+from worldreel.pipelines.recipes import AnnotateRecipe, annotate_recipe
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.process.clock import in_network
-
-SEA_RAFT_S = 0.071 / (540 * 960)
-"""Per pixel of a pair. SEA-RAFT M takes 71 ms at 540x960 on an RTX 3090 (arXiv 2405.14793)."""
-MOGE_S = 0.060
-"""Per frame. The README of microsoft/MoGe gives 60 ms for ViT-L in float16 on an A100 or an RTX 3090."""
-DETR_S = 0.036
-"""Per frame: `inf_time` of DETR R50 in the README of facebookresearch/detr."""
-SAM_S = 1 / 91.2
-"""Per prompted frame. The README of facebookresearch/sam2 gives 91.2 frames/s for SAM 2.1 tiny on an A100."""
-
-FOLDER, FACTOR = "SIMULATION_FOLDER", "SIMULATION_FACTOR"
-"""Environment variables: the folder with the ground truth and the log of the waits, and a factor on all waits."""
-_TRIAL_SIZE = labeler.trial_clip().shape[1:]
 
 
-def save_ground_truth(clip: AnnotatedClip, folder: Path) -> None:
-    np.savez(folder / "truth.npz", rgb=clip.rgb, z=clip.depth.z, ids=clip.motion.instances)
+@dataclass(frozen=True, kw_only=True)
+class Latencies:
+    """The seconds that the device takes for one pair of frames in `flow`, and for one frame in the other networks."""
+
+    flow: float
+    depth: float
+    detector: float
+    segmenter: float
 
 
-def total_wait_s(folder: Path) -> float:
-    return sum(map(float, (folder / "waits.txt").read_text().split()))
+LATENCIES = {
+    "cautious": Latencies(
+        flow=0.071 * (480 * 720) / (540 * 960),  # SEA-RAFT M at 540x960 on an RTX 3090 (arXiv 2405.14793)
+        depth=0.060,  # ViT-L in float16 on an A100 or an RTX 3090 (README of microsoft/MoGe)
+        detector=0.036,  # `inf_time` of DETR R50 (README of facebookresearch/detr)
+        segmenter=1 / 91.2,  # SAM 2.1 tiny on an A100 (README of facebookresearch/sam2)
+    ),
+    "hopeful": Latencies(flow=1.05 / 96, depth=1.2 / 49, detector=0.46 / 13, segmenter=0.14 / 13),
+}
+"""The cautious ones are published. The hopeful ones assume that flow and depth reach 35 % of an A100's peak."""
+CAPTION_SECONDS, CAPTIONS_AT_ONCE = 1.6, 8
+"""The assumed time for a batch of captions, and the most captions that it holds."""
+
+TIMES, FACTOR = "SIMULATION_TIMES", "SIMULATION_FACTOR"
+"""Environment variables: a key of `LATENCIES`, and a factor on its latencies."""
+_EMBEDDING_BYTES = 16 << 20
+_MASK_SIZE = (256, 256)
 
 
-def load_networks(**arguments: Any) -> sharing.Host:
-    """Replaces the labeling networks by simulated ones, and returns the real host that serves them to workers.
+class Device:
+    """A simulated GPU. It runs one forward pass at a time, and logs when each began and ended."""
 
-    The motion network and its input features have no published latency, so they get no delay.
-    """
-    networks = _Networks(Path(os.environ[FOLDER]))
-    _replace(SeaRaft, lambda config: networks)
-    _replace(moge2.MoGe2, lambda config: moge2.MoGePredictor(config, _Depth(networks)), "_load_network")
-    _replace(detector, lambda *_: networks.detect)
-    _replace(segmenter, lambda *_: networks.segment)
-    load = evidence._load_network.__wrapped__
-    evidence._load_network = sharing.shareable(functools.wraps(load)(lambda device: _once_for_each_size(load(device))))
-    return worker.load_networks(**arguments)
+    def __init__(self, log: Path, latencies: Latencies, factor: float, caption_seconds: float) -> None:
+        self._log = log
+        self._seconds = {name: factor * seconds for name, seconds in vars(latencies).items()}
+        self._seconds["caption"] = caption_seconds
+        self._lock = threading.Lock()
 
-
-def _once_for_each_size(predict: Callable[..., np.ndarray]) -> Callable[..., np.ndarray]:
-    """Caches a network's output by the shape of the frames, since all clips of the benchmark are the same."""
-    outputs: dict[tuple[int, ...], np.ndarray] = {}
-
-    def predict_cached(rgb: np.ndarray, *others: Any) -> np.ndarray:
-        if rgb.shape not in outputs:
-            outputs[rgb.shape] = predict(rgb, *others)
-        return outputs[rgb.shape]
-
-    return predict_cached
-
-
-def _replace(owner: Any, load: Callable[..., Any], name: str = "load") -> None:
-    """Replaces a network's loader by `load`. It keeps the loader's name, by which workers request the network."""
-    setattr(owner, name, sharing.shareable(functools.wraps(getattr(owner, name))(load)))
-
-
-class _Networks:
-    """Simulated flow, detection and segmentation networks for one known clip. Calling the object computes flow."""
-
-    source = "simulated"
-
-    def __init__(self, folder: Path) -> None:
-        self._log = (folder / "waits.txt").open("a", buffering=1)
-        with np.load(folder / "truth.npz") as truth:
-            self.rgb = truth["rgb"]
-            self.z = truth["z"]
-            ids = truth["ids"]
-        self._thumbnails = np.stack([_thumbnail(frame) for frame in self.rgb])
-        at_size_of_sam = SimpleNamespace(instances=warping.resized(ids.astype(np.uint8), (256, 256), cv2.INTER_NEAREST))
-        self._masks = TrueMasks(SimpleNamespace(rgb=self.rgb, motion=at_size_of_sam), {1: "car"})
-        self._flows: dict[tuple[int, ...], PairFlows] = {}
-
-    @contextlib.contextmanager
-    def waiting(self, seconds: float, frame: np.ndarray) -> Iterator[None]:
-        """Makes the block last as long as a network's latency, and logs it. A worker's warm-up clip is not delayed."""
-        seconds *= float(os.environ[FACTOR])
-        end = time.perf_counter() + seconds
-        with in_network():
+    @contextmanager
+    def running(self, network: str, count: int) -> Iterator[None]:
+        """Makes the block last as long as a network takes for `count` frames, pairs or batches of captions."""
+        with self._lock:
+            began = time.time()
+            ended = began + count * self._seconds[network]
+            with self._log.open("a") as log:
+                print(network, began, ended, count, file=log)
             yield
-        if frame.shape[:2] != _TRIAL_SIZE:
-            print(seconds, file=self._log)
-            time.sleep(max(end - time.perf_counter(), 0))
+            time.sleep(max(ended - time.time(), 0))
+
+
+@dataclass(frozen=True)
+class Pass:
+    """One line of a device's log."""
+
+    network: str
+    began: float
+    ended: float
+    count: int
+
+    def seconds_between(self, began: float, ended: float) -> float:
+        return max(min(self.ended, ended) - max(self.began, began), 0.0)
+
+
+def read_passes(log: Path) -> list[Pass]:
+    lines = map(str.split, log.read_text().splitlines())
+    return [Pass(network, float(began), float(ended), int(count)) for network, began, ended, count in lines]
+
+
+class Outputs:
+    """The networks' outputs for one synthetic clip. Each is computed once, and a pickled copy only looks them up."""
+
+    def __init__(self, truth: AnnotatedClip) -> None:
+        self._known: dict[Hashable, Any] = {}
+        self._numbers = {_fingerprint(frame): number for number, frame in enumerate(truth.rgb)}
+        self._rgb = truth.rgb
+        self._depth = StandIn(truth.rgb, truth.depth.z, float(truth.cameras.intrinsics[0, 0]))
+        ids = warping.resized(truth.motion.instances.astype(np.uint8), _MASK_SIZE, cv2.INTER_NEAREST)
+        self._masks = TrueMasks(SimpleNamespace(rgb=truth.rgb, motion=SimpleNamespace(instances=ids)), {1: "car"})
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {"_known": self._known, "_numbers": self._numbers}
+
+    def once(self, key: Hashable, compute: Callable[[], Any]) -> Any:
+        if key not in self._known:
+            self._known[key] = compute()
+        return self._known[key]
 
     def number_of(self, frame: np.ndarray) -> int:
-        """Returns the index of the rendered frame that looks most like a decoded one."""
-        return int(np.abs(self._thumbnails - _thumbnail(frame)).sum((1, 2, 3)).argmin())
+        return self._numbers[_fingerprint(frame)]
 
-    def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
-        with self.waiting(SEA_RAFT_S * len(pairs) * rgb[0, ..., 0].size, rgb[0]):
-            if rgb.shape not in self._flows:
-                self._flows[rgb.shape] = PairFlows(rgb, Dis().load())
-            flow = self._flows[rgb.shape].get(pairs)
-            return PairFlow(flow=flow, uncertainty=np.full(flow.shape[:3], 0.1, np.float32))
+    def flow(self, rgb: np.ndarray, pairs: np.ndarray) -> list[np.ndarray]:
+        def compute() -> list[np.ndarray]:
+            flow = Dis().load()(rgb, pairs).flow
+            return [flow, np.full(flow.shape[:3], 0.1, np.float32)]
 
-    def detect(self, frames: np.ndarray) -> list[list[detector.Detection]]:
-        with self.waiting(DETR_S * len(frames), frames[0]):
-            return [self._masks.detect_in(self.rgb[self.number_of(frame)]) for frame in frames]
+        return self.once(("flow", rgb.shape, pairs.tobytes()), compute)
 
-    def segment(self, frames: np.ndarray) -> segmenter.PredictMasks:
-        """Returns a function that answers prompts with true masks. The first call for a frame has SAM's latency."""
-        latencies = dict.fromkeys(range(len(frames)), SAM_S)
+    def depth(self, rgb: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
+        def compute() -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
+            points, _, mask, scale = self._depth(rgb.permute(0, 3, 1, 2) / 255, 0)
+            return points, mask > 0, scale
 
-        def predict_masks(k: int, prompts: np.ndarray) -> segmenter.Masks:
-            with self.waiting(latencies.pop(k, 0.0), frames[k]):
-                return self._masks(self.rgb)(self.number_of(frames[k]), prompts)
+        return self.once(("depth", *map(self.number_of, rgb.numpy())), compute)
 
-        return predict_masks
+    def detections(self, frame: np.ndarray) -> list[detector.Detection]:
+        return self.once(("detections", self.number_of(frame)), lambda: self._masks.detect_in(frame))
 
+    def masks(self, number: int, prompts: np.ndarray) -> list[np.ndarray]:
+        """Returns the logits and the quality of SAM's masks: three for each point, or one for each box."""
 
-class _Depth(torch.nn.Module):
-    """A simulated MoGe-2 that returns distorted ground truth for one frame at a time, after the real latency."""
+        def compute() -> list[np.ndarray]:
+            masks = self._masks.segment_in(self._rgb[number], prompts)
+            return [array.repeat(3 if prompts.shape[1] == 2 else 1, axis=1) for array in (masks.logits, masks.quality)]
 
-    def __init__(self, networks: _Networks) -> None:
-        super().__init__()
-        self._networks, self._of_size, self._answer = (
-            networks,
-            functools.cache(self._build),
-            functools.cache(self._predict),
-        )
-
-    def forward(self, image: torch.Tensor, num_tokens: int, *, normals: bool) -> Any:
-        (frame,) = image.permute(0, 2, 3, 1).numpy()
-        with self._networks.waiting(MOGE_S, frame):
-            return self._answer(frame.shape[:2], self._networks.number_of(255 * frame))
-
-    def _build(self, size: tuple[int, int]) -> tuple[StandIn, torch.Tensor]:
-        rgb, z = (warping.resized(frames, size) for frames in (self._networks.rgb, self._networks.z))
-        return StandIn(rgb, z, float(size[1])), torch.from_numpy(rgb).permute(0, 3, 1, 2)
-
-    def _predict(self, size: tuple[int, int], number: int) -> Any:
-        net, frames = self._of_size(size)
-        return net(frames[number : number + 1] / 255, 0)
+        return self.once(("masks", number, prompts.tobytes()), compute)
 
 
-def _thumbnail(frame: np.ndarray) -> np.ndarray:
-    return cv2.resize(frame, (48, 32)).astype(np.float32)
+def _fingerprint(frame: np.ndarray) -> bytes:
+    return frame[::16, ::16].tobytes()
+
+
+class _Flow(sea_raft.LoadedSeaRaft):
+    def __init__(self, device: Device, outputs: Outputs) -> None:
+        self.source = self._name = "simulated"
+        self._simulated = device
+        self._outputs = outputs
+
+    def _predict(self, rgb: np.ndarray, pairs: np.ndarray) -> list[np.ndarray]:
+        torch.tensor(rgb)  # the upload; the downloads overlap with the next pairs
+        with self._simulated.running("flow", len(pairs)):
+            return self._outputs.flow(rgb, pairs)
+
+
+class _Depth(moge2.MoGePredictor):
+    def __init__(self, config: moge2.MoGe2, device: Device, outputs: Outputs) -> None:
+        super().__init__(config, torch.nn.Identity())
+        self._simulated = device
+        self._outputs = outputs
+
+    def _run(self, rgb: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
+        with self._simulated.running("depth", len(rgb)):
+            return self._outputs.depth(rgb)
+
+
+class _Segmenter(segmenter.Segmenter):
+    def __init__(self, device: Device, outputs: Outputs) -> None:
+        super().__init__("simulated", torch.nn.Identity(), "cpu")
+        self._device = "cpu:0"  # only the name "cpu" selects the code for a CPU
+        self._frames_at_once = segmenter.FRAMES_AT_ONCE
+        self._simulated = device
+        self._outputs = outputs
+        self._embedding = torch.ones(_EMBEDDING_BYTES, dtype=torch.uint8)
+
+    def _embed(self, rgb: np.ndarray) -> list[torch.Tensor]:
+        """Returns the frames' numbers in place of their embeddings, which would take 200 MB for each worker."""
+        torch.tensor(rgb)  # the upload
+        with self._simulated.running("segmenter", len(rgb)):
+            numbers = torch.tensor([self._outputs.number_of(frame) for frame in rgb])
+        self._embedding.repeat(len(rgb))  # the download
+        return [numbers]
+
+    def _decode(self, levels: list[torch.Tensor], prompts: np.ndarray) -> list[np.ndarray]:
+        self._embedding.clone()  # the upload
+        return [array.copy() for array in self._outputs.masks(int(levels[0]), prompts)]
+
+
+def install(device: Device, outputs: Outputs, patch: pytest.MonkeyPatch) -> None:
+    """Makes the annotators of `open` load simulated networks."""
+    load_motion_network = functools.cache(evidence._load_network.__wrapped__)
+
+    def predict_motion(rgb: np.ndarray, cameras: Any, flow: Any, frames: list[int]) -> np.ndarray:
+        return outputs.once(("motion", *frames), lambda: load_motion_network("cpu")(rgb, cameras, flow, frames))
+
+    def detect(rgb: np.ndarray) -> list[list[detector.Detection]]:
+        torch.tensor(rgb)  # the upload
+        with device.running("detector", len(rgb)):
+            return [outputs.detections(frame) for frame in rgb]
+
+    def generate(_: Any, *, input_ids: torch.Tensor, **options: Any) -> torch.Tensor:
+        with device.running("caption", math.ceil(len(input_ids) / CAPTIONS_AT_ONCE)):
+            return torch.nn.functional.pad(input_ids, (0, 20))  # token 0 is a word
+
+    loaders = {
+        (sea_raft.SeaRaft, "load"): lambda config: _Flow(device, outputs),
+        (moge2.MoGe2, "_load_network"): lambda config: _Depth(config, device, outputs),
+        (detector, "load"): lambda *_: detect,
+        (segmenter, "load"): lambda *_: _Segmenter(device, outputs),
+        (evidence, "_load_network"): lambda *_: predict_motion,
+    }
+    for (owner, name), load in loaders.items():  # workers request a network by its loader's name
+        patch.setattr(owner, name, sharing.shareable(functools.wraps(getattr(owner, name))(load)))
+    for module in (moge2, motion_options, captioner):
+        patch.setattr(module, "device_of", lambda gpus: "cpu")
+    patch.setattr(transformers.Idefics3ForConditionalGeneration, "generate", generate)
+
+
+def save_captioner(folder: Path) -> None:
+    """Saves a tiny captioning model whose processor prepares images of SmolVLM2's size."""
+    processor = transformers.Idefics3Processor.from_pretrained(tiny_networks.captioner(folder / "captioner"))
+    processor.image_processor.size = {"longest_edge": 1536}
+    processor.image_processor.max_image_size = {"longest_edge": 384}
+    processor.save_pretrained(folder / "captioner")
+
+
+def open_recipe(folder: Path) -> AnnotateRecipe:
+    return annotate_recipe("open", [f"caption.model={folder / 'captioner'}"])
+
+
+def load_host(folder: Path) -> sharing.Host:
+    """Loads the networks of `open` as its network process does."""
+    recipe = open_recipe(folder)
+    stages = [stage.name for stage in recipe.plan.stages if stage.is_shareable and stage.gpus]
+    return worker.load_networks(recipe=recipe.model_dump(mode="json"), stages=stages, threads=1)
+
+
+def load_networks(**_: Any) -> sharing.Host:
+    """Returns the real host of a network process, with simulated networks that know the recorded clip."""
+    folder = Path(os.environ[FOLDER])
+    device = Device(folder / "replay.log", LATENCIES[os.environ[TIMES]], float(os.environ[FACTOR]), CAPTION_SECONDS)
+    with (folder / "outputs.pickle").open("rb") as file:
+        install(device, pickle.load(file), pytest.MonkeyPatch())
+    return load_host(folder)

@@ -36,23 +36,44 @@ def test_network_benchmark_reports_a_frame_rate(capsys: pytest.CaptureFixture[st
     assert "frames/s" in capsys.readouterr().out
 
 
+def read_figure(title: str, output: str) -> float:
+    return float(re.findall(rf"{title}  +([\d,.]+)", output)[0].replace(",", ""))
+
+
 @pytest.mark.slow
 def test_overlap_benchmark_reports_the_annotation_throughput(capsys: pytest.CaptureFixture[str]) -> None:
     without_networks = ["--recipe=embedded", "--inline", KNOWN_FOCAL]
     bench_overlap.main(["--real", "--size", "5", "64", "96", "--clips", "3", *without_networks])
     output = capsys.readouterr().out
-    assert "3 clips, 1 workers" in output
-    assert re.search(r"Measured: \d+\.\d clips/min", output)
+    assert "1 clip of 1 worker" in output
+    assert read_figure("Clips per GPU hour", output) > 0
+    assert "The GPU is idle" in output
+
+
+@pytest.mark.parametrize(
+    ("script", "load"),
+    [('[ "$1" = --id=3,7 ] && printf "90\\n70\\n"', 0.8), ("echo '[N/A]'", None), ("echo 90; exit 9", None)],
+)
+def test_the_load_of_the_gpus_in_use_comes_from_nvidia_smi(
+    script: str, load: float | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "nvidia-smi").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "nvidia-smi").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,7,1")
+    assert bench_overlap.read_gpu_load(2) == load
 
 
 @pytest.mark.release
-def test_simulated_overlap_benchmark_is_marked_and_stays_within_its_throughput_limit(
+def test_simulated_overlap_benchmark_is_marked_and_accounts_for_the_time_of_a_lone_worker(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    bench_overlap.main(["--size", "5", "64", "96", "--clips", "3", "--set=fleet.workers=1"])
+    bench_overlap.main(["--size", "5", "64", "96", "--workers=1", "--worker-seconds=1"])
     output = capsys.readouterr().out
     assert output.startswith("SIMULATION")
-    assert 0 < float(re.findall(r"over the slower side: ([\d.]+)", output)[0]) <= 1
+    assert read_figure("Captions block the device", output) == 1.6
+    assert read_figure("The device waits for the host", output) >= 1
+    assert 0 < read_figure("Clips per GPU hour", output) < 3600 / 2.6
 
 
 def make(folder: Path, python: str, *arguments: str) -> subprocess.CompletedProcess[str]:
