@@ -167,23 +167,6 @@ def kept_memory() -> Iterator[None]:
     heap.release()
 
 
-@pytest.fixture(scope="session", autouse=True)
-def cached_histograms() -> None:
-    """Draws each histogram of the report only once, because many tests curate the same clips, and it takes seconds."""
-    from worldreel.curate.report import histograms
-
-    draw = histograms._draw_histogram
-    drawn = {}
-
-    def draw_once(values, thresholds):
-        key = (values.tobytes(), repr(thresholds))
-        if key not in drawn:
-            drawn[key] = draw(values, thresholds)
-        return drawn[key]
-
-    histograms._draw_histogram = draw_once
-
-
 @pytest.fixture(scope="module")
 def with_cached_work() -> Iterator[None]:
     """Lets a file's tests decode, score, solve and audit each clip only once, however often they repeat a command."""

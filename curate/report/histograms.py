@@ -1,8 +1,7 @@
 """Draws each score's histogram as inline SVG, and computes how many clips other thresholds would keep."""
 
-import io
+import math
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -14,14 +13,8 @@ from ..verdicts.rules import FAIL
 
 BINS = 42
 COLORS = {"pass": "#7d8596", "flag": "#efb44c", "fail": "#f2735c"}
-_STYLE: Any = {
-    "svg.fonttype": "none",
-    "svg.hashsalt": "worldreel",
-    "font.family": "sans-serif",
-    "font.size": 8,
-    "xtick.color": "#9a9da8",
-    "axes.edgecolor": "#3a3d46",
-}
+_WIDTH, _HEIGHT, _MARGIN, _AXIS_Y = 300, 108, 14, 90
+_MOST_TICKS = 6
 THRESHOLD_FACTORS = (0.5, 0.75, 1.0, 1.5, 2.0)
 """Factors of a threshold, for each of which the report says what would be kept."""
 
@@ -78,36 +71,42 @@ def _draw_histogram(values: np.ndarray, thresholds: Thresholds) -> str:
 
     The axis covers the thresholds and the central 99 % of the values. Values beyond it count in the outermost bars.
     """
-    import matplotlib as mpl
-    from matplotlib.figure import Figure
-
     bounds = [(threshold.outcome, threshold.value) for threshold in thresholds.active()]
     low, high = np.quantile(values, (0.005, 0.995))
     low = min([low, *(threshold for _, threshold in bounds)])
     high = max([high, *(threshold for _, threshold in bounds)])
+    if low == high:
+        low, high = values.min(), values.max()
 
     levels = np.zeros(len(values), int)
     for crossed in thresholds.active():
         levels = np.maximum(levels, is_beyond(values, crossed.side, crossed.value) * OUTCOMES.index(crossed.outcome))
 
-    with mpl.rc_context(_STYLE):
-        figure = Figure(figsize=(4.2, 1.5))
-        axes = figure.add_axes((0.03, 0.17, 0.94, 0.81))  # a layout that fits itself takes half of the time
-        axes.hist(
-            [values[levels == level].clip(low, high) for level in range(len(OUTCOMES))],
-            bins=BINS,
-            range=(low, high),
-            stacked=True,
-            histtype="stepfilled",
-            color=[COLORS[outcome] for outcome in OUTCOMES],
-        )
-        for outcome, threshold in bounds:
-            axes.axvline(threshold, color=COLORS[outcome], linestyle="--", linewidth=1)
-        axes.spines[["top", "right", "left"]].set_visible(False)
-        axes.set_yticks([])
+    def x_of(value: float) -> float:
+        return round(float(_MARGIN + (value - low) / (high - low) * (_WIDTH - 2 * _MARGIN)), 1)
 
-        file = io.StringIO()
-        no_metadata = dict.fromkeys(("Date", "Creator", "Format", "Type"))
-        figure.savefig(file, format="svg", transparent=True, metadata=no_metadata)
-    svg = file.getvalue()
-    return svg[svg.index("<svg") :]
+    # Each outline includes the better outcomes, which are drawn over it.
+    shapes = []
+    edges = np.linspace(float(low), float(high), BINS + 1)
+    bins = np.digitize(values, edges[1:-1])
+    tallest = np.bincount(bins).max()
+    for level, outcome in reversed(list(enumerate(OUTCOMES))):
+        tops = _AXIS_Y * (1 - 0.95 * np.bincount(bins[levels <= level], minlength=BINS) / tallest)
+        steps = "".join(f"V{top:.1f}H{x_of(right)}" for top, right in zip(tops, edges[1:]))
+        shapes.append(f'<path d="M{_MARGIN} {_AXIS_Y}{steps}V{_AXIS_Y}Z" fill="{COLORS[outcome]}"/>')
+    for outcome, threshold in bounds:
+        shapes.append(f'<path d="M{x_of(threshold)} 0V{_AXIS_Y}" stroke="{COLORS[outcome]}" stroke-dasharray="4 2"/>')
+
+    shapes.append(f'<path d="M{_MARGIN} {_AXIS_Y}H{_WIDTH - _MARGIN}" stroke="#3a3d46"/>')
+    for tick in _choose_ticks(low, high):
+        shapes.append(f'<path d="M{x_of(tick)} {_AXIS_Y}v3" stroke="#9a9da8"/>')
+        shapes.append(f'<text x="{x_of(tick)}" y="{_AXIS_Y + 13}" fill="#9a9da8">{tick:g}</text>')
+    return f'<svg viewBox="0 0 {_WIDTH} {_HEIGHT}" font-size="9" text-anchor="middle">{"".join(shapes)}</svg>'
+
+
+def _choose_ticks(low: float, high: float) -> list[float]:
+    """Returns a few round numbers between two values."""
+    least_step = (high - low) / _MOST_TICKS
+    power = 10.0 ** math.floor(math.log10(least_step))
+    step = next(factor * power for factor in (1, 2, 5, 10) if factor * power >= least_step)
+    return [number * step for number in range(math.ceil(low / step), math.floor(high / step) + 1)]

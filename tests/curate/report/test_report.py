@@ -13,7 +13,9 @@ import pytest
 
 from tests.support import scene
 from worldreel.curate import measure
+from worldreel.curate.check import Thresholds
 from worldreel.curate.config import CurateRecipe
+from worldreel.curate.report import histograms
 from worldreel.curate.report.summary import Summary
 from worldreel.curate.select import curate as select
 from worldreel.curate.verdicts.explain import explain
@@ -102,7 +104,7 @@ def test_report_reuses_clip_previews_and_deletes_those_no_longer_shown(
 
     curation.curate(out, curate_recipe(ALL, ["report.previews=1", "report.clips=2"]))
     suffixes = Counter(path.suffix for path in (Path(out) / "report" / "clips").iterdir())
-    assert suffixes == {".jpg": 2, ".html": 1, ".js": 1, ".mp4": 1}
+    assert suffixes == {".jpg": 2, ".html": 1, ".js": 1}
 
 
 @pytest.mark.slow
@@ -141,22 +143,34 @@ def test_report_shows_an_error_instead_of_the_preview_of_a_corrupt_clip(
 
 @pytest.mark.slow
 def test_report_histogram_predicts_the_share_of_clips_kept_at_other_thresholds(out: str) -> None:
-    from worldreel.curate.report.histograms import histograms
-
     recipe = curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=0.1"])
     summary = select(out, recipe, dry_run=True)
-    with_all_checks = {h.score: h for h in histograms(summary.sample, recipe)}
+    with_all_checks = {h.score: h for h in histograms.histograms(summary.sample, recipe)}
 
     drift_only = curate_recipe(
         recipe, [f"checks.{name}=null" for name in type(ALL.checks).model_fields if name != "scale_drift"]
     )
-    drift = {h.score: h for h in histograms(select(out, drift_only, dry_run=True).sample, drift_only)}["scale_drift"]
+    drift = {h.score: h for h in histograms.histograms(select(out, drift_only, dry_run=True).sample, drift_only)}[
+        "scale_drift"
+    ]
 
     shares = dict(drift.moves)["above 0.1"]
     assert [bound for bound, _ in shares] == pytest.approx([0.05, 0.075, 0.1, 0.15, 0.2])
     assert shares[2][1] == 0.75
     assert shares[-1][1] == 1.0  # its drift is 0.17
     assert dict(with_all_checks["scale_drift"].moves)["above 0.1"][-1][1] == 0.75  # other gates reject it still
+
+
+def test_histogram_stacks_the_outcomes_between_round_ticks() -> None:
+    svg = histograms._draw_histogram(np.array([0, 0, 0, 0, 2.5, 2.5, 4, 4]), Thresholds(flag_above=2, fail_above=3))
+
+    assert re.findall(r">([^<]+)</text>", svg) == ["0", "1", "2", "3", "4"]
+    filled = {}
+    for outline, color in re.findall(r'<path d="([^"]+)" fill="([^"]+)"', svg):
+        tops = np.array(re.findall(r"V([\d.]+)H", outline), float)
+        filled[color] = np.flatnonzero(tops < tops.max()).tolist()
+    expected = {"fail": [0, 26, 41], "flag": [0, 26], "pass": [0]}
+    assert list(filled.items()) == [(histograms.COLORS[outcome], bins) for outcome, bins in expected.items()]
 
 
 @pytest.mark.slow
