@@ -29,7 +29,7 @@ class Card:
     verdict: str
     """The verdict in plain words."""
     gates: tuple[str, ...]
-    """The name before the colon of each reason, by which the gallery is filtered."""
+    """The name before the colon of each reason, which is that of a check or a filter."""
     reasons: Mapping[str, str]
     """The reasons in plain words, the main one first, each with the scores that cause it."""
     quality: float | None
@@ -45,7 +45,7 @@ class Card:
     shape: str
     """Width and height, as CSS writes a ratio."""
     preview: str | None = None
-    """Name of `clips/NAME.mp4` and `clips/NAME.html`, relative to the report."""
+    """The name of the clip's page in 3-D, `clips/NAME.html`, relative to the report."""
     labels: bool = True
     """Whether the clip has labels to show. Those that were screened out or failed have none."""
     damage: str = ""
@@ -125,7 +125,7 @@ def _build_card(listed: listing.ListedClip, strip: Strip | None, preview: str | 
 
 
 def _choose_previews(rows: list[SelectionRow], number: int) -> list[SelectionRow]:
-    """Chooses the clips that get a video preview in the report, alternating between kept and dropped clips.
+    """Chooses the clips that get a 3-D view in the report, alternating between kept and dropped clips.
 
     The dropped clips cycle through the rejection reasons, so that the previews show a variety of them.
     """

@@ -57,7 +57,7 @@ def draw_panels(clip: AnnotatedClip, weight: Weight, lacks_object_motion: bool =
 
     def add(label: str, legend: str, video: Video | None) -> None:
         if video is None:
-            panels[f"No {label}"] = np.broadcast_to(visualize.UNKNOWN, clip.rgb.shape)
+            panels[f"No {label}"] = np.broadcast_to(np.full_like(clip.rgb[0], visualize.UNKNOWN), clip.rgb.shape)
         else:  # flow has one frame less than the clip
             is_short = len(video) < len(clip.rgb)
             panels[label.capitalize() + legend] = np.concatenate((video, video[-1:])) if is_short else video

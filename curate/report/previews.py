@@ -1,4 +1,4 @@
-"""Writes the files in report/clips, which show footage: the strips, and the videos and pages of the 3-D views.
+"""Writes the files in report/clips, which show footage: the strips and the 3-D views.
 
 A clip's files keep their names, so that links to them last. They are drawn again when their fingerprint changes.
 """
@@ -13,30 +13,30 @@ from ...shared import shards
 from ...shared.errors import InputError
 from ...shared.output import Content, Output, RecordEntry
 from ...shared.process import limits
-from ...shared.shards import codecs, exclusion_columns
+from ...shared.shards import exclusion_columns
+from ...shared.shards.current import CORRECTED
 from ...shared.shards.index import VERSION
 from ...shared.shards.row_types import SelectionRow
 from ..config import CurateRecipe
 from ..find import read_index_rows
 from ..verdicts import explain, reviews
 from . import clip_page, strips
-from .panels import WeightedClip, draw_panels, mosaic, weigh_depth
+from .panels import WeightedClip, draw_panels, weigh_depth
 
 FORMAT = 8
 """The version of the strips and of the viewer's data. Raising it draws all of them anew."""
-THUMBNAIL_PX = 224
-"""Pixels of the longer side of one label's panel."""
 VIEW_THREADS = 2
 """The number of threads that make 3-D views. Each holds a whole clip in memory."""
 STRIP_BYTES_PER_PIXEL = 12
 """The memory that drawing a strip takes for each pixel of the clip's frames."""
 _FOLDER = "report/clips/"
+_VIEW_PARTS = strips.PARTS | {"flow.forward", "points", "tracks"}
 
 
 class _Drawn(NamedTuple):
-    """The new files of one clip by their suffixes, and what the page needs to know about them."""
+    """A new file of one clip, and what the page needs to know about it."""
 
-    contents: dict[str, Content]
+    content: Content
     facts: dict[str, Any]
 
 
@@ -54,7 +54,7 @@ class Previews:
         """Draws the strips that are not up to date, on all cores, and returns those of all readable clips by ID."""
         pixels = max((row["num_frames"] * row["height"] * row["width"] for row in rows), default=1)
         fit_in_memory = int(limits.memory_gib() / 2 * 2**30 / (STRIP_BYTES_PER_PIXEL * pixels))
-        readable = self._update(rows, ["jpg"], self._draw_strip, max(1, min(limits.num_cores(), fit_in_memory)))
+        readable = self._update(rows, "jpg", self._draw_strip, max(1, min(limits.num_cores(), fit_in_memory)))
         return {
             row["clip_id"]: strips.Strip(
                 file=f"clips/{_name(row)}.jpg",
@@ -65,15 +65,14 @@ class Previews:
         }
 
     def write_views(self, rows: Sequence[SelectionRow]) -> dict[str, str]:
-        """Writes a preview video and a page in 3-D for each readable clip, and returns the files' stems by clip ID."""
-        readable = self._update(rows, ["mp4", "js"], self._draw_view, VIEW_THREADS)
+        """Writes a page in 3-D for each readable clip, and returns the files' stems by clip ID."""
+        readable = self._update(rows, "js", self._draw_view, VIEW_THREADS)
         index = read_index_rows(self._target.folder, readable)
 
-        stored = reviews.for_page(self._target.folder, index)
         pages = {}
-        for (
-            row
-        ) in readable:  # not in threads: a page parses the source of the checks, which Python 3.11 cannot do there
+        # Not in threads: a page parses the source of the checks, which Python 3.11 cannot do there.
+        for row in readable:
+            stored = reviews.for_page(self._target.folder, [row["clip_id"]])
             script = f'<script src="{_name(row)}.js"></script>'
             html = clip_page.page(
                 index[row["clip_id"]], row, self._recipe, [script], back="../index.html", reviews=stored
@@ -88,53 +87,44 @@ class Previews:
         self._target.keep_only([key for key in self._target.results if not key.startswith(_FOLDER)] + [*self._current])
 
     def _update(
-        self,
-        rows: Sequence[SelectionRow],
-        suffixes: Sequence[str],
-        draw: Callable[[SelectionRow], _Drawn],
-        threads: int,
+        self, rows: Sequence[SelectionRow], suffix: str, draw: Callable[[SelectionRow], _Drawn], threads: int
     ) -> list[SelectionRow]:
-        """Draws the clips whose files with these suffixes are not up to date, and returns the rows that have them."""
+        """Draws the clips whose file with this suffix is not up to date, and returns the rows that have one."""
+        results: dict[str, RecordEntry] = {}
+        contents: dict[str, Content] = {}
 
-        def is_up_to_date(row: SelectionRow) -> bool:
-            return all(self._target.is_up_to_date(_path(row, suffix), self._fingerprint(row)) for suffix in suffixes)
-
-        def try_to_draw(row: SelectionRow) -> _Drawn:
+        def stage(row: SelectionRow) -> None:
             try:
-                return draw(row)
+                content, facts = draw(row)
             except InputError as error:
                 self.errors[row["clip_id"]] = str(error)
-                return _Drawn({}, {})
+                return
+            path = _path(row, suffix)
+            contents[path] = self._target.stage(content)
+            results[path] = RecordEntry(fingerprint=self._fingerprint(row), files=[path], facts=facts)
 
-        outdated = [row for row in rows if not is_up_to_date(row)]
-        results, contents = {}, {}
+        outdated = [row for row in rows if not self._target.is_up_to_date(_path(row, suffix), self._fingerprint(row))]
         with ThreadPoolExecutor(threads) as pool:
-            for row, drawn in zip(outdated, pool.map(try_to_draw, outdated)):
-                for suffix, content in drawn.contents.items():
-                    path = _path(row, suffix)
-                    results[path] = RecordEntry(fingerprint=self._fingerprint(row), files=[path], facts=drawn.facts)
-                    contents[path] = content
-        self._target.commit(results, contents)
+            list(pool.map(stage, outdated))
+        self._target.commit(dict(sorted(results.items())), contents)
 
         readable = [row for row in rows if row["clip_id"] not in self.errors]
-        self._current.update(_path(row, suffix) for row in readable for suffix in suffixes)
+        self._current.update(_path(row, suffix) for row in readable)
         return readable
 
     def _draw_strip(self, row: SelectionRow) -> _Drawn:
         jpeg, notes = strips.draw(self._target.folder, row, self._recipe.pixels)
-        return _Drawn({"jpg": self._target.stage(jpeg)}, {"notes": notes})
+        return _Drawn(jpeg, {"notes": notes})
 
     def _draw_view(self, row: SelectionRow) -> _Drawn:
-        clip = shards.read_clip(self._target.folder, row)
+        clip = shards.read_clip(self._target.folder, row, _VIEW_PARTS | self._recipe.pixels.parts)
         weighted = WeightedClip(clip, weigh_depth(clip, row, self._recipe.pixels), explain.lacks_object_motion(row))
-        panels = draw_panels(*weighted)
-        video = codecs.encode_rgb(mosaic(list(panels.values())[:4], 2, THUMBNAIL_PX), clip.fps, crf=28)
-        script = clip_page.encode_for_viewer(weighted, panels).encode()
-        return _Drawn({"mp4": self._target.stage(video), "js": self._target.stage(script)}, {})
+        return _Drawn(clip_page.encode_for_viewer(weighted, draw_panels(*weighted)).encode(), {})
 
     def _fingerprint(self, row: SelectionRow) -> str:
         """Hashes all that a clip's pictures depend on: its labels, what training uses of them, and the format."""
-        labels = (row["work_key"], row["shard"], row["parts"][0]["offset"], row.get(VERSION))
+        tar_version = (row.get(VERSION) or "").partition(CORRECTED)[0]  # new captions or scores change no picture
+        labels = (row["work_key"], row["shard"], row["parts"], tar_version)
         usage = (
             explain.verdict_of(row) == explain.DROPPED,
             explain.lacks_object_motion(row),

@@ -11,10 +11,10 @@ from jaxtyping import Bool, UInt8
 from ...shared import camera, files, shards
 from ...shared.clip import AnnotatedClip, Cameras, Depth, Motion
 from ...shared.errors import InputError
-from ...shared.labels import visualize
+from ...shared.labels import visualize, weights
 from ...shared.labels.exclusions import ACROSS, LABELS, Frames
 from ...shared.labels.pixel_filter import PixelFilter
-from ...shared.labels.weights import PARTS, LabelWeights, WindowExclusions
+from ...shared.labels.weights import LabelWeights, WindowExclusions
 from ...shared.shards import codecs, exclusion_columns, kept, members
 from ...shared.shards.row_types import SelectionRow
 from ..verdicts import explain
@@ -29,7 +29,8 @@ MAX_BYTES = 100_000
 JPEG_QUALITIES = (80, 65, 50, 35, 20)
 FLAT_RATIO = 1.25
 """The ratio of far to near below which a depth map is called almost flat."""
-_PARTS = PARTS | {"rgb", "motion.instances", "motion.scene_flow"}
+PARTS = weights.PARTS | {"rgb", "motion.instances", "motion.scene_flow"}
+"""The arrays that a strip is drawn from."""
 _STRIPE_PERIOD_PX = 36
 
 
@@ -114,7 +115,7 @@ def _read_moments(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -
     """Decodes only the frames that a strip shows, and the cameras of the whole clip."""
     frames = choose_frames(row["num_frames"])
     starts = [max(0, min(frame, row["num_frames"] - 2)) for frame in frames]
-    stored = shards.read_members(dataset_folder, row, _PARTS | pixels.parts)
+    stored = shards.read_members(dataset_folder, row, PARTS | pixels.parts)
     try:
         pairs = members.decode_pairs(row["clip_id"], stored, starts)
         images = codecs.decode_rgb(stored["rgb.mp4"], frames)
@@ -189,14 +190,16 @@ class _Painter:
 
         tiles = []
         images = visualize.scene_flow(self._motion)
-        for image, valid, moment in zip(images, self._motion.scene_flow_valid, self._moments):
+        for image, valid, dynamic, moment in zip(
+            images, self._motion.scene_flow_valid, self._motion.dynamic, self._moments
+        ):
             across, along = (self._shrink(weight[0]) > 0 for weight in moment.weights.scene_flow())
             note = ""
             if not valid.any():
                 note = "no scene flow"
             elif not across.any():
                 note = "excluded"
-            elif ACROSS in moment.exclusions.labels and (valid & ~across).any():
+            elif not moment.weights.has_object_motion and (valid & dynamic).any():
                 note = "objects excluded"
             elif "scene_flow" in moment.exclusions.labels or moment.exclusions.instances:
                 note = "motion in depth excluded" if (across & ~along).any() else ""

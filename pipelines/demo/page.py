@@ -10,6 +10,7 @@ from pathlib import Path
 
 import jinja2
 
+from ...curate.report import strips
 from ...curate.report.clip_page import pages
 from ...curate.report.gallery import Card
 from ...shared import files
@@ -69,6 +70,8 @@ class Page:
             traveling=cards_by_caption.get(footage.TRAVELING.caption),
             misleading=cards_by_caption.get(footage.MISLEADING.caption),
             describe_clip=describe_clip,
+            pictures=strips.PICTURES,
+            legend=strips.LEGEND,
             paths_image=PATHS,
             update=UPDATE,
         )

@@ -31,11 +31,12 @@ def flow(pixels: Float32[np.ndarray, "P H W 2"], largest: float | None = None) -
 
     The saturation is full at `largest` pixels, by default the clip's 99th percentile.
     """
-    length = np.linalg.norm(pixels, axis=-1)
+    length = np.sqrt(pixels[..., 0] ** 2 + pixels[..., 1] ** 2)
     largest = largest or max(float(np.percentile(length, 99)) if length.size else 1.0, 1.0)
-    hue = (np.degrees(np.arctan2(pixels[..., 1], pixels[..., 0])) % 360) / 2
+    degrees = np.degrees(np.arctan2(pixels[..., 1], pixels[..., 0]))
+    hue = (degrees + np.float32(360) * (degrees < 0)) / 2
     saturation = 255 * np.clip(length / largest, 0, 1)
-    hsv = np.stack((hue, saturation, np.full_like(hue, 255)), axis=-1).astype(np.uint8)
+    hsv = np.stack((hue, saturation, np.full_like(hue, 255)), axis=-1, dtype=np.uint8, casting="unsafe")
     return np.stack([cv2.cvtColor(frame, cv2.COLOR_HSV2RGB) for frame in hsv]) if len(hsv) else hsv
 
 
@@ -55,7 +56,7 @@ def weights(
     rgb: UInt8[np.ndarray, "T H W 3"], weight: Float32[np.ndarray, "T H W"], valid: Bool[np.ndarray, "T H W"]
 ) -> UInt8[np.ndarray, "T H W 3"]:
     """Renders the frames pale, and the redder the lower a label's loss weight is. Pixels without the label are gray."""
-    pale = 170 + rgb.sum(axis=-1, dtype=np.uint16) // 9
+    pale = 170 + _sum_channels(rgb) // 9
     faded = pale * (0.15 + 0.85 * weight)
     return np.where(
         valid[..., None], np.stack((pale, faded, faded), axis=-1, dtype=np.uint8, casting="unsafe"), UNKNOWN
@@ -73,7 +74,7 @@ def points(p_world: Float32[np.ndarray, "T H W 3"], valid: Bool[np.ndarray, "T H
 
 def marked(rgb: UInt8[np.ndarray, "T H W 3"], where: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
     """Renders the frames in gray, and tints the pixels of the mask `where` magenta."""
-    gray = (rgb.sum(axis=-1, keepdims=True, dtype=np.uint16) // 3).astype(np.uint8).repeat(3, axis=-1)
+    gray = np.stack([(_sum_channels(rgb) // 3).astype(np.uint8)] * 3, axis=-1)
     gray[where] = 0.45 * gray[where] + 0.55 * np.array((255, 40, 180))
     return gray
 
@@ -115,6 +116,10 @@ def heat(value: Float32[np.ndarray, "T H W"], largest: float) -> UInt8[np.ndarra
     return _turbo(np.clip(value / largest, 0, 1))
 
 
+def _sum_channels(rgb: UInt8[np.ndarray, "T H W 3"]) -> np.ndarray:
+    return rgb[..., 0].astype(np.uint16) + rgb[..., 1] + rgb[..., 2]  # `sum` is slow along so short an axis
+
+
 def _turbo(shade: np.ndarray) -> UInt8[np.ndarray, "T H W 3"]:
     table = cv2.applyColorMap(np.arange(256, dtype=np.uint8)[:, None], cv2.COLORMAP_TURBO)[:, 0, ::-1]
-    return table[(shade * 255).astype(np.uint8)]
+    return table.take((shade * 255).astype(np.uint8), axis=0)

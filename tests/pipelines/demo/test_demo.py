@@ -76,6 +76,21 @@ def test_demo_page_links_to_each_clip_preview_and_escapes_captions(tmp_path: Pat
 
 
 @pytest.mark.slow
+def test_links_of_the_demo_page_survive_a_review(tmp_path: Path) -> None:
+    clip = scene.tiny()
+    data = str(shot.store([clip], tmp_path / "data"))
+    curate(data, CurateRecipe())
+    html = read(Page(root=tmp_path, has_depth_network=True, cards=living.cards(data, CurateRecipe())))
+    linked = {link: (tmp_path / link).read_bytes() for link in re.findall(r'"(data/report/clips/[^"]+)"', html)}
+
+    curate(data, CurateRecipe(), marks={clip.id: "wrong depth"})
+    living.cards(data, CurateRecipe())
+
+    assert len(linked) == 2
+    assert all((tmp_path / link).read_bytes() != before for link, before in linked.items())
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("agreement", "is_shown"), [(-0.4, True), (0.8, False)])
 def test_demo_page_presents_a_wrong_depth_only_if_curate_found_it(
     tmp_path: Path, agreement: float, is_shown: bool

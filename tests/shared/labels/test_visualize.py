@@ -21,6 +21,12 @@ def test_depth_colormap_shows_near_as_red_far_as_blue_and_invalid_as_gray():
     assert far[2] > far[0]
 
 
+def test_noise_on_a_flat_wall_is_not_stretched_over_the_colors():
+    z = np.random.default_rng(0).uniform(5, 5.05, (1, 20, 30)).astype(np.float32)
+    image = visualize.depth(z, z > 0)
+    assert np.ptp(image.reshape(-1, 3), axis=0).max() < 25
+
+
 def test_a_clip_without_depth_is_all_gray():
     image = visualize.depth(np.zeros((2, 3, 4), np.float32), np.zeros((2, 3, 4), bool))
     assert (image == visualize.UNKNOWN).all()
