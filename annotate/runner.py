@@ -19,7 +19,7 @@ from ..shared.errors import InputError
 from ..shared.origin import Origin
 from ..shared.process import heartbeat
 from ..shared.process.clock import Clock
-from . import labels, provenance
+from . import labels, provenance, two_steps
 from .annotator import Annotate, FlowModel
 from .depth import scale_origin
 from .depth.stage import ALIGNMENT
@@ -72,16 +72,21 @@ class Runner:
         restored = provenance.restore(earlier, keys) if earlier else {}
 
         labeling = _ClipLabeling(self, _map_arrays(_read_only, clip), clock or Clock())
-        for stage in self.plan.needed(labels.list_present(dataset_labels)):
+        needed = self.plan.needed(labels.list_present(dataset_labels))
+        early = [stage for stage in needed if stage not in restored and self._can_run_aside(stage, needed)]
+        for stage in early:
+            labeling.begin(stage)
+        for stage in sorted(needed, key=lambda stage: stage in early):
             if labeling.present(before=stage).issuperset(stage.provides):
                 continue  # an earlier stage has produced these labels as optional outputs
             if stage in restored:
                 labeling.keep(stage, restored[stage])
             else:
                 labeling.run(stage)
+        results = {stage: labeling.results[stage] for stage in needed if stage in labeling.results}
 
         all_labels = dataset_labels
-        for stage, result in labeling.results.items():
+        for stage, result in results.items():
             duplicates = result.labels.scores.keys() & all_labels.scores.keys()
             if "depth" in stage.provides:  # new depth may lack the meters of imported cameras
                 duplicates.discard(scale_origin.SCORE)
@@ -94,12 +99,26 @@ class Runner:
             all_labels |= result.labels
 
         all_labels = scale_origin.score_unaligned_depth(
-            all_labels, {stage: output.labels for stage, output in labeling.results.items()}
+            all_labels, {stage: output.labels for stage, output in results.items()}
         )
-        clip_provenance = provenance.import_of(clip) | provenance.record(labeling.results, keys)
+        clip_provenance = provenance.import_of(clip) | provenance.record(results, keys)
         labeled = replace(labels.compose(clip, all_labels), provenance=clip_provenance)
         scale_source = scale.source_of_meters(labeled.scores)
         return labeled.with_scale_source(scale_source) if scale_source else labeled
+
+    def _can_run_aside(self, stage: Stage, needed: list[Stage]) -> bool:
+        """Returns whether a stage can begin before all others and end after them, such as the caption.
+
+        A shared network can then serve several clips at once, although none of them waits for the others.
+        """
+        is_read = any(stage in self.plan.sources(other) for other in needed)
+        return (
+            isinstance(self._loaded[stage.provides], two_steps.TwoSteps) and not self.plan.inputs(stage) and not is_read
+        )
+
+    def begin(self, stage: Stage, inputs: Inputs, flow: FlowModel) -> Callable[[], Labels]:
+        """Takes the first step of a stage's model, and returns the second for `call`."""
+        return two_steps.begin(self._loaded[stage.provides], inputs, flow)
 
     def find_unloaded(self, clip: AnnotatedClip) -> list[str]:
         """Returns the names of the labeling stages that this clip needs, but whose models this runner did not load."""
@@ -117,16 +136,17 @@ class Runner:
             stages.append(self._flow_stage)
         return {stage.licence for stage in stages}
 
-    def call(self, stage: Stage, inputs: Inputs, flow: FlowModel) -> Labels:
+    def call(self, stage: Stage, inputs: Inputs, flow: FlowModel, finish: Callable[[], Labels] | None = None) -> Labels:
         """Runs the model of one labeling stage on a clip, and returns the labels and scores that it computed.
 
+        `finish` is the result of `begin`, if the stage has begun earlier.
         Raises InputError if the model returns `Labels` with a label or a score that the stage does not declare.
         """
         self.running = stage
         with warnings.catch_warnings():  # torch has no read-only tensors, and a copy would cost hundreds of megabytes
             warnings.filterwarnings("ignore", "The given NumPy array is not writable")
             try:
-                outputs = self._loaded[stage.provides](inputs, flow)
+                outputs = (finish or self.begin(stage, inputs, flow))()
             except torch.OutOfMemoryError as error:
                 advice = " or ".join(filter(None, (stage.saves_memory, "lower cut.height and cut.width")))
                 raise torch.OutOfMemoryError(f"{stage} does not fit into the GPU's free memory; {advice}") from error
@@ -157,6 +177,7 @@ class _ClipLabeling:
         self._dataset_labels = labels.extract_dataset_labels(clip)
         self._flow = PairFlows(clip.rgb, runner.flow)  # stages need overlapping pairs: each is computed once
         self._read_only_labels: dict[Stage, Labels] = {}
+        self._begun: dict[Stage, Callable[[], Labels]] = {}
         self.results: dict[Stage, StageOutput] = {}
 
     def present(self, before: Stage) -> set[str]:
@@ -171,12 +192,18 @@ class _ClipLabeling:
         if "flow" in stage.provides:
             self._flow.remember(result.labels.flow, result.labels.key_flow)
 
+    def begin(self, stage: Stage) -> None:
+        """Takes the first step of a stage that needs no labels. `run` takes the second."""
+        clip = Inputs.from_labels(self._clip, self._collect_inputs(stage))
+        self._begun[stage] = self._runner.begin(stage, clip, self._flow)
+        self._clock.lap(f"{stage.name}_request")
+
     def run(self, stage: Stage) -> None:
         """Runs one stage on the clip, and stores its labels for the later stages."""
         inputs = self._collect_inputs(stage)
         heartbeat.report_stage(stage.name)
         clip = Inputs.from_labels(self._clip, inputs)
-        outputs = self._runner.call(stage, clip, self._flow)
+        outputs = self._runner.call(stage, clip, self._flow, self._begun.pop(stage, None))
 
         # A stage never replaces a label that the dataset or an earlier stage has provided.
         new_names = set(self._plan.outputs(stage)) - self.present(before=stage)

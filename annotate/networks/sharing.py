@@ -2,7 +2,7 @@
 
 A function that loads a network is marked `@shareable`. The network process calls it once and keeps the model in its
 `Host`. In a worker, the same function then returns a `Remote`, which sends each call there. The engine carries the
-calls, one at a time.
+calls, and runs one at a time. A `Batched` model serves several workers in one call (see `clip_batches`).
 
 A worker can repeat the calls that returned a function, so the network process can be replaced between any two calls.
 """
@@ -18,10 +18,12 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, fields, replace
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ClassVar, ParamSpec, TypeVar
 
 from ...shared.clip import AnnotatedClip
 from ...shared.process.clock import in_network
+from . import clip_batches
+from .clip_batches import Batched, Batcher, BatchRequest, NoResult
 
 P = ParamSpec("P")
 Model = TypeVar("Model")
@@ -34,7 +36,8 @@ def shareable(load: Callable[P, Model]) -> Callable[P, Model]:
 
     The function's name and the `repr` of its arguments must identify the model. The model must be a callable with
     positional arguments that keeps no state from one clip to the next. Its arguments and its result must be picklable,
-    unless the result is a function. If it is an `Annotate`, it must not call the flow model.
+    unless the result is a function. It must not write to an array that it has returned, which may still be on its way.
+    If it is an `Annotate`, it must not call the flow model.
     """
 
     @functools.wraps(load)
@@ -80,6 +83,11 @@ The first is made to the model, each other to the result before it.
 class Request:
     """A worker's request to call a model that is loaded in another process, the host."""
 
+    is_quick: ClassVar[bool] = False
+    """Whether the host runs no network for such a request, and can answer it in another thread at any time."""
+    is_batch: ClassVar[bool] = False
+    """Whether the host computes for other workers too."""
+
     model: str
     calls: Calls = ()
     """The calls to make. A request without any only asks whether the host has the model."""
@@ -111,21 +119,28 @@ class Host:
         self._models: dict[str, Any] = {}
         self._functions: dict[int, dict[uuid.UUID, Any]] = {}
         """For each worker, the functions that its calls returned, such as SAM with the embeddings of some frames."""
+        self._batchers: dict[str, Batcher] = {}
 
     def load(self, name: str, load: Callable[[], Any]) -> Any:
-        self._models[name] = load()
-        return self._models[name]
+        model = self._models[name] = load()
+        if isinstance(model, Batched):
+            self._batchers[name] = Batcher(model)
+        return model
 
-    def __call__(self, worker: int, request: Request) -> Any:
+    def __call__(self, worker: int, request: Request | BatchRequest) -> Any:
         """Runs a worker's call on a shared model, and returns the result or the exception that the model raised.
 
         This method itself raises only if the GPU is unusable.
         """
         try:
-            answer = self._run_request(worker, request)
+            if isinstance(request, Request):
+                answer = self._run_request(worker, request)
+            else:
+                answer = self._batchers[request.model](worker, request)
         except Exception as error:
             answer = _make_picklable(error)
-        _check_gpu()
+        if not request.is_quick:
+            _check_gpu()
         return answer
 
     def _run_request(self, worker: int, request: Request) -> Any:
@@ -216,7 +231,7 @@ class Client:
     `send` delivers a request to the host and returns the answer.
     """
 
-    def __init__(self, send: Callable[[Request], Any]) -> None:
+    def __init__(self, send: Callable[[Request | BatchRequest], Any]) -> None:
         self._send = send
         self._remotes: weakref.WeakSet[Remote] = weakref.WeakSet()
         self._lock = threading.Lock()
@@ -247,6 +262,13 @@ class Client:
                 self._remotes.add(answer)
             return answer
 
+    def ask_for_batch(self, request: BatchRequest) -> Any:
+        with self._lock:
+            answer = self._send(request)
+        if isinstance(answer, Exception):
+            raise _restore_causes(answer)
+        return answer
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Remote:
@@ -270,3 +292,16 @@ class Remote:
 
     def _ask(self, *arguments: Any) -> Any:
         return self.client.ask(self.model, (*self.calls, (uuid.uuid4(), arguments)))
+
+
+def ask_early(model: Batched | Remote, inputs: Any) -> Callable[[], Any]:
+    """Returns a function that gives `model(inputs)`. Until it is called, a shared model may batch them with others."""
+    if not isinstance(model, Remote):
+        return functools.partial(model, inputs)
+    collect = clip_batches.ask_early(model.client.ask_for_batch, model.model, inputs)
+
+    def finish() -> Any:
+        result = collect()
+        return model(inputs) if result is NoResult.RUN_ALONE else result
+
+    return finish

@@ -13,6 +13,7 @@ from pydantic import Field
 
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
+from .. import two_steps
 from ..annotator import Annotate, Annotator, FlowModel
 from ..labels import Labels
 from ..networks.weights import Network, find, size_at
@@ -114,11 +115,23 @@ class Describer(Annotator):
         except InputError as error:
             raise InputError(f"{error}. To run without this model, set {label}.kind=none.") from None
 
-        def annotate(clip: AnnotatedClip, flow: FlowModel) -> Labels:
-            try:
-                return Labels(**describe(self.frames_of(clip)))
-            except Exception as error:  # whatever a model raises, the other labels are worth keeping
-                log.warning("Clip %s is stored with no %s, because the model failed on it: %s", clip.id, label, error)
-                return Labels(**self.failed())
+        def give_up(clip: AnnotatedClip, error: Exception) -> Labels:
+            log.warning("Clip %s is stored with no %s, because the model failed on it: %s", clip.id, label, error)
+            return Labels(**self.failed())
 
-        return annotate
+        def begin(clip: AnnotatedClip, flow: FlowModel) -> Callable[[], Labels]:
+            try:
+                collect = two_steps.begin(describe, self.frames_of(clip))
+            except Exception as error:  # whatever a model raises, the other labels are worth keeping
+                labels = give_up(clip, error)
+                return lambda: labels
+
+            def finish() -> Labels:
+                try:
+                    return Labels(**collect())
+                except Exception as error:
+                    return give_up(clip, error)
+
+            return finish
+
+        return two_steps.TwoSteps(begin)

@@ -8,6 +8,7 @@ from typing import Annotated, Any, ClassVar
 from pydantic import Field
 
 from ...shared.errors import InputError
+from .. import two_steps
 from .base import Describe, Describer, Frames
 
 Answer = Callable[[Frames], tuple[str, bool]]
@@ -53,17 +54,22 @@ class Captioner(Describer):
         """Loads the captioner, and returns a function from frames to a cleaned caption and the name of its source."""
         answer = self.load_answer()
 
-        def describe(frames: Frames) -> dict[str, Any]:
-            caption = _clean_caption(*answer(frames))
-            if not caption:
-                raise InputError(
-                    f"{self.model_name()} answered with no text. Change caption.prompt, or raise caption.max_tokens."
-                )
-            if _REFUSAL.match(caption.replace("\u2019", "'")):
-                raise self.explain_refusal(repr(caption[:200]))
-            return {"caption": caption, "caption_source": f"{self.model_name()} (licence: {self.terms()})"}
+        def begin(frames: Frames) -> Callable[[], dict[str, Any]]:
+            collect = two_steps.begin(answer, frames)
+            return lambda: self._to_labels(*collect())
 
-        return describe
+        return two_steps.TwoSteps(begin)
+
+    def _to_labels(self, answer: str, is_cut_off: bool) -> dict[str, Any]:
+        """Turns the model's answer into a caption with its source. Raises InputError if it is empty or a refusal."""
+        caption = _clean_caption(answer, is_cut_off)
+        if not caption:
+            raise InputError(
+                f"{self.model_name()} answered with no text. Change caption.prompt, or raise caption.max_tokens."
+            )
+        if _REFUSAL.match(caption.replace("\u2019", "'")):
+            raise self.explain_refusal(repr(caption[:200]))
+        return {"caption": caption, "caption_source": f"{self.model_name()} (licence: {self.terms()})"}
 
 
 def _clean_caption(answer: str, is_cut_off: bool) -> str:

@@ -1,16 +1,29 @@
 """Writes captions with any image-text-to-text model of the transformers library."""
 
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
 from typing import Any, ClassVar, Literal
 
+import numpy as np
+
 from ...shared.process.clock import in_network
-from ..networks.sharing import shareable
+from ..networks.batches import in_batches
+from ..networks.clip_batches import Batched
+from ..networks.sharing import ask_early, shareable
 from ..networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
+from ..two_steps import TwoSteps
 from .base import Frames
 from .caption import Answer, Captioner
 
 ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"
 ON_GPU = "HuggingFaceTB/SmolVLM2-2.2B-Instruct"
 """The default model on a GPU. Its 4.5 GB fit beside the geometry networks, and it needs no further package."""
+CLIPS_AT_ONCE = 8
+"""The most captions that a GPU writes in one batch. A CPU writes one, so that its captions do not depend on others."""
+
+Prompt = dict[str, np.ndarray]
+"""The model's inputs for one clip, as its processor makes them: tokens, pixels and their masks."""
 
 
 class TransformersCaptioner(Captioner):
@@ -33,42 +46,98 @@ class TransformersCaptioner(Captioner):
     def downloads(self) -> tuple[Network, ...]:
         return hub_weights(self.model_name(), self.revision, self.terms())
 
-    @shareable
     def load_answer(self) -> Answer:
         """Loads the vision-language model, and returns a function that prompts it with a clip's frames.
 
-        That function returns the generated text, and whether `max_tokens` cut it off.
+        That function returns the generated text, and whether `max_tokens` cut it off. It prepares the images in its
+        own process, so that a shared GPU does not wait for that.
         """
-        import torch
         from PIL import Image
-        from transformers import AutoModelForImageTextToText
 
-        name = self.model_name()
-        device = device_of(self.gpus)
-        dtype = torch.bfloat16 if self.gpus else torch.float32
-        folder = get_pretrained(name, self.revision)
+        folder = get_pretrained(self.model_name(), self.revision)
         try:
             processor = _load_processor(folder)
-            # For a model that it loads onto a GPU, transformers would download and run kernels from the Hub.
-            options = {"dtype": dtype, "device_map": device, "use_kernels": False}
-            net = load_pretrained(AutoModelForImageTextToText, folder, **options)
-        except Exception as error:  # the hub's client, safetensors and torch each raise their own
-            raise cannot_load("caption.model", name, error) from None
+        except Exception as error:
+            raise cannot_load("caption.model", self.model_name(), error) from None
+        network = self._load_network()
 
-        def answer(frames: Frames) -> tuple[str, bool]:
+        def begin(frames: Frames) -> Callable[[], tuple[str, bool]]:
             content = [*({"type": "image"} for _ in frames), {"type": "text", "text": self.prompt}]
             text = processor.apply_chat_template([{"role": "user", "content": content}], add_generation_prompt=True)
             has_bos = text.startswith(processor.tokenizer.bos_token or "\0")
             images = [[Image.fromarray(frame) for frame in frames]]
             inputs = processor(text=[text], images=images, add_special_tokens=not has_bos, return_tensors="pt")
+            collect = ask_early(network, {name: np.asarray(value) for name, value in inputs.items()})
 
-            with in_network(), torch.inference_mode():
-                (tokens,) = net.generate(**inputs.to(device, dtype), max_new_tokens=self.max_tokens, do_sample=False)
-            if not net.config.is_encoder_decoder:
-                tokens = tokens[inputs["input_ids"].shape[1] :]
-            return processor.decode(tokens, skip_special_tokens=True), len(tokens) >= self.max_tokens
+            def finish() -> tuple[str, bool]:
+                tokens = collect()
+                return processor.decode(tokens, skip_special_tokens=True), len(tokens) >= self.max_tokens
 
-        return answer
+            return finish
+
+        return TwoSteps(begin)
+
+    @shareable
+    def _load_network(self) -> Batched:
+        """Loads the network, which maps the prompts of several clips to the tokens of their answers."""
+        import torch
+        from transformers import AutoModelForImageTextToText
+
+        device = device_of(self.gpus)
+        dtype = torch.bfloat16 if self.gpus else torch.float32
+        folder = get_pretrained(self.model_name(), self.revision)
+        try:
+            # For a model that it loads onto a GPU, transformers would download and run kernels from the Hub.
+            options = {"dtype": dtype, "device_map": device, "use_kernels": False}
+            net = load_pretrained(AutoModelForImageTextToText, folder, **options)
+        except Exception as error:  # the hub's client, safetensors and torch each raise their own
+            raise cannot_load("caption.model", self.model_name(), error) from None
+        return Batched(_Generator(net, device, dtype, self.max_tokens), CLIPS_AT_ONCE if self.gpus else 1)
+
+
+class _Generator:
+    """Generates the answers to the prompts of several clips, and returns the tokens of each."""
+
+    def __init__(self, net: Any, device: Any, dtype: Any, max_tokens: int) -> None:
+        self._net = net
+        self._device = device
+        self._dtype = dtype
+        self._max_tokens = max_tokens
+
+    def __call__(self, prompts: list[Prompt]) -> list[list[int]]:
+        """Generates prompts of the same shape together. Others would need padding, which differs between models."""
+        numbers_by_shape: dict[tuple[Any, ...], list[int]] = defaultdict(list)
+        for number, prompt in enumerate(prompts):
+            numbers_by_shape[tuple((name, array.shape) for name, array in prompt.items())].append(number)
+
+        answers: dict[int, list[int]] = {}
+        for numbers in numbers_by_shape.values():
+            generate = partial(self._generate, [prompts[number] for number in numbers])
+            batches = in_batches(generate, len(numbers), len(numbers))
+            answers.update(zip(numbers, (tokens for batch in batches for tokens in batch), strict=True))
+        return [answers[number] for number in range(len(prompts))]
+
+    def _generate(self, prompts: list[Prompt], part: slice) -> list[list[int]]:
+        import torch
+        from transformers import BatchFeature
+
+        prompts = prompts[part]
+        inputs = BatchFeature(
+            {name: torch.from_numpy(np.concatenate([prompt[name] for prompt in prompts])) for name in prompts[0]}
+        )
+        with in_network(), torch.inference_mode():
+            inputs = inputs.to(self._device, self._dtype)
+            rows = self._net.generate(**inputs, max_new_tokens=self._max_tokens, do_sample=False).tolist()
+
+        if self._net.config.is_encoder_decoder:  # its first token starts the decoder, and may be the end token too
+            return [row[:1] + self._drop_padding(row[1:]) for row in rows]
+        return [self._drop_padding(row[inputs["input_ids"].shape[1] :]) for row in rows]
+
+    def _drop_padding(self, tokens: list[int]) -> list[int]:
+        """Cuts an answer after its end token, where a batch fills it up to the length of the longest."""
+        end_tokens = np.ravel(self._net.generation_config.eos_token_id).tolist()
+        length = next((number for number, token in enumerate(tokens, 1) if token in end_tokens), len(tokens))
+        return tokens[:length]
 
 
 def _load_processor(folder: str) -> Any:

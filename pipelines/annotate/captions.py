@@ -17,7 +17,7 @@ from ...annotate.networks import sharing
 from ...annotate.plan import Plan
 from ...annotate.text.base import Describer, Off
 from ...annotate.text.embedding import Embedding
-from ...annotate.text.transformers import TransformersCaptioner
+from ...annotate.text.transformers import CLIPS_AT_ONCE, TransformersCaptioner
 from ...shared import config, files, shards
 from ...shared.config import Config
 from ...shared.errors import InputError
@@ -42,6 +42,8 @@ SHOWN_FAILURES = 10
 _PROCESS_BYTES = 2 << 30
 _WORKERS_PER_MODEL = 3
 """The number of workers for each shared model. They only decode frames, so a few keep it busy."""
+_WORKERS_PER_CAPTIONER = 2 * CLIPS_AT_ONCE
+"""The most workers for a captioner on a GPU: while it writes one batch, other workers prepare the next."""
 _EMBEDDING_FILE = "embedding.yaml"
 """Names the model of the embeddings that `worldreel tools embed` added, which search needs for the query."""
 
@@ -209,12 +211,15 @@ def fit_describers(worker: Worker, model: Describer, machines: list[Machine], *,
     if model.is_shareable and (model.gpus if fleet.share_networks is None else fleet.share_networks):
         networks = replace(worker, factory=f"{__name__}:load_network")
         worker = replace(worker, networks=networks, gpus=0.0, memory_bytes=_PROCESS_BYTES)
-        if not (fleet.workers or fleet.workers_per_gpu):
+        has_batches = isinstance(model, TransformersCaptioner) and model.gpus
+        if not (has_batches or fleet.workers or fleet.workers_per_gpu):
             fleet = fleet.changed(workers_per_gpu=_WORKERS_PER_MODEL)
 
     # Unlike `annotate`, these commands need no extra workers that cut videos or pack shards.
     no_assistant = replace(worker, kinds=frozenset())
-    fitted_workers = fit_workers(worker, no_assistant, fleet, machines, grows=grows)
+    fitted_workers = fit_workers(
+        worker, no_assistant, fleet, machines, grows=grows, max_group_size=_WORKERS_PER_CAPTIONER
+    )
     return [replace(fitted_worker, at_first=None) for fitted_worker in fitted_workers if fitted_worker.kinds]
 
 

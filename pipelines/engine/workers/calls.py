@@ -1,24 +1,65 @@
 """Sends inference requests from a worker to the process that hosts the shared networks, and times them.
 
-The request and its answer are written to the worker's mailbox, a file in memory that both processes have open. Only a
-small `Call` passes through the supervisors of the two processes. They admit one request at a time, and so know which
-clip caused a failure.
+The request and its answer are written to the worker's `mailbox`. Only the small messages of this module pass through
+the guards of the two processes, which so know which clip caused a failure.
 """
 
 import os
-import pickle
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from typing import Any
 
 from ....shared.process.clock import Clock
-from ..tasks import Call, Done
+from ..tasks import Failure
+from . import mailbox
 
-KEPT_BYTES = 16 << 20
-"""The memory that a mailbox keeps between calls, because writing to fresh pages takes three times as long."""
+
+@dataclass(frozen=True, kw_only=True)
+class Call:
+    """Tells the network process that a worker has written a request to its mailbox."""
+
+    mailbox: int
+    """The descriptor of the mailbox."""
+    sizes: tuple[int, ...]
+    """The bytes of each part of the request. The answer is written behind it, so that the call can be repeated."""
+    is_quick: bool = False
+    """Whether the request runs no network. It is then answered at once, even while another call computes."""
+    is_batch: bool = False
+    """Whether the request also computes for other clips, so that its failure says nothing about this one."""
+    task_began: float = 0.0
+    """When the worker's task began, by the clock of its guard. The oldest task goes first.
+
+    Serving calls in order of arrival would keep the workers in lockstep: all would wait for the networks at once, and
+    then all would compete for the CPU.
+    """
+
+
+@dataclass(frozen=True, kw_only=True)
+class Turn:
+    """Tells the guard of a network process for whom that process computes from here on."""
+
+    mailbox: int | None
+    """The mailbox of the call, or None between two calls."""
+    log_start: int = 0
+    """Where the output of this call begins in the log."""
+    held_mib: int = 0
+    """The memory that the process held before the call."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Answer:
+    """Tells a worker that the answer to its request is in its mailbox."""
+
+    mailbox: int
+    sizes: tuple[int, ...] = ()
+    """The bytes of each part of the answer."""
+    seconds: dict[str, float] = field(default_factory=dict)
+    """What `Callee` has measured for the call."""
+    failure: Failure | None = None
+    """Why the answer could not be written. Such an answer does not reach the worker."""
 
 
 class Caller:
@@ -32,42 +73,28 @@ class Caller:
         """The sums of what `Callee` measures, and of `queued`: the time in which calls waited for their turn."""
 
     def __call__(self, request: Any) -> Any:
-        """Sends an inference request to the process with the shared networks, and waits for its answer.
+        """Sends a request of `annotate.networks.sharing` to the network process, and waits for its answer.
 
         If the request fails, this method never returns, because the worker's supervisor kills the process.
         """
         with self._lock:
-            _write_message(self._mailbox, request)
+            parts = mailbox.pack(request)
+            mailbox.write(self._mailbox, parts)
+            sizes = mailbox.measure(parts)
+
             began = time.perf_counter()
-            self._pipe.send(Call(mailbox=self._mailbox))
-            seconds = self._pipe.recv().value
-            self.seconds.update(seconds, queued=time.perf_counter() - began - seconds["wall"])
-            answer = _read_message(self._mailbox)
-            os.ftruncate(self._mailbox, KEPT_BYTES)
-            return answer
+            call = Call(mailbox=self._mailbox, sizes=sizes, is_quick=request.is_quick, is_batch=request.is_batch)
+            self._pipe.send(call)
+            answer: Answer = self._pipe.recv()
+            self.seconds.update(answer.seconds, queued=time.perf_counter() - began - answer.seconds.get("wall", 0.0))
+
+            parts = mailbox.read(self._mailbox, answer.sizes, offset=sum(sizes))
+            os.ftruncate(self._mailbox, mailbox.KEPT_BYTES)
+            return mailbox.unpack(parts)
 
 
 caller: Caller | None = None
 """This worker's connection to its network process; None if it has none."""
-
-
-class Callee:
-    """Answers the workers' inference requests in the process that hosts the shared networks, and times them."""
-
-    def __init__(self) -> None:
-        self._idle_since: float | None = None
-
-    def __call__(self, host: Callable[[int, Any], Any], call: Call) -> Done:
-        """Runs a worker's inference request with `host`, and writes the answer to the file that held the request.
-
-        Returns the time that this took, and the idle time before it.
-        """
-        idle = time.perf_counter() - self._idle_since if self._idle_since else 0.0
-        clock = Clock()
-        _write_message(call.mailbox, host(call.mailbox, _read_message(call.mailbox)))
-        clock.lap("call")
-        self._idle_since = time.perf_counter()
-        return Done(value={"idle": idle} | {name: laps["call"] for name, laps in clock.seconds().items()})
 
 
 class CallerClock(Clock):
@@ -93,23 +120,11 @@ class CallerClock(Clock):
         self.wall[stage] = round(self.wall[stage] - calls["queued"], 4)
         self.cpu[stage] = round(self.cpu[stage] + calls["cpu"], 4)
         self.network_cpu[stage] = round(self.network_cpu[stage] + calls["network_cpu"], 4)
-        if calls:
+        if "wall" in calls:
             self._network_wall[stage] = round(calls["wall"], 4)
         self._total.update(calls)
         calls.clear()
 
     def seconds(self) -> dict[str, Any]:
-        waits = {"queued": round(self._total["queued"], 4), "network_idle": round(self._total["idle"], 4)}
+        waits = {name: round(self._total[name], 4) for name in ("queued", "network_idle", "network_stalled")}
         return super().seconds() | {"network_wall": self._network_wall} | waits
-
-
-def _write_message(mailbox: int, message: Any) -> None:
-    with open(mailbox, "wb", closefd=False) as file:
-        file.seek(0)
-        pickle.dump(message, file, protocol=5)  # it writes arrays without copying them first
-
-
-def _read_message(mailbox: int) -> Any:
-    with open(mailbox, "rb", closefd=False) as file:
-        file.seek(0)
-        return pickle.load(file)

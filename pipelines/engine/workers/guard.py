@@ -4,15 +4,14 @@ It gives the process one task at a time, so that a death has one cause, and limi
 parent of its process, because only a parent learns which signal ended a process, and can kill it while it holds the
 interpreter lock.
 
-A network process has a guard too, which gives it one call at a time. Its failure in a call is a failure of the caller's
-task.
+A network process has a guard too, which gives it the calls of all its workers. The process says which call it
+computes, and its failure in that call is a failure of the caller's task (see `call_queue`).
 """
 
 import contextlib
 import dataclasses
 import mmap
 import os
-import queue
 import re
 import signal
 import socket
@@ -20,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from multiprocessing import connection
 from typing import Any
 
@@ -28,7 +27,9 @@ from ....shared import files
 from ....shared.files import url_secrets
 from ....shared.process import heartbeat, system
 from ....shared.process.limits import memory_gib
-from ..tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
+from ..tasks import LOG_BYTES, TIME_LIMITS, Done, Failure, Outcome, Task, Worker
+from .call_queue import Attempt, CallQueue, QueuedCall
+from .calls import Answer, Call, Turn
 
 _MODULE_LIST = re.compile(rb"^Extension modules: .*", re.MULTILINE)
 """The line with which Python ends its report of a crash. It can be longer than the log that is kept."""
@@ -45,32 +46,34 @@ largest process, which may be one of many that fill the memory together."""
 _CLOSING = Failure(kind="killed", message="the command ends")
 
 
-@dataclasses.dataclass
-class _Attempt:
-    """Tracks the time that one task, or the loading of a worker's models, has used, in order to enforce its timeout."""
+class _Watch:
+    """Counts the time of an attempt while one process works on it, by the signs that this process gives."""
 
-    name: str
-    timeout_s: float
-    option: str
-    """The option of `fleet` that sets the timeout."""
-    worked_s: float = 0.0
-    """Seconds of work since the last progress, without the waits for storage and in the network process's queue."""
-    num_calls: int = 0
-    began: float = dataclasses.field(default_factory=time.monotonic)
+    def __init__(self, attempt: Attempt, signs: mmap.mmap) -> None:
+        self.attempt = attempt
+        self.waited_s = 0.0
+        """For how long the process has been waiting for storage, which has a limit of its own."""
+        self.oom_kills_before = system.count_oom_kills()
+        self._signs = signs
+        self._last_heartbeat = signs[heartbeat.MOVES]
+        self._counted_until = time.monotonic()
 
+    def skip(self) -> float:
+        """Leaves the time since the last count uncounted, and returns it."""
+        before, self._counted_until = self._counted_until, time.monotonic()
+        return self._counted_until - before
 
-@dataclasses.dataclass(order=True)
-class _QueuedCall:
-    """A worker's inference request in the priority queue of the shared model server. The oldest task goes first.
-
-    Serving requests in order of arrival would keep the workers in lockstep: all would wait for the server at once, and
-    then all would compete for the CPU.
-    """
-
-    began: float
-    call: Call = dataclasses.field(compare=False)
-    attempt: _Attempt = dataclasses.field(compare=False)
-    outcome: Future[Outcome] = dataclasses.field(compare=False, default_factory=Future)
+    def count(self) -> None:
+        """Counts the time since the last count. Waiting for storage is no work, and progress restarts the timeout."""
+        seconds = self.skip()
+        if self._signs[heartbeat.WAITS]:
+            self.waited_s += seconds
+        else:
+            self.attempt.worked_s += seconds
+            self.waited_s = 0.0
+        if self._signs[heartbeat.MOVES] != self._last_heartbeat:
+            self.attempt.worked_s = 0.0
+            self._last_heartbeat = self._signs[heartbeat.MOVES]
 
 
 class Guard:
@@ -97,7 +100,11 @@ class Guard:
         if networks is not None:
             self._mailboxes.append(system.anonymous_file())
             networks._mailboxes.append(self._mailboxes[0])
-        self._waiting = queue.PriorityQueue[_QueuedCall]()
+            networks._calls = networks._calls or CallQueue()
+        self._calls: CallQueue | None = None
+        """The calls of the workers that this guard's process serves, if it is a network process."""
+        self._turn: _Watch | None = None
+        """The watch over the call that the network process computes, or over the time since its last message."""
 
         self._process: subprocess.Popen[bytes] | None = None
         self._loaded = worker
@@ -127,7 +134,7 @@ class Guard:
         if self._process is None:
             self._spawn()
         self._loaded = worker
-        outcome = self._send_and_wait(worker, _Attempt("loading", worker.limits.start_timeout_s, "start_timeout_s"))
+        outcome = self._send_and_wait(worker, Attempt("loading", worker.limits.start_timeout_s, "start_timeout_s"))
         if isinstance(outcome, Done):
             return dataclasses.replace(outcome, value=describe_machine())
         self._kill()
@@ -148,7 +155,7 @@ class Guard:
 
         self._num_tasks += 1
         began = time.monotonic()
-        outcome = self._send_and_wait(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
+        outcome = self._send_and_wait(task, Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
         if isinstance(outcome, Failure) and outcome.unloaded_stages:
             self._add_stages(outcome.unloaded_stages)
             return self.run(task)
@@ -170,39 +177,95 @@ class Guard:
         if self._networks is not None:
             self._networks.thread.submit(self._networks._add_stages, names).result()
 
-    def _wait_for_turn(self, call: Call, attempt: _Attempt) -> Outcome:
-        """Runs a call in this network process when its turn comes. Any thread may use this."""
-        waiting = _QueuedCall(attempt.began, call, attempt)
-        self._waiting.put(waiting)
-        self.thread.submit(self._serve_oldest)
-        return waiting.outcome.result()
+    def _wait_for_answer(self, call: Call, attempt: Attempt) -> Answer | Failure:
+        """Has this network process run a call when its turn comes. Any thread may use this."""
+        assert self._calls is not None
+        queued = self._calls.add(call, attempt)
+        self.thread.submit(self._serve, self._calls, queued)
+        return queued.outcome.result()
 
-    def _serve_oldest(self) -> None:
-        oldest = self._waiting.get()
+    def _serve(self, calls: CallQueue, until: QueuedCall) -> None:
+        """Supervises the network process and all of its calls, until this one has its outcome."""
         try:
-            oldest.outcome.set_result(self._serve(oldest.call, oldest.attempt))
+            while not until.outcome.done():
+                if self.closing:
+                    calls.fail_all(_CLOSING)
+                    return
+                self._send_calls(calls)
+                if calls.list_sent() and (failure := self._receive_answers(calls)):
+                    calls.blame(failure)
         except Exception as error:
-            oldest.outcome.set_exception(error)
+            self._kill()
+            calls.abort(error)
 
-    def _serve(self, call: Call, attempt: _Attempt) -> Outcome:
-        """Runs one inference request on the model server, the subprocess that holds the networks for several workers.
+    def _send_calls(self, calls: CallQueue) -> None:
+        """Sends the new calls to the network process, and those of a lost process to its successor.
 
-        The server is restarted first if it has died, uses too much memory, or has served `fleet.recycle_after` tasks.
+        The process is replaced first if it has died, uses too much memory, or has served `fleet.recycle_after` tasks.
+        In the last case, new tasks wait until it has answered the calls that it has.
         """
-        if self.closing:
-            return _CLOSING
+        if self._process is None:
+            calls.take_back()
+        for queued in calls.list_unsent():
+            is_new_task = queued.attempt.num_calls == 0
+            needs_recycling = is_new_task and self._num_tasks >= self._worker.limits.recycle_after
+            if not calls.list_sent():
+                self._turn = None
+                if (needs_recycling or not self._is_healthy()) and isinstance(outcome := self.start(), Failure):
+                    calls.finish(queued.call.mailbox, outcome)
+                    return
+            elif needs_recycling:
+                continue
 
-        is_new_task = attempt.num_calls == 0
-        needs_recycling = is_new_task and self._num_tasks >= self._worker.limits.recycle_after
-        is_healthy = self._process is not None and self._process.poll() is None and self._used_mib() <= self._max_mib
-        if needs_recycling or not is_healthy:
-            outcome = self.start()
-            if not isinstance(outcome, Done):
-                return outcome
+            self._num_tasks += is_new_task
+            queued.attempt.num_calls += 1
+            queued.is_sent = True
+            with contextlib.suppress(OSError):  # the last messages of a dead process say whose turn it was
+                self._pipe.send(queued.call)
 
-        self._num_tasks += is_new_task
-        attempt.num_calls += 1
-        return self._send_and_wait(call, attempt)
+    def _is_healthy(self) -> bool:
+        return self._process is not None and self._process.poll() is None and self._used_mib() <= self._max_mib
+
+    def _receive_answers(self, calls: CallQueue) -> Failure | None:
+        """Waits briefly for the network process's messages, and enforces the limits of the call that it computes.
+
+        Returns a failure if the process is lost.
+        """
+        turn = self._watch_turn(calls)
+        connection.wait([self._pipe, calls.doorbell], _POLL_S)
+        turn.count()
+
+        try:
+            while self._pipe.poll():
+                if failure := self._handle(self._pipe.recv(), calls):
+                    self._kill()
+                    return failure
+                turn = self._watch_turn(calls)
+        except (EOFError, OSError):
+            return self._explain_death(turn)
+        return self._check_limits(turn)
+
+    def _watch_turn(self, calls: CallQueue) -> _Watch:
+        if self._turn is None:
+            between_calls = Attempt("the network process", self._worker.limits.clip_timeout_s, "clip_timeout_s")
+            self._turn = _Watch(calls.running.attempt if calls.running else between_calls, self._signs)
+        return self._turn
+
+    def _handle(self, message: Turn | Answer | Failure, calls: CallQueue) -> Failure | None:
+        """Acts on one message of the network process. Returns a failure if the process must be replaced."""
+        match message:
+            case Failure():
+                return message
+            case Answer():
+                calls.finish(message.mailbox, message.failure or message)
+            case Turn() if message.held_mib > self._max_mib:  # this call has not begun, and is not to blame
+                return Failure(kind="killed", message=f"the network process kept {message.held_mib} MiB of memory")
+            case Turn():
+                calls.begin_turn(message.mailbox)
+                self._log_start = message.log_start
+        if isinstance(message, Turn) or calls.running is None:
+            self._turn = None
+        return None
 
     def close(self) -> None:
         """Kills the supervised process, and closes the files that it shared with this one."""
@@ -210,6 +273,8 @@ class Guard:
         self._kill()
         if self._networks is not None:
             os.close(self._mailboxes[0])
+        if self._calls is not None:
+            self._calls.close()
         self._signs.close()
         self._shared_file.close()
         self._log.close()
@@ -234,7 +299,7 @@ class Guard:
         worker_end.close()
         self._num_tasks = self._held_mib = 0
 
-    def _send_and_wait(self, message: Worker | Task | Call, attempt: _Attempt) -> Outcome:
+    def _send_and_wait(self, message: Worker | Task, attempt: Attempt) -> Outcome:
         """Sends a message to the worker process and waits for its answer, while enforcing the time and memory limits.
 
         Meanwhile, it forwards the worker's inference requests to the process with the shared networks. Returns a
@@ -242,45 +307,31 @@ class Guard:
         """
         self._log_start = self._log.seek(0, os.SEEK_END)
         self._signs[heartbeat.WAITS] = 0
-        oom_kills = system.count_oom_kills()
-        waited_s = 0.0
-        last_heartbeat = self._signs[heartbeat.MOVES]
+        watch = _Watch(attempt, self._signs)
 
         try:
             self._pipe.send(message)
             while not self.closing:
-                began = time.monotonic()
                 answer = self._pipe.recv() if self._pipe.poll(_POLL_S) else None
-                seconds = time.monotonic() - began
-
-                # Waiting for storage does not count as work, and any progress restarts the timeout.
-                if self._signs[heartbeat.WAITS]:
-                    waited_s += seconds
-                else:
-                    attempt.worked_s += seconds
-                    waited_s = 0.0
-                if self._signs[heartbeat.MOVES] != last_heartbeat:
-                    attempt.worked_s = 0.0
-                    last_heartbeat = self._signs[heartbeat.MOVES]
+                watch.count()
 
                 if isinstance(answer, Failure) and answer.is_fatal:
                     self._kill()
                 if isinstance(answer, Done | Failure):
                     return answer
-                failure = self._check_limits(attempt, waited_s)
+                failure = self._check_limits(watch)
                 if failure is None and answer is not None:
                     failure = self._forward(answer, attempt)
+                    watch.skip()  # the guard of the network process has counted the time of its turn
                 if failure is not None:
                     return failure
             return _CLOSING
         except (EOFError, OSError):  # the pipe closes when the process ends
-            return self._explain_death(attempt.name, oom_kills)
+            return self._explain_death(watch)
 
-    def _check_limits(self, attempt: _Attempt, waited_s: float) -> Failure | None:
-        """Kills the worker process and returns a failure if it has exceeded its memory or time limit.
-
-        `waited_s` is the time for which it has been waiting for storage, which has a limit of its own.
-        """
+    def _check_limits(self, watch: _Watch) -> Failure | None:
+        """Kills the worker process and returns a failure if it has exceeded its memory or time limit."""
+        attempt = watch.attempt
         self._held_mib = self._used_mib()
         if self._held_mib > self._max_mib:
             self._kill()
@@ -292,26 +343,27 @@ class Guard:
             self._kill_with_stack()
             reason = f"{attempt.name} made no progress for {attempt.timeout_s:g} s (fleet.{attempt.option})"
             return Failure(kind="timeout", message=reason, log=self._read_log())
-        if waited_s > _STORAGE_TIMEOUT_S:
+        if watch.waited_s > _STORAGE_TIMEOUT_S:
             self._kill()
-            return Failure(kind="storage", message=f"{attempt.name}: storage did not answer for {waited_s:.0f} s")
+            return Failure(kind="storage", message=f"{attempt.name}: storage did not answer for {watch.waited_s:.0f} s")
         return None
 
-    def _forward(self, call: Call, attempt: _Attempt) -> Failure | None:
+    def _forward(self, call: Call, attempt: Attempt) -> Failure | None:
         """Has the process with the shared networks run an inference request, and tells the worker when it is done.
 
         If the request fails, the worker is killed, so that no labeling stage can ignore the failure.
         """
         assert self._networks is not None
-        outcome = self._networks._wait_for_turn(call, attempt)
+        outcome = self._networks._wait_for_answer(call, attempt)
         if isinstance(outcome, Failure):
             self._kill()
             return outcome
         self._pipe.send(outcome)
         return None
 
-    def _explain_death(self, name: str, oom_kills_before: int) -> Outcome:
+    def _explain_death(self, watch: _Watch) -> Failure:
         """Finds out whether a dead worker process ran out of memory, was killed from outside, or crashed."""
+        name = watch.attempt.name
         process = self._process
         assert process is not None
         with contextlib.suppress(subprocess.TimeoutExpired):  # the pipe closes a moment before the process is gone
@@ -319,7 +371,7 @@ class Guard:
         self._kill()
 
         status = process.returncode
-        if status == -signal.SIGKILL and system.count_oom_kills() > oom_kills_before:
+        if status == -signal.SIGKILL and system.count_oom_kills() > watch.oom_kills_before:
             filled_memory = self._held_mib > _BLAMED_MEMORY_SHARE * memory_gib() * 1024
             reason = f"{name} was killed by the system, which had no memory left; it held {self._held_mib} MiB"
             return Failure(

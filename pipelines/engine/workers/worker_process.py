@@ -16,8 +16,9 @@ from typing import Any
 
 from ....shared.files import buckets
 from ....shared.process import heap, heartbeat, system
-from ..tasks import Call, Done, Outcome, StagesNotLoaded, Task, Worker
+from ..tasks import Done, Outcome, StagesNotLoaded, Task, Worker
 from . import calls, failures
+from .callee import Callee
 
 _IDLE_S = 2.0
 """The idle time, in seconds, after which the process gives its free memory back to the system."""
@@ -26,23 +27,26 @@ _IDLE_S = 2.0
 def main(pipe: connection.Connection) -> None:
     """Runs the loop of a worker process: answers its supervisor's messages until the pipe closes.
 
-    A message asks it to load a worker's models, to run a task, or to run a shared network for another worker.
+    A message asks it to load a worker's models, or to run a task. A network process gets calls instead of tasks.
     """
     worker: Any = None
-    answer_call = calls.Callee()
     with contextlib.suppress(EOFError):
         while True:
             if not pipe.poll(_IDLE_S):
                 heap.release()
             message = pipe.recv()
+            if isinstance(message, calls.Call):
+                Callee(pipe, worker, _IDLE_S).serve(message)
+                return
+
             num_modules = len(sys.modules)
             if isinstance(message, Worker):
                 with heap.freeze_after_loading():
                     worker, outcome = load(message)
             else:
                 try:
-                    outcome = answer_call(worker, message) if isinstance(message, Call) else attempt(worker, message)
-                except Exception as error:  # both raise only if this process cannot continue
+                    outcome = attempt(worker, message)
+                except Exception as error:  # it raises only if this process cannot continue
                     outcome = failures.explain(error, is_fatal=True)
             pipe.send(outcome)
             if isinstance(message, Task):

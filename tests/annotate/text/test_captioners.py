@@ -2,16 +2,24 @@
 
 import json
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
+import torch
 
 from tests.support import labeling, retry_clock, scene
 from tests.support.networks.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
+from worldreel.annotate import two_steps
+from worldreel.annotate.networks import sharing
+from worldreel.annotate.networks.clip_batches import Batched
+from worldreel.annotate.text import transformers as captioning
 from worldreel.annotate.text.transformers import TransformersCaptioner
 from worldreel.pipelines.recipes import annotate_recipe
 from worldreel.shared.errors import InputError
+from worldreel.shared.process.clock import Clock
 
 FRAMES = np.full((2, 32, 48, 3), 100, np.uint8)
 
@@ -163,3 +171,69 @@ def test_local_captioner_returns_only_the_generated_text_without_the_prompt(tmp_
     assert 1 <= len(labels["caption"].split()) <= 4
     assert set(labels["caption"].replace(".", " ").split()) <= set(WORDS)
     assert labels["caption_source"] == f"{tmp_path} (licence: unknown)"
+
+
+@pytest.mark.parametrize("family", ["smolvlm", "llava"])
+@pytest.mark.parametrize(
+    ("clips_at_once", "fitting", "expected_sizes"), [(None, 8, [1] * 8), (8, 8, [6, 2]), (8, 3, [3, 3, 2])]
+)
+def test_captions_of_a_batch_equal_those_of_each_clip_alone(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    family: str,
+    clips_at_once: int | None,
+    fitting: int,
+    expected_sizes: list[int],
+) -> None:
+    """Two of the clips have fewer frames. The device has memory for `fitting` clips, and a CPU makes no batches."""
+    save_captioner(tmp_path, family)
+    load_pretrained = captioning.load_pretrained
+    sizes = []
+
+    def load_lively_model(*arguments: Any, **options: Any) -> Any:
+        """Enlarges the weights, so that the answers depend on the frames, and makes one word end an answer."""
+        net = load_pretrained(*arguments, **options)
+        for weight in net.parameters():
+            weight.data *= 30 if weight.ndim > 1 else 1
+        net.generation_config.update(eos_token_id=len(WORDS) - (2 if family == "smolvlm" else 1), pad_token_id=1)
+        generate = net.generate
+
+        def generate_in_little_memory(**inputs: Any) -> Any:
+            if len(inputs["input_ids"]) > fitting:
+                raise torch.OutOfMemoryError
+            sizes.append(len(inputs["input_ids"]))
+            return generate(**inputs)
+
+        net.generate = generate_in_little_memory
+        return net
+
+    monkeypatch.setattr(captioning, "load_pretrained", load_lively_model)
+    if clips_at_once:
+        monkeypatch.setattr(captioning, "Batched", lambda run, _: Batched(run, clips_at_once))
+    captioner = TransformersCaptioner(model=str(tmp_path), prompt="a dog", max_tokens=6)
+    colors = np.random.default_rng(0).integers(0, 256, (8, 2, 1, 1, 3), np.uint8)
+    clips = [np.tile(color[: 1 if number in (1, 4) else 2], (1, 32, 48, 1)) for number, color in enumerate(colors)]
+
+    host = sharing.Host()
+    with sharing.loading_through(host):
+        alone = list(map(captioner.load_answer(), clips))
+    sizes.clear()
+    collectors = []
+    for worker, frames in enumerate(clips):
+        with sharing.loading_through(sharing.Client(partial(host, worker))):
+            collectors.append(two_steps.begin(captioner.load_answer(), frames))
+
+    assert [collect() for collect in collectors] == alone
+    assert sizes == expected_sizes
+    assert len(set(alone)) >= 3
+    assert {is_cut_off for _, is_cut_off in alone} == {True, False}
+
+
+def test_caption_is_asked_for_before_the_first_stage_and_collected_after_the_last(server: ChatServer) -> None:
+    runner = labeling.runner(*server.options)
+    clock = Clock()
+    labeled = runner(labeling.bare(scene.tiny()).with_(caption=""), clock)
+
+    first, *_, last = clock.wall
+    assert (first, last) == ("caption_request", "caption")
+    assert list(labeled.provenance) == [stage.name for stage in runner.plan.stages if stage.name in clock.wall]

@@ -13,6 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import psutil
 import pytest
 
 from tests.support import scene
@@ -51,14 +52,23 @@ def _has_ended(pid: int) -> bool:
         return True
 
 
-def _queue_behind(pool: LocalPool, key: str, folder: Path) -> tuple[Future[Outcome], Future[Outcome]]:
+def _count_calls(pool: LocalPool) -> int:
+    """Counts the calls that the network process has been given and has not answered."""
+    calls = pool._network_guards[0]._calls
+    assert calls is not None
+    return len(calls.list_sent())
+
+
+def _queue_behind(
+    pool: LocalPool, key: str, folder: Path, ballast_mib: int = 0
+) -> tuple[Future[Outcome], Future[Outcome]]:
     """Pauses the task `key` inside the shared networks, queues another task behind it, and returns both futures."""
-    neighbor = pool.submit(1, task("neighbor", between=folder))
+    neighbor = pool.submit(1, task("neighbor", between=folder, ballast_mib=ballast_mib))
     wait_for((folder / "in_worker").exists)
     first = pool.submit(0, task(key, inside=folder))
     wait_for((folder / "in_network").exists)
     (folder / "in_worker.go").touch()
-    wait_for(pool._network_guards[0]._waiting.qsize)
+    wait_for(lambda: _count_calls(pool) == 2)
     return first, neighbor
 
 
@@ -106,6 +116,75 @@ def test_hang_in_a_shared_model_times_out_its_own_clip_but_not_a_queued_clip(
 
 
 @pytest.mark.slow
+def test_next_request_is_read_while_a_call_computes_and_survives_its_crash(pool: LocalPool, tmp_path: Path) -> None:
+    networks = psutil.Process(_value(pool.submit(0, task("fine")))["network_pid"])
+    bytes_before = networks.io_counters().read_chars
+    culprit, neighbor = _queue_behind(pool, "segv_a", tmp_path, ballast_mib=20)
+    wait_for(lambda: networks.io_counters().read_chars > bytes_before + (20 << 20))
+    (tmp_path / "in_network.go").touch()
+
+    assert _failure(culprit).kind == "crash"
+    assert _value(neighbor)["key"] == "neighbor"
+
+
+@pytest.mark.slow
+def test_large_request_is_read_only_in_its_own_turn(pool: LocalPool, tmp_path: Path) -> None:
+    """Its memory must not count against the clip that computes."""
+    first, large = _queue_behind(pool, "work", tmp_path, ballast_mib=520)  # more than the process may hold
+    (tmp_path / "in_network.go").touch()
+
+    assert _value(first)["key"] == "work"
+    large.result()  # it may end before the guard looks
+
+
+@pytest.mark.slow
+def test_next_call_computes_while_an_answer_is_written_which_survives_its_crash(
+    pool: LocalPool, tmp_path: Path
+) -> None:
+    written = pool.submit(0, task("written", writing=tmp_path))
+    wait_for((tmp_path / "in_writer").exists)
+
+    assert _failure(pool.submit(1, task("segv_a"))).kind == "crash"
+    assert _value(written)["key"] == "written"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("signal_number", [signal.SIGSTOP, signal.SIGKILL])
+def test_worker_that_stalls_or_dies_during_its_call_does_not_block_the_others(
+    pool: LocalPool, tmp_path: Path, signal_number: int
+) -> None:
+    pid = _value(pool.submit(0, task("fine")))["pid"]
+    victim, neighbor = _queue_behind(pool, "victim", tmp_path)
+    os.kill(pid, signal_number)
+    (tmp_path / "in_network.go").touch()
+
+    assert _value(neighbor)["network_pid"] == int((tmp_path / "in_network").read_text())
+    if signal_number == signal.SIGSTOP:
+        os.kill(pid, signal.SIGKILL)
+    assert _failure(victim).kind == "killed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("caption", "kind"), [("fine", None), ("segv_a", "crash"), ("memory_a", "out of memory"), ("raise_a", "exception")]
+)
+def test_batch_serves_two_clips_and_its_failure_costs_only_the_one_that_caused_it(
+    pool: LocalPool, tmp_path: Path, caption: str, kind: str | None
+) -> None:
+    """The innocent clip is the one that asks for the batch."""
+    passenger = pool.submit(0, task("passenger", caption=caption, between=tmp_path))
+    wait_for((tmp_path / "in_worker").exists)
+    innocent = _value(pool.submit(1, task("innocent", caption="mine")))
+    (tmp_path / "in_worker.go").touch()
+
+    assert innocent["caption"] == ("mine", 1 if kind else 2)
+    if kind:
+        assert _failure(passenger).kind == kind
+    else:
+        assert _value(passenger)["caption"] == (caption, 2)
+
+
+@pytest.mark.slow
 def test_clip_timings_count_their_own_shared_model_calls_and_report_queuing_separately(
     pool: LocalPool, tmp_path: Path
 ) -> None:
@@ -118,6 +197,7 @@ def test_clip_timings_count_their_own_shared_model_calls_and_report_queuing_sepa
     assert worked["cpu"]["model"] >= worked["network_cpu"]["model"] >= 0.2 > waited["cpu"]["model"]
     assert worked["wall"]["model"] >= worked["network_wall"]["model"] >= 0.2
     assert waited["queued"] >= 0.2
+    assert waited["network_idle"] >= waited["network_stalled"] > 0
 
 
 @pytest.mark.slow
@@ -134,7 +214,7 @@ def test_shared_model_serves_the_oldest_clip_first_regardless_of_request_order(t
         wait_for((blocker / "in_network").exists)
         for count, folder in enumerate((young, old), 1):
             (folder / "in_worker.go").touch()
-            wait_for(lambda count=count: pool._network_guards[0]._waiting.qsize() == count)
+            wait_for(lambda count=count: _count_calls(pool) == count + 1)
 
         (blocker / "in_network.go").touch()
         wait_for(lambda: (old / "in_network").exists() or (young / "in_network").exists())

@@ -10,11 +10,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from tests.support.workers.wild import misbehave
 from worldreel.annotate.networks import sharing
+from worldreel.annotate.networks.clip_batches import Batched
 from worldreel.pipelines.engine.config import Fleet
 from worldreel.pipelines.engine.tasks import Task, Worker
-from worldreel.pipelines.engine.workers import calls
+from worldreel.pipelines.engine.workers import calls, mailbox
 from worldreel.shared.errors import InputError
 from worldreel.shared.process import heartbeat
 from worldreel.shared.process.clock import in_network
@@ -33,16 +36,18 @@ def meet(folder: str, name: str) -> None:
 
 
 @sharing.shareable
-def load_model() -> Callable[[str], Callable[[str], tuple[str, int]]]:
+def load_model() -> Callable[[str], Callable[..., tuple[str, int]]]:
     """Returns a fake model that, like SAM, embeds an input and returns a function for querying it.
 
     The input is a task's key, which may name a fault for the query to simulate.
     """
 
-    def embed(key: str) -> Callable[[str], tuple[str, int]]:
-        def ask(folder: str) -> tuple[str, int]:
+    def embed(key: str) -> Callable[..., tuple[str, int]]:
+        def ask(folder: str, ballast: np.ndarray, writing: str) -> tuple[str, int]:
             if folder:
                 meet(folder, "in_network")
+            if writing and not Path(writing, "in_writer").exists():
+                _pause_next_write(writing)
             misbehave(Path(key))
             if key == "kernel":  # CUDA reports the error of a kernel only at the next synchronization
                 sharing._check_gpu = lambda: misbehave(Path("device"))
@@ -57,12 +62,36 @@ def load_model() -> Callable[[str], Callable[[str], tuple[str, int]]]:
     return embed
 
 
+def _pause_next_write(folder: str) -> None:
+    write = mailbox.write
+
+    def pause(*arguments: Any, **options: Any) -> None:
+        mailbox.write = write
+        meet(folder, "in_writer")
+        write(*arguments, **options)
+
+    mailbox.write = pause
+
+
+@sharing.shareable
+def load_batched() -> Batched:
+    """Returns a fake captioner, which simulates the faults that its inputs name, and answers with the batch's size."""
+
+    def run(keys: list[str]) -> list[tuple[str, int]]:
+        for key in keys:
+            misbehave(Path(key))
+        return [(key, len(keys)) for key in keys]
+
+    return Batched(run, size=8)
+
+
 def load_networks(unless: str = "") -> sharing.Host:
     if unless and Path(unless).exists():
         raise InputError("the GPU is gone")
     host = sharing.Host()
     with sharing.loading_through(host):
         load_model()
+        load_batched()
     return host
 
 
@@ -70,7 +99,8 @@ class Asking:
     """A test worker that makes two calls to a model in a shared process, and reports the process IDs and timings.
 
     A task's arguments `between` and `inside` name folders in which the worker waits for the test's signal: between the
-    two calls, or during the second.
+    two calls, or during the second. With `writing`, the second answer waits there to be written. The second request has
+    `ballast_mib` of extra data. A task with a `caption` asks the batched model for it before both calls.
     """
 
     def __init__(self) -> None:
@@ -78,17 +108,22 @@ class Asking:
         self._caller = calls.caller
         with sharing.loading_through(sharing.Client(calls.caller)):
             self._embed = load_model()
+            self._batched = load_batched()
 
     def __call__(self, task: Task) -> dict[str, Any]:
         """Calls the shared model twice, to embed and to query, and returns both process IDs and the timings."""
         heartbeat.report_stage(task.key)
         clock = calls.CallerClock(self._caller)
+        caption = task.arguments.get("caption")
+        collect = sharing.ask_early(self._batched, caption) if caption else lambda: None
         ask = self._embed(task.key)
         if folder := task.arguments.get("between"):
             meet(folder, "in_worker")
-        key, network_pid = ask(task.arguments.get("inside", ""))
+        ballast = np.zeros(int(task.arguments.get("ballast_mib", 0)) << 20, np.uint8)
+        key, network_pid = ask(task.arguments.get("inside", ""), ballast, task.arguments.get("writing", ""))
+        result = {"key": key, "network_pid": network_pid, "pid": os.getpid(), "caption": collect()}
         clock.lap("model")
-        return {"key": key, "network_pid": network_pid, "pid": os.getpid()} | clock.seconds()
+        return result | clock.seconds()
 
 
 def group(size: int, *, unless: str = "", **limits: Any) -> list[Worker]:
@@ -104,6 +139,6 @@ def group(size: int, *, unless: str = "", **limits: Any) -> list[Worker]:
     return [replace(worker, networks=networks)] * size
 
 
-def task(key: str, **folders: Path) -> Task:
-    arguments = {name: str(folder) for name, folder in folders.items()}
+def task(key: str, **values: Path | str | int) -> Task:
+    arguments = {name: str(value) for name, value in values.items()}
     return Task(kind="annotate", key=key, batch="run-000000", arguments=arguments, timeout_s=1000.0)
