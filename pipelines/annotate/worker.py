@@ -246,13 +246,14 @@ class TaskRunner:
         self._clip_source = functools.cache(functools.partial(create_clip_source, recipe=self._recipe))
         self._importer = LabelImporter(self._recipe.source, can_refine_cameras=self._recipe.plan.can_refine_cameras)
         self._exported_times = ExportedTimes(self._recipe.source)
-        self._labeler = self._load(threads, skipped_stages, copies_per_gpu) if annotates else None
+        self._copies_per_gpu = copies_per_gpu
+        self._labeler = self._load(threads, skipped_stages) if annotates else None
 
-    def _load(self, threads: int, skipped_stages: tuple[str, ...], copies_per_gpu: int) -> "Labeler":
+    def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labeler":
         from .labeler import Labeler  # not at the top: it imports torch
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
-            labeler = Labeler(self._recipe, threads, skipped_stages, copies_per_gpu)
+            labeler = Labeler(self._recipe, threads, skipped_stages, self._copies_per_gpu)
         labeler.check_time_limits()
         labeler.trial()
         return labeler
