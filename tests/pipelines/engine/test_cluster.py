@@ -110,6 +110,7 @@ def test_annotate_works_through_a_remote_ray_client_with_input_and_output_in_a_b
     def start_pool() -> RayPool:
         pool = RayPool(cluster[1], [quick.quick_worker(recipe)])
         pool.keys = keys.for_storage(bucket)
+        assert pool.machines() != [node["Resources"] for node in pool._ray.nodes()], "the machine reports its memory"
         return pool
 
     summary = annotation.annotate(f"{bucket}/in", f"{bucket}/out", recipe, address=cluster[1], start_pool=start_pool)
