@@ -2,13 +2,12 @@
 
 memory  The peak of each network's work, counted on tensors without values. The workspaces of CUDA's libraries are
         missing.
-host    The CPU seconds of the network process for one clip of `open`, on the simulated GPU: copying, pickling,
+host    The CPU seconds of the thread that runs the networks, for one clip of `open` on the simulated GPU: pickling,
         preparing and solving. The networks return fixed answers, and operators on the device are not counted. There is
         no captioner. Transfers are copies between host and device, most of which a real GPU makes by itself.
 """
 
 import argparse
-import os
 import sys
 import tempfile
 import time
@@ -31,11 +30,10 @@ from worldreel.annotate.flow import stage as flow_stage
 from worldreel.annotate.instances import detector, segmenter
 from worldreel.annotate.networks import geometry_crafter as gc
 from worldreel.annotate.networks import moge, moge2, sam2, sea_raft, sharing
-from worldreel.pipelines.engine.tasks import Call
-from worldreel.pipelines.engine.workers import calls
+from worldreel.pipelines.engine.workers import mailbox
 from worldreel.pipelines.recipes import ANNOTATE
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.process import heap, system
+from worldreel.shared.process import heap
 from worldreel.train.step.costs.activations import Peak
 
 FRAMES, HEIGHT, WIDTH = 49, 480, 720
@@ -147,8 +145,6 @@ def host() -> None:
     patch = pytest.MonkeyPatch()
     seconds = Counter()
     network_host = sharing.Host()
-    callee = calls.Callee()
-    mailbox = system.anonymous_file()
 
     def load():
         return (
@@ -160,14 +156,14 @@ def host() -> None:
 
     def send(request):
         """Passes a request to the networks as a worker would, adds up its CPU time, and returns the response."""
-        calls._write_message(mailbox, request)
+        parts = mailbox.pack(request)
         with _DeviceSeconds() as device:
-            spent = callee(network_host, Call(mailbox=mailbox)).value["cpu"]
+            began = time.process_time()
+            parts = mailbox.pack(network_host(0, mailbox.unpack(parts)))
+            spent = time.process_time() - began
         seconds[request.model.split(".")[2]] += spent - device.operators - device.transfers
         seconds["transfers"] += device.transfers
-        answer = calls._read_message(mailbox)
-        os.ftruncate(mailbox, calls.KEPT_BYTES)
-        return answer
+        return mailbox.unpack(parts)
 
     with tempfile.TemporaryDirectory() as folder:
         tiny_networks.install(recipe, Path(folder), patch)
