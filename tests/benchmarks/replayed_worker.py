@@ -21,7 +21,7 @@ FOLDER, SECONDS, CLIPS = "SIMULATION_FOLDER", "SIMULATION_WORKER_SECONDS", "SIMU
 
 
 class ReplayedWorker(worker.TaskRunner):
-    def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> Any:
+    def _load(self, *_: Any) -> Any:
         return _Replay(Path(os.environ[FOLDER]), float(os.environ[SECONDS]), int(os.environ[CLIPS]))
 
 
