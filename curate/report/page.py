@@ -1,4 +1,4 @@
-"""The page that explains a selection: a gallery to review, the statistics, and every score with its thresholds."""
+"""The page that explains a selection: clips to review, the statistics, and every score with its thresholds."""
 
 import copy
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,8 +10,9 @@ from markupsafe import Markup
 from ...shared import files, privacy, scale
 from ...shared.process import terminal
 from ..config import CurateRecipe
+from ..verdicts import reviews
 from ..verdicts.explain import complaint
-from ..verdicts.reviews import MARKS
+from . import filters, strips
 from .clip_page import pages
 from .gallery import Card
 from .histograms import Histogram
@@ -54,7 +55,7 @@ def page(
         summary: The statistics of the selection.
         recipe: The options with which the clips were selected.
         histograms: The distributions of the scores.
-        cards: The clips of the gallery.
+        cards: The clips to list.
         facts: Further figures for the top of the page, as pairs of value and caption.
     """
     summary = anonymize_summary(summary)
@@ -62,10 +63,11 @@ def page(
     duration, unit = summary.kept_duration
     dropped = ("Why clips are not kept", "A clip can count for several reasons.", _build_reason_bars(summary, "fail"))
     flagged = ("Why clips are flagged", _FLAGGED[recipe.keep], _build_reason_bars(summary, "flag"))
+    stored_reviews = reviews.for_page(out, [card.clip_id for card in cards])
     return pages.get_template("report.html").render(
         out=privacy.public_name(files.absolute(out)).rpartition("/")[2],
         facts=[
-            (f"{summary.found:,}", "clips found"),
+            (f"{summary.found:,}", "clip found" if summary.found == 1 else "clips found"),
             (f"{annotated:,}", "labeled"),
             (f"{summary.kept:,}", "kept"),
             (duration, f"{unit} kept"),
@@ -73,18 +75,25 @@ def page(
             *([(f"{len(summary.partly_used):,}", "videos not read in full")] if summary.partly_used else []),
             *facts,
         ],
-        every=sum(summary.outcome.values()),
+        num_labeled=annotated,
         cards=cards,
-        reasons={gate: complaint(gate) for gate in sorted({gate for card in cards for gate in card.gates})},
-        sources=sorted({card.source for card in cards if card.source}),
-        camera_words=sorted({word for card in cards for word in card.camera_motion}),
-        classes=sorted({name for card in cards for name in card.classes}),
+        listed={card.clip_id for card in cards},
+        groups=filters.describe_groups(cards, sum(summary.outcome.values())),
+        menus=filters.build_menus(cards, has_reviews=stored_reviews is not None),
+        facets_of=filters.facets_of,
+        is_portrait=_is_portrait,
+        pictures=strips.PICTURES,
+        legend=strips.LEGEND,
+        moments=strips.MOMENTS,
+        reviews=stored_reviews,
         composition=[
             (_FACETS[facet], _add_percentages(groups), facet) for facet, groups in summary.composition.items()
         ],
-        marks=list(zip(MARKS, "kxdcm")),
         statistics=[("From found to kept", "", _build_funnel_bars(summary)), dropped, flagged],
-        tables=[("Kept clips by dataset", summary.kept_of), ("Kept clips by split", summary.split)],
+        tables=[
+            ("Kept clips by dataset", summary.kept_of),
+            ("Kept and partly usable clips by split", summary.split + summary.partial_split),
+        ],
         units=[
             (scale.describe_unit(source), count)
             for source in scale.SCALE_SOURCES
@@ -95,7 +104,13 @@ def page(
         histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
         recipe=yaml.safe_dump(privacy.anonymize(recipe.model_dump(mode="json")), sort_keys=False, allow_unicode=True),
         command=terminal.command,
+        number=terminal.number,
     )
+
+
+def _is_portrait(card: Card) -> bool:
+    width, height = map(int, card.shape.split("/"))
+    return height >= width
 
 
 def anonymize_summary(summary: Summary) -> Summary:

@@ -16,10 +16,12 @@ FLAGS = (
     "--remote-debugging-pipe", "--no-first-run", "--disable-background-networking", "--hide-scrollbars",
     "--autoplay-policy=no-user-gesture-required",
 )  # fmt: skip
+KEY_CODES = {"Tab": 9, "Enter": 13, "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40}
+"""Without its code, a key reaches the page's scripts, but the browser itself does nothing with it."""
 
 
 class Browser:
-    """A headless Chromium with one page. It logs the page's URLs in `requests` and JavaScript errors in `errors`."""
+    """A headless Chromium. It logs the URLs of its pages in `requests`, and their JavaScript errors in `errors`."""
 
     def __init__(self, profile: Path, width: int = 1280, height: int = 800, scale: float = 1) -> None:
         """Starts Chromium with the profile folder `profile`, and attaches to its page through the debugging pipe."""
@@ -47,17 +49,29 @@ class Browser:
 
         self._session: str | None = None
         target = next(t for t in self.send("Target.getTargets")["targetInfos"] if t["type"] == "page")
-        self._session = self.send("Target.attachToTarget", targetId=target["targetId"], flatten=True)["sessionId"]
-        for domain in ("Page", "Runtime", "Network"):
-            self.send(f"{domain}.enable")
+        self.switch_to(target["targetId"])
         self.send("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(profile))
         self.size(width, height, scale)
+
+    def new_tab(self) -> None:
+        """Opens an empty tab of the default size, and switches to it."""
+        self.switch_to(self.send("Target.createTarget", url="about:blank")["targetId"])
+        self.size(1280, 800)
+
+    def switch_to(self, tab: str) -> None:
+        """Brings a tab to the front, and sends all later commands to it. `self.tab` is the tab in front."""
+        self.tab = tab
+        self._session = self.send("Target.attachToTarget", targetId=tab, flatten=True)["sessionId"]
+        for domain in ("Page", "Runtime", "Network"):
+            self.send(f"{domain}.enable")
+        self.send("Page.bringToFront")
 
     def size(self, width: int, height: int, scale: float = 1) -> None:
         self.send(
             "Emulation.setDeviceMetricsOverride",
             width=width, height=height, deviceScaleFactor=scale, mobile=width < 700,
         )  # fmt: skip
+        self.send("Emulation.setTouchEmulationEnabled", enabled=width < 700)
 
     def open(self, uri: str, ready: str = "document.body?.dataset.ready") -> None:
         self.send("Page.navigate", url="about:blank")
@@ -80,10 +94,34 @@ class Browser:
             raise RuntimeError(answer["exceptionDetails"].get("exception", {}).get("description", answer))
         return answer["result"].get("value")
 
-    def key(self, key: str) -> None:
-        for kind in ("keyDown", "keyUp"):
-            text = {"text": key} if len(key) == 1 and kind == "keyDown" else {}
-            self.send("Input.dispatchKeyEvent", type=kind, key=key, **text)
+    def key(self, *keys: str) -> None:
+        """Presses and releases each key in turn."""
+        for key in keys:
+            text = key if len(key) == 1 else "\r" * (key == "Enter")
+            code = KEY_CODES.get(key) or (ord(key.upper()) if (key.isalnum() and len(key) == 1) or key == " " else 0)
+            self.send("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, text=text)
+            self.send("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
+
+    def box(self, selector: str) -> dict[str, float]:
+        """Returns the place of an element in the window, as `getBoundingClientRect` gives it."""
+        return self.run(f"document.querySelector({json.dumps(selector)}).getBoundingClientRect().toJSON()")
+
+    def point_at(self, selector: str) -> None:
+        self.send("Input.dispatchMouseEvent", type="mouseMoved", **self._center(selector))
+
+    def click(self, selector: str) -> None:
+        """Clicks with the mouse where an element is. This hits whatever covers it."""
+        center = self._center(selector)
+        for kind in ("mouseMoved", "mousePressed", "mouseReleased"):
+            self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **center)
+
+    def tap(self, selector: str) -> None:
+        self.send("Input.dispatchTouchEvent", type="touchStart", touchPoints=[self._center(selector)])
+        self.send("Input.dispatchTouchEvent", type="touchEnd", touchPoints=[])
+
+    def _center(self, selector: str) -> dict[str, float]:
+        box = self.box(selector)
+        return {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
 
     def screenshot(self, whole: bool = False) -> bytes:
         """Returns a PNG of the visible area, or of the whole page."""

@@ -127,8 +127,8 @@ def test_report_gallery_escapes_captions_and_filters_by_camera_motion_and_class(
         browser.open((tmp_path / "report" / "index.html").as_uri())
         assert browser.run("document.querySelector('.caption').textContent") == caption
         for name, value, shown in (("camera", "steady", 5), ("class", "traffic light", 2), ("camera", "static", 0)):
-            choose = f"{{const s = document.querySelector('select[name={name}]'); s.value = '{value}'; s.onchange()}}"
-            assert browser.run(f"{choose}; document.getElementById('shown').textContent") == f"{shown} clips"
+            browser.run(f"filters['{name}'].value = '{value}'; startAtFirstClip()")
+            assert browser.run("document.querySelectorAll('article:not([hidden])').length") == shown
         assert browser.errors == []
 
 
