@@ -22,7 +22,7 @@ from ..check import OUTCOMES, Check, Threshold, thresholds_of
 from ..checks import Checks
 from ..config import CurateRecipe
 from ..corpus.sorted_rows import hash_texts
-from ..verdicts import quality, reviews, rules
+from ..verdicts import model_record, quality, reviews, rules
 
 
 class Group(NamedTuple):
@@ -130,7 +130,8 @@ def _judge_without_reviews(
     tars = {table["shard"][position_of[clip_id]].as_py().rpartition("/")[2] for clip_id in reviewed}
     indexes = shards.iter_index(dataset_folder, {*rules.columns(recipe), *quality.COLUMNS}, tars=tars)
     rows = [index.filter([clip_id in reviewed for clip_id in index["clip_id"].to_pylist()]) for index in indexes]
-    judged = rules.judge(pa.concat_tables(rows, promote_options="default").combine_chunks(), recipe)
+    index = pa.concat_tables(rows, promote_options="default").combine_chunks()
+    judged = rules.judge(model_record.ModelRecord(dataset_folder, recipe).add_to(index), recipe)
     quality.reject_accumulated_errors(judged, recipe)
 
     positions = [position_of[clip_id] for clip_id in judged.table["clip_id"].to_pylist()]

@@ -118,7 +118,8 @@ def _read_moments(dataset_folder: str, row: SelectionRow, pixels: PixelFilter) -
     stored = shards.read_members(dataset_folder, row, PARTS | pixels.parts)
     try:
         pairs = members.decode_pairs(row["clip_id"], stored, starts)
-        images = codecs.decode_rgb(stored["rgb.mp4"], frames)
+        video = stored.get("rgb.mp4")  # without it the frames are black, as for any reader
+        images = codecs.decode_rgb(video, frames) if video else [pair.rgb[0] for pair in pairs]
         cameras = members.decode(
             row["clip_id"], {name: stored[name] for name in stored.keys() & {"json", "cameras.npz"}}
         )

@@ -117,6 +117,13 @@ def test_a_missing_label_is_named(tmp_path: Path, label: str, expected: list[str
     assert [note[:5] if note.startswith("moves") else note for note in card.strip.notes[1]] == expected
 
 
+def test_labels_are_shown_without_the_frames(tmp_path: Path) -> None:
+    clip = scene.tiny()
+    labels = {name: data for name, data in shards.encode(clip, shards.Store()).items() if name != "rgb.mp4"}
+    shards.write_shard(tmp_path / "shards", "a", [(clip.id, labels, shards.index_row(clip))])
+    assert read_tiles(str(tmp_path), *report(str(tmp_path)))[:, DEPTH].std() > 30
+
+
 @pytest.mark.parametrize("last", [0, 1, 3])
 def test_very_short_clips_have_a_strip(tmp_path: Path, last: int) -> None:
     (card,) = report(store(tmp_path, scene.tiny().cut(0, last)))
