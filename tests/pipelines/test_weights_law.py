@@ -158,15 +158,15 @@ class Verdict:
         return len(self.lost[label]) <= len(STRETCHES) / 2 and not touched & self.lost[label]
 
 
-def judge(scores: dict[str, float], mark: str | None, recipe: dict[str, Any]) -> Verdict:
-    """Computes the verdict that the manual promises for a clip's scores and its manual review, `mark`."""
+def judge(scores: dict[str, float], marks: list[str], recipe: dict[str, Any]) -> Verdict:
+    """Computes the verdict that the manual promises for a clip's scores and the `marks` of its review."""
     verdict = Verdict()
-    if mark in MARKS:
+    for mark in MARKS.keys() & marks:
         verdict.fail(MARKS[mark], STRETCHES)
     if scores["dyn_ratio"] >= 0.02:
         scores = scores | {"large_size_error": scores.get("size_error", 0)}
 
-    applied_checks = {} if mark == "keep" else COSTS  # a review of "keep" overrides all checks
+    applied_checks = {} if "keep" in marks else COSTS  # a review of "keep" overrides all checks
     for gate, costs in applied_checks.items():
         check, score = gate.split(".")
         for bound, limit in recipe["checks"][check][score].items():
@@ -217,7 +217,8 @@ def curate(out: Path, seed: int) -> tuple[dict[str, Verdict], bool]:
     rng = random.Random(seed)
     recipe = random_recipe(rng, seed)
     scores = {f"c{number}": random_scores(rng) for number in range(NUM_CLIPS)}
-    marks = dict(zip(scores, [*MARKS, "keep", "keep", "keep"]))
+    several = [["wrong depth", "wrong mask"], ["wrong camera", "wrong mask"]]
+    marks = dict(zip(scores, [[mark] for mark in (*MARKS, "keep", "keep", "keep")] + several))
 
     members = shards.encode(labels(), shards.Store())
     row = shards.index_row(labels(), dataset="video", work_key="key")
@@ -232,7 +233,7 @@ def curate(out: Path, seed: int) -> tuple[dict[str, Verdict], bool]:
     shards.write_shard(out / "shards", "a", items)
 
     select.curate(str(out), curate_recipe(recipe), marks=marks)
-    return {name: judge(scores[name], marks.get(name), recipe) for name in scores}, recipe["pixels"]["soft_weights"]
+    return {name: judge(scores[name], marks.get(name, []), recipe) for name in scores}, recipe["pixels"]["soft_weights"]
 
 
 def check_masks(clips: list[AnnotatedClip], verdicts: dict[str, Verdict]) -> None:

@@ -6,17 +6,21 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 import pytest
+from pyarrow import parquet
 
+from tests.support import scene
 from tests.support.curation import row, selected, write
+from worldreel.curate import select
 from worldreel.curate.config import CurateRecipe
 from worldreel.curate.verdicts import reviews, rules
-from worldreel.pipelines.evaluate.thresholds import report
+from worldreel.pipelines.curate import decisions
+from worldreel.pipelines.evaluate.thresholds import report, run
+from worldreel.shared import shards
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import DUPLICATE_OF
 
 
 def test_manual_reviews_override_score_thresholds_but_not_the_length_filter(tmp_path: Path) -> None:
-    from worldreel.curate import select
-
     file = tmp_path / "reviews.json"
     file.write_text(json.dumps({"wrong": "keep", "good": "wrong mask", "short": "keep"}))
     rows = [row("wrong", score_rigid_flow_px=9.0), row("good"), row("short", num_frames=3), row("unseen")]
@@ -30,7 +34,16 @@ def test_manual_reviews_override_score_thresholds_but_not_the_length_filter(tmp_
 
 
 @pytest.mark.parametrize(
-    ("text", "said"), [("{", "not JSON"), ("[]", "expected a JSON object"), ('{"a": "nice"}', "'nice'")]
+    ("text", "said"),
+    [
+        ("{", "not JSON"),
+        ("[]", "expected a JSON object"),
+        ('{"a": "nice"}', "'nice'"),
+        ('{"a": ["drop", 3]}', "says 3 of a"),
+        ('{"a": ["keep", "wrong mask"]}', "combines 'keep'"),
+        ('{"dataset": "d", "marks": [{"clip": "a", "mark": "drop"}], "withdrawn": []}', "marks.0.id"),
+        ('{"dataset": "d", "marks": [{"id": "1", "clip": "a", "mark": "nice"}], "withdrawn": []}', "'nice'"),
+    ],
 )
 def test_malformed_reviews_file_is_rejected(tmp_path: Path, text: str, said: str) -> None:
     (tmp_path / "reviews.json").write_text(text)
@@ -65,3 +78,108 @@ def test_threshold_calibration_recovers_the_cutoff_behind_noisy_manual_reviews()
     few = report.ReferenceVerdicts(name="the person", marks=reference.marks[:10])
     judged = rules.judge(table.slice(0, 10), CurateRecipe())
     assert "at least 20 clips" in report.format_report(judged, few, CurateRecipe(), "x")
+
+
+def apply(out: str, content: object) -> reviews.MarksByClip:
+    """Curates with a file of reviews that has this content, and returns the marks that the dataset then stores."""
+    file = Path(out) / "new.json"
+    file.write_text(json.dumps(content))
+    select.curate(out, CurateRecipe(reviews=str(file)))
+    return reviews.read_stored(out).by_clip
+
+
+def as_saved(out: str, *marks: tuple[str, str, str]) -> dict[str, object]:
+    """Returns the content of a file in which a page of this dataset has saved new marks."""
+    listed = [reviews.Mark(*mark)._asdict() for mark in marks]
+    return {"dataset": reviews.read_stored(out).dataset, "marks": listed, "withdrawn": []}
+
+
+def test_wrong_labels_add_up_until_a_list_or_another_mark_replaces_them(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "test")
+    out = write(tmp_path, [row("a", annotators=annotators, score_mask_detected=1.0), row("b")])
+
+    def usable_after(review: object) -> set[str]:
+        apply(out, {"a": review})
+        rows = parquet.read_table(tmp_path / "selection.parquet").to_pylist()
+        return {"depth", "dynamic"}.intersection(next(one for one in rows if one["clip_id"] == "a")["trusted"])
+
+    assert usable_after("wrong depth") == {"dynamic"}
+    assert usable_after("wrong mask") == set()
+    assert json.loads((tmp_path / reviews.STORED).read_text()) == {"a": ["wrong depth", "wrong mask"]}
+    assert "replaces" not in caplog.text
+
+    assert usable_after(["wrong mask"]) == {"depth"}
+    assert "a: was `wrong depth` and `wrong mask`, is now `wrong mask`" in caplog.text
+    assert apply(out, {"a": "drop"}) == {"a": ("drop",)}
+    assert usable_after("wrong depth") == {"dynamic"}
+    assert usable_after("none") == {"depth", "dynamic"}
+    assert "a: was `wrong depth`, is now `none`" in caplog.text
+
+
+def test_keep_on_a_duplicate_is_reported_and_its_advice_works(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    clip = scene.tiny("lateral")
+    index_row = row("", phash=7, num_frames=len(clip.rgb), height=clip.rgb.shape[1], width=clip.rgb.shape[2])
+    items = [
+        (name, shards.encode(clip.with_(id=name), shards.Store()), index_row | {"clip_id": name, "source": name})
+        for name in "ab"
+    ]
+    shards.write_shard(tmp_path / "shards", "x-000000", items)
+    out = str(tmp_path)
+    apply(out, {})
+    duplicate, original = sorted("ab", key=lambda name: selected(out)[name]["keep"])
+
+    apply(out, {duplicate: "keep"})
+    assert "Dropped 1 clip that you marked `keep`" in caplog.text
+    assert f"{duplicate}: {DUPLICATE_OF}{original}" in caplog.text
+
+    caplog.clear()
+    apply(out, {original: "drop"})
+    assert selected(out)[duplicate]["keep"]
+    assert "marked `keep`" not in caplog.text
+
+
+def test_a_kill_before_the_ids_are_recorded_loses_no_mark(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a"), row("b")])
+    apply(out, {"b": "drop"})
+    record = (tmp_path / reviews.RECORD).read_bytes()
+    saved = as_saved(out, ("1", "a", "drop"))
+    apply(out, saved)
+
+    (tmp_path / reviews.RECORD).write_bytes(record)
+    assert apply(out, saved) == {"a": ("drop",), "b": ("drop",)}
+    apply(out, {"a": "none"})
+    assert apply(out, saved) == {"b": ("drop",)}
+
+
+def test_an_edit_of_the_stored_marks_counts_and_outlasts_an_old_file(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a"), row("b")])
+    apply(out, {})
+    saved = as_saved(out, ("1", "a", "drop"))
+    apply(out, saved)
+
+    (tmp_path / reviews.STORED).write_text('{"b": "wrong mask"}')
+    assert apply(out, saved) == {"b": ("wrong mask",)}
+
+
+def test_another_datasets_download_in_the_place_of_the_last_file_is_not_applied(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a"), row("b")])
+    apply(out, {"a": "drop"})
+    (tmp_path / "new.json").write_text(json.dumps(as_saved(out, ("1", "b", "drop")) | {"dataset": "other"}))
+
+    assert decisions.resolve(out, None, [], None).marks.by_clip == {"a": ("drop",)}
+    with pytest.raises(InputError, match="another dataset"):
+        decisions.resolve(out, None, [], str(tmp_path / "new.json"))
+
+
+def test_calibration_reads_a_saved_file_together_with_the_stored_reviews(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a"), row("b"), row("c")])
+    apply(out, {"a": "keep", "b": "wrong depth"})
+    (tmp_path / "saved.json").write_text(json.dumps(as_saved(out, ("1", "b", "wrong mask"))))
+
+    page = run.compare_with_reviews(out, str(tmp_path / "saved.json"), CurateRecipe(), None)
+
+    assert "Of 2 clips" in page
+    assert "wrong depth and wrong mask" in page
+    assert reviews.read_stored(out).by_clip["b"] == ("wrong depth",)
