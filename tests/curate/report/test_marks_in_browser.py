@@ -144,7 +144,7 @@ def test_open_tabs_show_and_save_each_others_marks(browser: Browser, tmp_path: P
 def test_a_browser_without_storage_still_saves_and_typing_marks_nothing(browser: Browser, tmp_path: Path) -> None:
     out = make_dataset(tmp_path / "out")
     browser.open(write_page(out))
-    browser.run("Object.defineProperty(window, 'localStorage', { get() { throw new Error('denied'); } })")
+    browser.run("void Object.defineProperty(window, 'localStorage', { get() { throw new Error('denied'); } })")
     for key in "kDcc":
         browser.key(key)
     browser.run("document.querySelector('input').focus()")
