@@ -503,9 +503,9 @@ const fitting = new ResizeObserver(() => {
   document.body.style.setProperty("--controls", `${height + 4}px`);
 });
 for (const control of controls) fitting.observe(control);
-if (!embedded) Marks.start({ current: () => document.querySelector("header") });
 
-Promise.all(stages.map((stage) => stage.open())).then(() => {
+Promise.all([Marks.ready, ...stages.map((stage) => stage.open())]).then(() => {
+  if (!embedded) Marks.start({ current: () => document.querySelector("header") });
   document.body.dataset.ready = "yes";
   follow();
   if (location.hash) seek(Number(location.hash.slice(1)) || 0);  // page.html#24: paused there, for links and screenshots

@@ -5,8 +5,11 @@
 // IDs that it has seen, so each change acts once, and a page cannot withdraw a mark that it never showed.
 // curate/verdicts/reviews.py applies the saved file by the same rules.
 const Marks = (() => {
+  // Chromium can give a page from disk an empty storage that keeps nothing, if it asks before the browser has registered
+  // the page. An answer to another request shows that this has happened. Use no storage, and call no `start`, before it.
+  const ready = Promise.allSettled([navigator.locks?.query()]);
   const bar = document.getElementById("reviews");
-  if (!bar) return { start() {}, of: () => [], storedOf: () => [], isChanged: () => false };  // the page belongs to no curated dataset
+  if (!bar) return { ready, start() {}, of: () => [], storedOf: () => [], isChanged: () => false };  // the page belongs to no curated dataset
 
   const stored = JSON.parse(document.getElementById("stored-reviews").textContent);
   const storedIds = new Set(stored.ids), storedWithdrawn = new Set(stored.withdrawn);
@@ -15,7 +18,7 @@ const Marks = (() => {
   // A copy of a dataset folder has the same ID, and a new dataset can have the place of an old one.
   const prefix = `worldreel ${stored.dataset} ${folder.pathname} `;
   const unstored = new Map();  // the changes that the browser refused to keep
-  let added, withdrawn, changedClips, marksByClip;
+  let added = [], withdrawn = [], changedClips = new Set(), marksByClip = new Map();
 
   // Each change has an entry of its own in the browser's storage, so that no tab overwrites those of another.
   function record(id, change) {
@@ -137,6 +140,5 @@ const Marks = (() => {
     show();
   }
 
-  load();
-  return { start, of, storedOf, isChanged };
+  return { ready, start, of, storedOf, isChanged };
 })();

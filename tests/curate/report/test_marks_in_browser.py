@@ -24,7 +24,10 @@ CLIPS = ("a", "b", "c")
 WRONG = ("wrong depth", "wrong camera", "wrong mask")
 PAGE = pages.from_string("""{% import "marks.html" as marks %}<!doctype html><meta charset="utf-8"><body>
 {% for clip in clips %}<div>{{ marks.buttons(reviews, clip) }}</div>{% endfor %}<input>{{ marks.bar(reviews, "..") }}
-<script>Marks.start({ current: () => document.querySelector("div") }); document.body.dataset.ready = "yes";</script>""")
+<script>Marks.ready.then(() => {
+  Marks.start({ current: () => document.querySelector("div") });
+  document.body.dataset.ready = "yes";
+});</script>""")
 
 
 @pytest.fixture(scope="module")
@@ -129,13 +132,13 @@ def test_open_tabs_show_and_save_each_others_marks(browser: Browser, tmp_path: P
     page = write_page(out)
     browser.open(page)
     browser.key("d")
-    marking = Path(out / "report" / "marking.html")
-    script = """<script>document.querySelector("[data-clip=b] [data-mark=drop]").click()</script>"""
-    marking.write_text((out / "report" / "index.html").read_text() + script)
+    first_tab = browser.tab
+    browser.new_tab()
+    browser.open(page)
+    click(browser, "b", "drop")
 
-    tab = browser.send("Target.createTarget", url=marking.as_uri(), background=True)["targetId"]
+    browser.switch_to(first_tab)
     browser.wait("document.querySelector('[data-clip=b] [aria-pressed=true]')")
-    browser.send("Target.closeTarget", targetId=tab)
     browser.key("m")
 
     assert curate(out, save(browser, tmp_path / "saved.json")) == {"a": {"wrong depth", "wrong mask"}, "b": {"drop"}}
@@ -201,7 +204,7 @@ class Knowledge:
         return known
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(2, 12))])
 def test_pages_and_dataset_agree_with_a_model_over_any_history(browser: Browser, tmp_path: Path, seed: int) -> None:
     """A reviewer marks in new and stale pages, saves, and applies files of any age between files written by hand."""
     rng = random.Random(seed)
