@@ -14,16 +14,17 @@ from PIL import Image
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from tests.support.browser import Browser
 
-VIDEOS_ARE_SHOWN = "[...document.querySelectorAll('video')].every((video) => video.readyState > 1 && !video.seeking)"
+NUM_CLIPS = 2
+STRIPS_ARE_SHOWN = f"articles.slice(0, {NUM_CLIPS}).every((article) => article.querySelector('img').naturalWidth)"
 
 
 def main(dataset: str) -> None:
-    with tempfile.TemporaryDirectory() as profile, Browser(Path(profile), width=1100, height=760) as browser:
+    with tempfile.TemporaryDirectory() as profile, Browser(Path(profile), width=1280, height=1200) as browser:
         browser.open(Path(dataset, "report", "index.html").resolve().as_uri())
-        browser.wait(VIDEOS_ARE_SHOWN)
-        bottom = browser.run("document.querySelector('#gallery').getBoundingClientRect().bottom")
-        image = Image.open(io.BytesIO(browser.screenshot(whole=True))).convert("RGB")
-    image.crop((0, 0, image.width, round(bottom) + 12)).save(Path(__file__).with_name("report.webp"), quality=75)
+        browser.wait(STRIPS_ARE_SHOWN)
+        bottom = browser.box(f"article:nth-child({NUM_CLIPS})")["bottom"]
+        image = Image.open(io.BytesIO(browser.screenshot())).convert("RGB")
+    image.crop((0, 0, image.width, round(bottom) + 6)).save(Path(__file__).with_name("report.webp"), quality=75)
 
 
 if __name__ == "__main__":
