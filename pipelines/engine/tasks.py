@@ -95,14 +95,6 @@ class Task:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Call:
-    """A worker's inference request to the process that hosts the shared networks. See `workers.calls`."""
-
-    mailbox: int
-    """The descriptor of the file that holds the request."""
-
-
-@dataclass(frozen=True, kw_only=True)
 class Done:
     """The task succeeded: its files are written."""
 
