@@ -27,8 +27,8 @@ FORMAT = 8
 """The version of the strips and of the viewer's data. Raising it draws all of them anew."""
 VIEW_THREADS = 2
 """The number of threads that make 3-D views. Each holds a whole clip in memory."""
-STRIP_BYTES_PER_PIXEL = 12
-"""The memory that drawing a strip takes for each pixel of the clip's frames."""
+STRIP_BYTES_PER_PIXEL = 8
+"""The memory that drawing a strip may take for each pixel of the clip's frames, most of it for the stored labels."""
 _FOLDER = "report/clips/"
 _VIEW_PARTS = strips.PARTS | {"flow.forward", "points", "tracks"}
 

@@ -35,11 +35,11 @@ class TopView:
         self._travel = float(np.linalg.norm(self._path - self._path[0], axis=1).max())
         self._distance = float(np.median(self._depth.z[self._depth.valid])) if self._depth else self._travel or 1.0
 
+        self._points = [self._unproject(frame, z) for frame, z in zip(frames, self._depth.z)] if self._depth else []
         shown = [self._path, *(self._view_corners(frame) for frame in frames)]
         if self._depth:
-            for index, z in enumerate(self._depth.z):
-                is_near = (z > 0) & (z < _FARTHEST * self._distance)
-                shown.append(self._unproject(frames[index], z)[is_near][::16])
+            is_near = self._depth.valid & (self._depth.z < _FARTHEST * self._distance)
+            shown += [points[::3, ::3][mask[::3, ::3]] for points, mask in zip(self._points, is_near)]
         points = np.concatenate(shown)[:, ::2]
         self._center = (points.min(axis=0) + points.max(axis=0)) / 2
         self._scale = 0.88 / (np.ptp(points, axis=0) / size).max()
@@ -63,7 +63,7 @@ class TopView:
         for index, frame in enumerate(self._frames):
             image = np.full((height, width, 3), _BACKGROUND, np.uint8)
             if self._depth and colors is not None:
-                x, y = np.moveaxis(self._to_pixels(self._unproject(frame, self._depth.z[index])), -1, 0)
+                x, y = np.moveaxis(self._to_pixels(self._points[index]), -1, 0)
                 is_drawn = self._depth.valid[index] & (x >= 0) & (x < width) & (y >= 0) & (y < height)
                 image[y[is_drawn].astype(int), x[is_drawn].astype(int)] = colors[index][is_drawn] * 0.7
 

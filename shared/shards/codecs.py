@@ -53,7 +53,6 @@ _TRACK_EXPONENT = 22  # differences, doubled by their zigzag, stay well within 3
 _TRIAL_STRIDE = 8  # every eighth pair of scene flow is compressed as a trial
 _UNCERTAINTY_BITS = 3  # mantissa bits that are rounded away, of f16's ten
 _MAX_EXPONENT = math.log(np.finfo(np.float32).max)
-FrameIndex = slice | list[int]
 ALL = slice(None)
 _GOP = 12
 _U2 = np.dtype(np.uint16)
@@ -91,7 +90,7 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
     return _pack(z, "log", quantize, delta=True, step=step, offset=log_nearest)
 
 
-def decode_depth(data: bytes, frames: FrameIndex = ALL) -> Float32[np.ndarray, "T H W"]:
+def decode_depth(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "T H W"]:
     """Decompresses the depth maps that `encode_depth` wrote. Invalid pixels and frames outside `frames` are 0."""
     planes, header = _unpack(data, "log", ndim=3)
     exponents = header.offset + header.step * np.arange(-1, 65535, dtype=np.float64)
@@ -125,7 +124,7 @@ def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False, coa
     return _pack(_channels_first(flow), "linear", quantize, delta=True, step=step, offset=-_CENTER * step)
 
 
-def decode_flow(data: bytes, frames: FrameIndex = ALL) -> Float32[np.ndarray, "P H W 2"]:
+def decode_flow(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "P H W 2"]:
     """Decompresses the optical flow that `encode_flow` wrote. Frame pairs outside `frames` are 0."""
     planes, header = _unpack(data, "linear", ndim=4)
     num_pairs, channels, height, width = header.shape
@@ -180,7 +179,7 @@ def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
     return _pack_half(uncertainty, _half_step(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
 
 
-def decode_half(data: bytes, frames: FrameIndex = ALL) -> Float32[np.ndarray, "*shape"]:
+def decode_half(data: bytes, frames: slice = ALL) -> Float32[np.ndarray, "*shape"]:
     """Decompresses scene flow, pointmaps or uncertainty from scaled float16. Frames outside `frames` are 0."""
     planes, header = _unpack(data, "half")
     if len(header.shape) not in (3, 4):
@@ -215,7 +214,7 @@ def encode_instances(instances: Int32[np.ndarray, "T H W"]) -> bytes:
     return _pack(instances, "int32")
 
 
-def decode_instances(data: bytes, frames: FrameIndex = ALL) -> Int32[np.ndarray, "T H W"]:
+def decode_instances(data: bytes, frames: slice = ALL) -> Int32[np.ndarray, "T H W"]:
     """Decompresses the instance ID maps that `encode_instances` wrote. Frames outside `frames` are 0."""
     planes, header = _unpack(data, "int32")
     instances = np.zeros(header.shape, np.int32)
@@ -223,6 +222,36 @@ def decode_instances(data: bytes, frames: FrameIndex = ALL) -> Int32[np.ndarray,
         if plane.any():
             instances[frames] |= plane.astype(np.int32) << 8 * byte
     return instances
+
+
+def take_frames(data: bytes, frames: Sequence[int]) -> bytes:
+    """Returns a compact member that has only some entries of the first axis, in rising order. It must not be `track`.
+
+    The others pass through a small buffer, so that the whole array never takes memory.
+    """
+    line, _, body = data.partition(b"\n")
+    header = _Header.parse(line)
+    count, *image_shape = header.shape
+    size = math.prod(image_shape)
+    if header.kind == "bits":
+        if size % 8:  # the frames do not begin at a byte
+            return encode_mask(decode_mask(data)[list(frames)])
+        size //= 8
+
+    planes = np.empty((_DTYPES[header.kind].itemsize, len(frames), size), np.uint8)
+    skipped = np.empty(size, np.uint8)
+    try:
+        with pa.CompressedInputStream(pa.BufferReader(body), "zstd") as stream:
+            for plane in planes:
+                wanted = dict(zip(frames, plane))
+                for frame in range(count):
+                    if stream.readinto(wanted.get(frame, skipped)) < size:
+                        raise InputError("the stored array is truncated")
+    except (pa.ArrowException, OSError) as error:
+        raise InputError(f"the stored array is truncated or corrupt ({error})") from None
+
+    fields = json.loads(line) | {"shape": [len(frames), *image_shape]}
+    return json.dumps(fields).encode() + b"\n" + _zstd().compress(planes, asbytes=True)
 
 
 def encode_image(rgb: UInt8[np.ndarray, "H W 3"]) -> bytes:
@@ -367,20 +396,20 @@ def decode_rgb(mp4: bytes, only: Sequence[int] | None = None) -> UInt8[np.ndarra
                 raise InputError("the video has no frames")
             # A list of the frames would double the memory.
             return np.fromiter(itertools.chain([first], frames), np.dtype((np.uint8, first.shape)))
-    except (av.FFmpegError, IndexError, OverflowError) as error:
+    except (av.FFmpegError, LookupError, OverflowError) as error:
         raise InputError(f"no video ({error})") from None
 
 
 def _decode_from_keyframes(container: Any, stream: Any, numbers: Sequence[int]) -> Iterator[Any]:
     """Yields single frames of a video that `encode_rgb` wrote, each decoded from the keyframe before it."""
-    packets = list(container.demux(stream))  # the last one is empty, and drains the decoder
+    packets = [packet for packet in container.demux(stream) if packet.size]
+    in_shown_order = sorted(range(len(packets)), key=lambda index: packets[index].pts)
     for number in numbers:
-        start = max((index for index, packet in enumerate(packets[: number + 1]) if packet.is_keyframe), default=0)
+        end = in_shown_order[number]
+        start = max((index for index in range(end + 1) if packets[index].is_keyframe), default=0)
         stream.codec_context.flush_buffers()
-        frames = itertools.chain.from_iterable(map(stream.decode, packets[start:]))
-        if (frame := next(itertools.islice(frames, number - start, None), None)) is None:
-            raise InputError(f"the video has no frame {number}")
-        yield frame
+        frames = {frame.pts: frame for packet in (*packets[start : end + 1], None) for frame in stream.decode(packet)}
+        yield frames[packets[end].pts]
 
 
 def _rate(fps: float) -> Fraction:
@@ -442,8 +471,8 @@ class _Header:
     offset: float
 
     @classmethod
-    def parse(cls, line: bytes, kind: str) -> "_Header":
-        """Parses the JSON header of a compressed array, which must have the encoding `kind`.
+    def parse(cls, line: bytes, kind: str | None = None) -> "_Header":
+        """Parses the JSON header of a compressed array, which must have the encoding `kind`, or any known one.
 
         Raises InputError if the header is malformed, has a newer format version, or names another encoding.
         """
@@ -466,10 +495,10 @@ class _Header:
                 f"the stored data is not a .wrz array (worldreel's compressed format): it begins with {line[:20]!r}"
             ) from None
 
-        if header.kind != kind or min(header.shape, default=0) < 0:
+        if header.kind not in ([kind] if kind else _DTYPES) or min(header.shape, default=0) < 0:
             raise InputError(
                 f"the stored array has the encoding {header.kind} and the shape {header.shape}, "
-                f"expected the encoding {kind}"
+                f"expected the encoding {kind or ', '.join(_DTYPES)}"
             )
         return header
 
@@ -526,7 +555,7 @@ def _unpack(data: bytes, kind: str, ndim: int | None = None) -> tuple[UInt8[np.n
 
 
 def _decode_images(
-    planes: UInt8[np.ndarray, "2 n"], header: _Header, frames: FrameIndex
+    planes: UInt8[np.ndarray, "2 n"], header: _Header, frames: slice
 ) -> Iterator[tuple[tuple[int, ...], UInt16[np.ndarray, "H W"]]]:
     """Rebuilds the 16-bit images of the requested frames from their byte planes, and undoes any delta coding.
 
@@ -538,7 +567,7 @@ def _decode_images(
     codes = np.empty((height, width), np.uint16)
     scratch = np.empty((height, width), np.uint16)
 
-    for index in product(np.arange(len(low))[frames].tolist(), *map(range, header.shape[1:-2])):
+    for index in product(range(len(low))[frames], *map(range, header.shape[1:-2])):
         codes[...] = high[index]
         scratch[...] = low[index]
         codes <<= 8

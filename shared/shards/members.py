@@ -236,9 +236,10 @@ def decode_pairs(clip_id: str, members: Members, starts: Sequence[int]) -> list[
             continue
         num_entries = shapes.get(suffix.rpartition(".")[0], [num_frames])[0]
         wanted = sorted({entry for start in starts for entry in pair(start, num_entries)})
-        label_name, decoded = _decode_fields(clip_id, suffix, members[suffix], wanted)
+        label_name, decoded = _decode_entries(clip_id, suffix, members[suffix], wanted)
         for start, arrays in zip(starts, pairs):
-            cut = {name: array[pair(start, num_entries)] for name, array in decoded.items()}
+            positions = [wanted.index(entry) for entry in pair(start, num_entries)]
+            cut = {name: array[positions] for name, array in decoded.items()}
             arrays.setdefault(label_name, {}).update(cut)
 
     metadata.pop("source_map", None)
@@ -281,9 +282,7 @@ def _build_clip(clip_id: str, arrays: dict[str, dict[str, np.ndarray]], metadata
         ) from None
 
 
-def decode_member(
-    suffix: str, data: bytes, frames: Sequence[int] | None = None
-) -> np.ndarray | dict[str, np.ndarray] | None:
+def decode_member(suffix: str, data: bytes, frames: range | None = None) -> np.ndarray | dict[str, np.ndarray] | None:
     """Decodes one file of a stored clip into an array, with the codec that its suffix implies.
 
     `cameras.npz` gives a dictionary of two arrays. `json` and unknown suffixes give None. If `frames` is given, the
@@ -451,9 +450,7 @@ def _encode_array(
         raise InputError(f"{clip_id}: {name}: {error}") from None
 
 
-def _decode_fields(
-    clip_id: str, suffix: str, data: bytes, frames: Sequence[int] | None
-) -> tuple[str, dict[str, np.ndarray]]:
+def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None) -> tuple[str, dict[str, np.ndarray]]:
     """Decodes one file of a clip, and returns the name of its label and the arrays for that label's fields.
 
     For example, `flow.forward.wrz` gives `("flow", {"forward": array})`.
@@ -476,14 +473,26 @@ def _decode_fields(
     return label_name, {field or label_name: array}
 
 
-def _decode_compact(stem: str, data: bytes, frames: Sequence[int] | None) -> np.ndarray:
+def _decode_entries(clip_id: str, suffix: str, data: bytes, entries: list[int]) -> tuple[str, dict[str, np.ndarray]]:
+    """Does what `_decode_fields` does, but the arrays have only these entries of their first axis."""
+    if not suffix.endswith(".wrz"):
+        label_name, arrays = _decode_fields(clip_id, suffix, data, None)
+        return label_name, {name: array[entries] for name, array in arrays.items()}
+    try:
+        taken = codecs.take_frames(data, entries)
+    except InputError as error:
+        raise InputError(f"clip {clip_id}: {suffix}: {error}") from None
+    return _decode_fields(clip_id, suffix, taken, None)
+
+
+def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
     """Decompresses the array named `stem`. If `frames` is given, the other frames may be left as zeros."""
     encode, decode = _COMPACT[stem]
     if frames is None or encode in (codecs.encode_mask, codecs.encode_tracks):  # these cost little
         return decode(data)
     if "key_" in stem:
         return decode(data, slice(frames[0] // KEY_STRIDE, frames[-1] // KEY_STRIDE + 1))
-    return decode(data, slice(frames.start, frames.stop, frames.step) if isinstance(frames, range) else list(frames))
+    return decode(data, slice(frames.start, frames.stop, frames.step))
 
 
 def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:

@@ -49,17 +49,18 @@ def difference(tile: np.ndarray, image: np.ndarray) -> float:
     return np.abs(tile - cv2.resize(image, tile.shape[1::-1], interpolation=cv2.INTER_NEAREST_EXACT)).mean()
 
 
-@pytest.mark.parametrize("codec", ["compact", "plain"])
-def test_single_frames_and_pairs_equal_those_of_the_whole_clip(codec: str) -> None:
-    clip = scene.tiny("many_moving", frames=29)
+@pytest.mark.parametrize(("codec", "width"), [("compact", 32), ("compact", 31), ("plain", 32)])
+def test_single_frames_and_pairs_equal_those_of_the_whole_clip(codec: str, width: int) -> None:
+    clip = scene.clip("many_moving", frames=29, height=22, width=width, focal=30.0)
     encoded = shards.encode(clip, shards.Store(codec=codec))
     whole = members.decode(clip.id, encoded)
 
-    frames = [0, 14, 24, 28]
+    frames = list(range(28, -1, -1))
     np.testing.assert_array_equal(codecs.decode_rgb(encoded["rgb.mp4"], frames), whole.rgb[frames])
     for start, pair in zip([0, 14, 27], members.decode_pairs(clip.id, encoded, [0, 14, 27]), strict=True):
         expected = whole.cut(start, start + 1)
-        for name in ("depth.z", "flow.forward", "motion.scene_flow", "motion.instances", "cameras.world_from_cam"):
+        motion = ("motion.scene_flow", "motion.instances", "motion.dynamic")
+        for name in ("depth.z", "flow.forward", "cameras.world_from_cam", *motion):
             label, array = name.split(".")
             np.testing.assert_array_equal(*(getattr(getattr(one, label), array) for one in (pair, expected)))
 
