@@ -135,12 +135,19 @@ def read(uri: str) -> Reviews | Written:
             "To filter clips with a table, use --set keep_list=FILE or drop_list=FILE"
         )
 
-    content = tables.read_json(uri)
+    text = tables.read_text(uri)
+    content = tables.parse_json(text, uri)
     if not isinstance(content, dict):
         raise InputError(f"{uri}: expected a JSON object that maps clip IDs to marks, such as `keep` or `drop`.")
     if {"dataset", "marks"} <= content.keys():
         return _parse_changes(content, uri)
-    return {clip.strip(): _parse_review(review, clip, uri) for clip, review in content.items()}
+
+    written = {}
+    for clip, review in json.loads(text, object_pairs_hook=tuple, parse_int=float):  # a dict would hide repeated IDs
+        parsed = _parse_review(review, clip, uri)
+        if written.setdefault(clip.strip(), parsed) != parsed:
+            raise InputError(f'{uri}: reviews {clip} twice. Give it one mark, or a list: ["wrong depth", "wrong mask"]')
+    return written
 
 
 def _parse_changes(content: Mapping[str, Any], uri: str) -> Reviews:
