@@ -23,7 +23,7 @@ from ...shared import files, shards
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError, UnreadInput
 from ...shared.files import url_secrets
-from ...shared.process import heartbeat
+from ...shared.process import heap, heartbeat
 from ...shared.process.clock import Clock
 from ...shared.shards import sketch
 from ..dataset import packing
@@ -250,7 +250,8 @@ class TaskRunner:
         self._labeler = self._load(threads, skipped_stages) if annotates else None
 
     def _load(self, threads: int, skipped_stages: tuple[str, ...]) -> "Labeler":
-        from .labeler import Labeler  # not at the top: it imports torch
+        with heap.importing():
+            from .labeler import Labeler  # not at the top: it imports torch
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
             labeler = Labeler(self._recipe, threads, skipped_stages, self._copies_per_gpu)
@@ -373,7 +374,8 @@ def load_networks(
 
     Raises InputError if the GPU is too small for `copies_per_gpu` such processes.
     """
-    import torch
+    with heap.importing():
+        import torch
 
     cv2.setNumThreads(threads)
     torch.set_num_threads(threads)

@@ -62,7 +62,9 @@ def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, 
     Returns (worker, `Done`), or (None, `Failure`) after an error.
     """
     try:
-        return pkgutil.resolve_name(description.factory)(**description.arguments), Done()
+        with heap.importing():  # only what the models leave behind is worth collecting
+            factory = pkgutil.resolve_name(description.factory)
+        return factory(**description.arguments), Done()
     except Exception as error:
         return None, replace(failures.explain(error), starting=True)
 
