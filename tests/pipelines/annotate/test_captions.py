@@ -94,18 +94,24 @@ def test_caption_command_rejects_an_unloadable_or_disabled_model(out: Path, tmp_
 
 
 @pytest.mark.parametrize(
-    ("model", "gpus", "sizes"),
-    [(TransformersCaptioner(gpus=1), 2, [3, 3]), (TransformersCaptioner(), 0, [1] * 6), (Embedding(), 0, [1] * 5)],
+    ("model", "gpus", "gib", "sizes"),
+    [
+        (TransformersCaptioner(gpus=1), 2, 16, [3, 3]),
+        (TransformersCaptioner(gpus=1), 1, 128, [16]),
+        (Embedding(gpus=1), 1, 128, [3]),
+        (TransformersCaptioner(), 0, 16, [1] * 6),
+        (Embedding(), 0, 16, [1] * 5),
+    ],
 )
 def test_text_workers_share_one_model_per_gpu_and_load_their_own_on_cpus(
-    model: Describer, gpus: int, sizes: list[int]
+    model: Describer, gpus: int, gib: int, sizes: list[int]
 ) -> None:
     """`sizes` has the number of workers that use each loaded captioning or embedding model."""
     (label,) = model.provides
     worker = captions._specify_worker(captions.Options(**{label: model}), label, "shards")
 
     workers = captions.fit_describers(
-        worker, model, [{"CPU": 16.0, "GPU": float(gpus), "memory": 16.0 * 2**30}], grows=False
+        worker, model, [{"CPU": 16.0, "GPU": float(gpus), "memory": gib * 2.0**30}], grows=False
     )
 
     assert [len(group) for group in pool.groups(workers)] == sizes
