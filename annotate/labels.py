@@ -244,6 +244,7 @@ class Inputs(AnnotatedClip):
 
     @classmethod
     def from_labels(cls, clip: Clip, labels: Labels) -> "Inputs":
+        labels = replace(labels, scene_flow=labels.scene_flow or _unknown_scene_flow(clip))
         return cls(
             **vars(compose(clip, labels)),
             attached=labels.attached,
@@ -282,28 +283,37 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
         world_from_cam[:, :3, 3] *= labels.unit.scale
         cameras = replace(cameras, world_from_cam=world_from_cam, metric=labels.unit.metric)
 
-    # A clip stores its masks and its scene flow together, as `motion`.
-    motion = None
-    dynamic = labels.dynamic
-    if dynamic is not None:
-        ids, classes = (dynamic.instances.ids, dynamic.instances.classes) if dynamic.instances else (None, ())
-        masks = {"instances": ids, "sky": dynamic.sky, "unknown": dynamic.unknown, "attached": dynamic.attached}
-        motion = Motion.of_masks(dynamic.mask, dynamic.source, classes=classes, **masks)
-    scene_flow = labels.scene_flow
-    if motion is not None and scene_flow is not None:
-        motion = replace(
-            motion,
-            scene_flow=scene_flow.vectors,
-            scene_flow_valid=scene_flow.valid,
-            key_scene_flow=scene_flow.key_vectors,
-            key_scene_flow_valid=scene_flow.key_valid,
-            scene_flow_confidence=scene_flow.confidence,
-            key_scene_flow_confidence=scene_flow.key_confidence,
-        )
-
+    motion = None if labels.dynamic is None else _compose_motion(labels.dynamic, labels.scene_flow)
     values = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_UNCHANGED).by_name()
     values["cameras"] = cameras
     return AnnotatedClip(**values, motion=motion, scores=labels.scores)
+
+
+def _compose_motion(dynamic: Dynamic, scene_flow: SceneFlow | None) -> Motion:
+    """Combines the masks and the scene flow, which a clip stores together."""
+    ids, classes = (dynamic.instances.ids, dynamic.instances.classes) if dynamic.instances else (None, ())
+    masks = {"instances": ids, "sky": dynamic.sky, "unknown": dynamic.unknown, "attached": dynamic.attached}
+    if scene_flow is None:
+        return Motion.of_masks(dynamic.mask, dynamic.source, classes=classes, **masks)
+    return Motion(
+        dynamic=dynamic.mask,
+        source=dynamic.source,
+        classes=classes,
+        scene_flow=scene_flow.vectors,
+        scene_flow_valid=scene_flow.valid,
+        key_scene_flow=scene_flow.key_vectors,
+        key_scene_flow_valid=scene_flow.key_valid,
+        scene_flow_confidence=scene_flow.confidence,
+        key_scene_flow_confidence=scene_flow.key_confidence,
+        **masks,
+    )
+
+
+def _unknown_scene_flow(clip: Clip) -> SceneFlow:
+    """Returns scene flow that is valid nowhere. It takes no memory, and is read-only, like all inputs of a stage."""
+    frames, height, width = clip.shape
+    steps = (frames - 1, height, width)
+    return SceneFlow(vectors=np.broadcast_to(np.float32(0), (*steps, 3)), valid=np.broadcast_to(False, steps))
 
 
 def extract_dataset_labels(clip: AnnotatedClip) -> Labels:

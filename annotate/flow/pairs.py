@@ -107,21 +107,20 @@ class PairFlows:
         """Returns the flow of these pairs, cached where possible. Raises ValueError for frames of another clip."""
         if rgb is not self.rgb:
             raise ValueError("flow was asked for frames of another clip than the one it has cached")
+        requested_pairs = [(int(i), int(j)) for i, j in pairs]
+        if self._larger is None and not self._fields and {abs(j - i) for i, j in requested_pairs} == {1}:
+            return self._ask_model(requested_pairs)  # without a copy: a clip's flow labels are hundreds of megabytes
+
         flow = self.get(pairs)
-        cached = [self._uncertainty.get((int(i), int(j))) for i, j in pairs]
-        uncertainties = [u for u in cached if u is not None]
-        return PairFlow(
-            flow=flow, uncertainty=np.stack(uncertainties) if len(uncertainties) == len(pairs) > 0 else None
-        )
+        if not requested_pairs or any(pair not in self._uncertainty for pair in requested_pairs):
+            return PairFlow(flow=flow)
+        return PairFlow(flow=flow, uncertainty=np.stack([self._uncertainty[pair] for pair in requested_pairs]))
 
     def get(self, pairs: Int64[np.ndarray, "N 2"]) -> Float32[np.ndarray, "N H W 2"]:
         """Returns the flow field of each pair of two different frames, in pixels of `rgb`."""
-        requested_pairs = [(int(i), int(j)) for i, j in pairs]
-        if not requested_pairs:
+        if not len(pairs):
             return np.zeros((0, *self.size, 2), np.float32)
-        if self._larger is None and not self._fields and all(abs(j - i) == 1 for i, j in requested_pairs):
-            return self._ask_model(requested_pairs)  # without a copy: a clip's flow labels are hundreds of megabytes
-        return np.stack([self._field(pair) for pair in requested_pairs])
+        return np.stack([self._field((int(i), int(j))) for i, j in pairs])
 
     def with_stride(self, stride: int) -> Flow:
         """Returns the forward and backward optical flow between the frames 0, `stride`, 2 * `stride`, and so on."""
@@ -182,12 +181,12 @@ class PairFlows:
         refined = refine(self.rgb[[first, last]], [self._fields[first, last], self._fields[last, first]], self._search)
         self._fields[first, last], self._fields[last, first] = refined
 
-    def _ask_model(self, pairs: list[Pair]) -> Float32[np.ndarray, "N H W 2"]:
+    def _ask_model(self, pairs: list[Pair]) -> PairFlow:
         prediction = self.flow(self.rgb, np.array(pairs, np.int64))
         self._fields.update(zip(pairs, prediction.flow))
         if prediction.uncertainty is not None:
             self._uncertainty.update(zip(pairs, prediction.uncertainty))
-        return prediction.flow
+        return prediction
 
     def _chain_fields(self, pair: Pair) -> Field:
         """Computes the flow between two distant frames by composing the flow fields of the steps between them.

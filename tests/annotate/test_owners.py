@@ -10,7 +10,7 @@ import pytest
 from tests.support import jointed, labeling, scene
 from tests.support.networks.true_masks import TrueMasks
 from worldreel.annotate.instances.detection import DetectInstances
-from worldreel.annotate.labels import Labels
+from worldreel.annotate.labels import Dynamic, Inputs, Labels, compose
 from worldreel.annotate.motion import evidence
 from worldreel.annotate.motion.dynamic import FindDynamic
 from worldreel.annotate.plan import Plan
@@ -198,6 +198,19 @@ def test_runner_rejects_undeclared_duplicate_or_missing_stage_outputs(
 def test_a_stage_cannot_write_into_its_inputs(write: Any) -> None:
     with pytest.raises(ValueError, match="read-only"):
         with_stage(lambda clip, flow: write(clip), requires=("flow",))
+
+
+def test_missing_scene_flow_takes_no_memory_in_a_stage_and_is_an_ordinary_array_in_the_result() -> None:
+    clip = labeling.bare(scene.tiny())
+    masks = Labels(dynamic=Dynamic(mask=np.ones(clip.shape, bool), source="test"))
+
+    seen, result = Inputs.from_labels(clip, masks).motion, compose(clip, masks).motion
+
+    for placeholder, array in zip(seen.steps(1), result.steps(1)):
+        assert np.array_equal(placeholder, array)
+        assert not any(placeholder.strides)
+        assert not placeholder.flags.writeable
+        assert array.flags.writeable
 
 
 def test_an_annotator_that_returns_a_clip_may_add_scores_but_not_change_what_it_does_not_provide() -> None:

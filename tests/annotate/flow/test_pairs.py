@@ -163,3 +163,17 @@ def test_downsampled_refined_flow_is_cached_between_stages() -> None:
     pairs = PairFlows.of(clip.rgb, model)
     first, second = (warping.reduced(flow_stage.refined_flow(clip, pairs, 384), (16, 24)) for _ in range(2))
     assert first is second
+
+
+def test_flow_labels_share_the_memory_of_the_models_answer() -> None:
+    rgb = np.zeros((3, 16, 16, 3), np.uint8)
+    answer = PairFlow(flow=np.zeros((4, 16, 16, 2), np.float32), uncertainty=np.ones((4, 16, 16), np.float32))
+
+    def model(rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
+        return answer
+
+    model.source = "network"
+    flow = PairFlows(rgb, model).with_stride(1)
+
+    assert np.shares_memory(flow.forward, answer.flow)
+    assert np.shares_memory(flow.uncertainty, answer.uncertainty)
