@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from ...shared.clip import AnnotatedClip, Depth, RawDepth
+from ...shared.clip import AnnotatedClip, Depth, Motion, RawDepth
 from ...shared.geometry.align import lad_scale_shift
 from ...shared.labels.weights import UNCERTAIN_SKY_CONFIDENCE
 from ...shared.origin import Origin
@@ -106,8 +106,13 @@ def _mask_and_weight(clip: Inputs, raw: RawDepth, depth: Depth) -> Depth:
     if clip.overlay is not None:
         depth = _invalidate(depth, clip.overlay)
     depth = _down_weight_by_network(depth, raw)
-    depth = _down_weight_unknown(depth, clip)
-    return _down_weight_uncertain_sky(depth, clip)
+    if depth.confidence is None or clip.motion is None:
+        return depth
+
+    lowered = depth.confidence.copy()
+    _down_weight_unknown(lowered, clip.motion)
+    _down_weight_uncertain_sky(lowered, depth.valid, clip)
+    return replace(depth, confidence=lowered)
 
 
 def _add_confidence(clip: AnnotatedClip, raw: RawDepth, flow: FlowModel) -> tuple[Depth, dict[str, float]]:
@@ -149,34 +154,29 @@ def _down_weight_by_network(depth: Depth, raw: RawDepth) -> Depth:
     return replace(depth, confidence=limit if depth.confidence is None else np.minimum(depth.confidence, limit))
 
 
-def _down_weight_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
-    """Lowers the depth confidence where motion segmentation could not decide whether a pixel moves.
+def _down_weight_unknown(depth_confidence: Float32[np.ndarray, "T H W"], motion: Motion) -> None:
+    """Lowers the depth confidence in place, where motion segmentation could not decide whether a pixel moves.
 
     Such a pixel was given the background's depth, which is wrong if it shows, say, an arm in front of the background.
     """
-    if depth.confidence is None or clip.motion is None or clip.motion.unknown is None:
-        return depth
-
-    max_confidence = np.float32(1 / (1 + depth_scores.MAX_ERROR / MAX_REL_SIGMA))
-    capped = np.minimum(depth.confidence, max_confidence, out=depth.confidence.copy(), where=clip.motion.unknown)
-    return replace(depth, confidence=capped)
+    if motion.unknown is not None:
+        max_confidence = np.float32(1 / (1 + depth_scores.MAX_ERROR / MAX_REL_SIGMA))
+        np.minimum(depth_confidence, max_confidence, out=depth_confidence, where=motion.unknown)
 
 
-def _down_weight_uncertain_sky(depth: Depth, clip: Inputs) -> Depth:
-    """Gives the regions that may be sky the confidence by which training recognizes them. They keep their depth."""
-    if depth.confidence is None or clip.motion is None:
-        return depth
+def _down_weight_uncertain_sky(
+    depth_confidence: Float32[np.ndarray, "T H W"], has_depth: Bool[np.ndarray, "T H W"], clip: Inputs
+) -> None:
+    """Gives the regions that may be sky, in place, the confidence by which training recognizes them."""
+    assert clip.motion is not None
+    assert clip.raw_depth is not None
 
     # If the motion masks come from a model that marked no sky, nothing has looked for it yet.
-    assert clip.raw_depth is not None
     is_marked = clip.raw_depth.marks_sky or (clip.motion.sky is not None and clip.motion.sky.any())
     is_unsearched = clip.uncertain_sky is None and not is_marked
-    masks = sky.find_sky(clip) if is_unsearched else (clip.uncertain_sky,)
-    lowered = depth.confidence
-    for mask in masks:
-        if mask is not None:
-            lowered = np.where(mask & depth.valid & ~clip.motion.dynamic, np.float32(UNCERTAIN_SKY_CONFIDENCE), lowered)
-    return replace(depth, confidence=lowered)
+    for mask in sky.find_sky(clip) if is_unsearched else (clip.uncertain_sky,):
+        if mask is not None and mask.any():
+            depth_confidence[mask & has_depth & ~clip.motion.dynamic] = UNCERTAIN_SKY_CONFIDENCE
 
 
 def find_reliable_points(

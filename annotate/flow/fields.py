@@ -32,7 +32,7 @@ def read(
 
 def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray, "H W *C"]:
     """Samples an image where the flow of each pixel ends."""
-    v, u = (axis.astype(np.float32) for axis in np.ogrid[: flow.shape[0], : flow.shape[1]])
+    v, u = np.indices(flow.shape[:2], np.float32, sparse=True)
     return read(image, u + flow[..., 0], v + flow[..., 1])
 
 

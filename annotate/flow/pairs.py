@@ -108,11 +108,10 @@ class PairFlows:
         if rgb is not self.rgb:
             raise ValueError("flow was asked for frames of another clip than the one it has cached")
         requested_pairs = [(int(i), int(j)) for i, j in pairs]
-        if self._larger is None and not self._fields and {abs(j - i) for i, j in requested_pairs} == {1}:
-            return self._ask_model(requested_pairs)  # without a copy: a clip's flow labels are hundreds of megabytes
-
+        if self._is_for_model_alone(requested_pairs):
+            return self._ask_model(requested_pairs)
         flow = self.get(pairs)
-        if not requested_pairs or any(pair not in self._uncertainty for pair in requested_pairs):
+        if not self._has_uncertainty(requested_pairs):
             return PairFlow(flow=flow)
         return PairFlow(flow=flow, uncertainty=np.stack([self._uncertainty[pair] for pair in requested_pairs]))
 
@@ -124,16 +123,17 @@ class PairFlows:
 
     def with_stride(self, stride: int) -> Flow:
         """Returns the forward and backward optical flow between the frames 0, `stride`, 2 * `stride`, and so on."""
-        starts = np.arange(0, max(len(self.rgb) - stride, 0), stride, dtype=np.int64)
-        forward_pairs = np.stack((starts, starts + stride), axis=1)
-        both_ways = self(self.rgb, np.concatenate((forward_pairs, forward_pairs[:, ::-1])))
-        return Flow(
-            forward=both_ways.flow[: len(forward_pairs)],
-            backward=both_ways.flow[len(forward_pairs) :],
-            stride=stride,
-            uncertainty=None if both_ways.uncertainty is None else both_ways.uncertainty[: len(forward_pairs)],
-            source=self.source,
-        )
+        pairs = [(t, t + stride) for t in range(0, len(self.rgb) - stride, stride)]
+        both_ways = [*pairs, *(pair[::-1] for pair in pairs)]
+        if self._is_for_model_alone(both_ways):
+            prediction = self._ask_model(both_ways)
+            forward, backward = np.split(prediction.flow, 2)
+            uncertainty = None if prediction.uncertainty is None else prediction.uncertainty[: len(pairs)]
+        else:
+            forward, backward = self._compute_into_stacks(pairs)
+            has_uncertainty = self._has_uncertainty(both_ways)
+            uncertainty = np.stack([self._uncertainty[pair] for pair in pairs]) if has_uncertainty else None
+        return Flow(forward=forward, backward=backward, stride=stride, uncertainty=uncertainty, source=self.source)
 
     @cached_property
     def adjacent(self) -> Flow:
@@ -141,9 +141,23 @@ class PairFlows:
 
         All callers get the same object, so that they also share its cached downsampled versions.
         """
-        flow = self.with_stride(1)
-        self.remember(flow)  # the cache then holds views of it instead of a second copy
-        return flow
+        return self.with_stride(1)
+
+    def _is_for_model_alone(self, pairs: list[Pair]) -> bool:
+        """Returns whether the model's answer can be passed on as it is. A copy would take hundreds of megabytes."""
+        return self._larger is None and not self._fields and {abs(j - i) for i, j in pairs} == {1}
+
+    def _has_uncertainty(self, pairs: list[Pair]) -> bool:
+        return bool(pairs) and all(pair in self._uncertainty for pair in pairs)
+
+    def _compute_into_stacks(self, pairs: list[Pair]) -> Float32[np.ndarray, "2 N H W 2"]:
+        """Returns the pairs' forward and backward flow. The cache keeps views of it, so no field is held twice."""
+        stacks = np.empty((2, len(pairs), *self.size, 2), np.float32)
+        for k, (first, last) in enumerate(pairs):
+            for pair, field in zip(((first, last), (last, first)), stacks[:, k]):
+                field[...] = self._field(pair)
+                self._fields[pair] = field
+        return stacks
 
     def _field(self, pair: Pair) -> Field:
         if pair not in self._fields:

@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise
 from typing import NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, finalize
 
 import cv2
 import numpy as np
-from jaxtyping import Float32
+from jaxtyping import Float32, UInt8
 
 from ...shared.clip import Flow
 from .fields import read, resized_field
@@ -40,6 +40,8 @@ _steps = WeakKeyDictionary[Flow, dict[tuple[int, int], tuple[Coordinates, Trust]
 
 The stages ask for each step about ten times.
 """
+_frames: dict[tuple[int, int, int], UInt8[np.ndarray, "T h w 3"]] = {}
+"""The results of `resized_frames` for the frames that still exist, by their `id`, and the new height and width."""
 
 
 class Neighbor(NamedTuple):
@@ -83,6 +85,17 @@ def resized(images: np.ndarray, size: Sequence[int], how: int = cv2.INTER_AREA) 
     return out
 
 
+def resized_frames(rgb: UInt8[np.ndarray, "T H W 3"], size: Sequence[int]) -> UInt8[np.ndarray, "T h w 3"]:
+    """Resizes a clip's frames. Read-only frames, as the stages get them, are resized only once to each size."""
+    if rgb.flags.writeable or rgb.shape[1:3] == tuple(size):
+        return resized(rgb, size)
+    key = id(rgb), size[0], size[1]
+    if key not in _frames:
+        _frames[key] = resized(rgb, size)
+        finalize(rgb, _frames.pop, key)
+    return _frames[key]
+
+
 def resized_mask(masks: np.ndarray, size: Sequence[int]) -> np.ndarray:
     """Resizes a stack of masks or IDs by the nearest pixel."""
     numbers = masks.view(np.uint8) if masks.dtype == bool else masks
@@ -109,7 +122,7 @@ def reduced(flow: Flow, size: tuple[int, int] | None = None) -> Flow:
 
 
 def pixel_grid(size: Sequence[int]) -> Coordinates:
-    v, u = np.mgrid[: size[0], : size[1]].astype(np.float32)
+    v, u = np.indices(size[:2], np.float32)
     return u, v
 
 

@@ -81,7 +81,7 @@ class Tracker:
     def __init__(self, clip: Clip, flow: Flow, segment: Segment, every: int) -> None:
         self.size = warping.shrink_by_integer(clip.shape[1:], NUM_PIXELS)
         self.keyframes = warping.evenly_spaced(len(clip.rgb), every)
-        self._rgb = warping.resized(clip.rgb, self.size)
+        self._rgb = warping.resized_frames(clip.rgb, self.size)
         self._flow = warping.reduced(flow)
         self._ask = segment(clip.rgb[self.keyframes])
 

@@ -72,7 +72,7 @@ def load(device: str, every: int = 1) -> PredictMotion:
         frames = warping.evenly_spaced(len(rgb), every)
         grid = flow.forward.shape[1:3]
         cameras = replace(cameras, intrinsics=camera.resized(cameras.intrinsics, rgb.shape[1:3], grid))
-        return smooth_along_flow(predict(warping.resized(rgb, grid), cameras, flow, frames), frames, flow)
+        return smooth_along_flow(predict(warping.resized_frames(rgb, grid), cameras, flow, frames), frames, flow)
 
     return predict_motion
 

@@ -29,7 +29,7 @@ def find_moving_surfaces(clip: AnnotatedClip, flow: Flow, excluded: Bool[np.ndar
     """
     assert clip.cameras is not None
     tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
-    rgb = warping.resized(clip.rgb, flow.forward.shape[1:3])
+    rgb = warping.resized_frames(clip.rgb, flow.forward.shape[1:3])
     is_plain = np.stack([measure_contrast(frame) for frame in rgb]) < MIN_CONTRAST
     is_plain &= ~warping.resized_mask(excluded, is_plain.shape[1:])
     gray = filters.mean(torch.from_numpy(rgb.mean(-1, np.float32)), 3)[..., None]

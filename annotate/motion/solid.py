@@ -71,7 +71,7 @@ def find_non_solid_instances(
 
     assert clip.cameras is not None
     tracks = FlowTracker(flow, clip.cameras, clip.shape[1:])
-    rgb = warping.resized(clip.rgb, ids.shape[1:])
+    rgb = warping.resized_frames(clip.rgb, ids.shape[1:])
     edges = np.stack([frame - cv2.blur(frame, (WINDOW, WINDOW)) for frame in rgb.astype(np.float32)])
 
     sightings = defaultdict[int, list[_Sighting]](list)

@@ -68,7 +68,8 @@ def assemble_depth(
     changes = merged - coarse
     for k, change in enumerate(changes):
         scene[k] += cv2.resize(_fill_nans(change, float(corrected.scales[k])), size[::-1])
-    z = np.stack(list(static.propagate_depth(scene, frames, views, (ids == 0) & ~empty)))
+    propagated = static.propagate_depth(scene, frames, views, (ids == 0) & ~empty)
+    z = np.fromiter(propagated, np.dtype((np.float32, size)), count=len(ids))  # a list would hold all maps twice
 
     # Add the moving objects, and convert log depth to depth.
     evidence = bodies.DepthEvidence(

@@ -1,12 +1,13 @@
 """Compares the flow of the supposed static scene with what the cameras and the depth network predict for it."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property
-from typing import Any
+from functools import cache, cached_property
+from typing import Any, NamedTuple
 
 import cv2
 import numpy as np
-from jaxtyping import UInt8
+from jaxtyping import Float32, UInt8
 
 from ...fixed.masks import apply_morphology, find_components
 from ...flow.fields import read
@@ -105,30 +106,44 @@ def has_two_motions(rgb: Frames, predictions: list[Prediction]) -> bool:
     The cameras may then have been solved on an animal that fills the frame, so that it stands still by construction.
     The flow does not show which of the two parts is the world.
     """
+    features_in = cache(lambda t: _detect_features(rgb[t]))  # a span begins in the frame in which another ends
 
     def is_split(prediction: Prediction) -> bool:
         tolerance_px = prediction.noise_px + MAX_FLOW_ERROR * length(prediction.flow)
         region = _keep_large(prediction.is_testable & (prediction.miss_px > tolerance_px))
-        return bool(region.any()) and not _features_are_static(rgb, prediction.span, region)
+        span = prediction.span
+        if not region.any():
+            return False
+        return not _features_are_static(features_in(span.first), features_in(span.last), span, region)
 
     return bool(np.mean([is_split(prediction) for prediction in predictions]) >= MIN_SPLIT_SPANS)
 
 
-def _features_are_static(rgb: Frames, span: Span, region: Mask) -> bool:
-    """Returns whether a region's distinctive features fit a static scene. Flow slips on a pattern, such as a fence."""
+class _Features(NamedTuple):
+    """The SIFT features of a frame, and its width and height."""
+
+    points: Sequence[cv2.KeyPoint]
+    descriptors: Float32[np.ndarray, "N 128"]
+    frame_size: tuple[int, ...]
+
+
+def _detect_features(rgb: UInt8[np.ndarray, "H W 3"]) -> _Features:
     sift: Any = cv2.SIFT.create()
-    (starts, first), (ends, last) = (
-        sift.detectAndCompute(cv2.cvtColor(rgb[t], cv2.COLOR_RGB2GRAY), None) for t in (span.first, span.last)
-    )
-    if min(len(starts), len(ends)) < MIN_POINTS:
+    points, descriptors = sift.detectAndCompute(cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY), None)
+    return _Features(points, descriptors, rgb.shape[1::-1])
+
+
+def _features_are_static(first: _Features, last: _Features, span: Span, region: Mask) -> bool:
+    """Returns whether a region's distinctive features fit a static scene. Flow slips on a pattern, such as a fence."""
+    if min(len(first.points), len(last.points)) < MIN_POINTS:
         return False
 
-    to_grid = np.divide(region.shape[::-1], rgb.shape[2:0:-1])
+    to_grid = np.divide(region.shape[::-1], first.frame_size)
     flow = np.zeros_like(span.flow)
     is_matched = np.zeros_like(region)
-    for best, second in cv2.BFMatcher().knnMatch(first, last, k=2):
+    for best, second in cv2.BFMatcher().knnMatch(first.descriptors, last.descriptors, k=2):
         if best.distance < MAX_MATCH_RATIO * second.distance:
-            start, end = to_grid * starts[best.queryIdx].pt, to_grid * ends[best.trainIdx].pt
+            start, end = to_grid * first.points[best.queryIdx].pt, to_grid * last.points[best.trainIdx].pt
             cell = int(start[1]), int(start[0])
             flow[cell], is_matched[cell] = end - start, region[cell]
 

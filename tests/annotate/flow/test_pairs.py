@@ -165,7 +165,7 @@ def test_downsampled_refined_flow_is_cached_between_stages() -> None:
     assert first is second
 
 
-def test_flow_labels_share_the_memory_of_the_models_answer() -> None:
+def test_flow_labels_are_views_of_the_models_answer_or_of_the_cache() -> None:
     rgb = np.zeros((3, 16, 16, 3), np.uint8)
     answer = PairFlow(flow=np.zeros((4, 16, 16, 2), np.float32), uncertainty=np.ones((4, 16, 16), np.float32))
 
@@ -173,7 +173,9 @@ def test_flow_labels_share_the_memory_of_the_models_answer() -> None:
         return answer
 
     model.source = "network"
-    flow = PairFlows(rgb, model).with_stride(1)
+    pairs = PairFlows(rgb, model)
+    flow, longer = pairs.with_stride(1), pairs.with_stride(2)
 
+    assert np.shares_memory(longer.backward, pairs._field((2, 0)))
     assert np.shares_memory(flow.forward, answer.flow)
     assert np.shares_memory(flow.uncertainty, answer.uncertainty)

@@ -1,5 +1,7 @@
 """Tracks that are followed on a small grid."""
 
+import weakref
+
 import numpy as np
 
 from worldreel.annotate.flow import warping
@@ -37,3 +39,18 @@ def test_a_track_stays_unreliable_after_one_inconsistent_step() -> None:
 
     assert over_second_step.min() > 0.99
     assert over_both_steps.max() < 0.01
+
+
+def test_only_read_only_frames_are_resized_once_and_the_result_is_freed_with_them() -> None:
+    rgb = np.zeros((2, 8, 8, 3), np.uint8)
+    warping.resized_frames(rgb, (4, 4))
+    rgb += 1
+    assert (warping.resized_frames(rgb, (4, 4)) == 1).all()
+
+    rgb.flags.writeable = False
+    small = weakref.ref(warping.resized_frames(rgb, (4, 4)))
+    assert warping.resized_frames(rgb, (4, 4)) is small()
+    assert warping.resized_frames(rgb, (2, 4)).shape == (2, 2, 4, 3)
+
+    del rgb
+    assert small() is None
