@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from ...shared.process import messages
+from ...shared.process import heap, messages
 from .common import Address, Inline, Out, SetAnnotate, Source, app
 
 
@@ -67,11 +67,12 @@ def annotate(
     ] = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
-    from ...shared import output
-    from ...shared.files import url_secrets
-    from ...shared.output import kinds
-    from ..annotate import captions, options, run
-    from ..dataset import manifest
+    with heap.importing():
+        from ...shared import output
+        from ...shared.files import url_secrets
+        from ...shared.output import kinds
+        from ..annotate import captions, options, run
+        from ..dataset import manifest
 
     source = url_secrets.remember(source)
     with manifest.remembered(out):
