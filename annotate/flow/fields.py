@@ -32,8 +32,8 @@ def read(
 
 def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray, "H W *C"]:
     """Samples an image where the flow of each pixel ends."""
-    v, u = np.indices(flow.shape[:2], np.float32, sparse=True)
-    return read(image, u + flow[..., 0], v + flow[..., 1])
+    v, u = (np.arange(side, dtype=np.float32) for side in flow.shape[:2])
+    return read(image, u + flow[..., 0], v[:, None] + flow[..., 1])
 
 
 def resized_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
