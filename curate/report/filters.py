@@ -38,9 +38,9 @@ class Menu(NamedTuple):
 
 def describe_groups(cards: Sequence[Card], num_clips: int) -> list[ListedGroup]:
     """Describes the whole list, and then each group that has clips. The dataset has `num_clips` clips."""
-    about = "The list has all clips of the dataset."
+    about = "Every clip is listed."
     if len(cards) < num_clips:
-        about = f"The list has {len(cards):,} of the dataset's {num_clips:,} clips, and is not a fair sample of them."
+        about = f"The list has {len(cards):,} of {num_clips:,} clips. Only the random sample represents the others."
 
     groups = [ListedGroup("", "All listed", about, len(cards), _count_verdicts(cards))]
     for key, group in GROUPS.items():

@@ -47,6 +47,7 @@ def page(
     histograms: Sequence[Histogram],
     cards: Sequence[Card],
     facts: Sequence[tuple[str, str]] = (),
+    scope: str = "the whole dataset",
 ) -> str:
     """Renders the main HTML page of the curation report.
 
@@ -57,6 +58,7 @@ def page(
         histograms: The distributions of the scores.
         cards: The clips to list.
         facts: Further figures for the top of the page, as pairs of value and caption.
+        scope: Which clips the statistics describe, in words that the folder's name follows.
     """
     summary = anonymize_summary(summary)
     annotated = summary.status["annotated"]
@@ -75,6 +77,7 @@ def page(
             *([(f"{len(summary.partly_used):,}", "videos not read in full")] if summary.partly_used else []),
             *facts,
         ],
+        scope=scope,
         num_labeled=annotated,
         cards=cards,
         listed={card.clip_id for card in cards},

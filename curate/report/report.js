@@ -156,6 +156,7 @@ function readView() {
 }
 
 function remember() {
+  if (!document.body.dataset.ready) return;  // the remembered view has yet to be restored
   try { sessionStorage.setItem(VIEW, JSON.stringify(readView())); } catch { /* the list works without it */ }
 }
 
@@ -181,27 +182,34 @@ function restore(view) {
   showMoment();
 }
 
-function showOriginal(id) {
+// Follows a link to a section or to a duplicate's original, so that Back restores the view.
+function followLink(link) {
   history.replaceState(readView(), "");
+  if (link.dataset.original) showOriginal(link.dataset.original);
+  else document.querySelector(link.hash).scrollIntoView();
+  history.pushState(readView(), "");
+}
+
+function showOriginal(id) {
   const original = articles.find(({ dataset }) => dataset.id === id);
   if (original.hidden) {
     filters.reset();
     applyFilters();
   }
   goTo(original);
-  history.pushState(readView(), "");
 }
 
 // Events
 
 // Returns false for a key that is left to the browser.
 function press({ key, target }) {
-  const isInFilters = filters.contains(target);
+  const isSideways = key === "ArrowRight" || key === "ArrowLeft";
+  if (isSideways && target.matches("#filters input:focus-visible")) return false;  // they step through the groups
   if (key === "ArrowDown" || key === "ArrowUp") return move(key === "ArrowDown" ? 1 : -1);
   if (key === "g") chooseNextGroup();
   else if (key === "f") filters.querySelector("[name=group]:checked").focus();
   else if (!outlined()) return false;
-  else if ((key === "ArrowRight" || key === "ArrowLeft") && !(isInFilters && target.matches("input:focus-visible"))) stepMoment(key === "ArrowRight" ? 1 : -1);
+  else if (isSideways) stepMoment(key === "ArrowRight" ? 1 : -1);
   else if (key === "p") setPlaying(!play.checked);
   else if (key === "Enter" && (target === current || target === document.body)) openCurrent();
   else return false;
@@ -230,17 +238,18 @@ $("gallery").addEventListener("focusin", ({ target }) => {
   if (!isOnScreen(article) && target.matches(":focus-visible")) scrollBy(0, article.getBoundingClientRect().top - $("toolbar").offsetHeight);
   if (isOnScreen(article)) choose(article);
 });
-$("gallery").onclick = (event) => {
-  const { target } = event, article = target.closest("article");
+$("gallery").onclick = ({ target }) => {
+  const article = target.closest("article");
   if (!article) return;
   if (!isOnScreen(article)) goTo(article);
   choose(article);
   if (target.closest(".strip")) stepMoment(1);
-  if (target.dataset.original) {
-    event.preventDefault();
-    showOriginal(target.dataset.original);
-  }
 };
+addEventListener("click", (event) => {
+  if (!event.target.matches("a[href^='#']")) return;
+  event.preventDefault();
+  followLink(event.target);
+});
 
 let pointer;
 $("gallery").onpointermove = ({ target, pointerType, clientX, clientY }) => {
@@ -257,6 +266,8 @@ addEventListener("popstate", ({ state }) => { if (state) restore(state); });
 document.addEventListener("marks", showReviews);
 
 history.scrollRestoration = "manual";
-const remembered = recall();
-Marks.start({ current: outlined });
-restore(remembered ?? readView());
+Marks.ready.then(() => {
+  Marks.start({ current: outlined });
+  restore(recall() ?? readView());
+  document.body.dataset.ready = "yes";
+});

@@ -53,7 +53,8 @@ def write(target: Output, audited: Sequence[AuditPart], extent: str) -> tuple[Su
 
     facts = [(f"{verdicts[name]:,}", name) for name in _OUTCOMES]
     facts.append((extent, "examined"))
-    html = page(target.folder, summary, CurateRecipe(), [], gallery.build_cards(target, CurateRecipe()), facts)
+    cards = gallery.build_cards(target, CurateRecipe())
+    html = page(target.folder, summary, CurateRecipe(), [], cards, facts, scope="all clips of the audit")
     target.put(PAGE, fingerprint, {PAGE: html.encode()})
     return summary, verdicts
 

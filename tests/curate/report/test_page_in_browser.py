@@ -129,7 +129,7 @@ def navigate(browser: Browser, script: str) -> None:
     """Runs a script that leaves the page, and waits for the next one."""
     browser.run("window.isLeft = true; addEventListener('pageshow', () => { window.isLeft = false; })")
     browser.run(f"setTimeout(() => {{ {script} }})")
-    browser.wait("!window.isLeft && document.readyState === 'complete'")
+    browser.wait("!window.isLeft && document.body?.dataset.ready")
     settle(browser)
 
 
@@ -155,7 +155,8 @@ def assert_shows_moment(browser: Browser, out: Path, moment: int) -> None:
     tiles = np.array_split(np.array_split(cv2.imread(str(out / "report" / file)), 3)[moment], 4, axis=1)
     for number, tile in enumerate(tiles, 1):
         shown = look_at(browser, f"{OUTLINED} figure:nth-child({number}) div")
-        assert np.abs(shown - cv2.resize(tile, (6, 6), interpolation=cv2.INTER_AREA)).mean() < 5
+        difference = np.abs(shown - cv2.resize(tile, (6, 6), interpolation=cv2.INTER_AREA))
+        assert difference[1:-1, 1:-1].mean() < 5  # the page trims the border
 
 
 def test_every_clip_has_named_pictures_and_buttons_and_nothing_is_fetched(browser: Browser, curated: Path) -> None:
@@ -206,7 +207,8 @@ def test_keys_mark_only_the_outlined_clip(browser: Browser) -> None:
 def test_keys_mark_no_clip_that_is_out_of_sight_or_filtered_out(browser: Browser) -> None:
     order = listed(browser)
     browser.click(f"{card(order[0])} .verdict")
-    browser.run("scrollBy(0, 5000); dispatchEvent(new KeyboardEvent('keydown', { key: 'x' }))")
+    press_x = "document.body.dispatchEvent(new KeyboardEvent('keydown', { key: 'x', bubbles: true }))"
+    browser.run(f"scrollBy(0, 5000); {press_x}")
     assert pressed(browser) == [], "the page has not yet heard of the scrolling"
 
     scroll_to(browser, card(order[50]))
@@ -273,7 +275,7 @@ def test_filters_and_position_survive_back_a_reload_and_the_link_from_a_clips_pa
     assert view() == before
 
 
-def test_a_duplicate_links_to_its_original_and_back_returns(browser: Browser) -> None:
+def test_a_duplicate_links_to_its_original_and_back_returns_from_links_in_the_page(browser: Browser) -> None:
     choose(browser, "reason", "Duplicates another clip")
     duplicate = listed(browser)
     browser.click("article:not([hidden]) a.original")
@@ -282,6 +284,12 @@ def test_a_duplicate_links_to_its_original_and_back_returns(browser: Browser) ->
     browser.run("history.back()")
     browser.wait("document.querySelector('select[name=reason]').value")
     assert listed(browser) == outlined(browser) == duplicate
+
+    browser.click("a[href='#statistics']")
+    settle(browser)
+    assert outlined(browser) == []
+    browser.run("history.back()")
+    browser.wait(f"document.querySelector('{OUTLINED}')")
 
 
 def test_two_rounds_of_reviews_from_two_tabs_add_up(browser: Browser, curated: Path, tmp_path: Path) -> None:
