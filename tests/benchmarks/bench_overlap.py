@@ -1,6 +1,6 @@
 """How many clips `open` labels in a GPU hour, and how long the GPU waits. Without `--real`, it is a SIMULATION.
 
-    python -m tests.benchmarks.bench_overlap --times cautious hopeful    # about four minutes each, and 7 GB
+    python -m tests.benchmarks.bench_overlap --times cautious hopeful    # a few minutes each, and about 7 GB
     python -m tests.benchmarks.bench_overlap --real [--videos FOLDER]    # the real networks, on a GPU
 
 The simulation first labels one synthetic clip with the real stages, and records their calls to the networks. It then

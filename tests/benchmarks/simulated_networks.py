@@ -4,7 +4,8 @@ A forward pass occupies the device for its latency, and uses no core. The code a
 main memory stand for the transfers to and from the device. The outputs come from the ground truth of one synthetic
 clip, and flow from DIS. They are computed when that clip is recorded, and looked up when it is replayed.
 
-The simulation leaves out that Python must launch each kernel, and gives the small motion network no time.
+The simulation leaves out that Python must launch each kernel, and gives the small motion network no time. On the other
+hand, the host pays about 0.1 s a clip for subsampling MoGe-2's points, which a real GPU does itself.
 """
 
 import functools
