@@ -136,7 +136,8 @@ def test_report_shows_an_error_instead_of_the_preview_of_a_corrupt_clip(
     assert curation.curate(str(tmp_path), ALL).kept == 3
     assert "lacks pictures of 3 clips that could not be read" in capsys.readouterr().err
     page = Path(tmp_path, "report", "index.html").read_text()
-    assert page.count('class="strip"') == 1
+    assert page.count('class="strip"') == 2  # a strip needs no optical flow
+    assert page.count('class="open"') == 1
     assert re.search(rf"cannot be read: [^<]*a-000000.tar: clip {whole['clip_id']}: flow.forward.\w+ is corrupt", page)
     assert len(re.findall(r"a-000001.tar: clip [^<]* is truncated: 0 of", page)) == 2
 
