@@ -94,7 +94,7 @@ class History:
 
     def curate(self, out: str) -> None:
         ids = {(self.seeds[name], first): clip_id for (name, first), clip_id in self.ids(out).items()}
-        marks = {ids[clip]: mark for clip, mark in self.marks.items() if clip in ids}
+        marks = {ids[clip]: [mark] for clip, mark in self.marks.items() if clip in ids}  # a list replaces a review
         self.reviews.write_text(json.dumps(marks))
         living.curate(out, reviews=str(self.reviews))
         self.heirs |= {self.seeds[name] for name in self.curated.keys() & self.seeds} - {*self.curated.values()}
