@@ -207,7 +207,7 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     # The marks come first. If a change were recorded as applied before it is, a kill in between would lose it.
     uri = files.join(dataset_folder, STORED)
     if reviews.marks or files.exists(uri):
-        written = {clip: marks if len(marks) > 1 else marks[0] for clip, marks in reviews.by_clip.items()}
+        written = {clip: marks[0] if len(marks) == 1 else marks for clip, marks in reviews.by_clip.items()}
         files.write_whole(uri, json.dumps(written, indent=1, sort_keys=True).encode())
     files.write_whole(files.join(dataset_folder, RECORD), json.dumps(_to_json(reviews)).encode())
 
