@@ -19,7 +19,7 @@ from ..shared.errors import InputError
 from ..shared.origin import Origin
 from ..shared.process import heartbeat
 from ..shared.process.clock import Clock
-from . import labels, provenance, two_steps
+from . import labels, provenance
 from .annotator import Annotate, FlowModel
 from .depth import scale_origin
 from .depth.stage import ALIGNMENT
@@ -27,6 +27,7 @@ from .flow import stage as flow_stage
 from .flow.pairs import PairFlows
 from .flow.retrying import RetryingFlow
 from .labels import LABELS, Inputs, Labels, RawSceneFlow, fields_of
+from .networks import two_steps
 from .plan import Plan
 from .provenance import ReadEarlier, StageOutput
 from .stage import Stage

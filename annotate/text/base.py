@@ -13,9 +13,9 @@ from pydantic import Field
 
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
-from .. import two_steps
 from ..annotator import Annotate, Annotator, FlowModel
 from ..labels import Labels
+from ..networks import two_steps
 from ..networks.weights import Network, find, size_at
 from ..stage import Stage
 

@@ -8,7 +8,7 @@ from typing import Annotated, Any, ClassVar
 from pydantic import Field
 
 from ...shared.errors import InputError
-from .. import two_steps
+from ..networks import two_steps
 from .base import Describe, Describer, Frames
 
 Answer = Callable[[Frames], tuple[str, bool]]

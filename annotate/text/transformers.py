@@ -11,8 +11,8 @@ from ...shared.process.clock import in_network
 from ..networks.batches import in_batches
 from ..networks.clip_batches import Batched
 from ..networks.sharing import ask_early, shareable
+from ..networks.two_steps import TwoSteps
 from ..networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
-from ..two_steps import TwoSteps
 from .base import Frames
 from .caption import Answer, Captioner
 

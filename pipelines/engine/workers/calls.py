@@ -86,7 +86,8 @@ class Caller:
             call = Call(mailbox=self._mailbox, sizes=sizes, is_quick=request.is_quick, is_batch=request.is_batch)
             self._pipe.send(call)
             answer: Answer = self._pipe.recv()
-            self.seconds.update(answer.seconds, queued=time.perf_counter() - began - answer.seconds.get("wall", 0.0))
+            queued_s = time.perf_counter() - began - answer.seconds.get("wall", 0.0)
+            self.seconds.update(answer.seconds | {"queued": queued_s})
 
             parts = mailbox.read(self._mailbox, answer.sizes, offset=sum(sizes))
             os.ftruncate(self._mailbox, mailbox.KEPT_BYTES)

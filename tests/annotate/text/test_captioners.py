@@ -12,8 +12,7 @@ import torch
 
 from tests.support import labeling, retry_clock, scene
 from tests.support.networks.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
-from worldreel.annotate import two_steps
-from worldreel.annotate.networks import sharing
+from worldreel.annotate.networks import sharing, two_steps
 from worldreel.annotate.networks.clip_batches import Batched
 from worldreel.annotate.text import transformers as captioning
 from worldreel.annotate.text.transformers import TransformersCaptioner

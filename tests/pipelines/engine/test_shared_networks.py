@@ -130,10 +130,10 @@ def test_next_request_is_read_while_a_call_computes_and_survives_its_crash(pool:
 @pytest.mark.slow
 def test_large_request_is_read_only_in_its_own_turn(pool: LocalPool, tmp_path: Path) -> None:
     """Its memory must not count against the clip that computes."""
-    first, large = _queue_behind(pool, "work", tmp_path, ballast_mib=520)  # more than the process may hold
+    first, large = _queue_behind(pool, "nap_a", tmp_path, ballast_mib=520)  # more than the process may hold
     (tmp_path / "in_network.go").touch()
 
-    assert _value(first)["key"] == "work"
+    assert _value(first)["key"] == "nap_a"
     large.result()  # it may end before the guard looks
 
 

@@ -14,8 +14,8 @@ class TwoSteps(Generic[Result]):
 
     begin: Callable[..., Callable[[], Result]]
 
-    def __call__(self, *arguments: Any) -> Result:
-        return self.begin(*arguments)()
+    def __call__(self, *arguments: Any, **options: Any) -> Result:
+        return self.begin(*arguments, **options)()
 
 
 def begin(function: Callable[..., Result], *arguments: Any) -> Callable[[], Result]:
