@@ -80,7 +80,7 @@ class TopView:
         return camera.transform(self._poses[frame], p_cam)
 
     def _unproject(self, frame: int, z: np.ndarray) -> Float64[np.ndarray, "h w 3"]:
-        uv = np.stack(np.indices(z.shape)[::-1], axis=-1) + camera.CENTER
+        uv = np.moveaxis(np.indices(z.shape)[::-1], 0, -1) + camera.CENTER
         return camera.transform(self._poses[frame], camera.unproject(uv, z, self._intrinsics[frame]))
 
     def _to_pixels(self, p_world: np.ndarray) -> np.ndarray:
