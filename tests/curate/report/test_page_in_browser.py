@@ -195,7 +195,10 @@ def test_keys_mark_only_the_outlined_clip(browser: Browser) -> None:
     browser.key("x", "ArrowUp", "d", "m")
 
     # The button that was clicked last must not act on its clip once another is outlined.
-    browser.click(f"{card(order[0])} [data-mark=keep]")
+    button = f"{card(order[0])} [data-mark=keep]"
+    place = browser.box(button)
+    browser.click(button)
+    assert browser.box(button)["left"] == pytest.approx(place["left"], abs=10), "it stays under the pointer"
     browser.key("Enter")
     assert pressed(browser) == [], "Enter presses the focused button"
     browser.point_at(card(order[1]))
