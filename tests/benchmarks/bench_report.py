@@ -19,8 +19,9 @@ from tests.support import scene
 from worldreel.curate import measure, select
 from worldreel.curate.config import CurateRecipe, Report
 from worldreel.pipelines.curate import run
-from worldreel.shared import camera, shards
+from worldreel.shared import camera, output, shards
 from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.output import kinds
 from worldreel.shared.process import limits
 from worldreel.shared.shards import members
 
@@ -72,7 +73,9 @@ def write_copies(folder: Path, clip: AnnotatedClip, number: int) -> str:
             items.append(
                 (clip_id, encoded | {"json": members.update_metadata(encoded["json"], id=clip_id)}, row | columns)
             )
-        shards.write_shard(folder / "shards", f"a-{start:06d}", items)
+        with output.write(folder, kinds.ANNOTATION) as target:
+            name = f"a-{start:06d}"
+            target.commit({name: shards.add_shard(target, name, items, fingerprint=name)})
     return str(folder)
 
 
