@@ -28,6 +28,8 @@ from .clip_batches import Batched, Batcher, BatchRequest, NoResult
 P = ParamSpec("P")
 Model = TypeVar("Model")
 
+_BUILT_IN = "worldreel."
+"""How the names of our own models begin."""
 _side: ContextVar["Host | Client | None"] = ContextVar("side", default=None)
 
 
@@ -36,8 +38,7 @@ def shareable(load: Callable[P, Model]) -> Callable[P, Model]:
 
     The function's name and the `repr` of its arguments must identify the model. The model must be a callable with
     positional arguments that keeps no state from one clip to the next. Its arguments and its result must be picklable,
-    unless the result is a function. It must not write to an array that it has returned, which may still be on its way.
-    If it is an `Annotate`, it must not call the flow model.
+    unless the result is a function. If it is an `Annotate`, it must not call the flow model.
     """
 
     @functools.wraps(load)
@@ -163,7 +164,10 @@ class Host:
             result = functions[call] if call in functions else _call_model(result, arguments)
             if callable(result):
                 functions[call] = result
-        return _FunctionHandle(source=getattr(result, "source", "")) if callable(result) else result
+        if callable(result):
+            return _FunctionHandle(source=getattr(result, "source", ""))
+        # An answer is sent while the next call runs, in which a plug-in may reuse its buffers. Our models never do.
+        return result if request.model.startswith(_BUILT_IN) else pickle.loads(pickle.dumps(result, protocol=5))
 
 
 def _call_model(model: Any, arguments: tuple[Any, ...]) -> Any:

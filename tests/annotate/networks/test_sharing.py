@@ -51,6 +51,24 @@ def test_worker_gets_a_proxy_for_a_shared_model_and_loads_other_models_itself() 
     assert [isinstance(model, Remote) for model in (double, triple, load(2))] == [True, False, False]
 
 
+def test_answer_of_a_plug_in_outlasts_its_next_call_and_that_of_our_own_models_is_not_copied() -> None:
+    buffer = np.zeros(4)
+
+    def fill(value: int) -> dict[str, np.ndarray]:
+        buffer[:] = value
+        return {"depth": buffer}
+
+    def ask_twice(module: str) -> np.ndarray:
+        host = Host()
+        host.load(f"{module}.load()", lambda: fill)
+        remote = Client(lambda request: host(0, request)).ask(f"{module}.load()", ())
+        first, _ = remote(1), remote(2)
+        return first["depth"]
+
+    assert ask_twice("worldreel_plug_in").tolist() == [1] * 4
+    assert ask_twice(sharing.__name__) is buffer
+
+
 def test_function_returned_by_a_shared_model_is_freed_when_the_worker_drops_its_proxy() -> None:
     function_refs = []
 
