@@ -14,7 +14,7 @@ from ..tasks import LOG_BYTES, Failure, FailureKind
 
 _STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}
 """Errors of storage, as libraries that write files themselves raise them."""
-_FULL_GPU = re.compile(r"OutOfMemoryError|(?i:\b(cuda|hip).(error..?)?out.of.memory)|\bCU[A-Z]+_\w*ALLOC")
+_FULL_GPU = re.compile(r"OutOfMemoryError:|(?i:\b(cuda|hip).(error..?)?out.of.memory)|\bCU[A-Z]+_\w*ALLOC")
 """Tells a lack of GPU memory from one of main memory. From an external model, only the text of its error arrives."""
 
 

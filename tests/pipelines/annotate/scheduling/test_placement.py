@@ -85,6 +85,7 @@ def test_full_main_memory_empties_all_gpus_of_the_largest_machine(kind: TaskKind
         (MemoryError("a_000: ViPE ran out of memory: std::bad_alloc"), False),
         (MemoryError("chip_000: my_model ran out of memory"), False),
         (MemoryError("cuda_talk_000: my_model ran out of memory"), False),
+        (MemoryError("(-4:Insufficient memory) Failed to allocate 48 bytes in function 'OutOfMemoryError'"), False),
         (RuntimeError("DefaultCPUAllocator: can't allocate memory"), False),
     ],
 )
