@@ -208,18 +208,18 @@ def fit_describers(worker: Worker, model: Describer, machines: list[Machine], *,
     may add machines later.
     """
     fleet = worker.limits
-    has_batches = False
+    wants_more = False
     if model.is_shareable and (model.gpus if fleet.share_networks is None else fleet.share_networks):
         networks = replace(worker, factory=f"{__name__}:load_network")
         worker = replace(worker, networks=networks, gpus=0.0, memory_bytes=_PROCESS_BYTES)
-        has_batches = isinstance(model, TransformersCaptioner) and model.gpus > 0
         if not (fleet.workers or fleet.workers_per_gpu):
             fleet = fleet.changed(workers_per_gpu=_WORKERS_PER_MODEL)
+            wants_more = isinstance(model, TransformersCaptioner) and model.gpus > 0
 
     # Unlike `annotate`, these commands need no extra workers that cut videos or pack shards.
     no_assistant = replace(worker, kinds=frozenset())
     fitted_workers = fit_workers(worker, no_assistant, fleet, machines, grows=grows)
-    if has_batches:  # more workers fill the batches, if cores and memory allow them
+    if wants_more:  # more workers fill the batches, if cores and memory allow them
         more = fit_workers(
             worker, no_assistant, worker.limits, machines, grows=grows, max_group_size=_WORKERS_PER_CAPTIONER
         )

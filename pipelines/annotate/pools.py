@@ -101,10 +101,11 @@ def workers(recipe: AnnotateRecipe, cluster: list[Machine] | None, **arguments: 
     fitted = _fit_to_machines(recipe, machines, grows=cluster is not None, **arguments)
     if count_gpus(fitted):
         skipped_stages = arguments.get("skipped_stages", ())
-        if any(getattr(recipe.fleet, name) is not None for name in _SIZING_OPTIONS):
-            _warn_of_options(recipe, fitted, machines, skipped_stages)
-        else:
-            _warn_of_small_machines(recipe, fitted, machines, skipped_stages)
+        if warning := (
+            _blame_options(recipe, fitted, machines, skipped_stages)
+            or _blame_machines(recipe, fitted, machines, skipped_stages)
+        ):
+            messages.warning(*warning)
     return gpu_memory.with_copies(fitted)
 
 
@@ -131,40 +132,48 @@ def _fit_to_machines(recipe: AnnotateRecipe, machines: list[Machine], *, grows: 
     return fit_workers(annotator, assistant, recipe.fleet, machines, grows=grows, max_group_size=max_group_size)
 
 
-def _warn_of_small_machines(
+def _blame_machines(
     recipe: AnnotateRecipe, fitted: list[Worker], machines: list[Machine], skipped_stages: tuple[str, ...]
-) -> None:
-    """Warns if the machines have room for fewer workers than keep their GPUs busy, and says what they lack."""
+) -> list[str]:
+    """Returns the lines of a warning if the machines have room for fewer workers than keep their GPUs busy."""
     need = gpu_speed.count_needed_workers(recipe, skipped_stages)
     per_gpu = _count_per_gpu(fitted)
     if need is None or per_gpu >= need.fewest:
-        return
+        return []
 
     def is_scarce(resource: str) -> bool:
         """Tells whether too few workers would fit if nothing but this resource limited them."""
         plentiful = dict.fromkeys(_RESOURCES.keys() - {resource}, 2.0**60)
         larger = [machine | plentiful for machine in machines if machine.get("GPU")]
-        return bool(larger) and _count_per_gpu(_fit_to_machines(recipe, larger, grows=True)) < need.fewest
+        default_recipe = _without_sizing_options(recipe)
+        return bool(larger) and _count_per_gpu(_fit_to_machines(default_recipe, larger, grows=True)) < need.fewest
 
-    if scarce := [name for resource, name in _RESOURCES.items() if is_scarce(resource)]:
-        worker_size = size(worker(recipe, annotates=True).memory_bytes)
-        messages.warning(
-            f"Each GPU gets only {number(round(per_gpu), 'worker')}, for lack of {' and '.join(scarce)}.",
-            _describe_cost(per_gpu, need),
-            f"A worker needs about one core and {worker_size} of main memory.",
-        )
+    scarce = [name for resource, name in _RESOURCES.items() if is_scarce(resource)]
+    if not scarce:
+        return []
+    return [
+        f"Each GPU gets only {number(round(per_gpu), 'worker')}, for lack of {' and '.join(scarce)}.",
+        _describe_cost(per_gpu, need),
+        f"A worker needs about one core and {size(worker(recipe, annotates=True).memory_bytes)} of main memory.",
+    ]
 
 
-def _warn_of_options(
+def _without_sizing_options(recipe: AnnotateRecipe) -> AnnotateRecipe:
+    return recipe.changed(fleet=recipe.fleet.changed(**dict.fromkeys(_SIZING_OPTIONS)))
+
+
+def _blame_options(
     recipe: AnnotateRecipe, fitted: list[Worker], machines: list[Machine], skipped_stages: tuple[str, ...]
-) -> None:
-    """Warns if the user's options leave GPUs without workers, or give each GPU too few although more would fit."""
+) -> list[str]:
+    """Returns the lines of a warning if the user's options leave GPUs empty, or needlessly short of workers."""
     user_options = [name for name in _SIZING_OPTIONS if getattr(recipe.fleet, name) is not None]
+    if not user_options:
+        return []
     need = gpu_speed.count_needed_workers(recipe, skipped_stages)
 
     # Compare with the workers that would start without the user's options.
     available_gpus = int(sum(machine.get("GPU", 0) for machine in machines))
-    default_recipe = recipe.changed(fleet=recipe.fleet.changed(**dict.fromkeys(user_options)))
+    default_recipe = _without_sizing_options(recipe)
     default_machines = machines if available_gpus else [_TYPICAL_MACHINE]
     default_workers = _fit_to_machines(default_recipe, default_machines, grows=True, skipped_stages=skipped_stages)
     used_gpus = count_gpus(fitted)
@@ -175,7 +184,7 @@ def _warn_of_options(
         problem = [f"Each GPU gets only {number(round(per_gpu), 'worker')}, which is too few to keep it busy."]
         problem += [_describe_cost(per_gpu, need)] if need else []
     else:
-        return
+        return []
 
     remedies = []
     if available_gpus:
@@ -187,7 +196,7 @@ def _warn_of_options(
         if recipe.fleet.share_networks is False:
             options += " --set fleet.share_networks=null"
         remedies.append(f"To fill {number(used_gpus, 'GPU')} of a cluster that scales automatically, add `{options}`.")
-    messages.warning(*problem, *remedies)
+    return problem + remedies
 
 
 def _describe_cost(per_gpu: float, need: gpu_speed.WorkerNeed) -> str:

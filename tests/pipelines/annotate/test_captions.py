@@ -117,6 +117,15 @@ def test_text_workers_share_one_model_per_gpu_and_load_their_own_on_cpus(
     assert [len(group) for group in pool.groups(workers)] == sizes
 
 
+@pytest.mark.parametrize("number", [2, 18])
+def test_a_captioner_on_a_gpu_gets_the_number_of_workers_that_the_user_names(number: int) -> None:
+    options = captions.Options(caption=TransformersCaptioner(gpus=1), fleet={"workers": number})
+    worker = captions._specify_worker(options, "caption", "shards")
+    machine = {"CPU": 32.0, "GPU": 1.0, "memory": 2.0**38}
+
+    assert len(captions.fit_describers(worker, options.caption, [machine], grows=False)) == number
+
+
 @pytest.mark.release  # two processes import transformers
 def test_embeddings_are_identical_whether_or_not_workers_share_the_model(out: Path, tmp_path: Path) -> None:
     save_embedder(model := tmp_path / "siglip")

@@ -71,7 +71,6 @@ def test_options_that_underuse_gpus_get_a_warning_whose_advice_fixes_them(option
         ("--recipe paper --set fleet.workers_per_gpu=2", LARGE),
         ("--recipe paper", [{"CPU": 1.0, "GPU": 1.0, "memory": 2.0**35}]),
         ("--recipe open --set cut.height=240 --set cut.width=368", [{"CPU": 2.0, "GPU": 1.0}]),  # the need is unknown
-        ("--recipe open --set fleet.workers=1", [{"CPU": 16.0, "GPU": 1.0, "memory": 2.0**33}]),
         ("--recipe open", ONLY_A_HEAD),
         ("--recipe light --set fleet.workers=1", LARGE),
     ],
@@ -114,6 +113,8 @@ def test_a_slow_network_limits_the_workers_only_if_it_runs_and_the_user_names_no
         ("open", {"memory": 42e9}, "5 workers, for lack of memory.", "8 to 12, so .* about 38% .* 1.6 times"),
         ("open", {"CPU": 4.0, "memory": 20e9}, "2 workers, for lack of cores and memory.", "about 75% .* 4.0 times"),
         ("open", {"processes": 7.0}, "6 workers, for lack of open files", "about 25% .* 1.3 times"),
+        ("open --set fleet.share_networks=true", {"CPU": 2.0}, "4 workers, for lack of cores.", "about 50%"),
+        ("open --set fleet.workers=1", {"memory": 2.0**33}, "1 worker, for lack of memory.", "about 88%"),
         ("paper", {"memory": 12e9}, "1 worker, for lack of memory.", "2 to 3, so .* about 50% .* 2.0 times"),
     ],
 )
