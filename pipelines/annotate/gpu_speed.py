@@ -48,9 +48,10 @@ def count_needed_workers(recipe: AnnotateRecipe, skipped_stages: Collection[str]
     """Returns how many workers keep a GPU busy with the networks that a recipe runs, or None if that is unknown.
 
     A worker computes for 32 to 57 s between a clip's calls to the GPU. GeometryCrafter alone takes the GPU about as
-    long, while all networks of `open` take 3 to 8 s.
+    long, while all networks of `open` take 3 to 8 s. A worker that runs a network itself may take minutes.
     """
-    if _has_ground_truth(recipe):
+    has_cpu_networks = any(stage.networks and not stage.gpus for stage in recipe.plan.without(skipped_stages).stages)
+    if has_cpu_networks or _has_ground_truth(recipe):
         return None
 
     kinds = _list_gpu_kinds(recipe, skipped_stages)

@@ -88,6 +88,7 @@ def test_no_idle_gpu_warning_is_printed_if_more_workers_would_not_help_or_fit(co
         ("--recipe open --set depth.kind=geometry_crafter", 3),
         ("--recipe paper --set depth.kind=moge2 --set depth.gpus=1", 18),
         ("--recipe paper --set depth.max_side_px=256", 18),
+        ("--recipe paper --set flow.gpus=0", 18),
         ("--recipe paper --set fleet.workers_per_gpu=6", 6),
     ],
 )
