@@ -82,10 +82,18 @@ class Browser:
     def wait(self, condition: str, seconds: float = 60, until: Callable[[], bool] = lambda: True) -> None:
         """Waits until both the JavaScript expression `condition` and the callback `until` are true."""
         end = time.monotonic() + seconds
-        while not self.run(f"Boolean({condition})") or not until():
+        while not self._holds(condition) or not until():
             if time.monotonic() > end:
                 raise TimeoutError(f"{condition} did not come true; the page said {self.errors}")
             time.sleep(0.05)
+
+    def _holds(self, condition: str) -> bool:
+        try:
+            return self.run(f"Boolean({condition})")
+        except RuntimeError as error:
+            if "navigated" in str(error):  # the page was replaced before it could answer
+                return False
+            raise
 
     def run(self, script: str) -> Any:
         """Evaluates JavaScript in the page and returns its value, awaiting it if it is a promise."""
