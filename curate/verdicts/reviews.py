@@ -64,6 +64,8 @@ class Reviews:
     marks: tuple[Mark, ...] = ()
     withdrawn: frozenset[str] = frozenset()
     """The IDs of the marks that do not count any more."""
+    forgotten: frozenset[str] = frozenset()
+    """The IDs that the dataset had seen when it forgot its reviews. Pages hide them, but their files restore them."""
 
     @cached_property
     def by_clip(self) -> MarksByClip:
@@ -76,13 +78,18 @@ class Reviews:
         """Returns reviews with exactly the `wanted` marks. Existing ones keep their IDs, and others are withdrawn."""
         kept = [given for given in self.marks if given.mark in wanted.get(given.clip, ())]
         withdrawn = self.withdrawn | {given.id for given in set(self.marks).difference(kept)}
+        used = withdrawn | self.forgotten
         new = [
-            Mark(_derive_id(clip, mark, withdrawn), clip, mark)
+            Mark(_derive_id(clip, mark, used), clip, mark)
             for clip, marks in wanted.items()
             for mark in marks
             if mark not in self.by_clip.get(clip, ())
         ]
-        return Reviews(self.dataset, (*kept, *new), withdrawn)
+        return replace(self, marks=(*kept, *new), withdrawn=withdrawn)
+
+    def forget(self) -> "Reviews":
+        """Returns reviews without marks, on which every file acts as if it had never been applied."""
+        return Reviews(self.dataset, forgotten=self.forgotten | self.with_marks({}).withdrawn)
 
     def with_written(self, written: Written) -> "Reviews":
         """Applies reviews that a person wrote."""
@@ -111,7 +118,9 @@ class Reviews:
             if given.id not in seen:
                 agrees = is_kept.setdefault(given.clip, given.mark == "keep") == (given.mark == "keep")
                 (marks if agrees else refused).append(given)
-        return Reviews(self.dataset, tuple(marks), withdrawn | {given.id for given in refused}), refused
+        withdrawn |= {given.id for given in refused}
+        forgotten = self.forgotten - withdrawn - {given.id for given in marks}
+        return Reviews(self.dataset, tuple(marks), withdrawn, forgotten), refused
 
 
 _REVIEWS = pydantic.TypeAdapter(Reviews)
@@ -121,10 +130,10 @@ def _in_order(marks: Collection[str]) -> tuple[str, ...]:
     return tuple(mark for mark in MARKS if mark in marks)
 
 
-def _derive_id(clip: str, mark: str, withdrawn: Collection[str]) -> str:
+def _derive_id(clip: str, mark: str, used: Collection[str]) -> str:
     """Returns an unused ID for a mark that no page gave. It is the same each time that the dataset is read."""
     ids = (hashlib.sha256(json.dumps([clip, mark, number]).encode()).hexdigest()[:16] for number in itertools.count())
-    return next(mark_id for mark_id in ids if mark_id not in withdrawn)
+    return next(mark_id for mark_id in ids if mark_id not in used)
 
 
 def read(uri: str) -> Reviews | Written:
@@ -178,15 +187,19 @@ def _parse_review(review: Any, clip: str, uri: str) -> str | tuple[str, ...]:
 def read_stored(dataset_folder: str) -> Reviews:
     """Reads the reviews of a dataset. Its file of marks decides, because a person or an old release may write that."""
     marks_uri = files.join(dataset_folder, STORED)
-    stored = read(marks_uri) if files.exists(marks_uri) else {}
+    if not files.exists(marks_uri):
+        record = _read_record(dataset_folder)
+        return record.forget() if record.marks else record
+
+    stored = read(marks_uri)
     if isinstance(stored, Reviews):
         raise InputError(f"{marks_uri}: was saved by the report. Move it elsewhere, and apply it with `--reviews`.")
     return _read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
 
 
 def read_forgotten(dataset_folder: str) -> Reviews:
-    """Returns a dataset's reviews with all marks withdrawn, so that no page or old file brings them back."""
-    return _read_record(dataset_folder).with_marks({})
+    """Returns the reviews that a dataset has after forgetting them all."""
+    return _read_record(dataset_folder).forget()
 
 
 def _read_record(dataset_folder: str) -> Reviews:
@@ -209,7 +222,8 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     if reviews.marks or files.exists(uri):
         written = {clip: marks[0] if len(marks) == 1 else marks for clip, marks in reviews.by_clip.items()}
         files.write_whole(uri, json.dumps(written, indent=1, sort_keys=True).encode())
-    files.write_whole(files.join(dataset_folder, RECORD), json.dumps(_to_json(reviews)).encode())
+    record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten)}
+    files.write_whole(files.join(dataset_folder, RECORD), json.dumps(record).encode())
 
 
 def _to_json(reviews: Reviews) -> dict[str, Any]:
@@ -226,15 +240,15 @@ def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | N
         return None
     reviews = read_stored(dataset_folder)
     shown = set(clip_ids)
-    of_page = replace(reviews, marks=tuple(given for given in reviews.marks if given.clip in shown))
+    marks = tuple(given for given in reviews.marks if given.clip in shown)
+    of_page = Reviews(reviews.dataset, marks, reviews.withdrawn | reviews.forgotten)
     return _to_json(of_page) | {"ids": sorted(given.id for given in reviews.marks)}
 
 
-def apply_file(reviews: Reviews, uri: str, *, again: bool = False) -> Reviews:
+def apply_file(reviews: Reviews, uri: str) -> Reviews:
     """Applies a file of reviews, and warns where it contradicts a decision.
 
-    With `again`, the marks that a page saved count even if they were applied and withdrawn before. Raises InputError
-    if the file is invalid, or was saved for another dataset.
+    Raises InputError if the file is invalid, or was saved for another dataset.
     """
     content = read(uri)
     if not isinstance(content, Reviews):
@@ -244,11 +258,9 @@ def apply_file(reviews: Reviews, uri: str, *, again: bool = False) -> Reviews:
 
     if content.dataset != reviews.dataset:
         raise InputError(
-            f"{uri}: was saved in the report of another dataset. Pass the file that you saved in this dataset's "
-            f"report. To take over the reviews of another dataset, apply the file there, and pass its {STORED}."
+            f"{uri}: was saved in the report of another dataset. Pass this dataset's file with `--reviews`, or the "
+            f"other's {STORED} to take over its reviews. If your recipe names the file, delete `reviews` there."
         )
-    if again:
-        reviews = replace(reviews, withdrawn=reviews.withdrawn - {given.id for given in content.marks})
     updated, refused = reviews.with_changes(content)
     if refused:
         _warn(

@@ -77,11 +77,22 @@ def resolve(
     if file is None or (is_remembered and _is_outdated(file, earlier)):
         marks = earlier
     else:
-        marks = reviews.apply_file(earlier, file, again=forgets)
+        marks = reviews.apply_file(earlier, file)
+    if reviews_file:
+        notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):
         clips = number(num_reused, "clip")
         notes.append(f"Using your earlier reviews of {clips}. To forget them, add `--set reviews=null`.")
     return Decisions(recipe=recipe.changed(reviews=file) if file else recipe, marks=marks, notes=notes)
+
+
+def _describe_changes(file: str, before: reviews.MarksByClip, after: reviews.MarksByClip) -> str:
+    if num_changed := sum(before.get(clip) != after.get(clip) for clip in {*before, *after}):
+        return f"{file} changes the reviews of {number(num_changed, 'clip')}."
+    return (
+        f"{file} changes no review. If you have saved the report's file again, "
+        "your browser may have given it another name, such as `reviews (1).json`."
+    )
 
 
 def _combine_options(saved: CurateRecipe | None, recipe_name: str | None, overrides: Sequence[str]) -> CurateRecipe:

@@ -60,11 +60,11 @@ def by_hand(out: Path, **marks: str | list[str]) -> dict[str, set[str]]:
     return curate(out, file)
 
 
-def write_page(out: Path, name: str = "index") -> str:
+def write_page(out: Path, name: str = "index", clips: tuple[str, ...] = CLIPS) -> str:
     """Writes a page with the dataset's current reviews, and returns its address."""
     page = out / "report" / f"{name}.html"
     page.parent.mkdir(exist_ok=True)
-    page.write_text(PAGE.render(clips=CLIPS, reviews=reviews.for_page(str(out), CLIPS)))
+    page.write_text(PAGE.render(clips=clips, reviews=reviews.for_page(str(out), clips)))
     return page.as_uri()
 
 
@@ -81,6 +81,8 @@ def test_a_second_round_and_an_old_file_undo_no_later_decision(browser: Browser,
     assert curate(out, save(browser, tmp_path / "stale.json")) == expected
     assert curate(out, first) == expected
 
+    browser.open(write_page(out, "of-one-clip", ("c",)))
+    assert browser.run("document.getElementById('reviews').hidden"), "the marks of other clips are applied too"
     browser.open(write_page(out))
     assert pressed(browser) == expected
     assert browser.run("document.getElementById('reviews').hidden")
@@ -157,18 +159,42 @@ def test_a_browser_without_storage_still_saves_and_typing_marks_nothing(browser:
     assert curate(out, save(browser, tmp_path / "saved.json")) == {"a": {"wrong depth"}}
 
 
-def test_forgotten_reviews_come_back_only_with_the_file_that_is_given_along(browser: Browser, tmp_path: Path) -> None:
+def test_forgotten_reviews_come_back_only_with_their_files(browser: Browser, tmp_path: Path) -> None:
     out = make_dataset(tmp_path / "out")
     browser.open(write_page(out))
     browser.key("x")
-    saved = save(browser, tmp_path / "saved.json")
-    curate(out, saved)
+    click(browser, "c", "wrong mask")
+    first = save(browser, tmp_path / "first.json")
+    curate(out, first)
+    browser.open(write_page(out))
+    browser.key("k")
+    second = save(browser, tmp_path / "second.json")
+    curate(out, second)
     by_hand(out, b="drop")
 
-    assert curate(out, fresh=True) == {}
+    for order in ((first, second), (second, first)):
+        assert curate(out, fresh=True) == {}
+        browser.open(write_page(out))
+        assert pressed(browser) == {}
+        assert [curate(out, file) for file in order][-1] == {"a": {"keep"}, "c": {"wrong mask"}}
+        browser.open(write_page(out))
+        assert pressed(browser) == {"a": {"keep"}, "c": {"wrong mask"}}
+    assert curate(out, first, fresh=True) == {"a": {"drop"}, "c": {"wrong mask"}}
+
+    for path in out.glob("selection.*"):
+        path.unlink()
+    assert curate(out, first) == {"a": {"drop"}, "c": {"wrong mask"}}
+
+
+def test_curate_says_whether_a_file_changes_anything(browser: Browser, tmp_path: Path) -> None:
+    out = make_dataset(tmp_path / "out")
     browser.open(write_page(out))
-    assert pressed(browser) == {}
-    assert curate(out, saved, fresh=True) == {"a": {"drop"}}
+    browser.key("d", "m")
+    saved = save(browser, tmp_path / "saved.json")
+
+    for expected in ("changes the reviews of 1 clip.", "changes no review."):
+        assert any(expected in note for note in decisions.resolve(str(out), None, [], str(saved)).notes)
+        curate(out, saved)
 
 
 @dataclass(eq=False)
