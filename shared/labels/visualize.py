@@ -11,7 +11,6 @@ UNKNOWN = np.array((38, 38, 42), np.uint8)
 MIN_DEPTH_RATIO = 2.0
 """The colors of depth span at least this ratio of far to near, so that the noise on a flat wall is not stretched."""
 _OVERLAY = np.array((255, 235, 0))
-_UNKNOWN_MOTION = np.array((60, 130, 255), np.uint8)
 
 
 def depth(z: Float32[np.ndarray, "T H W"], valid: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
@@ -94,12 +93,13 @@ def instances(
 def masks(
     rgb: UInt8[np.ndarray, "T H W 3"], motion: Motion | None, overlay: Bool[np.ndarray, "T H W"] | None
 ) -> UInt8[np.ndarray, "T H W 3"]:
-    """Renders the moving objects as `instances` does, overlays in yellow, and unknown motion with blue dots."""
+    """Renders the moving objects as `instances` does, overlays in yellow, and unknown motion as a checkerboard."""
     nowhere = np.zeros(rgb.shape[:3], bool)
     image = instances(rgb, motion.instances, motion.dynamic) if motion else marked(rgb, nowhere)
     if motion and motion.unknown is not None:
-        y, x = np.indices(rgb.shape[1:3]) // max(2, max(rgb.shape[1:3]) // 150)
-        image[motion.unknown & (y % 2 == 0) & (x % 2 == 0)] = _UNKNOWN_MOTION
+        y, x = np.indices(rgb.shape[1:3]) // max(2, max(rgb.shape[1:3]) // 37)
+        board = np.broadcast_to(255 * ((y + x) % 2), rgb.shape[:3])  # without a color, which would mean an object
+        image[motion.unknown] = 0.75 * image[motion.unknown] + 0.25 * board[motion.unknown][:, None]
     if overlay is not None:
         image[overlay] = 0.3 * image[overlay] + 0.7 * _OVERLAY
     return image

@@ -1,7 +1,10 @@
 """Images are for judging: near is red, unknown is gray, opposite motion has opposite hues."""
 
+from dataclasses import replace
+
 import numpy as np
 
+from tests.support import scene
 from worldreel.shared.clip import Motion
 from worldreel.shared.labels import visualize
 
@@ -81,3 +84,14 @@ def test_a_lower_weight_is_redder_and_a_pixel_without_a_label_is_gray():
     full, half, none = image[:3, 0] - image[:3, 1]
     assert full <= 1 < half < none
     assert (image[3] == visualize.UNKNOWN).all()
+
+
+def test_unknown_motion_is_a_pattern_without_the_color_of_an_object() -> None:
+    clip = scene.tiny()
+    nowhere = np.zeros(clip.shape, bool)
+    motion = replace(clip.motion, dynamic=nowhere, unknown=~nowhere)
+
+    image = visualize.masks(np.full_like(clip.rgb, 120), motion, None)
+
+    assert np.ptp(image, axis=-1).max() == 0
+    assert np.ptp(image) > 50
