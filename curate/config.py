@@ -122,7 +122,7 @@ class Report(Config):
     previews: Annotated[int, Field(ge=0)] = 12
     """How many of the listed clips get a 3-D view. 0 makes `curate` faster."""
     sample: Annotated[int, Field(ge=100)] = 20_000
-    """How many randomly chosen clips the report's histograms, and its clips near a threshold, come from."""
+    """How many randomly chosen clips the report's histograms and its list come from."""
 
 
 class CurateRecipe(Config):

@@ -1,16 +1,13 @@
 """The cards of the clips that the report lists. Each has a strip, and some also have a page of their own."""
 
-from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
-from itertools import chain, zip_longest
 
 import pyarrow as pa
 
 from ...shared import privacy
 from ...shared.output import Output
 from ...shared.shards import exclusion_columns
-from ...shared.shards.row_types import SelectionRow
 from ...shared.shards.selection import iter_row_groups
 from ..config import CurateRecipe
 from ..verdicts import explain
@@ -62,21 +59,20 @@ class Card:
 def build_cards(target: Output, recipe: CurateRecipe, scores: pa.Table | None = None) -> list[Card]:
     """Chooses the clips that the report lists, and returns their cards with the highest quality first.
 
-    Their files in report/clips are written or reused, and all others are deleted. The clips near a threshold are sought
-    in `scores`.
+    A review does not move its clip. The clips' files in report/clips are written or reused, and all others are deleted.
+    The clips near a threshold are sought in `scores`.
     """
     listed = listing.choose(target.folder, recipe, scores)
     labeled = [clip.row for clip in listed if clip.row["parts"]]
     files = previews.Previews(target, recipe)
     strips = files.write_strips(labeled)
-    views = files.write_views(
-        _choose_previews([row for row in labeled if row["clip_id"] in strips], recipe.report.previews)
-    )
+    # The groups have taken turns, so the first clips include some of each.
+    views = files.write_views([row for row in labeled if row["clip_id"] in strips][: recipe.report.previews])
     files.delete_others()
 
     damage = privacy.anonymize(files.errors)
     cards = []
-    for clip in sorted(listed, key=lambda clip: -(clip.row.get("quality") or 0)):
+    for clip in sorted(listed, key=lambda clip: -clip.quality):
         clip_id = clip.row["clip_id"]
         cards.append(_build_card(clip, strips.get(clip_id), views.get(clip_id), damage.get(clip_id, "")))
     return cards
@@ -122,23 +118,3 @@ def _build_card(listed: listing.ListedClip, strip: Strip | None, preview: str | 
         near=listed.near,
         original=explain.find_original(row["reasons"]),
     )
-
-
-def _choose_previews(rows: list[SelectionRow], number: int) -> list[SelectionRow]:
-    """Chooses the clips that get a 3-D view in the report, alternating between kept and dropped clips.
-
-    The dropped clips cycle through the rejection reasons, so that the previews show a variety of them.
-    """
-    kept = []
-    dropped_by_reason = defaultdict(list)
-    for row in rows:
-        if row["keep"]:
-            kept.append(row)
-        else:
-            dropped_by_reason[row["reasons"][0].partition(":")[0]].append(row)
-    return _interleave(kept, _interleave(*dropped_by_reason.values()))[:number]
-
-
-def _interleave(*groups: list[SelectionRow]) -> list[SelectionRow]:
-    """Interleaves the groups: the first row of each, then the second of each, and so on."""
-    return [row for row in chain.from_iterable(zip_longest(*groups)) if row]

@@ -5,12 +5,13 @@ if it had no review, so that it stays where the person found it.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from itertools import cycle
 from typing import NamedTuple, cast
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 from jaxtyping import Float
 
 from ...shared import shards
@@ -44,7 +45,7 @@ NEAR = 0.25
 BEST_SHARE = 0.25
 """The largest share of the passing clips that count as the best."""
 _TURNS = ("random", "best", "random", "near", "random", "flagged", "random", "failed")
-_RANKED_BY = ["clip_id", "source", "dataset", "shard", "outcome", "quality", "work_key"]
+_RANKED_BY = ["clip_id", "source", "dataset", "shard", "outcome", "reasons", "quality", "work_key"]
 _COLUMNS = [
     *("clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"),
     *("caption", "num_frames", VERSION, *WORDS.names, *USABILITY.names),
@@ -58,26 +59,25 @@ class ListedClip(NamedTuple):
     groups: tuple[str, ...]
     near: str
     """In the group `near`, the score that is close to its threshold."""
+    quality: float
+    """The quality score that the clip has without its review."""
 
 
 def choose(dataset_folder: str, recipe: CurateRecipe, scores: pa.Table | None) -> list[ListedClip]:
     """Chooses up to `report.clips` clips of a curated dataset, and returns them in the order of the choice.
 
-    The clips near a threshold are sought among those in `scores`. Clips without labels are listed if there is room.
-    The `undecided` clips of changed videos are left out.
+    All come from a random sample of `report.sample` clips, so a larger dataset costs little more. The clips near a
+    threshold are sought among those in `scores`. Clips without labels are listed if there is room.
     """
-    batches = list(iter_row_groups(dataset_folder, _RANKED_BY)) if recipe.report.clips else []
-    if not batches:
+    if not recipe.report.clips:
         return []
-    table = pa.Table.from_batches(batches)
-    clip_ids = np.array(table["clip_id"].to_pylist(), object)
-    undecided_ids = undecided.clip_ids(dataset_folder)
-    shuffled = np.argsort(hash_texts(table["clip_id"]), kind="stable")
-    shuffled = shuffled[[clip_id not in undecided_ids for clip_id in clip_ids[shuffled]]]
-    has_labels = table["work_key"].is_valid().to_numpy()[shuffled]
-    labeled = shuffled[has_labels]
+    sample = _Sample(dataset_folder, max(recipe.report.sample, recipe.report.clips))
+    if not sample.size:
+        return []
+    table = sample.read(_RANKED_BY, np.arange(sample.size))
+    labeled = np.flatnonzero(table["work_key"].is_valid())
 
-    position_of = {clip_id: position for position, clip_id in zip(labeled.tolist(), clip_ids[labeled])}
+    position_of = dict(zip(table["clip_id"].to_pylist(), labeled.tolist()))
     outcomes, qualities = _judge_without_reviews(dataset_folder, recipe, table, position_of)
     passing = labeled[(outcomes[labeled] != "fail") & (qualities[labeled] > 0)]
     near = {} if scores is None else _find_near(table, position_of, scores, recipe)
@@ -90,12 +90,44 @@ def choose(dataset_folder: str, recipe: CurateRecipe, scores: pa.Table | None) -
     }
 
     groups = _take_turns(rankings, recipe.report.clips)
-    groups |= {position: [] for position in shuffled[~has_labels][: recipe.report.clips - len(groups)].tolist()}
-    rows = _read_rows(dataset_folder, [len(batch) for batch in batches], list(groups))
+    groups |= {position: [] for position in range(len(labeled), sample.size)[: recipe.report.clips - len(groups)]}
+    rows = sample.read(_COLUMNS, np.array(list(groups))).to_pylist()
     return [
-        ListedClip(rows[position], tuple(filter(names.count, GROUPS)), near[position] if "near" in names else "")
-        for position, names in groups.items()
+        ListedClip(
+            row=cast(SelectionRow, row),
+            groups=tuple(filter(names.count, GROUPS)),
+            near=near[position] if "near" in names else "",
+            quality=float(qualities[position]),
+        )
+        for row, (position, names) in zip(rows, groups.items())
     ]
+
+
+class _Sample:
+    """Some rows of a selection in a random order, those with labels first. It leaves out the `undecided` clips."""
+
+    def __init__(self, dataset_folder: str, max_size: int) -> None:
+        self._dataset_folder = dataset_folder
+        undecided_ids = pa.array(undecided.clip_ids(dataset_folder), pa.string())
+        places, hashes, lacks_labels = np.zeros((0, 2), int), np.zeros(0, np.uint64), np.zeros(0, bool)
+        for group, batch in enumerate(iter_row_groups(dataset_folder, ["clip_id", "work_key"])):
+            rows = np.flatnonzero(pc.invert(pc.is_in(batch["clip_id"], undecided_ids)))
+            places = np.r_[places, np.c_[np.full_like(rows, group), rows]]
+            hashes = np.r_[hashes, hash_texts(batch["clip_id"])[rows]]
+            lacks_labels = np.r_[lacks_labels, np.asarray(batch["work_key"].is_null())[rows]]
+            first = np.lexsort((hashes, lacks_labels))[:max_size]
+            places, hashes, lacks_labels = places[first], hashes[first], lacks_labels[first]
+        self._places = places
+        """The row group of each clip, and its row in that group."""
+        self.size = len(places)
+
+    def read(self, columns: list[str], positions: np.ndarray) -> pa.Table:
+        """Reads the clips at these positions of the sample, from only the row groups that have them."""
+        group_of, rows = self._places[positions].T
+        groups = np.unique(group_of).tolist()
+        batches = iter_row_groups(self._dataset_folder, columns, groups)
+        table = pa.Table.from_batches([batch.take(rows[group_of == group]) for group, batch in zip(groups, batches)])
+        return table.take(np.argsort(np.argsort(group_of, kind="stable")))
 
 
 def _take_turns(rankings: Mapping[str, np.ndarray], number: int) -> dict[int, list[str]]:
@@ -120,7 +152,7 @@ def _take_turns(rankings: Mapping[str, np.ndarray], number: int) -> dict[int, li
 def _judge_without_reviews(
     dataset_folder: str, recipe: CurateRecipe, table: pa.Table, position_of: Mapping[str, int]
 ) -> tuple[np.ndarray, Float[np.ndarray, " N"]]:
-    """Returns the outcome and the quality that each clip of the selection would have without its review."""
+    """Returns the outcome and the quality that each clip of the table would have without its review."""
     outcomes = np.array(table["outcome"].to_pylist(), str)
     qualities = table["quality"].fill_null(0).to_numpy().copy()
     reviewed = position_of.keys() & reviews.read_stored(dataset_folder).by_clip.keys()
@@ -139,15 +171,10 @@ def _judge_without_reviews(
     outcomes[positions] = np.array(OUTCOMES)[judged.levels()]
 
     # What lists and other clips hold against a clip is not in its index row.
-    for position, reasons in _read_reasons(dataset_folder, set(positions)):
+    for position, reasons in zip(positions, table["reasons"].take(positions).to_pylist()):
         if any(reason.partition(":")[0] not in ("review", *Checks.model_fields) for reason in reasons):
             outcomes[position] = "fail"
     return outcomes, qualities
-
-
-def _read_reasons(dataset_folder: str, positions: set[int]) -> Iterator[tuple[int, list[str]]]:
-    reasons = pa.chunked_array(batch["reasons"] for batch in iter_row_groups(dataset_folder, ["reasons"]))
-    return ((position, reasons[position].as_py()) for position in positions)
 
 
 def _find_near(
@@ -184,17 +211,3 @@ def _measure_excess(values: np.ndarray, check: Check, threshold: Threshold) -> F
     is_share_of_good = check.is_confidence and threshold.side == "below" and threshold.value < 1
     allowed = 1 - threshold.value if is_share_of_good else abs(threshold.value)
     return excess / allowed if allowed else np.where(excess > 0, np.inf, -np.inf)
-
-
-def _read_rows(dataset_folder: str, group_sizes: list[int], positions: list[int]) -> dict[int, SelectionRow]:
-    """Reads some rows of the selection by their positions, from only the row groups that have them."""
-    starts = np.cumsum([0, *group_sizes])
-    wanted = np.array(positions, int)
-    group_of = np.searchsorted(starts, wanted, side="right") - 1
-    groups = np.unique(group_of).tolist()
-
-    rows = {}
-    for group, batch in zip(groups, iter_row_groups(dataset_folder, _COLUMNS, groups)):
-        in_group = wanted[group_of == group]
-        rows |= dict(zip(in_group.tolist(), batch.take(in_group - starts[group]).to_pylist()))
-    return cast(dict[int, SelectionRow], rows)

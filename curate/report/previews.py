@@ -23,14 +23,14 @@ from ..verdicts import explain, reviews
 from . import clip_page, strips
 from .panels import WeightedClip, draw_panels, weigh_depth
 
-FORMAT = 8
+FORMAT = 9
 """The version of the strips and of the viewer's data. Raising it draws all of them anew."""
 VIEW_THREADS = 2
 """The number of threads that make 3-D views. Each holds a whole clip in memory."""
 STRIP_BYTES_PER_PIXEL = 8
 """The memory that drawing a strip may take for each pixel of the clip's frames, most of it for the stored labels."""
 _FOLDER = "report/clips/"
-_VIEW_PARTS = strips.PARTS | {"flow.forward", "points", "tracks"}
+_VIEW_PARTS = strips.PARTS | {"flow", "points", "tracks"}
 
 
 class _Drawn(NamedTuple):

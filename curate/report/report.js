@@ -176,7 +176,9 @@ function restore(view) {
   play.checked = view.play;
   applyFilters();
 
-  const article = shown.find(({ dataset }) => dataset.id === view.clip);
+  // If its mark or its verdict now hides the clip, the next one takes its place.
+  const at = articles.findIndex(({ dataset }) => dataset.id === view.clip);
+  const article = at < 0 ? undefined : articles.slice(at).find(({ hidden }) => !hidden) ?? shown.at(-1);
   scrollTo(0, article && view.top !== undefined ? scrollY + article.getBoundingClientRect().top - view.top : 0);
   choose(article ?? shown[0]);
   showMoment();

@@ -42,7 +42,7 @@ class Picture(NamedTuple):
 
 
 PICTURES = (
-    Picture("Motion mask", "Moving objects are colored, and overlays are yellow. Blue dots mean unknown motion."),
+    Picture("Motion mask", "Moving objects are colored, and overlays are yellow. A checkerboard means unknown motion."),
     Picture("Depth", "Red is near, and blue is far. A single color means a flat scene."),
     Picture("Scene flow", "White is static. The color gives the direction of the motion."),
     Picture("Camera path", "The scene from above, with the path in white and this frame's field of view."),
@@ -190,10 +190,10 @@ class _Painter:
             return self._blank("no scene flow")
 
         tiles = []
-        images = visualize.scene_flow(self._motion)
-        for image, valid, dynamic, moment in zip(
-            images, self._motion.scene_flow_valid, self._motion.dynamic, self._moments
-        ):
+        # The last row shows the flow that leads to its frame, which belongs to the mask of the frame before.
+        masks = [self._shrink(moment.pair.motion.dynamic[0]) for moment in self._moments if moment.pair.motion]
+        images = visualize.scene_flow(replace(self._motion, dynamic=np.stack(masks)))
+        for image, valid, dynamic, moment in zip(images, self._motion.scene_flow_valid, masks, self._moments):
             across, along = (self._shrink(weight[0]) > 0 for weight in moment.weights.scene_flow())
             note = ""
             if not valid.any():

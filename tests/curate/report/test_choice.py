@@ -61,6 +61,14 @@ def test_random_sample_is_the_start_of_the_selection_whatever_is_kept(out: str, 
     assert sample == set(selection.read_selection(out)["clip_id"].to_pylist()[: len(sample)])
 
 
+def test_all_groups_come_from_the_sample_of_the_report(out: str) -> None:
+    listed = choose(out, "report.clips=90", "report.sample=100")
+
+    assert len(listed) == 90
+    assert listed.keys() <= set(selection.read_selection(out)["clip_id"].to_pylist()[:100])
+    assert all(clip.quality == clip.row["quality"] for clip in listed.values())
+
+
 @pytest.mark.parametrize("mark", ["drop", "keep", "wrong depth"])
 def test_reviewed_clips_stay_in_their_groups(out: str, mark: str) -> None:
     before = choose(out, "report.clips=40")
@@ -68,6 +76,7 @@ def test_reviewed_clips_stay_in_their_groups(out: str, mark: str) -> None:
 
     assert {clip.row["keep"] for clip in after.values()} == {mark == "keep"}
     assert {name: clip.groups for name, clip in after.items()} == {name: clip.groups for name, clip in before.items()}
+    assert [clip.quality for clip in after.values()] == pytest.approx([clip.quality for clip in before.values()])
 
 
 def test_a_score_is_near_the_threshold_of_its_own_source(tmp_path: Path) -> None:

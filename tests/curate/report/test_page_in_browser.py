@@ -278,6 +278,17 @@ def test_filters_and_position_survive_back_a_reload_and_the_link_from_a_clips_pa
     assert view() == before
 
 
+def test_the_next_clip_takes_the_place_of_one_that_its_mark_filters_out(browser: Browser) -> None:
+    choose(browser, "review", "unmarked")
+    order = listed(browser)
+    browser.key(*["ArrowDown"] * 5)
+    (marked,) = outlined(browser)
+    browser.key("x")
+
+    navigate(browser, "location.reload()")
+    assert outlined(browser) == [order[order.index(marked) + 1]]
+
+
 def test_a_duplicate_links_to_its_original_and_back_returns_from_links_in_the_page(browser: Browser) -> None:
     choose(browser, "reason", "Duplicates another clip")
     duplicate = listed(browser)
@@ -298,7 +309,7 @@ def test_a_duplicate_links_to_its_original_and_back_returns_from_links_in_the_pa
 def test_two_rounds_of_reviews_from_two_tabs_add_up(browser: Browser, curated: Path, tmp_path: Path) -> None:
     out = Path(shutil.copytree(curated, tmp_path / "out"))
     open_report(browser, out)
-    first, second, third, *_ = listed(browser)
+    first, second, third, *_ = order = listed(browser)
     first_tab = browser.tab
     browser.key("m")
     browser.new_tab()
@@ -317,6 +328,7 @@ def test_two_rounds_of_reviews_from_two_tabs_add_up(browser: Browser, curated: P
     assert each(browser, f"{card(first)} :is(.verdict, .stored)", "it.innerText") == ["Dropped", "Stored review: drop"]
     assert sorted(pressed(browser)) == sorted([[first, "drop"], [second, "wrong depth"]])
     assert each(browser, "#reviews", "it.hidden") == [True]
+    assert listed(browser) == order, "reviews move no clip"
 
     for clip_id, key in ((second, "m"), (third, "c")):
         scroll_to(browser, card(clip_id))

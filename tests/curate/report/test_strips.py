@@ -5,16 +5,18 @@ from pathlib import Path
 
 import cv2
 import numpy as np
+import pyarrow as pa
 import pytest
 
 from tests.support import living, scene
 from tests.support.curation import ALL, curate_recipe
 from worldreel.curate import select
-from worldreel.curate.report import gallery, strips
+from worldreel.curate.report import gallery, listing, strips
 from worldreel.shared import files, shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.labels import visualize
-from worldreel.shared.shards import codecs, members, selection
+from worldreel.shared.labels.exclusions import LABELS, Exclusion, Frames
+from worldreel.shared.shards import codecs, exclusion_columns, members, selection
 
 pytestmark = pytest.mark.slow
 
@@ -87,6 +89,30 @@ def test_rows_show_the_first_middle_and_last_frame_in_the_colors_of_the_viewer(
     assert all(note.startswith("moves") for note in notes(card, PATH))
 
 
+def test_a_fast_object_moves_in_every_row(tmp_path: Path) -> None:
+    clip = scene.tiny()
+    dynamic = np.zeros(clip.shape, bool)
+    for frame, mask in enumerate(dynamic):
+        mask[8:24, 16 * (frame % 2) :][:, :16] = True  # no two consecutive masks overlap
+    scene_flow = dynamic[:-1, ..., None] * np.float32([0.1, 0, 0])
+    motion = replace(clip.motion, dynamic=dynamic, scene_flow=scene_flow, scene_flow_valid=np.ones_like(dynamic[:-1]))
+    (card,) = report(store(tmp_path, replace(clip, motion=motion)))
+
+    red, green, _ = np.moveaxis(read_tiles(str(tmp_path), card)[:, SCENE_FLOW], -1, 0)
+    assert (green > red + 50).mean(axis=(1, 2)) == pytest.approx([dynamic[0].mean()] * 3, rel=0.2)
+
+
+def test_a_review_does_not_change_which_clips_open_in_3d(tmp_path: Path) -> None:
+    folder = store(tmp_path, *(replace(scene.tiny(frames=5), id=f"clip{number}") for number in range(4)))
+
+    def with_page(**marks: str) -> set[str]:
+        return {card.clip_id for card in report(folder, "report.previews=2", marks=marks) if card.preview}
+
+    chosen = with_page()
+    assert len(chosen) == 2
+    assert with_page(**dict.fromkeys(chosen, "drop")) == chosen
+
+
 def test_a_flat_wall_a_missed_object_and_an_overlay_stand_out(tmp_path: Path) -> None:
     clip = scene.tiny()
     overlay = np.zeros(clip.shape, bool)
@@ -141,6 +167,31 @@ def test_only_the_excluded_labels_are_striped(tmp_path: Path) -> None:
         is_changed = (np.abs(read_tiles(folder, card) - plain) > 35).any(axis=-1).mean(axis=(0, 2, 3)) > 0.003
         assert np.flatnonzero(is_changed).tolist() == expected
         assert [column for column, note in enumerate(card.strip.notes[0]) if "excluded" in note] == expected
+
+
+def test_a_label_is_excluded_only_in_the_rows_of_its_frames(tmp_path: Path) -> None:
+    folder = store(tmp_path, scene.tiny(frames=9))
+    select.curate(folder, RECIPE)
+    (listed,) = listing.choose(folder, RECIPE, None)
+    columns = exclusion_columns.encode_labels([Exclusion("depth", Frames(3, 5))], LABELS, 9)
+    (row,) = pa.Table.from_pylist([listed.row | columns], selection.CURATED).to_pylist()
+
+    _, tile_notes = strips.draw(folder, row, RECIPE.pixels)
+
+    assert [of_frame[DEPTH] for of_frame in tile_notes] == ["", "excluded", ""]
+
+
+def test_the_view_in_3d_reads_every_label_that_it_shows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    clip = scene.clip("many_moving", frames=9, height=48, width=64, focal=60.0)
+
+    def draw_view(name: str) -> bytes:
+        (card,) = report(store(tmp_path / name, clip), "report.previews=1")
+        return (tmp_path / name / "report" / "clips" / f"{card.preview}.js").read_bytes()
+
+    of_some_labels = draw_view("some")
+    read_clip = shards.read_clip
+    monkeypatch.setattr(shards, "read_clip", lambda folder, row, parts: read_clip(folder, row))
+    assert draw_view("all") == of_some_labels
 
 
 def test_a_strip_is_drawn_again_only_if_it_changes_and_leaves_with_its_clip(
