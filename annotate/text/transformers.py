@@ -52,6 +52,7 @@ class TransformersCaptioner(Captioner):
         That function returns the generated text, and whether `max_tokens` cut it off. It prepares the images in its
         own process, so that a shared GPU does not wait for that.
         """
+        import torch
         from PIL import Image
 
         folder = get_pretrained(self.model_name(), self.revision)
@@ -67,7 +68,8 @@ class TransformersCaptioner(Captioner):
             has_bos = text.startswith(processor.tokenizer.bos_token or "\0")
             images = [[Image.fromarray(frame) for frame in frames]]
             inputs = processor(text=[text], images=images, add_special_tokens=not has_bos, return_tensors="pt")
-            collect = ask_early(network, {name: np.asarray(value) for name, value in inputs.items()})
+            floats = inputs.to(torch.float32)  # NumPy has no bfloat16; the tokens stay integers
+            collect = ask_early(network, {name: np.asarray(value) for name, value in floats.items()})
 
             def finish() -> tuple[str, bool]:
                 tokens = collect()

@@ -54,6 +54,13 @@ def test_input_of_an_abandoned_clip_is_dropped_when_its_worker_begins_another() 
     assert (collect(), device.batches) == ("LONE", ["lone"])
 
 
+def test_result_of_a_workers_later_input_is_not_given_for_its_earlier_one() -> None:
+    device = _Device()
+    (earlier,) = device.ask("earlier")
+    (later,) = device.ask("later")
+    assert (later(), earlier()) == ("LATER", "EARLIER")
+
+
 def test_error_in_a_batch_reaches_only_the_clip_that_caused_it() -> None:
     device = _Device()
     a, bad, c = device.ask("a bad c")

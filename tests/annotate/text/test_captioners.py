@@ -228,6 +228,17 @@ def test_captions_of_a_batch_equal_those_of_each_clip_alone(
     assert {is_cut_off for _, is_cut_off in alone} == {True, False}
 
 
+def test_processor_may_give_its_pixels_in_bfloat16(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    save_captioner(tmp_path, "llava")
+    answer = TransformersCaptioner(model=str(tmp_path), prompt="a dog", max_tokens=4).load_answer()
+    expected = answer(FRAMES)
+    kind = type(captioning._load_processor(str(tmp_path)))
+    process = kind.__call__
+    monkeypatch.setattr(kind, "__call__", lambda *args, **options: process(*args, **options).to(torch.bfloat16))
+
+    assert answer(FRAMES) == expected
+
+
 def test_caption_is_asked_for_before_the_first_stage_and_collected_after_the_last(server: ChatServer) -> None:
     runner = labeling.runner(*server.options)
     clock = Clock()

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -146,6 +146,20 @@ def test_next_call_computes_while_an_answer_is_written_which_survives_its_crash(
 
     assert _failure(pool.submit(1, task("segv_a"))).kind == "crash"
     assert _value(written)["key"] == "written"
+
+
+@pytest.mark.slow
+def test_answer_beyond_the_memory_for_writing_behind_is_written_in_its_own_turn(
+    pool: LocalPool, tmp_path: Path
+) -> None:
+    crowded = pool.submit(0, task("crowded", writing=tmp_path))
+    wait_for((tmp_path / "in_writer").exists)
+    other = pool.submit(1, task("other"))
+    is_other_done = bool(wait([other], timeout=1).done)
+    (tmp_path / "in_writer.go").touch()
+
+    assert not is_other_done
+    assert (_value(crowded)["key"], _value(other)["key"]) == ("crowded", "other")
 
 
 @pytest.mark.slow

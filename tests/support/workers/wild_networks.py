@@ -17,7 +17,7 @@ from worldreel.annotate.networks import sharing
 from worldreel.annotate.networks.clip_batches import Batched
 from worldreel.pipelines.engine.config import Fleet
 from worldreel.pipelines.engine.tasks import Task, Worker
-from worldreel.pipelines.engine.workers import calls, mailbox
+from worldreel.pipelines.engine.workers import callee, calls, mailbox
 from worldreel.shared.errors import InputError
 from worldreel.shared.process import heartbeat
 from worldreel.shared.process.clock import in_network
@@ -47,7 +47,7 @@ def load_model() -> Callable[[str], Callable[..., tuple[str, int]]]:
             if folder:
                 meet(folder, "in_network")
             if writing and not Path(writing, "in_writer").exists():
-                _pause_next_write(writing)
+                _pause_next_write(writing, has_room=key != "crowded")
             misbehave(Path(key))
             if key == "kernel":  # CUDA reports the error of a kernel only at the next synchronization
                 sharing._check_gpu = lambda: misbehave(Path("device"))
@@ -62,11 +62,13 @@ def load_model() -> Callable[[str], Callable[..., tuple[str, int]]]:
     return embed
 
 
-def _pause_next_write(folder: str) -> None:
-    write = mailbox.write
+def _pause_next_write(folder: str, *, has_room: bool) -> None:
+    """Makes the next answer wait for the test. Without `has_room`, it does not fit among the unwritten answers."""
+    write, room = mailbox.write, callee.WRITE_BEHIND_BYTES
+    callee.WRITE_BEHIND_BYTES = room if has_room else 0
 
     def pause(*arguments: Any, **options: Any) -> None:
-        mailbox.write = write
+        mailbox.write, callee.WRITE_BEHIND_BYTES = write, room
         meet(folder, "in_writer")
         write(*arguments, **options)
 
