@@ -1,6 +1,7 @@
 """A shared model serves several clips at once, although none waits for company or suffers from its neighbors."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ class _Device:
 
     def __init__(self) -> None:
         self.batches: list[str] = []
+        self.requests: list[Any] = []
         self._load = shareable(lambda: Batched(self._capitalize, size=3))
         self.restart()
 
@@ -29,11 +31,15 @@ class _Device:
             raise ValueError("a bad word")
         return [word.upper() for word in words]
 
+    def _send(self, worker: int, request: Any) -> Any:
+        self.requests.append(request)
+        return self._host(worker, request)
+
     def ask(self, words: str) -> list[Callable[[], Any]]:
         """Has worker k hand in word k, and returns the functions that collect the results."""
         collectors = []
         for worker, word in enumerate(words.split()):
-            with sharing.loading_through(Client(lambda request, worker=worker: self._host(worker, request))):
+            with sharing.loading_through(Client(partial(self._send, worker))):
                 collectors.append(ask_early(self._load(), word))
         return collectors
 
@@ -59,6 +65,13 @@ def test_result_of_a_workers_later_input_is_not_given_for_its_earlier_one() -> N
     (earlier,) = device.ask("earlier")
     (later,) = device.ask("later")
     assert (later(), earlier()) == ("LATER", "EARLIER")
+
+
+def test_lone_clip_makes_an_ordinary_call_whose_failure_is_its_own() -> None:
+    device = _Device()
+    (collect,) = device.ask("lone")
+    assert collect() == "LONE"
+    assert not any(request.is_batch for request in device.requests)
 
 
 def test_error_in_a_batch_reaches_only_the_clip_that_caused_it() -> None:
