@@ -1,7 +1,7 @@
 # worldreel with its locked dependencies, for one machine or for pipelines/kuberay.yaml. See docs/install.md.
 # Its torch runs on a CPU, and on NVIDIA GPUs with driver 580 or newer.
 # The image names its commit only if it is built from an archive: git archive HEAD | docker build --tag worldreel -
-FROM python:3.12-slim
+FROM python:3.14-slim
 
 # torch.compile needs a compiler, and KubeRay's health checks call wget.
 RUN apt-get update && apt-get install --yes --no-install-recommends g++ wget && rm -rf /var/lib/apt/lists/*

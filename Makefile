@@ -1,4 +1,5 @@
-PYTHON ?= python3
+# Ray has no build for a newer Python yet.
+PYTHON ?= python$(shell cat .python-version)
 # PyTorch's indexes, for a build of torch that pip's own sources lack. Leave it empty where there is no internet.
 TORCH_INDEX ?= https://download.pytorch.org/whl
 # It installs MinIO from conda-forge; mamba and conda work too.
@@ -77,12 +78,14 @@ test-newest:  ## the tests against the wheel, with the newest dependencies for P
 	.venv-newest/bin/pip install --quiet --no-deps $(FOOTAGE)
 	.ci/test-installed .venv-newest -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
 
-# Each build of torch chooses its own version of CUDA, so the lock leaves that out.
-lock: $(VENV)/pip.stamp  ## update constraints/cpu.txt, the lock for all Pythons and platforms; ARGS=--upgrade: to the newest versions
+# Each build of torch chooses its own versions of CUDA and Triton, so the lock leaves them out. It also allows an older
+# torch, because the newest has no build for older GPUs and drivers.
+lock: $(VENV)/pip.stamp  ## update constraints/cpu.txt, the lock for all platforms; ARGS=--upgrade: to the newest versions
 	$(BIN)/pip install --quiet uv
-	$(BIN)/uv pip compile --quiet pyproject.toml constraints/cpu.in --all-extras --universal --python-version 3.11 \
-		--no-emit-package cuda-toolkit --no-emit-package cuda-bindings \
+	$(BIN)/uv pip compile --quiet pyproject.toml constraints/cpu.in --all-extras --universal --python-version $$(cat .python-version) \
+		--no-emit-package cuda-toolkit --no-emit-package cuda-bindings --no-emit-package triton \
 		--no-python-downloads --no-annotate --custom-compile-command "make lock" --output-file constraints/cpu.txt $(ARGS)
+	perl -pi -e 's/^torch==/torch<=/' constraints/cpu.txt
 
 release: $(VENV)/dev.stamp  ## store small samples of this release's output, and the names in its manual; CHECKOUT=FOLDER: of that one
 	$(BIN)/python -m tests.released.add $(CHECKOUT)

@@ -10,9 +10,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-OLDEST_PYTHON = (3, 11)
-NEWEST_PYTHON = (3, 14)
+PYTHON = (Path(__file__).resolve().parents[1] / ".python-version").read_text().strip()
 LOCK = Path(__file__).with_name("cpu.txt")
+TORCH_WITH_CUDA_12 = "2.13.0"  # from 2.15 on, there is no such build
 PCI_DEVICES = Path("/sys/bus/pci/devices")
 # What torch's default build, with CUDA 13, needs.
 MIN_DRIVER = 580
@@ -22,23 +22,18 @@ MAX_CU126_CAPABILITY = 9.0
 
 def create_venv(folder: str) -> None:
     """Creates a virtual environment and exits. If this Python is unsuitable, it exits with advice instead."""
-    version = sys.version_info[:2]
-    if not OLDEST_PYTHON <= version <= NEWEST_PYTHON:
+    version = ".".join(map(str, sys.version_info[:2]))
+    if version != PYTHON:
         sys.exit(
-            f"{sys.executable} is Python {dotted(version)}, "
-            f"expected {dotted(OLDEST_PYTHON)} to {dotted(NEWEST_PYTHON)}; "
-            "name another, as in `make demo PYTHON=python3.12`"
+            f"{sys.executable} is Python {version}, expected {PYTHON}; "
+            f"name another, as in `make demo PYTHON=/usr/bin/python{PYTHON}`"
         )
     if not all(importlib.util.find_spec(name) for name in ("venv", "ensurepip")):
         sys.exit(
             f"{sys.executable} cannot create virtual environments; "
-            f"on Debian or Ubuntu, run `sudo apt install python{dotted(version)}-venv`"
+            f"on Debian or Ubuntu, run `sudo apt install python{version}-venv`"
         )
     sys.exit(subprocess.call([sys.executable, "-m", "venv", folder]))
-
-
-def dotted(version: "tuple[int, int]") -> str:
-    return f"{version[0]}.{version[1]}"
 
 
 def install_torch(index: str) -> None:
@@ -51,8 +46,8 @@ def install_torch(index: str) -> None:
     if build == "default":
         return
 
-    (locked,) = re.findall(r"^torch==\S+", LOCK.read_text(), re.M)
-    requirement = f"{locked}+{build}"
+    (locked,) = re.findall(r"^torch<=(\S+)", LOCK.read_text(), re.M)
+    requirement = f"torch=={locked if build == 'cpu' else TORCH_WITH_CUDA_12}+{build}"
     if try_install(requirement):
         return
     if index and try_install(requirement, "--index-url", f"{index.rstrip('/')}/{build}"):

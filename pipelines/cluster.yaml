@@ -32,7 +32,7 @@ available_node_types:
   head:
     node_config: &machine
       InstanceType: m6i.2xlarge
-      # Ubuntu 24.04 with NVIDIA's driver and Python 3.12, the newest one when the machine starts
+      # Ubuntu 24.04 with NVIDIA's driver, the newest one when the machine starts
       ImageId: resolve:ssm:/aws/service/deeplearning/ami/x86_64/base-oss-nvidia-driver-gpu-ubuntu-24.04/latest/ami-id
       BlockDeviceMappings:
         - DeviceName: /dev/sda1
@@ -56,8 +56,10 @@ file_mounts:
 rsync_exclude: [".venv*", ".git", "/demo", "out"]
 
 setup_commands:
-  - sudo apt-get -o DPkg::Lock::Timeout=600 update && sudo apt-get -o DPkg::Lock::Timeout=600 install --yes python3-venv
-  - cd ~/worldreel && python3 -m venv .venv && .venv/bin/pip install --quiet --constraint constraints/cpu.txt --editable '.[cluster]' boto3
+  # Ubuntu 24.04's own Python is too old
+  - sudo add-apt-repository --yes --no-update ppa:deadsnakes/ppa
+  - sudo apt-get -o DPkg::Lock::Timeout=600 update && sudo apt-get -o DPkg::Lock::Timeout=600 install --yes python3.14-venv
+  - cd ~/worldreel && python3.14 -m venv .venv && .venv/bin/pip install --quiet --constraint constraints/cpu.txt --editable '.[cluster]' boto3
   # `ray down` and `ray exec` look for it in PATH
   - sudo ln --symbolic --force ~/worldreel/.venv/bin/ray /usr/local/bin/ray
   # `paper` asks to accept a licence first: add --set depth.accept_licence=true

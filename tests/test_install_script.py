@@ -2,6 +2,7 @@
 
 import importlib.util
 import os
+import re
 import sys
 import tomllib
 import venv
@@ -13,6 +14,7 @@ import pip
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -43,14 +45,19 @@ def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     return module
 
 
+def read_lock() -> dict[str, str]:
+    return dict(re.findall(r"^([\w.-]+)[<=]=(\S+)", (ROOT / "constraints/cpu.txt").read_text(), re.M))
+
+
 def offer_torch(index: Path) -> None:
     """Puts a CPU build into an index. It installs one file, which is named after the index."""
     folder = index / "cpu" / "torch"
     folder.mkdir(parents=True)
-    name = "torch-2.13.0+cpu"
+    version = f"{read_lock()['torch']}+cpu"
+    name = f"torch-{version}"
     with zipfile.ZipFile(folder / f"{name}-py3-none-any.whl", "w") as wheel:
         wheel.writestr(f"torch/{index.name}", "")
-        wheel.writestr(f"{name}.dist-info/METADATA", "Metadata-Version: 2.1\nName: torch\nVersion: 2.13.0+cpu\n")
+        wheel.writestr(f"{name}.dist-info/METADATA", f"Metadata-Version: 2.1\nName: torch\nVersion: {version}\n")
         wheel.writestr(f"{name}.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
         wheel.writestr(f"{name}.dist-info/RECORD", "")
     (folder / "index.html").write_text(f'<a href="{name}-py3-none-any.whl">torch</a>')
@@ -83,10 +90,23 @@ def test_installer_picks_the_torch_build_for_the_gpu_driver_and_compute_capabili
     assert script.choose_build() == build
 
 
-@pytest.mark.parametrize("minor", [10, 15])
+def test_the_lock_keeps_the_torch_that_an_older_driver_gets(script, monkeypatch):
+    tried = []
+    monkeypatch.setattr(script, "choose_build", lambda: "cu126")
+    monkeypatch.setattr(script, "try_install", lambda requirement: tried.append(requirement) or True)
+    script.install_torch("")
+
+    version = Version(tried[0].removeprefix("torch=="))
+    assert version < Version("2.15"), "which has no build for CUDA 12"
+    lines = (ROOT / "constraints/cpu.txt").read_text().splitlines()
+    (torch,) = (line for line in lines if re.match(r"(torch|triton)[<=]", line))
+    assert version in Requirement(torch).specifier
+
+
+@pytest.mark.parametrize("minor", [13, 15])
 def test_installer_rejects_an_unsupported_python_version(script, tmp_path, minor):
     script.sys.version_info = (3, minor, 0)
-    with pytest.raises(SystemExit, match=f"is Python 3.{minor}, expected 3.11 to 3.14"):
+    with pytest.raises(SystemExit, match=f"is Python 3.{minor}, expected 3.14"):
         script.create_venv(str(tmp_path / "new"))
 
 
@@ -98,8 +118,7 @@ def test_installer_says_how_to_install_a_missing_venv_module(script, tmp_path, m
 
 def test_the_lock_has_an_allowed_version_of_every_dependency():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    lines = (ROOT / "constraints/cpu.txt").read_text().splitlines()
-    locked = dict(line.split()[0].split("==") for line in lines if line and not line.startswith("#"))
+    locked = read_lock()
     for group in (project["dependencies"], *project["optional-dependencies"].values()):
         for requirement in map(Requirement, group):
             assert locked[canonicalize_name(requirement.name)] in requirement.specifier

@@ -6,13 +6,9 @@ jobs:
   newest:
     runs-on: ubuntu-latest
     timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "${{ matrix.python }}"}
+        with: {python-version-file: .python-version}
       - run: make test-newest
         env: {PIP_NO_CACHE_DIR: "1"}  # a second copy of torch with CUDA could fill the runner's disk

@@ -6,15 +6,11 @@ jobs:
   linux:
     runs-on: ubuntu-latest
     timeout-minutes: 80  # the tests' budget of an hour, the documentation, and a margin
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}  # tests/released runs the last release from git
       - uses: actions/setup-python@v5
-        with: {python-version: "${{ matrix.python }}", cache: pip, cache-dependency-path: constraints/cpu.txt}
+        with: {python-version-file: .python-version, cache: pip, cache-dependency-path: constraints/cpu.txt}
       - run: make test
       - run: make test-slow
       - run: make docs
@@ -24,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.12", cache: pip, cache-dependency-path: constraints/cpu.txt}
+        with: {python-version-file: .python-version, cache: pip, cache-dependency-path: constraints/cpu.txt}
       - run: make test-buckets CONDA="$CONDA/bin/conda"
   macos:
     runs-on: macos-latest
@@ -32,7 +28,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.12", cache: pip, cache-dependency-path: constraints/cpu.txt}
+        with: {python-version-file: .python-version, cache: pip, cache-dependency-path: constraints/cpu.txt}
       # Many other tests watch their processes through Linux's /proc.
       - run: make test-one PACKAGE=shared/process
       - run: make demo

@@ -70,7 +70,6 @@ class Previews:
         index = read_index_rows(self._target.folder, readable)
 
         pages = {}
-        # Not in threads: a page parses the source of the checks, which Python 3.11 cannot do there.
         for row in readable:
             stored = reviews.for_page(self._target.folder, [row["clip_id"]])
             script = f'<script src="{_name(row)}.js"></script>'

@@ -308,15 +308,10 @@ def decode_plain(data: bytes) -> np.ndarray:
         raise InputError(f"the stored data is not a valid npy array ({error})") from None
 
 
-def _load_numpy(data: bytes, attempts: int = 10) -> Any:
+def _load_numpy(data: bytes) -> Any:
     """Parses the bytes of an npy file into an array, or those of an npz file into a dictionary of arrays."""
-    try:
-        loaded = np.load(io.BytesIO(data), allow_pickle=False)
-        return loaded if isinstance(loaded, np.ndarray) else dict(loaded)
-    except SystemError:  # numpy parses headers with `ast`, which fails in Python 3.11 if another thread uses it too
-        if attempts == 1:
-            raise
-        return _load_numpy(data, attempts - 1)
+    loaded = np.load(io.BytesIO(data), allow_pickle=False)
+    return loaded if isinstance(loaded, np.ndarray) else dict(loaded)
 
 
 def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> bytes:

@@ -1,6 +1,5 @@
 """Every codec keeps its stated error on data made to break it, and refuses what does not fit."""
 
-import ast
 import contextlib
 import io
 import json
@@ -340,19 +339,3 @@ def test_encoding_is_byte_identical_across_processes() -> None:
     )
     runs = {subprocess.run([sys.executable, "-c", code], check=True, capture_output=True).stdout for _ in range(2)}
     assert len(runs) == 1
-
-
-def test_camera_decoder_retries_after_a_system_error_in_numpys_header_parser(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python 3.11 raises this error if two threads read the headers of arrays at once."""
-    parse = ast.literal_eval
-    clashes = [SystemError("AST constructor recursion depth mismatch")] * 2
-
-    def literal_eval(text: str) -> object:
-        if clashes:
-            raise clashes.pop()
-        return parse(text)
-
-    monkeypatch.setattr(ast, "literal_eval", literal_eval)
-    world_from_cam, _ = codecs.decode_cameras(codecs.encode_cameras(np.eye(4)[None], np.ones((1, 4))))
-    assert np.array_equal(world_from_cam[0], np.eye(4))
-    assert not clashes
