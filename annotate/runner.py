@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable, Collection
 from dataclasses import fields, is_dataclass, replace
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 import numpy as np
 import torch
@@ -31,8 +31,6 @@ from .networks import two_steps
 from .plan import Plan
 from .provenance import ReadEarlier, StageOutput
 from .stage import Stage
-
-T = TypeVar("T")
 
 
 class Runner:
@@ -300,7 +298,7 @@ def _read_only(array: np.ndarray) -> np.ndarray:
     return view
 
 
-def _map_arrays(change: Callable[[np.ndarray], np.ndarray], value: T) -> T:
+def _map_arrays[T](change: Callable[[np.ndarray], np.ndarray], value: T) -> T:
     """Applies `change` to every array in nested dataclasses, and returns the result as a copy.
 
     The dataclasses are not validated again, because that would read every array.

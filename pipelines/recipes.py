@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from pydantic import model_validator
 
@@ -68,8 +68,6 @@ from .sources.imports.options import ImportOptions
 
 log = logging.getLogger(__name__)
 
-
-R = TypeVar("R", bound=Config)
 
 FlowChoice = Annotated[Annotator, Kinds("flow", Dis, SeaRaft, ExternalFlow)]
 CamerasChoice = Annotated[Annotator, Kinds("cameras", FlowBA, Vipe, External)]
@@ -507,7 +505,7 @@ def _resolve_train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainR
     return precedence.as_defaults(finetuning.derive_recipe(overrides))
 
 
-def _resolve_recipe(name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
+def _resolve_recipe[R: Config](name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
     """Returns the built-in recipe of this name, or the path of a YAML recipe file.
 
     Any other name raises an InputError that lists the built-in recipes and the further names in `derived`.

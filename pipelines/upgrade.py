@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from os import PathLike
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from ..annotate.ingest.options import Cut
 from ..shared import files, shards
@@ -16,8 +16,6 @@ from ..shared.config.old_options import OldOptions
 from ..shared.shards.clip_formats import ClipFormats
 from .dataset import journal, shard_statistics, source_time
 from .dataset.progress import Progress
-
-R = TypeVar("R", bound=Config)
 
 _OLD_OPTIONS: OldOptions = {
     "cameras.second_opinion": "",
@@ -45,14 +43,14 @@ def finished_batches(names: Collection[str]) -> set[str]:
     return started - {name.removesuffix(".open") for name in names}
 
 
-def load_recipe(
+def load_recipe[R: Config](
     model: type[R], stored: R | PathLike[str] | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False
 ) -> R:
     """Loads a recipe of `annotate` that any release may have written, and applies `--set`; see `config.load`."""
     return load(model, stored, overrides, old_options=_OLD_OPTIONS, advise=advise)
 
 
-def load_dataset_recipe(model: type[R], options: Mapping[str, Any]) -> R:
+def load_dataset_recipe[R: Config](model: type[R], options: Mapping[str, Any]) -> R:
     """Loads the labeling options that any release saved with a dataset, in its recipe.yaml or its manifest.
 
     The cutting rules that the dataset predates are off, because the IDs of its clips depend on them. The obsolete

@@ -5,7 +5,7 @@ return the same kind. torch is imported only by the functions that need it, beca
 """
 
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from jaxtyping import Float, Float64
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 else:
     Tensor = Any
 
-Array = TypeVar("Array", np.ndarray, Tensor)
 
 CENTER = 0.5
 """The u and v of the first pixel's center. Subtract it to get array indices or OpenCV's pixel coordinates."""
@@ -38,7 +37,7 @@ def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[
     return torch.stack((u, v), dim=-1)
 
 
-def project(
+def project[Array: (np.ndarray, Tensor)](
     p_cam: Float[Array, "*#batch 3"], intrinsics: Float[Array, "*#batch 4"], near: float | None = None
 ) -> Float[Array, "*batch 2"]:
     """Projects camera-frame points to pixel coordinates, with pinhole intrinsics (fx, fy, cx, cy).
@@ -50,7 +49,7 @@ def project(
     return p_cam[..., :2] * intrinsics[..., :2] / z + intrinsics[..., 2:]
 
 
-def projected_motion(
+def projected_motion[Array: (np.ndarray, Tensor)](
     p_cam: Float[Array, "*#batch 3"],
     motion: Float[Array, "*#batch 3"],
     intrinsics: Float[Array, "*#batch 4"],
@@ -65,13 +64,15 @@ def projected_motion(
     return (motion[..., :2] - p_cam[..., :2] * (motion[..., 2:] / z)) * intrinsics[..., :2] / z
 
 
-def rays(uv: Float[Array, "*#batch 2"], intrinsics: Float[Array, "*#batch 4"]) -> Float[Array, "*batch 3"]:
+def rays[Array: (np.ndarray, Tensor)](
+    uv: Float[Array, "*#batch 2"], intrinsics: Float[Array, "*#batch 4"]
+) -> Float[Array, "*batch 3"]:
     """Returns the camera-frame ray through each pixel coordinate, scaled to z = 1."""
     xy = (uv - intrinsics[..., 2:]) / intrinsics[..., :2]
     return _library(xy).concatenate((xy, _library(xy).ones_like(xy[..., :1])), -1)
 
 
-def unproject(
+def unproject[Array: (np.ndarray, Tensor)](
     uv: Float[Array, "*#batch 2"], z: Float[Array, "*#batch"], intrinsics: Float[Array, "*#batch 4"]
 ) -> Float[Array, "*batch 3"]:
     """Lifts pixels to camera-frame points. The depth `z` is measured along the optical axis, not along the ray."""
@@ -109,7 +110,7 @@ def _intrinsics_matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.nd
     return matrix
 
 
-def transform(
+def transform[Array: (np.ndarray, Tensor)](
     target_from_source: Float[Array, "*#batch 4 4"], p_source: Float[Array, "*#batch 3"]
 ) -> Float[Array, "*batch 3"]:
     """Applies rigid 4x4 transforms to 3-D points."""
@@ -120,7 +121,7 @@ def transform(
     return _multiply(rotation, p_source[..., None])[..., 0] + translation
 
 
-def invert(target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*batch 4 4"]:
+def invert[Array: (np.ndarray, Tensor)](target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*batch 4 4"]:
     """Inverts rigid 4x4 transforms."""
     rotation = target_from_source[..., :3, :3].swapaxes(-1, -2)
     join = _library(target_from_source).concatenate

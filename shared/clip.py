@@ -6,7 +6,7 @@ with ground truth provide some of these labels, and annotators add the missing o
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
@@ -17,8 +17,6 @@ from .scale import ScaleSource
 from .short_repr import ShortRepr
 from .source_map import SourceMap
 from .video import timing
-
-_ScaledLabel = TypeVar("_ScaledLabel", bound="Scaled")
 
 KEY_STRIDE = 4
 """The number of video frames per latent frame.
@@ -71,7 +69,7 @@ class Scaled(ShortRepr):
         origin = str(values.pop("origin"))  # the arrays come first
         return values | {"origin": origin, "scale_source": self.scale_source}
 
-    def with_scale_source(self: _ScaledLabel, source: ScaleSource) -> _ScaledLabel:
+    def with_scale_source[Label: Scaled](self: Label, source: ScaleSource) -> Label:
         """Returns the label with this `scale_source`. It never changes whether the label is `metric`."""
         if not self.metric or source in (self.scale_source, "arbitrary"):
             return self

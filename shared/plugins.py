@@ -9,16 +9,13 @@ from collections.abc import Callable, Mapping
 from functools import cache, partial
 from importlib.metadata import entry_points
 from types import MappingProxyType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args
+from typing import Annotated, Any, Literal, Union, get_args
 
 from pydantic import BeforeValidator, Field, GetCoreSchemaHandler, create_model
 from pydantic_core import CoreSchema
 
 from .config import Config
 from .errors import InputError
-
-M = TypeVar("M", bound=type[Config])
-
 
 _entry_points = cache(entry_points)
 """Returns the installed entry points. They are cached, because reading them opens a file of every package."""
@@ -100,7 +97,7 @@ def _make_renamed(model: type[Config], options: Mapping[str, Any]) -> Config:
     return _derive_with_builtin_prefix(model)(**{name: value for name, value in options.items() if name != "kind"})
 
 
-def _derive(model: M, fields: dict[str, Any]) -> M:
+def _derive[M: type[Config]](model: M, fields: dict[str, Any]) -> M:
     return create_model(model.__name__, __base__=model, __module__=model.__module__, __doc__=model.__doc__, **fields)
 
 
@@ -110,7 +107,7 @@ def kinds(choice: Any) -> tuple[Any, ...]:
     return group.members(union)
 
 
-def with_installed(
+def with_installed[M: type[Config]](
     group: str, switched_on: bool, ours: Mapping[str, type[Config]] = MappingProxyType({})
 ) -> Callable[[M], M]:
     """Returns a class decorator that gives a config class one optional field for each installed plug-in.
@@ -121,7 +118,7 @@ def with_installed(
         ours: Built-in classes that get a field too, by field name.
     """
 
-    def extend(model: M) -> M:
+    def extend[M: type[Config]](model: M) -> M:
         fields: dict[str, Any] = {}
         for name, field_class in {**ours, **load_installed(group)}.items():
             default = field_class() if switched_on else None

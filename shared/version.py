@@ -41,7 +41,7 @@ def _ask_git() -> str:
     command = ["git", f"--git-dir={repository}", "log", "-1", "--no-show-signature", "--format=%ct %H"]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
 
 

@@ -6,15 +6,12 @@ slots. Training and sampling with the paper's options load no experiment.
 """
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 providers: list[Callable[[], None]] = []
 """The functions that fill slots. They import torch, so reading an empty slot calls them, until one fills it."""
 
 
-class Slot(Generic[T]):
+class Slot[T]:
     """A placeholder for a component, through which the trainer uses it without importing it.
 
     A provider registers the component with `fill`. It is loaded on the first call of `get`.

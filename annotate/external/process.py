@@ -195,7 +195,7 @@ class _ScriptProcess:
 
         try:
             answer = dict(json.loads(line))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ModelError("protocol", f"{self._name} wrote {line[:200]!r}, expected a JSON object") from None
         if answer.get("event") != event:
             raise self._parse_error(answer)

@@ -1,12 +1,9 @@
 """Runs a network on batches that fit into the GPU's memory."""
 
 from collections.abc import Callable
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 
-def in_batches(run: Callable[[slice], Result], count: int, size: int) -> list[Result]:
+def in_batches[Result](run: Callable[[slice], Result], count: int, size: int) -> list[Result]:
     """Calls `run` on consecutive slices of `count` items, and halves the batch size whenever GPU memory runs out.
 
     Returns one result for each batch. Raises torch.OutOfMemoryError if a single item does not fit.

@@ -3,7 +3,6 @@
 import errno
 import ssl
 from collections.abc import Callable
-from typing import TypeVar
 
 from ...shared.errors import InputError, NotFound, StorageError
 from ...shared.files.denials import http_status, walk_causes
@@ -13,10 +12,8 @@ PAUSES_S = (1.0, 4.0, 15.0)
 _NOT_OFFERED = (401, 403, 404, 410, 451)
 _BUSY = (408, 429)
 
-T = TypeVar("T")
 
-
-def retry(name: str, request: Callable[[], T]) -> T:
+def retry[T](name: str, request: Callable[[], T]) -> T:
     """Runs a request for the weights `name`, and retries it with growing pauses after transient network errors.
 
     Raises StorageError if all attempts fail in this way. Other errors are raised at once.

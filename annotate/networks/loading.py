@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 from safetensors import SafetensorError
@@ -13,7 +13,6 @@ from ...shared.errors import InputError
 
 Weights = str | Path | Mapping[str, Any]
 """A file (safetensors, or written by `torch.save`) or a state dict, which may be nested in another dict."""
-Net = TypeVar("Net", bound=nn.Module)
 
 
 def read_state_dict(weights: Weights, device: str = "cpu") -> tuple[dict[str, Any], str]:
@@ -55,7 +54,7 @@ def read_shapes(path: Path) -> dict[str, Any]:
         ) from None
 
 
-def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
+def load_strictly[Net: nn.Module](net: Net, state: Mapping[str, Tensor], name: str) -> Net:
     """Loads a state dict into a network, cast to its dtype. Raises InputError unless all keys and shapes match.
 
     A network on the meta device adopts the tensors instead of copying them, so that its weights are not in memory

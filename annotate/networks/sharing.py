@@ -18,22 +18,19 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, fields, replace
-from typing import Any, ClassVar, ParamSpec, TypeVar
+from typing import Any, ClassVar
 
 from ...shared.clip import AnnotatedClip
 from ...shared.process.clock import in_network
 from . import clip_batches
 from .clip_batches import Batched, Batcher, BatchRequest, NoResult
 
-P = ParamSpec("P")
-Model = TypeVar("Model")
-
 _BUILT_IN = "worldreel."
 """How the names of our own models begin."""
 _side: ContextVar["Host | Client | None"] = ContextVar("side", default=None)
 
 
-def shareable(load: Callable[P, Model]) -> Callable[P, Model]:
+def shareable[**P, Model](load: Callable[P, Model]) -> Callable[P, Model]:
     """Decorates a function that loads a model, so that several worker processes can share one loaded copy.
 
     The function's name and the `repr` of its arguments must identify the model. The model must be a callable with

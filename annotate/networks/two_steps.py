@@ -3,13 +3,11 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
 @dataclass(frozen=True)
-class TwoSteps(Generic[Result]):
+class TwoSteps[Result]:
     """A function in two steps: `begin` takes the arguments, and returns a function that gives the result."""
 
     begin: Callable[..., Callable[[], Result]]
@@ -18,6 +16,6 @@ class TwoSteps(Generic[Result]):
         return self.begin(*arguments, **options)()
 
 
-def begin(function: Callable[..., Result], *arguments: Any) -> Callable[[], Result]:
+def begin[Result](function: Callable[..., Result], *arguments: Any) -> Callable[[], Result]:
     """Takes the first step of a function, and returns the second. An ordinary function has only the second."""
     return function.begin(*arguments) if isinstance(function, TwoSteps) else partial(function, *arguments)

@@ -101,7 +101,7 @@ class _ChatClient:
             finish_reason = choice.get("finish_reason")
             is_refused = bool(refusal) or finish_reason in ("content_filter", "refusal")
             text = str(refusal or finish_reason) if is_refused else (choice["message"]["content"] or "").strip()
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             raise InputError(f"{self._url}: answered {self._excerpt(data)}, expected a chat completion") from None
 
         if is_refused:

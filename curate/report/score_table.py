@@ -43,7 +43,7 @@ def drop_clips(target: Output, clip_ids: Collection[str]) -> None:
     try:
         scores = parquet.read_table(pa.BufferReader(data))
         others = _without(scores, clip_ids)
-    except (pa.ArrowException, OSError):  # a damaged table must not stop a removal
+    except pa.ArrowException, OSError:  # a damaged table must not stop a removal
         target.commit({PATH: None})
         return
     if len(others) < len(scores):

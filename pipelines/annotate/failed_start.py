@@ -45,7 +45,7 @@ class EarlierRecipe:
         labeled_before = progress.timed_clips
         try:
             yield
-        except (InputError, StorageError):
+        except InputError, StorageError:
             if progress.timed_clips == labeled_before:
                 with suppress(InputError, StorageError):  # it would hide why the command failed
                     self._restore()

@@ -120,7 +120,7 @@ class Summary:
         """Returns table rows that explain the clips' rates and units. To stay quick, it reads only the first shards."""
         try:
             rows = _read_first_clips(self.out, [*scale.EXPLAINING_COLUMNS, "fps", *_RATE_CAUSES])
-        except (InputError, StorageError):  # the work is done, and must not fail because of its description
+        except InputError, StorageError:  # the work is done, and must not fail because of its description
             return []
 
         sample = f" of {len(rows):,} sampled" if len(rows) < self.annotated else ""

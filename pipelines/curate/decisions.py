@@ -163,7 +163,7 @@ def _is_unavailable(file: str) -> bool:
     """Returns whether a file is missing, or is a web URL that cannot be read, for example for lack of a token."""
     try:
         return not files.exists(file)
-    except (InputError, files.StorageError):
+    except InputError, files.StorageError:
         if not files.is_web(file):
             raise
         return True

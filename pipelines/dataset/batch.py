@@ -220,7 +220,7 @@ class OpenBatch:
         """Reads the new clips of videos that are still being cut. After an error, the next search finds them."""
         try:
             return self._read_first_clips(keys)
-        except (files.StorageError, files.NotFound):  # the batch may have been finished meanwhile
+        except files.StorageError, files.NotFound:  # the batch may have been finished meanwhile
             return []
 
     def _read_first_clips(self, keys: list[str]) -> list[FirstClips]:

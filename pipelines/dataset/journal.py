@@ -58,7 +58,7 @@ class Journal:
             else:
                 with open(os.path.join(self._dataset_folder, "journal.jsonl"), "ab", buffering=0) as file:
                     written = file.write(text) or 0  # a full disk may take half a line: the rest follows later
-        except (files.StorageError, OSError):
+        except files.StorageError, OSError:
             return
         self._lines[:count] = [text[written:]] if written < len(text) else []
 

@@ -232,7 +232,7 @@ class ExportFolder:
             return self._listed_captions[sequence_name]
         try:
             return descriptions.captions(self.read_description(key))[sequence_name] or ""
-        except (InputError, KeyError):
+        except InputError, KeyError:
             self.keys_without_caption.add(key)
             return None
 

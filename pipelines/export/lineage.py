@@ -32,7 +32,7 @@ def read(dataset_folder: str) -> Lineage:
         return Lineage()
     try:
         return Lineage(**json.loads(files.read_bytes(uri)))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise InputError(f"{uri}: is damaged. Restore it, or delete it and update that dataset again.") from None
 
 

@@ -62,7 +62,7 @@ def _read_thumbnails(uri: str) -> list[Thumbnail]:
             for frame in islice(container.decode(stream), 0, _MAX_DECODED_FRAMES, _FRAME_STEP):
                 small = cv2.resize(frame.to_ndarray(format="rgb24"), _THUMBNAIL_SIZE, interpolation=cv2.INTER_AREA)
                 thumbnails.append(small.astype(np.float32))
-    except (InputError, av.FFmpegError):  # cutting the video reports what is wrong with it
+    except InputError, av.FFmpegError:  # cutting the video reports what is wrong with it
         return []
     return thumbnails
 

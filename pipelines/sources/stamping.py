@@ -107,7 +107,7 @@ def _is_absent_from_disk(path: str) -> bool:
     """
     try:
         os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return True
     except OSError:  # reading the video will report the cause, such as a missing permission
         return False
@@ -120,7 +120,7 @@ def _list_folder(folder: str) -> _FolderStamps | None:
         return _FolderStamps(files.list_stamps(folder))
     except files.NotFound:
         return _FolderStamps({})
-    except (InputError, files.StorageError):
+    except InputError, files.StorageError:
         return None
 
 

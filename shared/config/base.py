@@ -5,14 +5,12 @@ import json
 from collections.abc import Container, Iterator
 from enum import Enum
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from pydantic import BaseModel, ConfigDict, field_validator
 
 from .. import limits
 from ..files import paths, url_secrets
-
-R = TypeVar("R", bound="Config")
 
 
 class Tuning(Enum):
@@ -47,7 +45,7 @@ class Config(BaseModel):
             return type(value)(paths.expand(str(value)))
         return value
 
-    def changed(self: R, **updates: Any) -> R:
+    def changed[R: Config](self: R, **updates: Any) -> R:
         """Returns a copy with these options changed and marked as set. Unlike `model_copy`, it validates them."""
         copy = type(self).model_validate(dict(self) | updates)
         copy.model_fields_set.difference_update(dict(self).keys() - self.model_fields_set - updates.keys())

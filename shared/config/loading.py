@@ -9,13 +9,13 @@ from pydantic import ValidationError
 
 from ..errors import InputError
 from . import precedence, yaml_text
-from .base import Config, R
+from .base import Config
 from .old_options import OldOptions, replace_old, warn_of_old_options
 from .refusals import explain
 from .yaml_text import parse_yaml
 
 
-def load(
+def load[R: Config](
     model: type[R],
     base: R | PathLike[str] | dict[str, Any],
     overrides: Sequence[str] = (),

@@ -12,7 +12,7 @@ from pydantic import ValidationError
 from pydantic_core import to_jsonable_python
 
 from ..errors import InputError
-from .base import Config, R, differences, without_secrets
+from .base import Config, differences, without_secrets
 from .refusals import explain
 from .yaml_text import to_inline_yaml
 
@@ -33,17 +33,17 @@ def list_explicit_paths(options: Any, prefix: str = "") -> set[str]:
     return paths
 
 
-def with_explicit_paths(recipe: R, paths: Collection[str]) -> R:
+def with_explicit_paths[R: Config](recipe: R, paths: Collection[str]) -> R:
     """Returns a copy of a recipe in which exactly the options at `paths` count as explicitly set."""
     return _mark_as_set(recipe, paths, "")
 
 
-def as_defaults(recipe: R) -> R:
+def as_defaults[R: Config](recipe: R) -> R:
     """Returns a copy of a recipe in which no option counts as explicitly set. Built-in recipes use this."""
     return with_explicit_paths(recipe, ())
 
 
-def fill(recipe: R, values: Config | Mapping[str, Any]) -> R:
+def fill[R: Config](recipe: R, values: Config | Mapping[str, Any]) -> R:
     """Returns a copy of a config in which the options that the user did not set take their value from `values`.
 
     The filled options still do not count as set. `values` may name only some options of a group. Raises InputError if

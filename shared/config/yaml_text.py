@@ -70,7 +70,7 @@ def parse_yaml(text: str, where: str) -> Any:
             raise InputError(too_deep) from None
         location = f" in line {mark.line + 1}" if mark is not None else ""
         raise InputError(f"{where}: not YAML ({problem}{location})") from None
-    except (ValueError, LookupError, AttributeError):  # PyYAML passes on the errors of converting a value
+    except ValueError, LookupError, AttributeError:  # PyYAML passes on the errors of converting a value
         raise InputError(bad_value) from None
 
     # Aliases can make a short text expand without bound, so the limits apply to the parsed tree.

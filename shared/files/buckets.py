@@ -23,7 +23,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
-from typing import IO, TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import IO, TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import unquote, urlsplit
 
 from ..errors import InputError, NotFound, StorageError
@@ -59,7 +59,6 @@ _SILENCE_SECONDS = 20.0
 _GOOGLE_TIMEOUT_SECONDS = 5.0  # per attempt; by default the client retries for 15 minutes
 
 Uri = str | os.PathLike[str]
-T = TypeVar("T")
 
 
 class Settings(NamedTuple):
@@ -315,7 +314,7 @@ class _S3:
                 self._regions[bucket] = match[1]
 
 
-def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
+def retry[T](uri: Uri, verb: str, action: Callable[[], T]) -> T:
     """Runs a storage operation, and retries transient errors with exponential back-off.
 
     A lasting OSError is raised as `explain` converts it. `verb`, such as "read", is used in the message.

@@ -2,15 +2,13 @@
 
 from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from .uris import is_remote
 
 _REQUESTS = 16
-T = TypeVar("T")
 
 
-def for_each(action: Callable[[str], T], uris: Collection[str]) -> list[T]:
+def for_each[T](action: Callable[[str], T], uris: Collection[str]) -> list[T]:
     """Calls `action` on each URI, and returns the results in order.
 
     If the first URI is remote, all are handled in parallel threads, because each request costs a round trip.

@@ -205,7 +205,7 @@ def _parse_header(start_of_member: bytes) -> ArrayHeader:
     parse = np.lib.format.read_array_header_1_0 if major_version == 1 else np.lib.format.read_array_header_2_0
     try:
         shape, is_fortran_order, dtype = parse(stream)
-    except (SyntaxError, TypeError, tokenize.TokenError):
+    except SyntaxError, TypeError, tokenize.TokenError:
         raise ValueError("the header of an array cannot be parsed") from None
     return ArrayHeader(shape=shape, dtype=dtype, is_fortran_order=is_fortran_order, offset=stream.tell())
 

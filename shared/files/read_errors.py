@@ -16,7 +16,7 @@ def blaming(uri: str) -> Iterator[None]:
     """
     try:
         yield
-    except (InputError, StorageError, ImportError, Warning):
+    except InputError, StorageError, ImportError, Warning:
         raise
     except MemoryError as error:
         if isinstance(error.__cause__, MemoryError):  # an inner block has named its file

@@ -74,7 +74,7 @@ def read(uri: str, ask: Callable[[str], str] | None = None) -> str:
     except (NotFound, FileNotFoundError, NotADirectoryError) as error:
         is_gone = getattr(error, "status", None) in (404, 410)  # of `web.Refused`
         return ABSENT if is_gone or not files.is_web(uri) else UNREACHABLE
-    except (ValueError, StorageError, OSError):
+    except ValueError, StorageError, OSError:
         return UNREACHABLE
 
 
@@ -150,5 +150,5 @@ def _list_or_nothing(folder: str) -> dict[str, str]:
     """Lists the stamps in a folder, or none if that fails. A bucket may allow reading but deny listing."""
     try:
         return files.list_stamps(folder)
-    except (InputError, StorageError):
+    except InputError, StorageError:
         return {}

@@ -225,7 +225,7 @@ def _read_retry_after(response: httpx2.Response) -> float:
         return float(header)
     try:
         return max(0.0, email.utils.parsedate_to_datetime(header).timestamp() - time.time())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
 
 

@@ -1,14 +1,10 @@
 """The Cauchy kernel and the weighted median, for robust fits."""
 
-from typing import TypeVar
-
 import numpy as np
 from torch import Tensor
 
-Array = TypeVar("Array", np.ndarray, Tensor)
 
-
-def cauchy_weight(squared: Array, scale: Array | float) -> Array:
+def cauchy_weight[Array: (np.ndarray, Tensor)](squared: Array, scale: Array | float) -> Array:
     """Weights a squared residual under the cost ln(1 + r²/scale²): 1 for a perfect fit, and 1/2 at `scale`."""
     return 1 / (1 + squared / scale**2)
 

@@ -263,7 +263,7 @@ def _read_log_file(uri: str, kind: Kind) -> tuple[int, list[Commit]]:
             return header["version"], [commit for _, commit in parts]
     except InputError:
         raise
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         pass
 
     with files.open_input(uri) as file:

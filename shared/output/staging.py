@@ -41,6 +41,6 @@ def move_into_place(staged_uri: str, destination: str) -> None:
     """Moves a staged output file to its final path, unless an earlier attempt or another process has moved it."""
     try:
         files.move(staged_uri, destination)
-    except (NotFound, StorageError):
+    except NotFound, StorageError:
         if files.exists(staged_uri):
             raise

@@ -109,7 +109,7 @@ def _installed_cards() -> tuple[Card, ...]:
     query = ["nvidia-smi", "--query-gpu=name,driver_version,compute_cap", "--format=csv,noheader"]
     try:
         output = subprocess.run(query, capture_output=True, text=True, timeout=30).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         output = ""
     rows = re.findall(r"^([^,\n]+), (\d+)\.[\d.]+(?:, (\d+\.\d+))?", output, re.M)
     gpus = tuple(Card(name, int(driver), float(level or _MIN_DEFAULT_CAPABILITY)) for name, driver, level in rows)

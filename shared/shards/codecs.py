@@ -485,7 +485,7 @@ class _Header:
                 step=float(fields["step"]),
                 offset=float(fields["offset"]),
             )
-        except (KeyError, TypeError, AttributeError, UnicodeDecodeError, json.JSONDecodeError):
+        except KeyError, TypeError, AttributeError, UnicodeDecodeError, json.JSONDecodeError:
             raise InputError(
                 f"the stored data is not a .wrz array (worldreel's compressed format): it begins with {line[:20]!r}"
             ) from None

@@ -1,15 +1,13 @@
 """Applies a Python function to the rows of a large table in which most rows are alike."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
-T = TypeVar("T")
 
-
-def map_rows(batch: pa.RecordBatch, columns: Iterable[str], function: Callable[[Any], T]) -> list[T]:
+def map_rows[T](batch: pa.RecordBatch, columns: Iterable[str], function: Callable[[Any], T]) -> list[T]:
     """Applies `function` to each row of an Arrow batch, but calls it only once for rows that are equal.
 
     The function gets a dictionary of those `columns` that the batch has. Rows are compared as unescaped text, so the

@@ -86,7 +86,7 @@ def _read(uri: str) -> list[Answer]:
     content = pa.BufferReader(files.read_bytes(uri))
     try:
         return parquet.ParquetFile(content, page_checksum_verification=True).read(use_threads=False).to_pylist()
-    except (pa.ArrowException, OSError):
+    except pa.ArrowException, OSError:
         return []
 
 

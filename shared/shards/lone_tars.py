@@ -67,7 +67,7 @@ def _read_columns(tar: str, parts: Mapping[str, MemberLocation]) -> dict[str, An
         if PUBLISHED_FACTS in parts:
             published = json.loads(read(PUBLISHED_FACTS))
             columns |= {name: published[name] for name in _PUBLISHED_COLUMNS if name in published}
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise InputError(f"{tar}: is damaged or not written by worldreel, expected a shard; copy it again") from None
     return columns
 

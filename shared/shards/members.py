@@ -355,7 +355,7 @@ def unseal(data: bytes) -> dict[str, Any]:
     try:
         metadata = json.loads(data)
         stored_checksum = metadata.pop("seal")
-    except (ValueError, KeyError, AttributeError, TypeError):
+    except ValueError, KeyError, AttributeError, TypeError:
         raise InputError("json is truncated, corrupt or not written by worldreel") from None
     if checksum(_to_canonical_json(metadata)) != stored_checksum:
         raise InputError("json is corrupt: the clip's metadata does not match its checksum")

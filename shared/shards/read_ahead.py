@@ -3,15 +3,13 @@
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TypeVar
 
 from .. import files
 
-Item = TypeVar("Item")
-Value = TypeVar("Value")
 
-
-def map_ahead(read: Callable[[Item], Value], items: Iterable[Item], folder: str, depth: int = 8) -> Iterator[Value]:
+def map_ahead[Item, Value](
+    read: Callable[[Item], Value], items: Iterable[Item], folder: str, depth: int = 8
+) -> Iterator[Value]:
     """Works like `map`. If `folder` is in a bucket, threads compute up to `depth` results before they are needed."""
     if not files.is_remote(folder):
         yield from map(read, items)

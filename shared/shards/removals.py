@@ -8,7 +8,7 @@ import codecs
 import functools
 import json
 from collections.abc import Callable, Container
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -19,7 +19,6 @@ from ..errors import InputError
 from ..files import url_secrets
 from ..output import kinds
 
-T = TypeVar("T")
 COLUMNS = ("clip_id", "num_frames")
 """The columns by which `mark_rows` recognizes a removed clip."""
 
@@ -37,7 +36,7 @@ def _find_logs(dataset_folder: str) -> list[str]:
     return list(filter(files.exists, (removed_uri(dataset_folder), inherited_uri(dataset_folder))))
 
 
-def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
+def read[T](dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
     """Reads removed.jsonl, a dataset's log of deleted videos and clips, and applies `parse` to each entry.
 
     Raises InputError for a line that cannot be parsed.
@@ -45,14 +44,14 @@ def read(dataset_folder: str, parse: Callable[[dict[str, Any]], T]) -> list[T]:
     return [entry for uri in _find_logs(dataset_folder) for entry in _parse_lines(uri, files.read_bytes(uri), parse)]
 
 
-def _parse_lines(uri: str, content: bytes, parse: Callable[[dict[str, Any]], T]) -> list[T]:
+def _parse_lines[T](uri: str, content: bytes, parse: Callable[[dict[str, Any]], T]) -> list[T]:
     lines = content.removeprefix(codecs.BOM_UTF8).splitlines()
     removals = []
     for number, line in enumerate(lines, 1):
         try:
             if line.strip():
                 removals.append(parse(json.loads(line)))
-        except (ValueError, TypeError, AttributeError, KeyError):
+        except ValueError, TypeError, AttributeError, KeyError:
             raise InputError(
                 f"{uri}, line {number}: is damaged. Restore the line, or delete it and repeat its `worldreel remove`."
             ) from None

@@ -5,7 +5,7 @@ rows with only those keys. In the row of a clip that failed or was skipped, most
 """
 
 from collections.abc import Mapping
-from typing import Any, NotRequired, TypedDict, TypeVar, cast
+from typing import Any, NotRequired, TypedDict, cast
 
 ColumnValues = Mapping[str, Any]
 """Values for some columns of a row, such as a corrected caption or new scores."""
@@ -102,9 +102,7 @@ class SelectionRow(_CommonColumns):
 ClipRow = IndexRow | SelectionRow
 """A row of either table."""
 
-_Row = TypeVar("_Row", bound=_CommonColumns)
 
-
-def with_columns(row: _Row, values: ColumnValues) -> _Row:
+def with_columns[Row: _CommonColumns](row: Row, values: ColumnValues) -> Row:
     """Returns a copy of the row in which these columns are added or replaced."""
-    return cast(_Row, {**row, **values})
+    return cast(Row, {**row, **values})

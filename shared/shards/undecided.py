@@ -50,7 +50,7 @@ def read(dataset_folder: str) -> dict[str, list[str]]:
         return {}
     try:
         listed = {name: set(clip_ids) for name, clip_ids in json.loads(files.read_bytes(uri)).items()}
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         raise InputError(
             f"{uri}: is damaged, expected the clips of changed videos. Restore it, or delete it to keep those clips."
         ) from None

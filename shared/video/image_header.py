@@ -21,7 +21,7 @@ def check_size(data: bytes, name: str, max_pixels: int = limits.MAX_IMAGE_PIXELS
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", module="PIL")  # about damaged EXIF, which the size does not need
             size = _read_tiff_size(data) if data.startswith(tuple(TiffImagePlugin.PREFIXES)) else _read_size(data)
-    except (OSError, SyntaxError, ValueError, TypeError, LookupError, struct.error, Image.DecompressionBombError):
+    except OSError, SyntaxError, ValueError, TypeError, LookupError, struct.error, Image.DecompressionBombError:
         return
     if size is not None:
         limits.check_image_size(name, *size, max_pixels)

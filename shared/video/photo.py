@@ -31,7 +31,7 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
             limits.check_image_size(path, image.height, image.width)
             upright = _in_8_bits(ImageOps.exif_transpose(image))
             return np.array(_to_srgb_on_white(upright, image.info.get("icc_profile")))
-    except (Image.DecompressionBombWarning, Image.DecompressionBombError):
+    except Image.DecompressionBombWarning, Image.DecompressionBombError:
         raise InputError(
             f"{path}: too large, expected at most {limits.MAX_IMAGE_PIXELS:,} pixels. Scale it down."
         ) from None
@@ -76,6 +76,6 @@ def _apply_icc_profile(image: Image.Image, profile: bytes | None) -> Image.Image
         if "sRGB" in ImageCms.getProfileDescription(source):
             return image
         converted = ImageCms.profileToProfile(image, source, ImageCms.createProfile("sRGB"), outputMode="RGB")
-    except (ImageCms.PyCMSError, OSError):
+    except ImageCms.PyCMSError, OSError:
         return image  # browsers ignore a damaged profile too
     return converted or image

@@ -16,7 +16,7 @@ NAMES = documented.read_list()
 def can_import(name: str) -> bool:
     try:
         pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return True
 

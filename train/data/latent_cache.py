@@ -91,7 +91,7 @@ class LatentCache:
             tensors = load(shards.read_artifact(self._path(name))[1][_MEMBER])
             first, has_depth, has_flow = (tensors.pop(key) for key in ("first", "has_depth", "has_flow"))
             return CachedWindow(encoded=Encoded(**tensors), first_frame=first, has_depth=has_depth, has_flow=has_flow)
-        except (ValueError, KeyError, TypeError, SafetensorError):
+        except ValueError, KeyError, TypeError, SafetensorError:
             return None
 
     def write(self, name: str, clip_id: str, window: CachedWindow) -> int:

@@ -476,7 +476,7 @@ def _decode_clip(stream: Stream, sampled: SampledWindow, fetched: SampleBytes, f
     return clip if caption is None else clip.with_(caption=caption)
 
 
-def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, None, None]:
+def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch]:
     """Yields a dataset's micro-batches in order, from a DataLoader with the configured number of worker processes.
 
     `pin` puts them into page-locked memory. Raises InputError, with the likely cause, if a worker dies.
@@ -507,7 +507,7 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[LoadedBatch, No
             raise InputError(f"a decoding worker {explanation}") from error
 
 
-def _stop_workers_on_error(loader_iterator: Any) -> Generator[LoadedBatch, None, None]:
+def _stop_workers_on_error(loader_iterator: Any) -> Generator[LoadedBatch]:
     """Yields from a DataLoader's iterator, and stops its workers before an error leaves.
 
     torch stops them when the iterator is freed, but the error's traceback keeps it alive. The workers ignore SIGTERM,

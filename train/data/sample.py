@@ -7,7 +7,7 @@ points from the first camera. Flow is in pixels of the training size. The world 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import reduce
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import torch
@@ -21,7 +21,6 @@ from ...shared.geometry.resize import Resize
 from ..config import nearest_size
 from .window import Window
 
-S = TypeVar("S", bound="_Tensors")
 FPS = 8.0
 """The frame rate that a prompt need not name: that of the paper's base model."""
 
@@ -176,7 +175,7 @@ class _Tensors:
         }
         return reduce(torch.logical_and, (flags[label] for label in labels), torch.ones_like(self.has_depth))
 
-    def map_tensors(self: S, function: Callable[[Tensor], Tensor]) -> S:
+    def map_tensors[S: _Tensors](self: S, function: Callable[[Tensor], Tensor]) -> S:
         """Returns a copy of the sample or batch with `function` applied to every tensor."""
 
         def apply(value: Any) -> Any:
@@ -192,7 +191,7 @@ class _Tensors:
 
         return replace(self, **{name: apply(value) for name, value in vars(self).items()})
 
-    def to(self: S, device: torch.device | str) -> S:
+    def to[S: _Tensors](self: S, device: torch.device | str) -> S:
         """Copies to a device; from pinned memory the copy is asynchronous."""
         return self.map_tensors(lambda tensor: tensor.to(device, non_blocking=True))
 

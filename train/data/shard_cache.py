@@ -27,7 +27,7 @@ class ShardCache:
         try:
             members = shards.read_artifact(path)[1]
             os.utime(path)
-        except (InputError, OSError):
+        except InputError, OSError:
             return None
         return members
 

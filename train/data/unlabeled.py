@@ -158,5 +158,5 @@ def _probe(file: io.BufferedIOBase) -> dict[str, Any]:
                 "width": stream.codec_context.width,
                 "fps": float(stream.average_rate or 8),
             }
-    except (av.FFmpegError, IndexError):
+    except av.FFmpegError, IndexError:
         return {"num_frames": 0, "height": 0, "width": 0, "fps": 0.0}

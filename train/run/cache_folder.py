@@ -63,7 +63,7 @@ def find_sharing_ranks(folder: AnyPath, world: World) -> list[int]:
     own_marker = f".rank-{uuid.uuid4().hex}"
     try:
         files.write_whole(folder / own_marker, b"")
-    except (InputError, StorageError):
+    except InputError, StorageError:
         own_marker = None
 
     markers = world.gather(own_marker)

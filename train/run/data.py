@@ -86,7 +86,7 @@ class Loader:
     """The latent cache, while it is open."""
     _in_memory: reader.KeptSamples = field(default_factory=dict)
 
-    def batches(self, phase: ScheduledPhase, first_step: int) -> Generator[Iterator[MicroBatch], None, None]:
+    def batches(self, phase: ScheduledPhase, first_step: int) -> Generator[Iterator[MicroBatch]]:
         """Yields the batches from a step to the end of its phase. Close the generator to end the decoding workers."""
         steps = range(first_step, phase.steps.stop)
         pin = self.world.device.type == "cuda" and not self.data.reading.keep

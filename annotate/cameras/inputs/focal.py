@@ -7,7 +7,6 @@ which the camera's motion may correct. The default guess is used only if none of
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 import numpy as np
 from jaxtyping import Float64
@@ -18,8 +17,6 @@ from ...labels import Inputs
 from ..geometry import bundle
 from ..geometry.bundle import Fit, Problem, SolverSettings, State
 from . import lines
-
-ClipT = TypeVar("ClipT", bound=AnnotatedClip)
 
 REL_SIGMA = {"network": 0.1, "prior": GUESSED_FOCAL_SIGMA}
 """The relative standard deviation of a focal length from each source that does not state its own."""
@@ -117,7 +114,7 @@ class Focal:
         return *bundle.solve(problem, _set_focal(state, focal.px), settings), focal
 
 
-def calibrate(clip: ClipT, horizontal_fov_deg: float | None) -> ClipT:
+def calibrate[ClipT: AnnotatedClip](clip: ClipT, horizontal_fov_deg: float | None) -> ClipT:
     """Gives a clip the intrinsics of the recipe's field of view, unless it came with a calibration of its own."""
     if clip.known_intrinsics is not None or horizontal_fov_deg is None:
         return clip

@@ -112,7 +112,7 @@ def read_orientation(data: bytes) -> Orientation:
     try:
         with open_image(io.BytesIO(data)) as image:
             value = image.getexif().get(ExifTags.Base.Orientation, 1)
-    except (OSError, SyntaxError, ValueError, struct.error, Image.DecompressionBombError):
+    except OSError, SyntaxError, ValueError, struct.error, Image.DecompressionBombError:
         return AS_STORED  # decoding the pixels reports a damaged or oversized image
     return _BY_EXIF_VALUE.get(value, AS_STORED)
 

@@ -136,7 +136,7 @@ def _parse_pose(where: str, matrix: Any) -> np.ndarray:
     """Validates a `transform_matrix` with OpenGL's axes, and returns the camera-to-world pose with OpenCV's axes."""
     try:
         rows = np.array(matrix, np.float64).reshape(-1, 4)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         rows = np.zeros((0, 4))
     if len(rows) not in (3, 4):
         raise InputError(f"{where}: expected a `transform_matrix` of 4 x 4 numbers")

@@ -262,7 +262,7 @@ def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W
     try:
         channels = exr.read(archive.read(name))
         inverse = (channels["Z"] if len(channels) != 1 else next(iter(channels.values()))).astype(np.float32)
-    except (ValueError, KeyError, zipfile.BadZipFile):
+    except ValueError, KeyError, zipfile.BadZipFile:
         return None
     valid = np.isfinite(inverse) & (inverse > 0)
     z = 1 / np.where(valid, inverse, 1)

@@ -6,7 +6,6 @@ gives identical results.
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from ....shared.process import limits, system
 from ....shared.process.clock import in_network
@@ -14,11 +13,8 @@ from ....shared.process.clock import in_network
 MAX_AT_ONCE = 8
 """The largest number of frames that are processed in parallel. Each takes some hundred MB."""
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
-
-def map_frames(run: Callable[[Item], Result], items: Sequence[Item], *, on_cpu: bool) -> list[Result]:
+def map_frames[Item, Result](run: Callable[[Item], Result], items: Sequence[Item], *, on_cpu: bool) -> list[Result]:
     """Applies `run` to each item, in parallel threads if the work is on the CPU and some cores are idle.
 
     The results keep the order of the items. `run` must not change any state that its calls share.

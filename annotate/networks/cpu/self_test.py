@@ -24,6 +24,6 @@ def agrees(convert: Callable[[Any], nn.Module], layer: nn.Module, shape: tuple[i
         expected = layer(example)
         try:
             error = convert(layer)(example) - expected
-        except (AttributeError, RuntimeError, TypeError):
+        except AttributeError, RuntimeError, TypeError:
             return False
         return bool(error.norm() <= tolerance * expected.norm())

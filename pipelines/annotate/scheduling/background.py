@@ -8,12 +8,9 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import TypeVar
 
 from ....shared.errors import StorageError
 from ...engine.tasks import MAX_WAIT_S
-
-T = TypeVar("T")
 
 RESUME = "{}; nothing is lost or marked failed: run the same command again to resume"
 _MAX_THREADS = 32
@@ -41,7 +38,9 @@ class Background:
     def is_busy(self) -> bool:
         return bool(self._running)
 
-    def run(self, job: Callable[[], T], then: Callable[[T], object] = lambda _: None, *, retries: bool = True) -> None:
+    def run[T](
+        self, job: Callable[[], T], then: Callable[[T], object] = lambda _: None, *, retries: bool = True
+    ) -> None:
         """Runs `job` in a background thread, and by default repeats it while storage is unavailable.
 
         A later `poll` passes the job's result to `then`, or raises the job's exception.
@@ -64,7 +63,7 @@ class Background:
         self._waiting.append(thread)
         self._start_waiting()
 
-    def watch(self, future: Future[T], then: Callable[[T], object]) -> None:
+    def watch[T](self, future: Future[T], then: Callable[[T], object]) -> None:
         """Lets `poll` call `then` with the result of a future."""
         future.add_done_callback(lambda done: self._callbacks.put(lambda: then(done.result())))
 
@@ -75,7 +74,7 @@ class Background:
         for _ in range(self._callbacks.qsize()):
             self._callbacks.get()()
 
-    def retry(self, action: Callable[[], T]) -> T:
+    def retry[T](self, action: Callable[[], T]) -> T:
         """Calls `action`, and retries it with exponential backoff after storage errors, up to a time limit."""
         began = time.monotonic()
         pause = 1.0

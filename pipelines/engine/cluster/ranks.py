@@ -14,15 +14,13 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ....shared.errors import InputError, StorageError
 from ....shared.process import messages, signals, spawning, system
 from ....shared.process.terminal import number
 from .. import ray_pool
 from . import network
-
-Outcome = TypeVar("Outcome")
 
 _GRACE_S = 30.0
 """How long the other ranks of this machine may take to end after one has failed."""
@@ -39,7 +37,7 @@ class _Rank:
         """Returns an IP address and a free port at which the other ranks can reach this one."""
         return _own_address(), network.find_free_port()
 
-    def train(
+    def train[Outcome](
         self, environment: dict[str, str], folder: str, train: Callable[..., Outcome]
     ) -> Outcome | InputError | StorageError:
         """Runs this rank's training with `folder` as the working directory.
@@ -63,7 +61,7 @@ def _own_address() -> str:
     return ray.util.get_node_ip_address()
 
 
-def _train_rank(
+def _train_rank[Outcome](
     train: Callable[[], Outcome], environment: dict[str, str], address: str
 ) -> Outcome | InputError | StorageError:
     """Sets the environment variables of one distributed rank, and runs `train`.
@@ -87,7 +85,7 @@ def _train_rank(
         return InputError(str(error))
 
 
-def run_here(train: Callable[[], Outcome], ranks: int) -> Outcome:
+def run_here[Outcome](train: Callable[[], Outcome], ranks: int) -> Outcome:
     """Runs distributed training in `ranks` processes on this machine, and returns the result of rank 0.
 
     After SIGTERM, SIGHUP or Ctrl-C, the ranks write a checkpoint and end. Raises InputError if there are too few GPUs,
@@ -176,7 +174,7 @@ def count_default_ranks(address: str | None) -> int:
     return max(1, int(sum(machine.get("GPU", 0) for machine in ray_pool.list_machines(address))))
 
 
-def run_on_cluster(
+def run_on_cluster[Outcome](
     train: Callable[..., Outcome], address: str, ranks: int | None, needed_keys: Collection[str] = ()
 ) -> Outcome:
     """Runs distributed training on a Ray cluster, by calling `train(stop=event)` in every rank.
@@ -189,7 +187,9 @@ def run_on_cluster(
         return _train_on(ray, train, ranks, needed_keys)
 
 
-def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None, needed_keys: Collection[str]) -> Outcome:
+def _train_on[Outcome](
+    ray: Any, train: Callable[..., Outcome], ranks: int | None, needed_keys: Collection[str]
+) -> Outcome:
     """Reserves a Ray placement group, trains with one actor for each rank, and releases the group afterwards."""
     resources = ray.cluster_resources()
     gpus = int(resources.get("GPU", 0))

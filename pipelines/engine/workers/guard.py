@@ -241,7 +241,7 @@ class Guard:
                     self._kill()
                     return failure
                 turn = self._watch_turn(calls)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return self._explain_death(turn)
         return self._check_limits(turn)
 
@@ -326,7 +326,7 @@ class Guard:
                 if failure is not None:
                     return failure
             return _CLOSING
-        except (EOFError, OSError):  # the pipe closes when the process ends
+        except EOFError, OSError:  # the pipe closes when the process ends
             return self._explain_death(watch)
 
     def _check_limits(self, watch: _Watch) -> Failure | None:

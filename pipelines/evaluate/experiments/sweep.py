@@ -113,7 +113,7 @@ def _forgetting_failed_recipe(sweep_folder: Path) -> Iterator[None]:
     """
     try:
         yield
-    except (InputError, StorageError):
+    except InputError, StorageError:
         has_begun = any(sweep_folder.glob("points/*/result.json")) or any(sweep_folder.glob("points/*/run/recipe.yaml"))
         if not has_begun:
             (sweep_folder / "sweep.json").unlink()

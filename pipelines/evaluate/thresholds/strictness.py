@@ -1,14 +1,10 @@
 """Tightens all thresholds on label errors by one factor, for the paper's sweep of confidence thresholds."""
 
-from typing import TypeVar
-
 from ....curate.check import Thresholds, thresholds_of
 from ....shared.config import Config
 
-C = TypeVar("C", bound=Config)
 
-
-def tighten(checks: C, times: float) -> C:
+def tighten[C: Config](checks: C, times: float) -> C:
     """Returns a copy of the quality checks whose thresholds on label errors are `times` as strict.
 
     2 allows half the error, 0.5 allows twice the error, and 0 turns these checks off. An upper threshold limits an

@@ -54,7 +54,7 @@ def check_queries(clip: AnnotatedClip, user_queries: ArrayLike) -> Queries:
     expected = "expected N rows of frame, x and y"
     try:
         queries = np.asarray(user_queries, np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InputError(f"clip {clip.id}: the queries are not an array of numbers, {expected}") from None
     if queries.shape == (0,):
         return queries.reshape(0, 3)

@@ -221,7 +221,7 @@ def _wait_for_exit(pid: int) -> None:
             os.kill(pid, 0)
             if Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z":
                 return
-        except (ProcessLookupError, FileNotFoundError):
+        except ProcessLookupError, FileNotFoundError:
             return
         time.sleep(0.05)
     raise AssertionError(f"process {pid} still runs")

@@ -105,7 +105,7 @@ def _read_stored(run_folder: AnyPath, columns: list[str]) -> pa.Table:
         try:
             with files.open_input(path) as file:
                 tables.append(pq.ParquetFile(file).read(columns, use_threads=False).cast(tables[0].schema))
-        except (pa.ArrowException, ValueError):
+        except pa.ArrowException, ValueError:
             raise InputError(f"{path}: is damaged, expected fingerprints of clips; restore it, or delete it") from None
     return pa.concat_tables(tables)
 

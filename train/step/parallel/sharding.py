@@ -98,7 +98,7 @@ def _initialize_sharding(module: Any) -> None:
     """
     try:
         module._get_fsdp_state()._lazy_init()
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         for submodule in module.modules():
             if isinstance(submodule, FSDPModule):
                 submodule.unshard()

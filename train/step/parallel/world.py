@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from itertools import groupby
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -21,7 +21,6 @@ from ....shared.errors import InputError, StorageError
 from ....shared.process.device import default as default_device
 from ...config import Parallel, ScheduledPhase
 
-T = TypeVar("T")
 STEP_TIMEOUT = timedelta(minutes=30)
 """How long a rank waits for the others during training steps, before it concludes that one of them hangs."""
 TRANSFER_TIMEOUT = timedelta(hours=24)
@@ -115,7 +114,7 @@ class World:
         finally:
             group.set_timeout(STEP_TIMEOUT if group is self.step_group else TRANSFER_TIMEOUT)
 
-    def gather_samples(self, items: list[T]) -> list[T]:
+    def gather_samples[T](self, items: list[T]) -> list[T]:
         """Concatenates the ranks' per-sample lists, counting each sequence-parallel group once."""
         return [item for rank_items in self.gather(items)[:: self.sequence] for item in rank_items]
 
@@ -165,7 +164,7 @@ class World:
             errors = self.gather(error)
             raise error or next(filter(None, errors))
 
-    def on_first(self, work: Callable[[], T]) -> T | None:
+    def on_first[T](self, work: Callable[[], T]) -> T | None:
         """Calls `work` on the first rank, while the others wait and get None. Errors are shared as in `together`."""
         with self.together():
             return work() if self.is_first else None
