@@ -115,7 +115,7 @@ def write_mp4(path: Path, rgb, fps: float = 24) -> Path:
     with av.open(str(_with_parent(path)), "w") as container:
         rate = Fraction(fps).limit_denominator(1001)
         stream = container.add_stream("libx264", rate=rate, options={"crf": "12", "preset": "veryfast"})
-        stream.height, stream.width = rgb[0].shape[:2]
+        stream.codec_context.height, stream.codec_context.width = rgb[0].shape[:2]
         for image in rgb:
             container.mux(stream.encode(av.VideoFrame.from_ndarray(np.ascontiguousarray(image), format="rgb24")))
         container.mux(stream.encode())

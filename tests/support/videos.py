@@ -112,7 +112,7 @@ def write_tracks(path: Path, *tracks: Iterable[np.ndarray]) -> str:
     with av.open(str(path), "w") as out:
         streams: list[Any] = [out.add_stream("libx264", rate=24) for _ in tracks]
         for stream, frames in zip(streams, images):
-            stream.height, stream.width = frames[0].shape[:2]
+            stream.codec_context.height, stream.codec_context.width = frames[0].shape[:2]
             stream.disposition = av.stream.Disposition.default.value
         for stream, frames in zip(streams, images):
             for rgb in frames:

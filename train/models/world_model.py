@@ -30,6 +30,7 @@ from ..data.latent_cache import LatentWriter
 from ..data.sample import FPS, Batch, Predicted, check_size, copy_to_device
 from ..data.window import Window
 from ..encoding import latents, text_encoders
+from ..encoding.latents import Latents, VideoVAE
 from ..extensions import Slot
 from . import adapter_card, dit, integrity, lora, origin, text_cache, upgrade
 from .dpt import TemporalDPT
@@ -49,7 +50,7 @@ class Models:
 
     config: ModelConfig
     base: Base
-    vae: latents.VideoVAE
+    vae: VideoVAE
     text: text_encoders.TextEncoder
     dit: dit.Transformer
     dpt: TemporalDPT
@@ -103,7 +104,7 @@ class Models:
         """The default frame rate of generated clips."""
         return (self.config.fps or FPS) * self.config.upscale
 
-    def latents(self, batch: Batch) -> latents.Latents:
+    def latents(self, batch: Batch) -> Latents:
         """Returns the VAE latents of a batch's RGB and geometry videos.
 
         If the batch does not contain them, they are encoded now, and stored in the latent cache if there is one.
