@@ -2,8 +2,8 @@
 
 A worker hands its input in early, and collects the result when it has nothing else left to do. If the result is not
 ready by then, the model runs on that input and on those that other workers have handed in meanwhile. So batches are
-full on a busy device. A clip runs alone if it has no company, if its batch has failed, or if its input was lost with
-the network process. A failure is then its own.
+full on a busy device. A clip runs alone if it has no company when its turn comes, if its batch has failed, or if its
+input was lost with the network process. A failure is then its own.
 """
 
 import logging
@@ -83,8 +83,6 @@ def ask_early(send: Callable[[BatchRequest], Any], model: str, inputs: Any) -> C
 class _Entry:
     ticket: uuid.UUID
     inputs: Any
-    is_running: bool = False
-    """Whether a batch has taken the input."""
     result: Any = NoResult.NOT_YET
 
 
@@ -103,32 +101,22 @@ class Batcher:
                 self._entries.pop(worker, None)
                 self._entries[worker] = _Entry(request.ticket, request.inputs)
             own = self._entries.get(worker)
-            if own is None or own.ticket != request.ticket:
-                return NoResult.RUN_ALONE
-            if own.result is not NoResult.NOT_YET or isinstance(request, HandIn):
-                return own.result
+            waiting = [entry for entry in self._entries.values() if entry.result is NoResult.NOT_YET]
 
-            others = [
-                entry for entry in self._entries.values() if entry is not own and entry.result is NoResult.NOT_YET
-            ]
-            batch = [own, *others][: self._model.size]
-            if len(batch) == 1 and not own.is_running:
-                del self._entries[worker]
-                return NoResult.RUN_ALONE
-            if isinstance(request, Collect):
-                return NoResult.NOT_YET
-            for entry in batch:
-                entry.is_running = True
-
-        self._run(batch)
+        if own is None or own.ticket != request.ticket:
+            return NoResult.RUN_ALONE
+        if isinstance(request, RunBatch) and own in waiting:
+            waiting.remove(own)
+            self._run([own, *waiting][: self._model.size])
         return own.result
 
     def _run(self, batch: list[_Entry]) -> None:
-        try:
-            results = self._model.run([entry.inputs for entry in batch])
-        except Exception as error:  # the clip that caused it gets this error again when it runs alone
-            log.warning("A batch of %d clips failed, so each runs alone: %s", len(batch), error)
-            results = [NoResult.RUN_ALONE] * len(batch)
+        results = [NoResult.RUN_ALONE] * len(batch)
+        if len(batch) > 1:
+            try:
+                results = self._model.run([entry.inputs for entry in batch])
+            except Exception as error:  # the clip that caused it gets this error again when it runs alone
+                log.warning("A batch of %d clips failed, so each runs alone: %s", len(batch), error)
         for entry, result in zip(batch, results, strict=True):
             entry.inputs = None
             entry.result = result

@@ -17,6 +17,7 @@ class _Device:
     def __init__(self) -> None:
         self.batches: list[str] = []
         self.requests: list[Any] = []
+        self.before_turn: Callable[[], Any] = lambda: None
         self._load = shareable(lambda: Batched(self._capitalize, size=3))
         self.restart()
 
@@ -32,13 +33,15 @@ class _Device:
         return [word.upper() for word in words]
 
     def _send(self, worker: int, request: Any) -> Any:
+        if request.is_batch:
+            self.before_turn()
         self.requests.append(request)
         return self._host(worker, request)
 
-    def ask(self, words: str) -> list[Callable[[], Any]]:
+    def ask(self, words: str, first_worker: int = 0) -> list[Callable[[], Any]]:
         """Has worker k hand in word k, and returns the functions that collect the results."""
         collectors = []
-        for worker, word in enumerate(words.split()):
+        for worker, word in enumerate(words.split(), first_worker):
             with sharing.loading_through(Client(partial(self._send, worker))):
                 collectors.append(ask_early(self._load(), word))
         return collectors
@@ -71,7 +74,16 @@ def test_lone_clip_makes_an_ordinary_call_whose_failure_is_its_own() -> None:
     device = _Device()
     (collect,) = device.ask("lone")
     assert collect() == "LONE"
-    assert not any(request.is_batch for request in device.requests)
+    assert isinstance(device.requests[-1], sharing.Request)
+
+
+def test_clip_takes_along_those_that_arrive_while_it_waits_for_the_device() -> None:
+    """`tools caption` collects each result right after handing in its input."""
+    device = _Device()
+    (collect,) = device.ask("first")
+    device.before_turn = lambda: device.ask("late later", first_worker=1)
+
+    assert (collect(), device.batches) == ("FIRST", ["first late later"])
 
 
 def test_error_in_a_batch_reaches_only_the_clip_that_caused_it() -> None:
