@@ -13,17 +13,16 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 VIPE = "nvidia-vipe==1.2.0"
-DEPENDENCIES = ("einops", "hydra-core", "imageio[ffmpeg]", "OpenEXR<3.3", "setuptools>=77")
-"""What ViPE needs besides worldreel's own dependencies, if its networks and its viewers do not run."""
-NEWEST_PYTHON = (3, 13)
+DEPENDENCIES = ("einops", "hydra-core", "imageio[ffmpeg]", "setuptools>=77")
+"""What ViPE needs besides worldreel's own dependencies, if its networks and its viewers do not run.
+
+It gets our OpenEXR, because the older one that it asks for has no wheel for our Python.
+"""
 
 
 def install(folder):
-    if sys.platform != "linux" or sys.version_info[:2] > NEWEST_PYTHON:
-        sys.exit(
-            "ViPE needs Linux and Python 3.13 or older. "
-            "To create .venv again with such a Python, run `make clean test-external PYTHON=python3.13`."
-        )
+    if sys.platform != "linux":
+        sys.exit("ViPE needs Linux.")
 
     venv.create(folder, clear=True, symlinks=True, with_pip=True)
     pip_install = [folder / "bin" / "python", "-m", "pip", "install", "--quiet"]

@@ -30,6 +30,7 @@ TENSOR_FACTORIES = ("arange", "as_tensor", "empty", "eye", "full", "ones", "tens
 
 def install():
     send_cuda_to_cpu()
+    torch.jit.script = lambda function: function  # ViPE's own environment has an older torch, which still has this
     torch.hub.download_url_to_file = refuse_download
     sys.modules["gdown"] = MagicMock(download=refuse_download)
     sys.modules |= {name: MagicMock() for name in UNUSED_LIBRARIES}
