@@ -94,7 +94,7 @@ def curate(
             stored = reviews.read_stored(out_uri)
             marks = reviews.apply_file(stored, recipe.reviews) if recipe.reviews else stored
         elif not isinstance(marks, reviews.Reviews):
-            marks = reviews.read_forgotten(out_uri).with_written(marks)
+            marks = reviews.read_record(out_uri).forget().with_written(marks)
         reviews.check_new(out_uri, marks.by_clip, recipe.reviews)
         return _select(out_uri, recipe, marks, to or out_uri, dry_run=dry_run)
 

@@ -64,8 +64,8 @@ class Reviews:
     marks: tuple[Mark, ...] = ()
     withdrawn: frozenset[str] = frozenset()
     """The IDs of the marks that do not count any more."""
-    forgotten: frozenset[str] = frozenset()
-    """The IDs that the dataset had seen when it forgot its reviews. Pages hide them, but their files restore them."""
+    generation: int = 0
+    """How often the dataset has forgotten its reviews. Pages then forget what the browser has saved before."""
 
     @cached_property
     def by_clip(self) -> MarksByClip:
@@ -78,9 +78,8 @@ class Reviews:
         """Returns reviews with exactly the `wanted` marks. Existing ones keep their IDs, and others are withdrawn."""
         kept = [given for given in self.marks if given.mark in wanted.get(given.clip, ())]
         withdrawn = self.withdrawn | {given.id for given in set(self.marks).difference(kept)}
-        used = withdrawn | self.forgotten
         new = [
-            Mark(_derive_id(clip, mark, used), clip, mark)
+            Mark(_derive_id(clip, mark, self.generation, withdrawn), clip, mark)
             for clip, marks in wanted.items()
             for mark in marks
             if mark not in self.by_clip.get(clip, ())
@@ -89,7 +88,7 @@ class Reviews:
 
     def forget(self) -> "Reviews":
         """Returns reviews without marks, on which every file acts as if it had never been applied."""
-        return Reviews(self.dataset, forgotten=self.forgotten | self.with_marks({}).withdrawn)
+        return Reviews(self.dataset, generation=self.generation + bool(self.marks or self.withdrawn))
 
     def with_written(self, written: Written) -> "Reviews":
         """Applies reviews that a person wrote."""
@@ -119,8 +118,7 @@ class Reviews:
                 agrees = is_kept.setdefault(given.clip, given.mark == "keep") == (given.mark == "keep")
                 (marks if agrees else refused).append(given)
         withdrawn |= {given.id for given in refused}
-        forgotten = self.forgotten - withdrawn - {given.id for given in marks}
-        return Reviews(self.dataset, tuple(marks), withdrawn, forgotten), refused
+        return replace(self, marks=tuple(marks), withdrawn=withdrawn), refused
 
 
 _REVIEWS = pydantic.TypeAdapter(Reviews)
@@ -130,10 +128,11 @@ def _in_order(marks: Collection[str]) -> tuple[str, ...]:
     return tuple(mark for mark in MARKS if mark in marks)
 
 
-def _derive_id(clip: str, mark: str, used: Collection[str]) -> str:
+def _derive_id(clip: str, mark: str, generation: int, withdrawn: Collection[str]) -> str:
     """Returns an unused ID for a mark that no page gave. It is the same each time that the dataset is read."""
-    ids = (hashlib.sha256(json.dumps([clip, mark, number]).encode()).hexdigest()[:16] for number in itertools.count())
-    return next(mark_id for mark_id in ids if mark_id not in used)
+    texts = (json.dumps([clip, mark, generation, number]) for number in itertools.count())
+    ids = (hashlib.sha256(text.encode()).hexdigest()[:16] for text in texts)
+    return next(mark_id for mark_id in ids if mark_id not in withdrawn)
 
 
 def read(uri: str) -> Reviews | Written:
@@ -188,21 +187,17 @@ def read_stored(dataset_folder: str) -> Reviews:
     """Reads the reviews of a dataset. Its file of marks decides, because a person or an old release may write that."""
     marks_uri = files.join(dataset_folder, STORED)
     if not files.exists(marks_uri):
-        record = _read_record(dataset_folder)
+        record = read_record(dataset_folder)
         return record.forget() if record.marks else record
 
     stored = read(marks_uri)
     if isinstance(stored, Reviews):
         raise InputError(f"{marks_uri}: was saved by the report. Move it elsewhere, and apply it with `--reviews`.")
-    return _read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
+    return read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
 
 
-def read_forgotten(dataset_folder: str) -> Reviews:
-    """Returns the reviews that a dataset has after forgetting them all."""
-    return _read_record(dataset_folder).forget()
-
-
-def _read_record(dataset_folder: str) -> Reviews:
+def read_record(dataset_folder: str) -> Reviews:
+    """Reads the reviews that `curate` stored last, whatever has happened to the file of marks since."""
     uri = files.join(dataset_folder, RECORD)
     if not files.exists(uri):
         return Reviews()
@@ -222,13 +217,13 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     if reviews.marks or files.exists(uri):
         written = {clip: marks[0] if len(marks) == 1 else marks for clip, marks in reviews.by_clip.items()}
         files.write_whole(uri, json.dumps(written, indent=1, sort_keys=True).encode())
-    record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten)}
-    files.write_whole(files.join(dataset_folder, RECORD), json.dumps(record).encode())
+    files.write_whole(files.join(dataset_folder, RECORD), json.dumps(_to_json(reviews)).encode())
 
 
 def _to_json(reviews: Reviews) -> dict[str, Any]:
     marks = [given._asdict() for given in sorted(reviews.marks)]
-    return {"dataset": reviews.dataset, "marks": marks, "withdrawn": sorted(reviews.withdrawn)}
+    withdrawn = sorted(reviews.withdrawn)
+    return {"dataset": reviews.dataset, "generation": reviews.generation, "marks": marks, "withdrawn": withdrawn}
 
 
 def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | None:
@@ -240,8 +235,7 @@ def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | N
         return None
     reviews = read_stored(dataset_folder)
     shown = set(clip_ids)
-    marks = tuple(given for given in reviews.marks if given.clip in shown)
-    of_page = Reviews(reviews.dataset, marks, reviews.withdrawn | reviews.forgotten)
+    of_page = replace(reviews, marks=tuple(given for given in reviews.marks if given.clip in shown))
     return _to_json(of_page) | {"ids": sorted(given.id for given in reviews.marks)}
 
 

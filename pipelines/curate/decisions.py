@@ -73,7 +73,7 @@ def resolve(
     forgets = fresh or revokes_all
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
     is_remembered = not reviews_file and saved is not None and file == saved.reviews
-    earlier = reviews.read_forgotten(dataset_folder) if forgets else _read_previous_reviews(dataset_folder, saved)
+    earlier = reviews.read_record(dataset_folder).forget() if forgets else _read_previous_reviews(dataset_folder, saved)
     if file is None or (is_remembered and _is_outdated(file, earlier)):
         marks = earlier
     else:
@@ -89,6 +89,8 @@ def resolve(
 def _describe_changes(file: str, before: reviews.MarksByClip, after: reviews.MarksByClip) -> str:
     if num_changed := sum(before.get(clip) != after.get(clip) for clip in {*before, *after}):
         return f"{file} changes the reviews of {number(num_changed, 'clip')}."
+    if not isinstance(reviews.read(file), reviews.Reviews):
+        return f"{file} changes no review."
     return (
         f"{file} changes no review. If you have saved the report's file again, "
         "your browser may have given it another name, such as `reviews (1).json`."
@@ -202,6 +204,8 @@ def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> r
     stored = reviews.read_stored(dataset_folder)
     if saved is None or not saved.reviews or files.exists(files.join(dataset_folder, reviews.STORED)):
         return stored
+    if (record := reviews.read_record(dataset_folder)).marks:  # only the file of marks is lost
+        return record
 
     marks = stored.with_written(upgrade.recover_reviews(dataset_folder))
     if files.exists(saved.reviews):

@@ -179,7 +179,15 @@ def test_forgotten_reviews_come_back_only_with_their_files(browser: Browser, tmp
         assert [curate(out, file) for file in order][-1] == {"a": {"keep"}, "c": {"wrong mask"}}
         browser.open(write_page(out))
         assert pressed(browser) == {"a": {"keep"}, "c": {"wrong mask"}}
+    click(browser, "b", "keep")
     assert curate(out, first, fresh=True) == {"a": {"drop"}, "c": {"wrong mask"}}
+    browser.open(write_page(out))
+    assert pressed(browser) == {"a": {"drop"}, "b": {"keep"}, "c": {"wrong mask"}}, "only the unsaved mark lasts"
+
+    curate(out, save(browser, tmp_path / "third.json"))
+    assert curate(out, second) == {"a": {"keep"}, "b": {"keep"}, "c": {"wrong mask"}}
+    (out / "selection.reviews.json").unlink()
+    assert curate(out)["b"] == {"keep"}, "a mark of an earlier round"
 
     for path in out.glob("selection.*"):
         path.unlink()
