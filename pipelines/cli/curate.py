@@ -29,7 +29,7 @@ def curate(
         str | None,
         typer.Option(
             metavar="FILE",
-            help="Apply the reviews that you saved in the report. They override the checks, also in later runs.",
+            help="Apply reviews that you saved in the report, or wrote. They override the checks, also in later runs.",
         ),
     ] = None,
     fresh: Annotated[
