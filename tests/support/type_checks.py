@@ -3,6 +3,7 @@
 pytest's option `--jaxtyping-packages` decorates every function with `jaxtyping.jaxtyped`. This one takes its place.
 """
 
+import contextlib
 import dataclasses
 import inspect
 import operator
@@ -47,6 +48,9 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
         return decorated
     if decorated.__name__ == "__del__":  # may run when Python has ended, and can prepare nothing
         return decorated
+    with contextlib.suppress(NameError):  # a name that is defined further down
+        decorated.__annotations__  # noqa: B018 (evaluates them before a test can patch a name that they use)
+
     # by name, because a nested function is a new object each time, and would always have its checks prepared
     checked = None
     key = f"{decorated.__module__}.{decorated.__qualname__}"

@@ -29,7 +29,7 @@ from worldreel.shared.shards import codecs
 
 @pytest.fixture(scope="module")
 def pool() -> Iterator[LocalPool]:
-    with closing(LocalPool(group(2, worker_gib=0.5))) as pool:
+    with closing(LocalPool(group(2, worker_gib=1))) as pool:  # the preloaded libraries take two thirds
         yield pool
 
 
@@ -130,7 +130,7 @@ def test_next_request_is_read_while_a_call_computes_and_survives_its_crash(pool:
 @pytest.mark.slow
 def test_large_request_is_read_only_in_its_own_turn(pool: LocalPool, tmp_path: Path) -> None:
     """Its memory must not count against the clip that computes."""
-    first, large = _queue_behind(pool, "nap_a", tmp_path, ballast_mib=520)  # more than the process may hold
+    first, large = _queue_behind(pool, "nap_a", tmp_path, ballast_mib=1040)  # more than the process may hold
     (tmp_path / "in_network.go").touch()
 
     assert _value(first)["key"] == "nap_a"
