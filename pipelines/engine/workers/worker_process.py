@@ -4,6 +4,7 @@ An exception is sent back as a `Failure` instead of ending the process.
 """
 
 import contextlib
+import faulthandler
 import gc
 import mmap
 import os
@@ -85,6 +86,7 @@ def start(arguments: list[str]) -> None:
     """Connects this process to its guard, as the guard's command line says, and runs the worker's loop."""
     parent, heartbeat_file, pipe, users_python_path, mailbox = arguments
     system.die_with(int(parent))
+    faulthandler.enable(c_stack=False)  # that would push a library's last words out of the log that is kept
     heap.keep()
     # this process has read its own path; an external model that inherited it would import worldreel's torch
     os.environ["PYTHONPATH"] = users_python_path

@@ -4,7 +4,6 @@ A forked worker has worldreel and torch loaded already. Tests of a worker's star
 need the mark `fresh_workers`.
 """
 
-import faulthandler
 import fcntl
 import os
 import sys
@@ -80,7 +79,6 @@ def _main(arguments, inherited, environment, ready):
         os.dup2(source, number)
         os.close(source)
 
-    faulthandler.enable()
     sys.path[:0] = environment["PYTHONPATH"].split(os.pathsep)
     _, *other_arguments = arguments  # the parent is the fork server
     forked.run_here(environment, worker_process.start, ([str(os.getppid()), *other_arguments],))
