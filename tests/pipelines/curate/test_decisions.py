@@ -78,6 +78,7 @@ def test_reviews_of_an_earlier_release_are_recovered_from_its_selection(
 ) -> None:
     curate_and_list_kept(out, review(a="wrong mask"))
     Path(out, reviews.STORED).unlink()
+    Path(out, reviews.RECORD).unlink()
     Path("reviews.json").unlink()
     decisions.resolve(out, None, [], None)
     assert "must be given again" in caplog.text
