@@ -78,7 +78,7 @@ def resolve(
         marks = earlier
     else:
         marks = reviews.apply_file(earlier, file)
-    if reviews_file:
+    if reviews_file and isinstance(reviews.read(reviews_file), reviews.Reviews):
         notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):
         clips = number(num_reused, "clip")
@@ -87,10 +87,9 @@ def resolve(
 
 
 def _describe_changes(file: str, before: reviews.MarksByClip, after: reviews.MarksByClip) -> str:
+    """Says what a file that a page saved has changed, because it may be an old download under the usual name."""
     if num_changed := sum(before.get(clip) != after.get(clip) for clip in {*before, *after}):
         return f"{file} changes the reviews of {number(num_changed, 'clip')}."
-    if not isinstance(reviews.read(file), reviews.Reviews):
-        return f"{file} changes no review."
     return (
         f"{file} changes no review. If you have saved the report's file again, "
         "your browser may have given it another name, such as `reviews (1).json`."
