@@ -32,6 +32,8 @@ typer.Typer.__call__ = lambda app, *arguments, **options: _get_command(app)(*arg
 os.fsync = lambda fd: None
 # Ray reads its token once a process, and writes one where there is none: all tests of a process have to share one
 os.environ |= {"RAY_AUTH_TOKEN": "0" * 64, "RAY_USAGE_STATS_ENABLED": "0"}
+# a forked loader worker would crash if it collected what an earlier test's Ray has left behind
+os.register_at_fork(after_in_child=gc.freeze)
 # Ray's workers would run at a low priority, and starve beside other tests while its daemons keep polling
 os.environ["RAY_worker_niceness"] = "0"  # noqa: SIM112
 os.environ["RAY_raylet_start_wait_time_s"] = "300"  # noqa: SIM112
