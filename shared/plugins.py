@@ -118,7 +118,7 @@ def with_installed[M: type[Config]](
         ours: Built-in classes that get a field too, by field name.
     """
 
-    def extend[M: type[Config]](model: M) -> M:
+    def extend(model: M) -> M:
         fields: dict[str, Any] = {}
         for name, field_class in {**ours, **load_installed(group)}.items():
             default = field_class() if switched_on else None

@@ -11,7 +11,6 @@ from typing import NamedTuple, cast
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 from jaxtyping import Float
 
 from ...shared import shards
@@ -108,10 +107,10 @@ class _Sample:
 
     def __init__(self, dataset_folder: str, max_size: int) -> None:
         self._dataset_folder = dataset_folder
-        undecided_ids = pa.array(undecided.clip_ids(dataset_folder), pa.string())
+        undecided_ids = undecided.clip_ids(dataset_folder)
         places, hashes, lacks_labels = np.zeros((0, 2), int), np.zeros(0, np.uint64), np.zeros(0, bool)
         for group, batch in enumerate(iter_row_groups(dataset_folder, ["clip_id", "work_key"])):
-            rows = np.flatnonzero(pc.invert(pc.is_in(batch["clip_id"], undecided_ids)))
+            rows = np.flatnonzero([clip_id not in undecided_ids for clip_id in batch["clip_id"].to_pylist()])
             places = np.r_[places, np.c_[np.full_like(rows, group), rows]]
             hashes = np.r_[hashes, hash_texts(batch["clip_id"])[rows]]
             lacks_labels = np.r_[lacks_labels, np.asarray(batch["work_key"].is_null())[rows]]

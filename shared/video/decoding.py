@@ -121,7 +121,8 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
         pts = np.sort(np.array([p for p in packets.pts if p is not None], np.int64))
         num_frames = len(pts) or len(packets.pts)  # packets without a time among others are never shown
         is_indexed = len(pts) > 0 and len(np.unique(pts)) == len(pts)
-        time_base = Fraction(stream.time_base or Fraction(1, 1_000_000))
+        tick = stream.time_base or Fraction(1, 1_000_000)
+        time_base = Fraction(tick.numerator, tick.denominator)
         fps = _choose_fps(stream, num_frames - 1, float((pts[-1] - pts[0]) * time_base) if is_indexed else 0.0)
         start_seconds = _find_start_seconds(container, float(int(pts[0]) * time_base), fps) if len(pts) else 0.0
         notes = [
@@ -382,7 +383,7 @@ class _PacketScanner:
         streams = [self._stream] if self._stream.duration else list(self._container.streams)
         key_pts: int | None = None
         with contextlib.suppress(av.FFmpegError, _LATE_STREAM):
-            for packet in self._container.demux(streams):
+            for packet in self._container.demux(*streams):
                 heartbeat.report_progress()
                 self._note_time(packet)
                 if packet.stream_index != self._stream.index:

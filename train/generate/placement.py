@@ -86,7 +86,7 @@ def _estimate_decoding_peak(models: Models, size: Size, *, tiles: bool) -> float
 
     It is counted from shapes alone.
     """
-    with FakeTensorMode(), torch.no_grad():
+    with FakeTensorMode(), torch.no_grad():  # pyright: ignore[reportCallIssue]
         decoder, latent = dpt.build_example(models.dpt.config, size, models.base.channels, models.base.cell)
         with activations.Peak() as dpt_memory:  # in float32, which bounds what autocast takes
             predicted = decoder(latent)

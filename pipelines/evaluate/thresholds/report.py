@@ -140,7 +140,10 @@ def _count_clips(
 def _auc(right_scores: np.ndarray, wrong_scores: np.ndarray) -> float | None:
     """Returns the area under the ROC curve, or None unless there are both right and wrong clips."""
     pairs = len(right_scores) * len(wrong_scores)
-    return float(stats.mannwhitneyu(right_scores, wrong_scores, method="asymptotic")[0]) / pairs if pairs else None
+    if not pairs:
+        return None
+    test: Any = stats.mannwhitneyu(right_scores, wrong_scores, method="asymptotic")
+    return float(test.statistic) / pairs
 
 
 def _count_labels(judged: JudgedTable, reference: ReferenceVerdicts) -> Iterator[Sequence[str]]:

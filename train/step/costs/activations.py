@@ -284,7 +284,7 @@ def _axis_lengths(size: Size) -> tuple[int, ...]:
 
 def _without_data() -> FakeTensorMode:
     """Returns a context in which new tensors have no data. Unlike `meta`, it supports autocast and fused attention."""
-    return FakeTensorMode(allow_non_fake_inputs=True)
+    return FakeTensorMode(allow_non_fake_inputs=True)  # pyright: ignore[reportCallIssue]
 
 
 class Peak(TorchDispatchMode):
