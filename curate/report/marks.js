@@ -21,8 +21,7 @@ const Marks = (() => {
   let added = [], withdrawn = [], changedClips = new Set(), marksByClip = new Map();
 
   // Each change has an entry of its own in the browser's storage, so that no tab overwrites those of another.
-  function record(id, fields) {
-    const change = fields && { ...fields, generation: stored.generation };
+  function record(id, change) {
     unstored.delete(id);
     try {
       if (change) localStorage.setItem(prefix + id, JSON.stringify(change));
@@ -45,8 +44,7 @@ const Marks = (() => {
 
   // Finds the changes that the dataset has not applied, and the marks that each clip has with them.
   function load() {
-    const isForgotten = ({ generation, isUnsaved }) => generation < stored.generation && !isUnsaved;
-    const changes = readChanges().filter((change) => !storedWithdrawn.has(change.id) && !isForgotten(change));
+    const changes = readChanges().filter(({ id }) => !storedWithdrawn.has(id));
     added = changes.filter(({ id, mark }) => mark && !storedIds.has(id));
     withdrawn = changes.filter(({ mark }) => !mark);
     changedClips = new Set([...added, ...withdrawn].map(({ clip }) => clip));

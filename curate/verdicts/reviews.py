@@ -64,8 +64,8 @@ class Reviews:
     marks: tuple[Mark, ...] = ()
     withdrawn: frozenset[str] = frozenset()
     """The IDs of the marks that do not count any more."""
-    generation: int = 0
-    """How often the dataset has forgotten its reviews. Pages then forget what the browser has saved before."""
+    forgotten: frozenset[str] = frozenset()
+    """The IDs that the dataset had seen when it forgot its reviews. Pages ignore them, but old files restore them."""
 
     @cached_property
     def by_clip(self) -> MarksByClip:
@@ -78,8 +78,9 @@ class Reviews:
         """Returns reviews with exactly the `wanted` marks. Existing ones keep their IDs, and others are withdrawn."""
         kept = [given for given in self.marks if given.mark in wanted.get(given.clip, ())]
         withdrawn = self.withdrawn | {given.id for given in set(self.marks).difference(kept)}
+        used = withdrawn | self.forgotten
         new = [
-            Mark(_derive_id(clip, mark, self.generation, withdrawn), clip, mark)
+            Mark(_derive_id(clip, mark, used), clip, mark)
             for clip, marks in wanted.items()
             for mark in marks
             if mark not in self.by_clip.get(clip, ())
@@ -88,7 +89,7 @@ class Reviews:
 
     def forget(self) -> "Reviews":
         """Returns reviews without marks, on which every file acts as if it had never been applied."""
-        return Reviews(self.dataset, generation=self.generation + bool(self.marks or self.withdrawn))
+        return Reviews(self.dataset, forgotten=self.forgotten | self.with_marks({}).withdrawn)
 
     def with_written(self, written: Written) -> "Reviews":
         """Applies reviews that a person wrote."""
@@ -108,17 +109,24 @@ class Reviews:
         `keep` contradicts every other mark. A page withdraws the marks that it shows before it contradicts them, so a
         remaining contradiction is with a decision that the reviewer did not see. That decision stays.
         """
-        withdrawn = self.withdrawn | changes.withdrawn
+        withdrawn = self.withdrawn.union(map(self._renew, changes.withdrawn))
         marks = [given for given in self.marks if given.id not in withdrawn]
         seen = withdrawn | {given.id for given in marks}
         is_kept = {given.clip: given.mark == "keep" for given in marks}
         refused = []
-        for given in sorted(changes.marks, key=lambda given: given.mark == "keep"):
+        renewed = (given._replace(id=self._renew(given.id)) for given in changes.marks)
+        for given in sorted(renewed, key=lambda given: given.mark == "keep"):
             if given.id not in seen:
                 agrees = is_kept.setdefault(given.clip, given.mark == "keep") == (given.mark == "keep")
                 (marks if agrees else refused).append(given)
         withdrawn |= {given.id for given in refused}
         return replace(self, marks=tuple(marks), withdrawn=withdrawn), refused
+
+    def _renew(self, mark_id: str) -> str:
+        """Gives a forgotten mark a new ID, to which nothing that a browser still has about the old one applies."""
+        while mark_id in self.forgotten:
+            mark_id = _hash(mark_id)
+        return mark_id
 
 
 _REVIEWS = pydantic.TypeAdapter(Reviews)
@@ -128,11 +136,14 @@ def _in_order(marks: Collection[str]) -> tuple[str, ...]:
     return tuple(mark for mark in MARKS if mark in marks)
 
 
-def _derive_id(clip: str, mark: str, generation: int, withdrawn: Collection[str]) -> str:
+def _derive_id(clip: str, mark: str, used: Collection[str]) -> str:
     """Returns an unused ID for a mark that no page gave. It is the same each time that the dataset is read."""
-    texts = (json.dumps([clip, mark, generation, number]) for number in itertools.count())
-    ids = (hashlib.sha256(text.encode()).hexdigest()[:16] for text in texts)
-    return next(mark_id for mark_id in ids if mark_id not in withdrawn)
+    ids = (_hash(json.dumps([clip, mark, number])) for number in itertools.count())
+    return next(mark_id for mark_id in ids if mark_id not in used)
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def read(uri: str) -> Reviews | Written:
@@ -217,13 +228,13 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     if reviews.marks or files.exists(uri):
         written = {clip: marks[0] if len(marks) == 1 else marks for clip, marks in reviews.by_clip.items()}
         files.write_whole(uri, json.dumps(written, indent=1, sort_keys=True).encode())
-    files.write_whole(files.join(dataset_folder, RECORD), json.dumps(_to_json(reviews)).encode())
+    record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten)}
+    files.write_whole(files.join(dataset_folder, RECORD), json.dumps(record).encode())
 
 
 def _to_json(reviews: Reviews) -> dict[str, Any]:
     marks = [given._asdict() for given in sorted(reviews.marks)]
-    withdrawn = sorted(reviews.withdrawn)
-    return {"dataset": reviews.dataset, "generation": reviews.generation, "marks": marks, "withdrawn": withdrawn}
+    return {"dataset": reviews.dataset, "marks": marks, "withdrawn": sorted(reviews.withdrawn)}
 
 
 def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | None:
@@ -235,7 +246,8 @@ def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | N
         return None
     reviews = read_stored(dataset_folder)
     shown = set(clip_ids)
-    of_page = replace(reviews, marks=tuple(given for given in reviews.marks if given.clip in shown))
+    marks = tuple(given for given in reviews.marks if given.clip in shown)
+    of_page = Reviews(reviews.dataset, marks, reviews.withdrawn | reviews.forgotten)
     return _to_json(of_page) | {"ids": sorted(given.id for given in reviews.marks)}
 
 
@@ -256,6 +268,12 @@ def apply_file(reviews: Reviews, uri: str) -> Reviews:
             f"other's {STORED} to take over its reviews. If your recipe names the file, delete `reviews` there."
         )
     updated, refused = reviews.with_changes(content)
+    clips = find_changed(reviews.by_clip, updated.by_clip)
+    if clips and reviews.forgotten & content.with_marks({}).withdrawn:
+        _warn(
+            f"{uri}: brings back changes from before the dataset forgot its reviews.",
+            _list_changes(clips, reviews.by_clip, updated.by_clip),
+        )
     if refused:
         _warn(
             f"{uri}: contradicts reviews that its page did not show, and these stay. To change them, reload the "
@@ -268,8 +286,20 @@ def apply_file(reviews: Reviews, uri: str) -> Reviews:
 def _warn_of_replaced_marks(uri: str, before: MarksByClip, after: MarksByClip) -> None:
     """Names the decisions that a written file replaces, because nothing says whether the file is older than they."""
     if clips := [clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, ())}]:
-        lines = [f"{clip}: was {_quote(before[clip])}, is now {_quote(after.get(clip, [REVOKED]))}" for clip in clips]
-        _warn(f"{uri}: replaces your earlier reviews of {terminal.number(len(clips), 'clip')}.", lines)
+        text = f"{uri}: replaces your earlier reviews of {terminal.number(len(clips), 'clip')}."
+        _warn(text, _list_changes(clips, before, after))
+
+
+def find_changed(before: MarksByClip, after: MarksByClip) -> list[str]:
+    """Returns the clips whose reviews differ."""
+    return sorted(clip for clip in {*before, *after} if before.get(clip) != after.get(clip))
+
+
+def _list_changes(clips: Iterable[str], before: MarksByClip, after: MarksByClip) -> list[str]:
+    return [
+        f"{clip}: was {_quote(before.get(clip, [REVOKED]))}, is now {_quote(after.get(clip, [REVOKED]))}"
+        for clip in clips
+    ]
 
 
 def warn_of_overruled_keeps(selection: Iterable[pa.Table], marks: MarksByClip) -> Iterator[pa.Table]:

@@ -88,7 +88,7 @@ def resolve(
 
 def _describe_changes(file: str, before: reviews.MarksByClip, after: reviews.MarksByClip) -> str:
     """Says what a file that a page saved has changed, because it may be an old download under the usual name."""
-    if num_changed := sum(before.get(clip) != after.get(clip) for clip in {*before, *after}):
+    if num_changed := len(reviews.find_changed(before, after)):
         return f"{file} changes the reviews of {number(num_changed, 'clip')}."
     return (
         f"{file} changes no review. If you have saved the report's file again, "
@@ -201,9 +201,10 @@ def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> r
     recovered from the selection, and a warning says so.
     """
     stored = reviews.read_stored(dataset_folder)
-    if saved is None or not saved.reviews or files.exists(files.join(dataset_folder, reviews.STORED)):
+    if saved is None or files.exists(files.join(dataset_folder, reviews.STORED)):
         return stored
-    if (record := reviews.read_record(dataset_folder)).marks:  # only the file of marks is lost
+    record = reviews.read_record(dataset_folder)
+    if record.marks or not saved.reviews:  # at most the file of marks is lost
         return record
 
     marks = stored.with_written(upgrade.recover_reviews(dataset_folder))

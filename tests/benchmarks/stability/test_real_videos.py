@@ -38,7 +38,8 @@ def test_harmless_edits_change_no_label_that_curate_trusts(folder, capsys):
     assert len(results) == 2 * len(HARMLESS)
 
     # A known fault: the city hardly reveals its long lens, so a banner changes its focal length. The rounding of the
-    # CPU's kernels then decides whether the solver finds another depth, or takes the travel for a rotation.
+    # CPU's kernels then decides whether the solver finds another depth, or takes the travel for a rotation, and so
+    # the parallax for motion.
     harmed = [each for each in results if each["unnoticed"] or each["lost"] or "dynamic" in each["changed"]]
     assert {(each["video"], each["edit"]) for each in harmed} <= {("city", "banner")}
     assert all(each["description"].startswith("focal length") and "focal_weak" in each["flags"][1] for each in harmed)

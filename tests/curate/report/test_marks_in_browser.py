@@ -194,6 +194,49 @@ def test_forgotten_reviews_come_back_only_with_their_files(browser: Browser, tmp
     assert curate(out, first) == {"a": {"drop"}, "c": {"wrong mask"}}
 
 
+def test_a_tab_from_before_the_forgetting_loses_no_new_mark_and_what_it_revives_is_named(
+    browser: Browser, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    out = make_dataset(tmp_path / "out")
+    browser.open(write_page(out))
+    browser.key("x")
+    curate(out, save(browser, tmp_path / "first.json"))
+    curate(out, fresh=True)
+    click(browser, "b", "drop")
+    stale = save(browser, tmp_path / "stale.json")
+
+    browser.open(write_page(out))
+    assert pressed(browser) == {"b": {"drop"}}
+    assert "brings back" not in caplog.text
+    assert curate(out, stale) == {"a": {"drop"}, "b": {"drop"}}
+    assert "a: was `none`, is now `drop`" in caplog.text
+
+
+def test_a_forgotten_withdrawal_does_not_hit_the_same_mark_when_it_is_written_again(
+    browser: Browser, tmp_path: Path
+) -> None:
+    out = make_dataset(tmp_path / "out")
+    by_hand(out, a="drop")
+    browser.open(write_page(out))
+    browser.key("x")
+    withdrawal = save(browser, tmp_path / "withdrawal.json")
+    assert curate(out, withdrawal) == curate(out, fresh=True) == {}
+
+    by_hand(out, a="drop")
+    browser.open(write_page(out))
+    assert pressed(browser) == curate(out, withdrawal) == {"a": {"drop"}}
+
+
+def test_a_lost_file_of_marks_costs_no_review_after_another_recipe(tmp_path: Path) -> None:
+    out = make_dataset(tmp_path / "out")
+    by_hand(out, a="keep")
+    chosen = decisions.resolve(str(out), "default", [], None)
+    select.curate(str(out), chosen.recipe, marks=chosen.marks)
+
+    (out / "selection.reviews.json").unlink()
+    assert curate(out) == {"a": {"keep"}}
+
+
 def test_curate_says_whether_a_file_changes_anything(browser: Browser, tmp_path: Path) -> None:
     out = make_dataset(tmp_path / "out")
     browser.open(write_page(out))
