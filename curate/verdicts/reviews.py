@@ -65,7 +65,9 @@ class Reviews:
     withdrawn: frozenset[str] = frozenset()
     """The IDs of the marks that do not count any more."""
     forgotten: frozenset[str] = frozenset()
-    """The IDs that the dataset had seen when it forgot its reviews. Pages ignore them, but old files restore them."""
+    """The IDs of the marks that the dataset had when it forgot its reviews. Only an old file restores them."""
+    retired: frozenset[str] = frozenset()
+    """The IDs that were withdrawn by then. A browser may still have that withdrawal, so they are not used again."""
 
     @cached_property
     def by_clip(self) -> MarksByClip:
@@ -74,11 +76,15 @@ class Reviews:
             names[given.clip].add(given.mark)
         return {clip: _in_order(marks) for clip, marks in names.items()}
 
+    @cached_property
+    def ids(self) -> frozenset[str]:
+        return frozenset(given.id for given in self.marks)
+
     def with_marks(self, wanted: Mapping[str, Collection[str]]) -> "Reviews":
         """Returns reviews with exactly the `wanted` marks. Existing ones keep their IDs, and others are withdrawn."""
         kept = [given for given in self.marks if given.mark in wanted.get(given.clip, ())]
         withdrawn = self.withdrawn | {given.id for given in set(self.marks).difference(kept)}
-        used = withdrawn | self.forgotten
+        used = withdrawn | self.retired
         new = [
             Mark(_derive_id(clip, mark, used), clip, mark)
             for clip, marks in wanted.items()
@@ -89,7 +95,7 @@ class Reviews:
 
     def forget(self) -> "Reviews":
         """Returns reviews without marks, on which every file acts as if it had never been applied."""
-        return Reviews(self.dataset, forgotten=self.forgotten | self.with_marks({}).withdrawn)
+        return Reviews(self.dataset, forgotten=self.forgotten | self.ids, retired=self.retired | self.withdrawn)
 
     def with_written(self, written: Written) -> "Reviews":
         """Applies reviews that a person wrote."""
@@ -123,10 +129,16 @@ class Reviews:
         return replace(self, marks=tuple(marks), withdrawn=withdrawn), refused
 
     def _renew(self, mark_id: str) -> str:
-        """Gives a forgotten mark a new ID, to which nothing that a browser still has about the old one applies."""
-        while mark_id in self.forgotten:
+        """Returns the ID that takes the place of a retired one, or else the ID itself."""
+        while mark_id in self.retired:
             mark_id = _hash(mark_id)
         return mark_id
+
+    def drop_old(self, changes: "Reviews") -> "Reviews":
+        """Returns a page's changes without those that the dataset has applied before it forgot its reviews."""
+        old = self.forgotten | self.retired
+        marks = tuple(given for given in changes.marks if given.id not in old)
+        return Reviews(changes.dataset, marks, changes.withdrawn - self.retired)
 
 
 _REVIEWS = pydantic.TypeAdapter(Reviews)
@@ -228,7 +240,7 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     if reviews.marks or files.exists(uri):
         written = {clip: marks[0] if len(marks) == 1 else marks for clip, marks in reviews.by_clip.items()}
         files.write_whole(uri, json.dumps(written, indent=1, sort_keys=True).encode())
-    record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten)}
+    record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten), "retired": sorted(reviews.retired)}
     files.write_whole(files.join(dataset_folder, RECORD), json.dumps(record).encode())
 
 
@@ -247,19 +259,20 @@ def for_page(dataset_folder: str, clip_ids: Iterable[str]) -> dict[str, Any] | N
     reviews = read_stored(dataset_folder)
     shown = set(clip_ids)
     marks = tuple(given for given in reviews.marks if given.clip in shown)
-    of_page = Reviews(reviews.dataset, marks, reviews.withdrawn | reviews.forgotten)
-    return _to_json(of_page) | {"ids": sorted(given.id for given in reviews.marks)}
+    of_page = Reviews(reviews.dataset, marks, reviews.withdrawn | reviews.retired | (reviews.forgotten - reviews.ids))
+    return _to_json(of_page) | {"ids": sorted(reviews.ids)}
 
 
-def apply_file(reviews: Reviews, uri: str) -> Reviews:
+def apply_file(reviews: Reviews, uri: str, *, restores: bool = False) -> Reviews:
     """Applies a file of reviews, and warns where it contradicts a decision.
 
+    It also warns if the file brings back forgotten reviews, unless the user asked for that, as `restores` says.
     Raises InputError if the file is invalid, or was saved for another dataset.
     """
     content = read(uri)
     if not isinstance(content, Reviews):
         updated = reviews.with_written(content)
-        _warn_of_replaced_marks(uri, reviews.by_clip, updated.by_clip)
+        _warn_of_replaced_marks(uri, reviews, updated)
         return updated
 
     if content.dataset != reviews.dataset:
@@ -268,8 +281,8 @@ def apply_file(reviews: Reviews, uri: str) -> Reviews:
             f"other's {STORED} to take over its reviews. If your recipe names the file, delete `reviews` there."
         )
     updated, refused = reviews.with_changes(content)
-    clips = find_changed(reviews.by_clip, updated.by_clip)
-    if clips and reviews.forgotten & content.with_marks({}).withdrawn:
+    with_new, _ = reviews.with_changes(reviews.drop_old(content))
+    if not restores and (clips := find_changed(with_new.by_clip, updated.by_clip)):
         _warn(
             f"{uri}: brings back changes from before the dataset forgot its reviews.",
             _list_changes(clips, reviews.by_clip, updated.by_clip),
@@ -283,9 +296,13 @@ def apply_file(reviews: Reviews, uri: str) -> Reviews:
     return updated
 
 
-def _warn_of_replaced_marks(uri: str, before: MarksByClip, after: MarksByClip) -> None:
+def _warn_of_replaced_marks(uri: str, reviews: Reviews, updated: Reviews) -> None:
     """Names the decisions that a written file replaces, because nothing says whether the file is older than they."""
-    if clips := [clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, ())}]:
+    before, after = reviews.by_clip, updated.by_clip
+    overruled = {clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, ())}}
+    new = (given for given in updated.marks if given.id not in reviews.ids)
+    taken_back = {clip for _, clip, mark in new if _derive_id(clip, mark, reviews.retired) in reviews.withdrawn}
+    if clips := sorted(overruled | taken_back):
         text = f"{uri}: replaces your earlier reviews of {terminal.number(len(clips), 'clip')}."
         _warn(text, _list_changes(clips, before, after))
 

@@ -77,7 +77,7 @@ def resolve(
     if file is None or (is_remembered and _is_outdated(file, earlier)):
         marks = earlier
     else:
-        marks = reviews.apply_file(earlier, file)
+        marks = reviews.apply_file(earlier, file, restores=forgets)
     if reviews_file and isinstance(reviews.read(reviews_file), reviews.Reviews):
         notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):

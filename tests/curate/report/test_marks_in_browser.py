@@ -210,6 +210,29 @@ def test_a_tab_from_before_the_forgetting_loses_no_new_mark_and_what_it_revives_
     assert "brings back" not in caplog.text
     assert curate(out, stale) == {"a": {"drop"}, "b": {"drop"}}
     assert "a: was `none`, is now `drop`" in caplog.text
+    assert "b: was" not in caplog.text
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_an_open_tab_can_take_back_a_mark_that_was_forgotten_and_restored(
+    browser: Browser, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_written: bool
+) -> None:
+    out = make_dataset(tmp_path / "out")
+    first = tmp_path / "first.json"
+    browser.open(write_page(out))
+    if is_written:
+        first.write_text('{"a": "drop"}')
+    else:
+        browser.key("x")
+        save(browser, first)
+    curate(out, first)
+    browser.open(write_page(out))
+    assert curate(out, first, fresh=True) == {"a": {"drop"}}
+
+    browser.key("x")
+    browser.open(write_page(out))
+    assert curate(out, save(browser, tmp_path / "second.json")) == {}
+    assert "brings back" not in caplog.text
 
 
 def test_a_forgotten_withdrawal_does_not_hit_the_same_mark_when_it_is_written_again(
@@ -225,6 +248,19 @@ def test_a_forgotten_withdrawal_does_not_hit_the_same_mark_when_it_is_written_ag
     by_hand(out, a="drop")
     browser.open(write_page(out))
     assert pressed(browser) == curate(out, withdrawal) == {"a": {"drop"}}
+
+
+def test_a_written_file_that_gives_a_mark_again_after_it_was_taken_back_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    out = make_dataset(tmp_path / "out")
+    by_hand(out, a="drop")
+    by_hand(out, a="none")
+    caplog.clear()
+
+    assert by_hand(out, a="drop", b="drop") == {"a": {"drop"}, "b": {"drop"}}
+    assert "a: was `none`, is now `drop`" in caplog.text
+    assert "b: was" not in caplog.text
 
 
 def test_a_lost_file_of_marks_costs_no_review_after_another_recipe(tmp_path: Path) -> None:
