@@ -23,7 +23,7 @@ def test_packages_resolve_to_this_checkout(name):
 def test_lowest_constraints_match_the_minimum_versions_in_pyproject():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     promised = project["dependencies"] + project["optional-dependencies"]["tensorboard"]
-    lowest = {re.sub(">=", "==", name.partition(";")[0]) for name in promised}
+    lowest = {re.sub(">=", "==", re.split("[;,]", name)[0]) for name in promised}
     assert lowest == {line for line in (ROOT / "constraints/lowest.txt").read_text().splitlines() if line[0] != "#"}
 
 
