@@ -225,7 +225,8 @@ def test_failure_of_vipe_names_its_cause_and_costs_only_its_clip(vipe, tmp_path,
     """GeoCalib fails on both clips, but the one with a calibration does not need it."""
     monkeypatch.setenv("GEOCALIB_FACTOR", "nan")
 
-    annotate_with_paper(vipe, [uncalibrated("traveling"), calibrated("fixed")], tmp_path / "data")
+    with pytest.raises(AssertionError, match="1 of 2 clips failed"):  # the command's exit code is 1
+        annotate_with_paper(vipe, [uncalibrated("traveling"), calibrated("fixed")], tmp_path / "data")
 
     assert "FOV not set" in worldreel("status", tmp_path / "data")
     assert read_clips(tmp_path / "data").keys() == {"fixed"}
