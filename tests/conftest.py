@@ -49,12 +49,11 @@ STARTUP = str(Path(__file__).parent / "support" / "processes" / "startup")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), STARTUP)))
 
 
-FORKING = ("api", "lock", "system")
+FORKING = ("stream", "training_loops", "histories", "saved_states", "windows", "items", "api", "lock", "system")
 """Test files that fork pytest's process. They run first, because a fork can crash once Ray has run."""
 LONGEST = (
     "last_release",
     "cache_law",
-    "training_loops",
     "parallel",
     "simulated_gpu",
     "results_survive",
@@ -72,7 +71,6 @@ LONGEST = (
     "model_evaluation",
     "cluster",
     "loop",
-    "histories",
 )
 """Test files that take half a minute or wait for processes. They start early, so that none runs alone at the end."""
 

@@ -47,7 +47,13 @@ def ray() -> Iterator[Any]:
 
 @pytest.fixture(autouse=True)
 def free_gpus(ray: Any) -> None:
-    while ray.available_resources().get("GPU") != 3:  # the actors of the last test are ending
+    wait_for_gpus(ray)
+
+
+def wait_for_gpus(ray: Any) -> None:
+    """Waits until earlier actors have ended. Ray's count lags, so it may not know of their start yet."""
+    time.sleep(0.5)
+    while ray.available_resources().get("GPU") != 3:
         time.sleep(0.05)
 
 
@@ -89,13 +95,14 @@ def test_memory_includes_the_object_store_but_does_not_exceed_the_machines(
 
 
 def test_check_cluster_notices_ranks_that_would_share_a_gpu(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
+    ray: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def check() -> None:
         cluster_check.check("auto", "open", annotate_recipe("open", []), source=None, out=None)
 
     monkeypatch.setattr(cluster_check, "find_problems", lambda *_: [])  # this machine has neither GPUs nor weights
     check()
+    wait_for_gpus(ray)
 
     # If Ray does not assign the GPUs, every actor takes the first.
     monkeypatch.setattr(ray_pool, "_ASSIGN_GPUS", {})
