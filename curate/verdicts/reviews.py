@@ -5,7 +5,6 @@ an ID of its own, and the IDs of the marks that were withdrawn. The dataset reme
 once, however often and in whatever order files are applied, and a page cannot withdraw a mark that it never showed.
 """
 
-import hashlib
 import itertools
 import json
 import logging
@@ -21,6 +20,7 @@ import pyarrow.compute as pc
 import pydantic
 
 from ...shared import files, shards, tables
+from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.process import messages, terminal
 from ...shared.shards import absent, removals, replaced
@@ -131,7 +131,7 @@ class Reviews:
     def _renew(self, mark_id: str) -> str:
         """Returns the ID that takes the place of a retired one, or else the ID itself."""
         while mark_id in self.retired:
-            mark_id = _hash(mark_id)
+            mark_id = digest(mark_id, size=8)
         return mark_id
 
     def drop_old(self, changes: "Reviews") -> "Reviews":
@@ -150,12 +150,8 @@ def _in_order(marks: Collection[str]) -> tuple[str, ...]:
 
 def _derive_id(clip: str, mark: str, used: Collection[str]) -> str:
     """Returns an unused ID for a mark that no page gave. It is the same each time that the dataset is read."""
-    ids = (_hash(json.dumps([clip, mark, number])) for number in itertools.count())
+    ids = (digest([clip, mark, number], size=8) for number in itertools.count())
     return next(mark_id for mark_id in ids if mark_id not in used)
-
-
-def _hash(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def read(uri: str) -> Reviews | Written:
