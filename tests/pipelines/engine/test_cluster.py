@@ -30,6 +30,11 @@ from worldreel.shared.errors import InputError
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Ray leaves its logs open
 
 
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[tuple[str, str]]:
     """Starts a local Ray cluster, and yields its address for its own machines and its address for remote clients."""
@@ -43,6 +48,7 @@ def cluster() -> Iterator[tuple[str, str]]:
         # The head starts a process for each remote client. On a busy machine, the default of 30 s is too short.
         patch.setenv("RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S", "300")
         with ray_cluster.serve(ray_client_server_port=port) as address:
+            wait_for(lambda: is_listening(port))  # the server for clients starts after the head
             yield address, f"ray://127.0.0.1:{port}"
 
 
