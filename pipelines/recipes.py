@@ -488,7 +488,7 @@ def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]
 
     # A fine-tuned model inherits options from its base model.
     if isinstance(options, TrainRecipe) and options.model.base not in NEW_BASES and Path(options.model.base).is_dir():
-        from ..train.models import origin  # imported late: it loads torch
+        from ..train.saved import origin  # imported late: it loads torch
 
         options = origin.inherit(options)
 

@@ -25,8 +25,8 @@ from ...train.data import stream
 from ...train.experiments import windows
 from ...train.generate import input_warnings, placement, requests, sampling, trained
 from ...train.generate.sampling import NOTHING, PendingClip, Requested, Sampler
-from ...train.models import camera_range, integrity, world_model
 from ...train.run.checkpoint import export, record
+from ...train.saved import camera_range, integrity, loading
 from ...train.step import parallel
 from ..common import hub
 
@@ -83,7 +83,7 @@ class ClipGenerator:
         model_files = sorted(path for path in candidates if path.is_file())
         self._device = device.announce(is_large=sum(path.stat().st_size for path in model_files) > LARGE_MODEL_BYTES)
 
-        models = world_model.load(folder)
+        models = loading.load(folder)
         if run is not None and messages.is_first_rank():
             export.announce_step(root, folder, step)
         training_metadata = record.read_metadata(folder)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...train.generate.lists import GenerationInput
-from ...train.models.camera_range import Extent
+from ...train.saved.camera_range import Extent
 from .generator import ClipGenerator, Image
 
 _TOLERANCE = 1.05

@@ -9,7 +9,7 @@ from ...shared.files import local_copy, paths
 from ...train import bases
 from ...train.bases import snapshot
 from ...train.config import PAPER_MODEL, TrainRecipe
-from ...train.models import integrity, origin
+from ...train.saved import integrity, origin
 
 DOWNLOAD_BYTES = {PAPER_MODEL.base: 21_400_000_000}
 """The sizes that are known before a base model is downloaded."""

@@ -14,10 +14,10 @@ from ...train import bases, loop
 from ...train.config import TrainRecipe
 from ...train.data import clips, prompts, unlabeled
 from ...train.encoding import text_encoders
-from ...train.models import origin, text_cache, world_model
 from ...train.run import cached_prompts
 from ...train.run.checkpoint import pins
 from ...train.run.request import Command
+from ...train.saved import loading, origin, text_cache
 from ..common import viewer
 from ..engine import keys
 from ..engine.cluster.ranks import run_here, run_on_cluster
@@ -119,7 +119,7 @@ def cache_text(dataset_folder: str, folder: str, recipe: TrainRecipe) -> None:
     if recipe.model.text.kind == "cached":
         text_cache.check_exists(recipe.model)
     model = text_cache.without_cache(origin.inherit(recipe).model)
-    encoder = world_model.text_encoder(model)
+    encoder = loading.text_encoder(model)
     assert isinstance(encoder, text_encoders.T5)
     encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))
     if too_long := prompts.describe_long(captions, encoder.fits):

@@ -30,8 +30,8 @@ from worldreel.train.data.sample import Batch
 from worldreel.train.data.stream import Stream
 from worldreel.train.encoding import latents
 from worldreel.train.experiments.recipes import ROOMS
-from worldreel.train.models import world_model
 from worldreel.train.models.world_model import Models
+from worldreel.train.saved import loading
 from worldreel.train.step import stages
 
 SUMS = Regularizing(
@@ -63,7 +63,7 @@ WARMUP = 10
 
 def shipped() -> Models:
     """Loads the included model, without its upscaling and warping."""
-    models = world_model.load(SHIPPED / "model")
+    models = loading.load(SHIPPED / "model")
     return replace(models, config=models.config.changed(warp=False, upscale=1))
 
 

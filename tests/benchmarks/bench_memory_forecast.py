@@ -19,7 +19,8 @@ from tests.support import scene
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel, Phase, Size, TrainRecipe
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import dpt, world_model
+from worldreel.train.models import dpt
+from worldreel.train.saved import loading
 from worldreel.train.step import optimizer, parallel, stages
 from worldreel.train.step.costs import memory
 from worldreel.train.step.networks import Networks
@@ -35,7 +36,7 @@ def measure(recipe: TrainRecipe) -> tuple[float, float]:
     """Returns the forecast and the real peak of one step of a recipe with one phase and one size, in bytes."""
     (phase,) = recipe.phases
     (size,) = recipe.sizes
-    models = world_model.build(recipe.model)
+    models = loading.build(recipe.model)
     forecast = memory.of_step(recipe, models, CPU)
 
     networks = Networks(models, stages.networks(recipe.phases, models), recipe.parallel, CPU)

@@ -12,7 +12,7 @@ from worldreel.pipelines.train import rooms
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.data import sample, targets
 from worldreel.train.experiments.recipes import SHIPPED_CAMERA
-from worldreel.train.models import camera_range
+from worldreel.train.saved import camera_range
 
 SAMPLE = {"rooms": range(9000, 9800, 8), "tours": range(10000, 12200, 11)}
 """100 rooms and 200 tours of the third command in the model's README, which is the ratio of that recipe's mixture."""

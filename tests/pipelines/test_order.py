@@ -15,7 +15,7 @@ from worldreel.shared import config
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Decoder, ModelConfig, Phase, TrainRecipe
 from worldreel.train.config.model import SHIPPED
-from worldreel.train.models import origin
+from worldreel.train.saved import origin
 
 BASE = str(SHIPPED / "model")
 PHASES = [{"stage": {"kind": "decoder"}, "steps": 1}]

@@ -7,7 +7,7 @@ import pytest
 from worldreel.pipelines import recipes
 from worldreel.shared import config
 from worldreel.shared.errors import InputError
-from worldreel.train.models import origin
+from worldreel.train.saved import origin
 
 
 @pytest.mark.parametrize("name", recipes.ANNOTATE)

@@ -9,8 +9,8 @@ from worldreel.shared.errors import InputError
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
-from worldreel.train.models import world_model
 from worldreel.train.run.preflight import trials
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel, stages
 from worldreel.train.step.costs import activations, memory
 
@@ -99,7 +99,7 @@ def test_latent_cache_does_not_change_gpu_losses(root, tmp_path):
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint()], ids=lambda stage: stage.kind)
 def test_forward_and_backward_passes_never_synchronize_with_the_gpu(stage):
     """CUDA's sync debug mode turns every synchronization into an error."""
-    models = world_model.build(ModelConfig())
+    models = loading.build(ModelConfig())
     for module in models.modules:
         module.to("cuda")
     batch = examples.batch("orbit", "lateral").map_tensors(torch.Tensor.pin_memory).to("cuda")
@@ -137,7 +137,7 @@ def test_selective_checkpointing_recognizes_every_attention_backend():
 
 
 def test_vae_memory_estimate_matches_the_measured_peak_under_autocast():
-    models = world_model.build(ranks.BASE.model)
+    models = loading.build(ranks.BASE.model)
     recipe = ranks.BASE
     device = torch.device("cuda")
     size = memory.largest_size(recipe.sizes)

@@ -14,9 +14,9 @@ from worldreel.pipelines.train import rooms
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.encoding import latents
-from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import record
 from worldreel.train.run.monitoring import log, sheet
+from worldreel.train.saved import loading
 
 SMALL = ["sizes=[{frames: 9, height: 32, width: 48}]", "preflight=false"]
 
@@ -53,7 +53,7 @@ def test_in_memory_cache_encodes_each_sample_once_without_changing_the_trained_w
         with patch.object(latents, "encode", wraps=latents.encode) as encode:
             loop.train(recipe, out, str(tmp_path / memory_gb))
         num_encoded.append(sum(len(call.args[1]) for call in encode.call_args_list))
-        weights.append((tmp_path / memory_gb / "model" / "decoder" / world_model.WEIGHTS).read_bytes())
+        weights.append((tmp_path / memory_gb / "model" / "decoder" / loading.WEIGHTS).read_bytes())
 
     # Six steps of two samples need only two encodings, one for each clip.
     assert num_encoded[0] - num_encoded[1] == 6 * 2 - 2

@@ -31,12 +31,12 @@ from worldreel.train import loop
 from worldreel.train.config import Adam, Parallel, Size
 from worldreel.train.data import reader
 from worldreel.train.generate.sampling import generate
-from worldreel.train.models import world_model
 from worldreel.train.run.callbacks import previews
 from worldreel.train.run.checkpoint.checkpoints import list_committed
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import dry_run
 from worldreel.train.run.start import WORKING
+from worldreel.train.saved import loading
 from worldreel.train.step import optimizer, parallel
 from worldreel.train.step.costs import host, memory
 from worldreel.train.step.parallel import World
@@ -84,7 +84,7 @@ def test_training_logs_the_metrics_of_every_step(three_stage_run):
 
 @pytest.mark.slow
 def test_exported_model_loads_with_its_saved_decoder_weights(three_stage_run):
-    exported = world_model.load(three_stage_run / "model")
+    exported = loading.load(three_stage_run / "model")
 
     assert_equal(dict(exported.dpt.state_dict()), weights(three_stage_run, "decoder"))
 
@@ -101,7 +101,7 @@ def test_preflight_checks_do_not_change_losses_or_weights(root, three_stage_run,
 def test_training_updates_the_transformer_and_leaves_frozen_networks_unchanged(
     root, three_stage_run, reference_run, tmp_path
 ):
-    initial_models = world_model.build(ranks.BASE.model)
+    initial_models = loading.build(ranks.BASE.model)
     assert_equal(weights(reference_run, "decoder"), dict(initial_models.dpt.state_dict()))
 
     trained = weights(reference_run)
@@ -302,7 +302,7 @@ def test_nan_loss_stops_training_and_reports_the_loss_terms_and_the_clip(root, t
 def test_exported_model_has_the_ema_weights_even_after_a_resume(root, tmp_path):
     """The EMA is avg_n = d avg_{n-1} + (1 - d) w_n, where the decay warms up as d = (n + 1) / (n + 10)."""
     adam = Adam(warmup_steps=3, ema_decay=0.75)
-    initial = dict(world_model.build(ranks.BASE.model).dit.state_dict())
+    initial = dict(loading.build(ranks.BASE.model).dit.state_dict())
 
     raw = []
     for steps in (1, 2):
@@ -319,7 +319,7 @@ def test_exported_model_has_the_ema_weights_even_after_a_resume(root, tmp_path):
 
 def test_memory_estimate_counts_weights_gradients_optimizer_state_and_frozen_networks():
     """A trained parameter takes four float32 values, or five with EMA. A frozen one takes one."""
-    models = world_model.build(ranks.BASE.model)
+    models = loading.build(ranks.BASE.model)
     cpu = torch.device("cpu")
     count = {name: sum(p.numel() for p in getattr(models, name).parameters()) for name in ("dit", "dpt", "vae")}
     text = sum(p.numel() for p in models.text.encoder.parameters())
@@ -333,7 +333,7 @@ def test_memory_estimate_counts_weights_gradients_optimizer_state_and_frozen_net
 
 @pytest.mark.slow
 def test_memory_estimate_reflects_8_bit_adam_offloading_and_preview_length():
-    models = world_model.build(ranks.BASE.model)
+    models = loading.build(ranks.BASE.model)
     world = World(rank=0, size=1, device=torch.device("cuda"), group=None)
     default_bytes = memory.of_step(ranks.BASE, models, world)
 
@@ -395,7 +395,7 @@ def test_final_preview_matches_the_video_that_the_exported_model_generates(root,
     assert {name: clip.shape for name, clip in clips.items()} == {"00000002-0": (9, 32, 48), "00000002-1": (9, 32, 48)}
     with torch.no_grad():
         generated = generate(
-            world_model.load(run / "model"),
+            loading.load(run / "model"),
             cv2.imread(str(tmp_path / "wide.png"))[..., ::-1],
             "a <red> ball",
             **sizes[0],

@@ -10,7 +10,7 @@ from tests.support.training.runs import after_backward
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.experiments.recipes import SHIPPED
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 
 BATCHES = (1, 1, 3, 2)
 SHORT = SHIPPED.changed(
@@ -46,9 +46,7 @@ def test_run_resumed_during_vae_training_matches_an_uninterrupted_run(root, unin
     assert batch_sizes == [1, 1, 1, 3, 2]
     assert SHORT.num_samples(4) == 6
     for part in ("vae", "transformer", "decoder"):
-        resumed, expected = (
-            load_file(run / "model" / part / world_model.WEIGHTS) for run in (tmp_path, uninterrupted_run)
-        )
+        resumed, expected = (load_file(run / "model" / part / loading.WEIGHTS) for run in (tmp_path, uninterrupted_run))
         assert all(torch.equal(resumed[name], expected[name]) for name in expected)
 
 

@@ -11,7 +11,7 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from ..data.sample import Predicted
-from ..models import outputs
+from ..generate import outputs
 from ..models.world_model import Models
 
 

@@ -12,10 +12,10 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip
 from ...shared.errors import InputError
 from .. import bases
 from ..config import ModelConfig
-from ..generate import sampling
+from ..generate import outputs, sampling
 from ..generate.sampling import PendingClip, Sampler
-from ..models import outputs, upgrade, world_model
 from ..models.world_model import Models
+from ..saved import loading, upgrade
 from ..step import stages
 from . import detail, inbetween, matching, warping
 from .bases.rooms import Rooms, Rooms2
@@ -33,7 +33,7 @@ def register() -> None:
     rooms = Rooms2(), Rooms()
     bases.VARIANTS.fill(rooms)
     bases.UNTRAINED.fill({**{base.name: base for base in rooms}, **dict.fromkeys(SHAPES, SmallCogVideoX())})
-    world_model.RENDERER.fill(build_renderer)
+    loading.RENDERER.fill(build_renderer)
     stages.RENDERER_LOSSES.fill(stage.losses)
     sampling.POSTPROCESSING.fill(decode)
 

@@ -15,8 +15,8 @@ from torch.nn import functional as F
 from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Clip
 from ...shared.geometry import warp
-from ..models import outputs
-from ..models.outputs import MIN_DEPTH, LatentLabels
+from ..generate import outputs
+from ..generate.outputs import MIN_DEPTH, LatentLabels
 
 MIN_SHARE = 0.002
 """A connected component of a mask is an object only if it covers this fraction of the image."""

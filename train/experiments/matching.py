@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import torch
 
-from ..models.outputs import MIN_SPEED, LatentLabels
+from ..generate.outputs import MIN_SPEED, LatentLabels
 from .inbetween import find_components
 
 

@@ -9,7 +9,7 @@ from torch.nn import functional as F
 
 from ...shared import camera
 from ...shared.geometry import warp
-from ..models import outputs
+from ..generate import outputs
 from . import holes
 
 NEAR_PLANE = 0.05

@@ -21,8 +21,9 @@ from ..config import ModelConfig
 from ..data import sample
 from ..data.noise import Noise
 from ..extensions import Slot
-from ..models import conditioning, dit, outputs
+from ..models import conditioning, dit
 from ..models.world_model import Models
+from . import outputs
 
 Requested = Mapping[str, np.ndarray]
 """The values that the user gave to conditions, by their names: one for each frame of the clip, see `Condition.read`."""

@@ -13,7 +13,8 @@ from torch.nn import functional as F
 
 from ...shared import camera
 from ..data.sample import Batch, Predicted
-from ..models import outputs, pose
+from ..generate import outputs
+from ..models import pose
 from .reduce import masked_mean, weighted_mean
 
 USUAL_SPEED = 0.1

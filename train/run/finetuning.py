@@ -9,7 +9,7 @@ from ...shared.errors import InputError
 from ..bases import snapshot
 from ..config import Autoencoder, Decoder, Joint, ModelConfig, Phase, Reading, Saving, TrainRecipe
 from ..config.model import SHIPPED
-from ..models import origin
+from ..saved import origin
 from .checkpoint import record
 
 MAX_STEPS = 200

@@ -24,7 +24,7 @@ from ...shared.files.paths import AnyPath
 from ...shared.process import terminal
 from ..config import Change, ModelConfig, Phase, ScheduledPhase, TrainRecipe
 from ..config.upgrade import load_train_recipe
-from ..models import origin
+from ..saved import origin
 from ..step.parallel import World
 from . import saved_options, upgrade
 from .checkpoint import checkpoints, pins, record

@@ -16,8 +16,8 @@ from ...shared.output import kinds
 from ...shared.process import messages, signals, spawning
 from .. import bases
 from ..config import Size, TrainRecipe
-from ..models import camera_range
 from ..models.world_model import Models
+from ..saved import camera_range, loading
 from ..step import parallel, stages
 from ..step.networks import Networks
 from . import cache_folder, cached_prompts, finished, removed_footage, saved_options, withheld
@@ -291,7 +291,7 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
     step = state.step
     request = state.request
     models = networks.models
-    origin = f"resuming at step {step}" if step else models.describe_origin()
+    origin = f"resuming at step {step}" if step else loading.describe_origin(models)
     state.log.event(
         "start",
         step=step,
@@ -312,7 +312,7 @@ def _report_start(state: RunState, data: Data, networks: Networks) -> None:
         state.log.event("layout", step=step, message=description)
     base = models.config.base if bases.is_published(models.config.base) else "random weights"
     log.info("\n".join([f"Resuming at step {step}:" if step else f"Training from {base}:", *messages.table(rows)]))
-    log.debug(models.describe_origin())
+    log.debug(loading.describe_origin(models))
 
     if state.start.goes_back:
         state.log.warn("went_back", f"The run went back to step {step}, and all later steps were discarded.", step=step)

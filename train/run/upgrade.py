@@ -20,8 +20,8 @@ from ...shared.files.paths import AnyPath
 from ..config import DecoderConfig
 from ..config.upgrade import load_train_recipe
 from ..models import pose
-from ..models.integrity import TRAINING
-from ..models.upgrade import (
+from ..saved.integrity import TRAINING
+from ..saved.upgrade import (
     CAMERA_OUTPUT_LAYER,
     PLAIN_SCENE_FLOW_HEAD,
     SKY_HEAD,

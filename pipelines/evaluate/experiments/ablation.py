@@ -32,8 +32,8 @@ from ....train.config import ARMS, TrainRecipe
 from ....train.config.upgrade import load_train_recipe
 from ....train.data.sample import Batch
 from ....train.data.stream import Stream
-from ....train.models import origin, world_model
 from ....train.run import saved_options
+from ....train.saved import loading, origin
 from ...generate import run as generate
 from ...recipes import AnnotateRecipe
 from ...train import rooms
@@ -238,7 +238,7 @@ def _train_and_measure(
     if outcome.was_asked_to_stop:
         raise SystemExit(STOPPED_STATUS)
 
-    models = world_model.load(run_folder / "model")
+    models = loading.load(run_folder / "model")
     models = replace(models, config=models.config.changed(warp=False, upscale=1))  # else inherited from the base
     has_decoder = arms.has_decoder(recipe)
     for module in models.modules:

@@ -17,7 +17,8 @@ from ....train.data.sample import Batch, Predicted
 from ....train.data.stream import Stream
 from ....train.encoding import latents
 from ....train.encoding.geometry import depth_and_flow, flow_target, geometry_video
-from ....train.models import pose, world_model
+from ....train.models import pose
+from ....train.saved import loading
 from ....train.step import parallel, stages
 
 log = logging.getLogger(__name__)
@@ -69,7 +70,7 @@ def read_batches(
 @contextmanager
 def load_decoder(model: Path, recipe: TrainRecipe) -> Iterator[Predict]:
     """Loads a trained model, and yields a function that decodes geometry from a batch's noise-free latent."""
-    models = world_model.load(model)
+    models = loading.load(model)
     with parallel.inference(models.modules, recipe.parallel):
         yield lambda batch: models.dpt(stages.encode_clean_latent(models, batch.to(models.device))).cpu()
 

@@ -16,7 +16,7 @@ from ....shared import camera
 from ....shared.clip import KEY_STRIDE, AnnotatedClip
 from ....shared.errors import InputError
 from ....shared.geometry import align, metrics, warp
-from ....train.models import outputs
+from ....train.generate import outputs
 
 SIGNATURES = ("static_collapse", "geometric_inconsistency", "camera_scene_confusion")
 """Three known failures: nothing moves; the geometry contradicts the flow or itself; static pixels have scene flow."""

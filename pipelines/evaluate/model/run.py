@@ -18,7 +18,7 @@ from ....shared.process import device, messages
 from ....shared.shards.selection import check_current
 from ....train.config import LATENT, TrainRecipe
 from ....train.data.stream import Stream
-from ....train.models import world_model
+from ....train.saved import loading
 from ...dataset import progress
 from ...generate import test_sets
 from ...recipes import AnnotateRecipe
@@ -86,7 +86,7 @@ def evaluate_latents(dataset_folder: str, recipe: TrainRecipe, clips: int) -> di
     torch_device = device.announce(is_large=True)
     check_current(dataset_folder)
     stream = Stream(dataset_folder, batch=1, sizes=recipe.sizes, splits=("train", "validation", "test"))
-    vae = world_model.build(recipe.model).vae.to(torch_device)
+    vae = loading.build(recipe.model).vae.to(torch_device)
     batches = decoder.read_batches(stream, dataset_folder, recipe, clips, LATENT)
     per_clip = [decoder.measure_round_trip(vae, batch.to(torch_device), recipe.model.latent) for batch in batches]
     errors = metrics.average(per_clip)

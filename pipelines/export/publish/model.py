@@ -27,10 +27,10 @@ from ....train.config.model import SHIPPED
 from ....train.config.upgrade import load_model_config
 from ....train.data import sample, stream
 from ....train.generate import trained
-from ....train.models import integrity, upgrade, world_model
 from ....train.run.checkpoint import export, lineage, record
 from ....train.run.checkpoint.lineage import LicenceCounts
 from ....train.run.checkpoint.record import EarlierRun, TrainingHistory
+from ....train.saved import integrity, loading, saving, upgrade
 from ...common import hub
 from . import model_files, model_licence
 from .data_card import as_markdown, table
@@ -271,7 +271,7 @@ def _open_in_current_layout(folder: Path) -> Iterator[Path]:
         return
 
     with TemporaryDirectory() as temporary:
-        world_model.load(folder).save(temporary)
+        saving.save(loading.load(folder), temporary)
         if (folder / "adapters").is_dir():  # loading creates fresh adapters, so copy the trained ones
             shutil.copytree(folder / "adapters", Path(temporary, "adapters"), dirs_exist_ok=True)
         metadata = json.loads((folder / record.TRAINING).read_text()) | integrity.describe_files(Path(temporary))

@@ -23,7 +23,7 @@ from worldreel.shared.config import dump, load
 from worldreel.shared.errors import InputError
 from worldreel.train.config import TrainRecipe
 from worldreel.train.experiments.recipes import ROOMS_ARMS, SMALL, TINY
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 
 ARMS = ("without_joint", "base_finetuned", "frozen_backbone")
 
@@ -76,9 +76,7 @@ def test_ablation_trains_and_reports_all_variants_without_repeating_work(root, t
     assert "made dynamic" in rows["base_finetuned"]
 
     # The frozen-backbone variant continues from another variant's checkpoint.
-    before, after = (
-        world_model.load(tmp_path / f"{arm}-0" / "model").dpt for arm in ("without_joint", "frozen_backbone")
-    )
+    before, after = (loading.load(tmp_path / f"{arm}-0" / "model").dpt for arm in ("without_joint", "frozen_backbone"))
     unchanged = {name for name, value in before.named_parameters() if torch.equal(value, after.get_parameter(name))}
     assert unchanged == {name for name in before.state_dict() if name.startswith("backbone.")}  # the heads learned
     events = [json.loads(line) for line in (tmp_path / "frozen_backbone-0" / "events.jsonl").read_text().splitlines()]
@@ -154,7 +152,7 @@ def test_a_generated_clip_without_geometry_is_scored_by_psnr_alone():
 @pytest.mark.parametrize(("gate", "static_error"), [(True, 0), (False, 0.1 * 3**0.5)])
 def test_evaluation_zeroes_static_scene_flow_only_if_the_model_enables_gating(gate, static_error, monkeypatch):
     batch = examples.batch("many_moving")
-    models = world_model.build(TINY.model.changed(gate_scene_flow=gate))
+    models = loading.build(TINY.model.changed(gate_scene_flow=gate))
     truth = examples.truth(batch)
     monkeypatch.setattr(models.dpt, "forward", lambda _: examples.changed(truth, scene_flow=truth.scene_flow + 0.1))
     monkeypatch.setattr(arms, "NUM_TIMES", 1)

@@ -17,8 +17,8 @@ from worldreel.pipelines.export.deletion import VideoHashes
 from worldreel.pipelines.export.publish import model_files
 from worldreel.shared import config, output, shards
 from worldreel.train.config import TrainRecipe
-from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint.record import Ancestry, TrainingHistory
+from worldreel.train.saved import loading
 
 pytestmark = pytest.mark.slow
 
@@ -119,7 +119,7 @@ def test_a_published_model_names_no_folder_and_still_loads(
 
     assert living.files_with("MARKER", tmp_path / "shared") == set()
     assert Path("shared/again/LICENSE").read_text() == "the terms of the base"
-    assert world_model.load(Path("shared/again")).config.base == "private:model"
+    assert loading.load(Path("shared/again")).config.base == "private:model"
     assert "changed after training" not in caplog.text
 
 

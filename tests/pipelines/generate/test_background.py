@@ -19,7 +19,8 @@ from worldreel.shared.errors import InputError, StorageError
 from worldreel.train.config import Size
 from worldreel.train.experiments import windows
 from worldreel.train.experiments.recipes import TINY
-from worldreel.train.models import outputs
+from worldreel.train.generate import outputs
+from worldreel.train.saved import saving
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +33,7 @@ DEADLOCK_SECONDS = 120
 def inputs(tmp_path_factory):
     """A folder with a tiny model, a list of four clips, and those clips as `reference`."""
     folder = tmp_path_factory.mktemp("inputs")
-    examples.built(sampling_steps=1, guidance=1.0).save(folder / "model")
+    saving.save(examples.built(sampling_steps=1, guidance=1.0), folder / "model")
     (folder / "model/recipe.yaml").write_bytes(config.save(TINY.changed(sizes=(Size(frames=9, height=16, width=32),))))
     Image.fromarray(np.random.default_rng(0).integers(0, 256, (16, 32, 3), np.uint8)).save(folder / "first.png")
     (folder / "list.csv").write_text("image,prompt,name\n" + "".join(f"first.png,{name},{name}\n" for name in NAMES))

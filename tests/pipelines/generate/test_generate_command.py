@@ -23,13 +23,14 @@ from worldreel.shared.shards.selection import read_selection
 from worldreel.train.config import Size
 from worldreel.train.experiments.recipes import TINY
 from worldreel.train.generate.sampling import Sampler
+from worldreel.train.saved import saving
 
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory):
     """A published model with random weights that makes 9 frames of 16x32 in one step."""
     folder = tmp_path_factory.mktemp("model")
-    examples.built(sampling_steps=1, guidance=1.0).save(folder)
+    saving.save(examples.built(sampling_steps=1, guidance=1.0), folder)
     (folder / "recipe.yaml").write_bytes(config.save(TINY.changed(sizes=(Size(frames=9, height=16, width=32),))))
     return folder
 

@@ -15,6 +15,7 @@ from worldreel.shared import config, shards
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Conditions, Size
 from worldreel.train.experiments.recipes import TINY
+from worldreel.train.saved import saving
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
@@ -23,7 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 def model(tmp_path_factory):
     """A model with random weights and the camera condition."""
     folder = tmp_path_factory.mktemp("model")
-    examples.built(sampling_steps=1, guidance=1.0, conditions=Conditions(camera={})).save(folder)
+    saving.save(examples.built(sampling_steps=1, guidance=1.0, conditions=Conditions(camera={})), folder)
     (folder / "recipe.yaml").write_bytes(config.save(TINY.changed(sizes=(Size(frames=9, height=16, width=32),))))
     return folder
 
@@ -122,7 +123,7 @@ def test_a_mistake_in_a_camera_column_is_refused(model, tmp_path, cells, complai
 
 
 def test_a_row_is_refused_if_the_model_cannot_follow_its_path(model, tmp_path):
-    examples.built(sampling_steps=1, guidance=1.0).save(tmp_path / "plain")
+    saving.save(examples.built(sampling_steps=1, guidance=1.0), tmp_path / "plain")
     shutil.copy(model / "recipe.yaml", "plain")
     (tmp_path / "list.csv").write_text("image,name,camera\na.png,new,left.npz\n")
 

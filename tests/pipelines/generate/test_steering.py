@@ -13,7 +13,7 @@ from tests.support.command import refusal, terminal_output, worldreel
 from worldreel.pipelines.generate import steering
 from worldreel.shared.shards import read_clips
 from worldreel.train.config.model import SHIPPED
-from worldreel.train.models import camera_range
+from worldreel.train.saved import camera_range
 
 pytestmark = pytest.mark.slow
 IMAGE = SHIPPED / "room.png"

@@ -12,8 +12,8 @@ from tests.support.servers import hub_server
 from tests.support.training import tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.train.bases import snapshot
-from worldreel.train.models import world_model
 from worldreel.train.run.preflight import checks
+from worldreel.train.saved import loading
 
 WAN = recipes.TRAIN["wan-2.2"].model
 
@@ -40,7 +40,7 @@ def test_downloaded_base_model_loads_offline(hub, monkeypatch):
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
 
     assert "not downloaded" not in worldreel("tools", "weights", "check", "--recipe=wan-2.2")
-    assert "transformer" not in world_model.build(WAN.changed(decoder="tiny")).new_parts
+    assert "transformer" not in loading.build(WAN.changed(decoder="tiny")).new_parts
 
 
 @pytest.mark.slow
@@ -108,7 +108,7 @@ def test_a_downloaded_base_loads_although_the_hub_now_denies_it(hub):
     snapshot.fetch(WAN.base)
     hub.faults = [403] * 1000
 
-    assert "transformer" not in world_model.build(WAN.changed(decoder="tiny")).new_parts
+    assert "transformer" not in loading.build(WAN.changed(decoder="tiny")).new_parts
 
 
 @pytest.mark.slow
@@ -143,7 +143,7 @@ def test_a_download_that_could_not_be_found_offline_causes_a_warning(hub, caplog
 
 @pytest.mark.slow
 def test_a_download_of_weights_shows_its_progress_even_after_a_text_encoder_was_built(hub, capsys):
-    world_model.build(recipes.TRAIN["tiny"].model)  # it switches off the progress bars
+    loading.build(recipes.TRAIN["tiny"].model)  # it switches off the progress bars
     snapshot.fetch(WAN.base, ["vae/config.json"])
 
     snapshot.fetch(WAN.base, ["vae/*"])

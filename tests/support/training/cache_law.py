@@ -13,8 +13,8 @@ from worldreel.train import loop
 from worldreel.train.config import SIZES, Conditions, DecoderConfig, ModelConfig, Size, TrainRecipe
 from worldreel.train.experiments.bases import patch_vae, rooms, small
 from worldreel.train.experiments.renderer import geometry_head, network
-from worldreel.train.models import origin, world_model
 from worldreel.train.run.monitoring import first_samples, log
+from worldreel.train.saved import loading, origin, saving
 from worldreel.train.step.costs import flops
 
 TINY_BASES = {"paper": "cogvideox", "wan-2.1": "wan-2.1", "wan-2.2": "wan-2.2"}
@@ -38,7 +38,7 @@ def shrink_decoder(decoder: DecoderConfig) -> DecoderConfig:
 def write_tiny_copy(trained: Path, folder: Path) -> str:
     """Saves a model that has the options of a trained one, but tiny networks with random weights."""
     model = config.load(ModelConfig, trained / "model.yaml")
-    world_model.build(model.changed(decoder=shrink_decoder(model.decoder_config))).save(folder)
+    saving.save(loading.build(model.changed(decoder=shrink_decoder(model.decoder_config))), folder)
     return str(folder)
 
 
@@ -74,7 +74,7 @@ def shrink(name: str, folder: Path) -> TrainRecipe:
 def inherit_conditions(recipe: TrainRecipe, names: list[str], base_folder: Path) -> TrainRecipe:
     """Saves a base model that has these conditions, and returns a recipe that starts from it without naming them."""
     model = origin.inherit(recipe).model
-    world_model.build(model.changed(conditions=Conditions(**{name: {} for name in names}))).save(base_folder)
+    saving.save(loading.build(model.changed(conditions=Conditions(**{name: {} for name in names}))), base_folder)
     return recipe.changed(model=model.changed(base=str(base_folder), conditions=Conditions()))
 
 

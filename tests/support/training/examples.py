@@ -9,8 +9,9 @@ from tests.support import scene
 from worldreel.train.config import ModelConfig
 from worldreel.train.data import sample, targets
 from worldreel.train.data.sample import Batch, Predicted
-from worldreel.train.models import pose, world_model
+from worldreel.train.models import pose
 from worldreel.train.models.world_model import Models
+from worldreel.train.saved import loading
 
 FRAMES, HEIGHT, WIDTH = 9, 48, 64
 """Three latent frames of 6 x 8 cells."""
@@ -25,7 +26,7 @@ def batch(*kinds: str) -> Batch:
 @cache
 def built(**config) -> Models:
     """Builds a tiny model. It is cached, so do not change its weights."""
-    return world_model.build(ModelConfig(**config))
+    return loading.build(ModelConfig(**config))
 
 
 def truth(of: Batch, dtype: torch.dtype = torch.float32) -> Predicted:

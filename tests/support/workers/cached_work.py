@@ -30,10 +30,10 @@ PURE = (
     "shared.shards.members._encode_array",
     "shared.shards.members.decode_member",
     "shared.shards.writing.to_parquet",
-    "train.models.outputs.with_scene",
+    "train.generate.outputs.with_scene",
 )
 """Functions that depend only on their arguments, by the names under which their callers look them up."""
-READERS = ("shared.shards.reading.read_table", "train.models.world_model.load")
+READERS = ("shared.shards.reading.read_table", "train.saved.loading.load")
 """Functions that also depend on the content of the file or folder that their first argument names."""
 
 

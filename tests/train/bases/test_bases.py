@@ -35,6 +35,7 @@ from worldreel.train.generate.sampling import Sampler, denoise
 from worldreel.train.inputs.camera.condition import Camera
 from worldreel.train.models import conditioning, dit, lora, world_model
 from worldreel.train.run.preflight import checks as preflight
+from worldreel.train.saved import loading, saving
 from worldreel.train.step import parallel
 
 SIZE = 32, 64
@@ -89,7 +90,7 @@ def _plain_transformer(built: world_model.Models, folder: Path) -> Any:
 
 
 def test_added_geometry_channels_keep_the_pretrained_rgb_output_and_get_gradients(folder):
-    built = world_model.build(_config(folder))
+    built = loading.build(_config(folder))
     plain = _plain_transformer(built, folder)
     noisy = _noisy(built, 2)
     image = _image(built, 2)
@@ -118,8 +119,8 @@ def test_added_geometry_channels_keep_the_pretrained_rgb_output_and_get_gradient
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_camera_conditioning_starts_as_a_no_op_is_trainable_and_survives_saving(folder, tmp_path, lora_rank):
     conditions = Conditions(camera=Camera())
-    plain = world_model.build(_config(folder))
-    steered = world_model.build(_config(folder, conditions=conditions, lora_rank=lora_rank))
+    plain = loading.build(_config(folder))
+    steered = loading.build(_config(folder, conditions=conditions, lora_rank=lora_rank))
     batch = sample.collate([targets.from_clip(scene.tiny("orbit"), 9, *SIZE)])
     noise = Noise(seed=0, positions=(0,))
     inputs = conditioning.Inputs(first=sample.normalize_rgb(batch.rgb[:, 0]), prompts=["a red ball"])
@@ -144,13 +145,13 @@ def test_camera_conditioning_starts_as_a_no_op_is_trainable_and_survives_saving(
 
     # Once they are nonzero, the saved model reacts to a camera path, and is unchanged without one.
     torch.nn.init.normal_(weight.data[:, ray_channels], std=0.1)
-    steered.save(tmp_path)
+    saving.save(steered, tmp_path)
     with torch.no_grad():
-        loaded = world_model.load(tmp_path)
+        loaded = loading.load(tmp_path)
         assert (predict(loaded, with_path) - before).abs().max() > 0.01
         assert torch.allclose(predict(loaded, with_path), predict(steered, with_path), atol=1e-4)
         assert torch.allclose(predict(loaded, inputs), before, atol=1e-4)
-        assert torch.allclose(predict(world_model.build(_config(tmp_path)), inputs), before, atol=1e-4)
+        assert torch.allclose(predict(loading.build(_config(tmp_path)), inputs), before, atol=1e-4)
 
 
 def _generate_with_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, frames: int) -> Any:
@@ -192,7 +193,7 @@ def test_each_base_model_trains_publishes_and_generates_the_same_video_in_diffus
     assert "\nlicense: other\n" in card
     assert (tmp_path / "model" / "LICENSE").read_text() == "the terms of the base"
     assert str(folder) not in (tmp_path / "model" / "transformer" / "config.json").read_text()
-    trained = world_model.load(tmp_path / "model")
+    trained = loading.load(tmp_path / "model")
     is_cogvideox = isinstance(trained.base, bases.CogVideoX)
     assert ("makers of CogVideoX" in card) == is_cogvideox
     assert is_cogvideox or trained.base.scheduler(trained.dit).config.flow_shift == 5
@@ -217,11 +218,9 @@ def test_each_base_model_trains_publishes_and_generates_the_same_video_in_diffus
 def test_camera_conditioned_model_without_a_path_generates_the_same_video_in_diffusers(
     folder, tmp_path, geometry_latent
 ):
-    steered = world_model.build(
-        _config(folder, conditions=Conditions(camera=Camera()), geometry_latent=geometry_latent)
-    )
+    steered = loading.build(_config(folder, conditions=Conditions(camera=Camera()), geometry_latent=geometry_latent))
     torch.nn.init.normal_(steered.dit.get_submodule(steered.base.input_layer).weight, std=0.1)
-    steered.save(tmp_path)
+    saving.save(steered, tmp_path)
     rgb = sample.image(scene.tiny("orbit").rgb[0], *SIZE)
 
     with torch.no_grad():
@@ -244,16 +243,16 @@ def test_camera_conditioned_model_without_a_path_generates_the_same_video_in_dif
     ],
 )
 def test_loading_rejects_an_unsupported_pipeline_or_scheduler_and_mismatched_weights(tmp_path, file, change, sentence):
-    examples.built(geometry_latent=False).save(tmp_path)
+    saving.save(examples.built(geometry_latent=False), tmp_path)
     (tmp_path / file).write_text(json.dumps(json.loads((tmp_path / file).read_text()) | change))
     with pytest.raises(InputError, match=sentence):
-        world_model.load(tmp_path)
+        loading.load(tmp_path)
 
 
 def test_model_built_on_the_meta_device_has_the_real_noise_schedule(folder):
     with torch.device("meta"):
-        empty = world_model.build(_config(folder))
-    assert torch.equal(empty.alpha_bar, world_model.build(_config(folder)).alpha_bar)
+        empty = loading.build(_config(folder))
+    assert torch.equal(empty.alpha_bar, loading.build(_config(folder)).alpha_bar)
 
 
 def test_transformer_with_an_extra_mask_channel_is_rejected():
@@ -274,8 +273,8 @@ def test_base_model_loads_offline_from_the_hub_cache(folder, tmp_path, monkeypat
     (cached / "refs" / "main").write_text(revision)
     monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
 
-    by_name = world_model.build(_config("someone/base"))
-    by_folder = world_model.build(_config(folder))
+    by_name = loading.build(_config("someone/base"))
+    by_folder = loading.build(_config(folder))
 
     image = torch.zeros(1, *SIZE, 3)
     assert torch.equal(by_name.context(["a red ball"], image), by_folder.context(["a red ball"], image))
@@ -332,9 +331,9 @@ def test_base_model_with_a_second_transformer_is_rejected(tmp_path):
     assert isinstance(bases.find(tmp_path), bases.Wan)
     (tmp_path / "model_index.json").write_text(json.dumps(index | {"transformer_2": index["transformer"]}))
     with pytest.raises(InputError, match="has a part `transformer_2`, which worldreel cannot load"):
-        world_model.build(_config(tmp_path))
+        loading.build(_config(tmp_path))
 
 
 def test_empty_base_folder_is_reported_as_lacking_a_transformer(tmp_path):
     with pytest.raises(InputError, match="no transformer in the diffusers layout"):
-        world_model.build(_config(tmp_path))
+        loading.build(_config(tmp_path))

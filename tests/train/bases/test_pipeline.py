@@ -8,7 +8,7 @@ from PIL import Image
 from tests.support.training import tiny_bases
 from worldreel.train.config import ModelConfig, TextConfig
 from worldreel.train.generate import sampling
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading, saving
 
 
 @pytest.mark.slow
@@ -24,7 +24,7 @@ def test_a_pipeline_that_diffusers_saved_in_bfloat16_loads_and_runs(base, tmp_pa
         return pipeline(image=image, prompt="a ball", generator=torch.Generator().manual_seed(0), **options).frames
 
     folder = tiny_bases.write(base, tmp_path / "base")
-    world_model.build(ModelConfig(base=str(folder), text=TextConfig(kind="t5"))).save(tmp_path / "model")
+    saving.save(loading.build(ModelConfig(base=str(folder), text=TextConfig(kind="t5"))), tmp_path / "model")
     load("model", torch_dtype=torch.bfloat16).save_pretrained(tmp_path / "saved")
 
     expected = generate(load("saved", torch_dtype=torch.float32))
@@ -41,8 +41,8 @@ class TextWasSeen(Exception):
 @pytest.mark.parametrize("base", ["cogvideox", "wan-2.2"])
 def test_the_pipeline_encodes_the_same_prompt_as_generate(base, tmp_path):
     folder = tiny_bases.write(base, tmp_path / "base")
-    models = world_model.build(ModelConfig(base=str(folder), fps=24, text=TextConfig(kind="t5", length=40)))
-    models.save(tmp_path / "model")
+    models = loading.build(ModelConfig(base=str(folder), fps=24, text=TextConfig(kind="t5", length=40)))
+    saving.save(models, tmp_path / "model")
     pipeline = diffusers.DiffusionPipeline.from_pretrained(tmp_path / "model", trust_remote_code=True)
     pipeline.text_encoder = models.text.encoder  # in the same precision
 

@@ -12,13 +12,13 @@ from worldreel.train.data import sample
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import text_encoders
 from worldreel.train.generate.sampling import Sampler, denoise
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading, saving
 
 
 def test_sampler_gives_the_same_latents_as_the_cogvideox_pipeline_of_diffusers(tmp_path):
-    built = world_model.build(ModelConfig(geometry_latent=False, seed=7))
+    built = loading.build(ModelConfig(geometry_latent=False, seed=7))
     built.vae.encoder.conv_out.conv.bias.data[16:] = -60.0  # a posterior without spread: both draw the mean
-    built.save(tmp_path)
+    saving.save(built, tmp_path)
     assert isinstance(built.text, text_encoders.T5)
     pipeline = CogVideoXImageToVideoPipeline(
         tokenizer=built.text.tokenizer,

@@ -22,7 +22,7 @@ from worldreel.train.config.model import SHIPPED, SIZES
 from worldreel.train.data import sample
 from worldreel.train.data.noise import Noise
 from worldreel.train.generate.sampling import Sampler, denoise
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel
 
 pytestmark = pytest.mark.slow
@@ -80,7 +80,7 @@ def test_untrained_widened_model_generates_the_latents_of_the_pipeline_of_diffus
     tmp_path, name, width, run_pipeline
 ):
     folder = tiny_bases.write_narrow(name, tmp_path, num_layers=1)
-    models = world_model.build(ModelConfig(base=str(folder), text=TextConfig(dtype="float32")))
+    models = loading.build(ModelConfig(base=str(folder), text=TextConfig(dtype="float32")))
     image = Image.fromarray(scene.tiny("orbit").rgb[0]).resize((width, HEIGHT))
     first_frame = sample.image(np.array(image), HEIGHT, width)
     sampler = Sampler(steps=NUM_STEPS, guidance=5.0, negative_prompt="a blue box", seed=5)
@@ -125,14 +125,14 @@ def train_compiled(dataset_folder, run_folder, base):
 
 def generate_in_tiles(run_folder, output_folder):
     """Generates a clip with VAE tiling, as on a small GPU. Without it, even the tiny VAE would need 7 GB."""
-    load = world_model.load
+    load = loading.load
 
     def load_with_tiling(folder):
         models = load(folder)
         models.vae.enable_tiling()
         return models
 
-    world_model.load = load_with_tiling
+    loading.load = load_with_tiling
     worldreel("generate", run_folder, output_folder, "--image", SHIPPED / "room.png", "--prompt", "a red ball")
 
 

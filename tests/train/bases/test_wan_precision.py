@@ -15,7 +15,7 @@ from tests.support.training import ranks, runs, tiny_bases
 from worldreel.train.bases import wan
 from worldreel.train.config import ModelConfig, Parallel, Size, TextConfig
 from worldreel.train.config.model import SHIPPED
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import activations, memory
 
@@ -88,7 +88,7 @@ def test_time_embedding_under_autocast_equals_that_of_diffusers_in_float32(name,
     """The weights are drawn anew, because those of the file would survive a cast to bfloat16."""
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     config = ModelConfig(base=str(tiny_bases.write(name, tmp_path)), text=TextConfig(dtype="float32"))
-    models = world_model.build(config)
+    models = loading.build(config)
     for weight in models.dit.condition_embedder.parameters():
         torch.nn.init.normal_(weight, std=0.1)
     plain = copy.deepcopy(models.dit.condition_embedder)
@@ -119,7 +119,7 @@ def test_memory_forecasts_count_the_float32_parts(model, monkeypatch):
     workload = activations.Workload(Size(frames=9, height=256, width=256), 1, HALF, CPU)
 
     def forecast():
-        models = world_model.build(model)
+        models = loading.build(model)
         weights = memory.frozen_bytes(recipe, models, CPU)
         return weights, memory.of_video(recipe, models, world), activations.of_transformer(models, workload).stored
 
@@ -128,6 +128,6 @@ def test_memory_forecasts_count_the_float32_parts(model, monkeypatch):
     monkeypatch.setattr(wan.Wan, "set_published_precision", lambda *_: None)
     extra_weights, extra_in_preview, extra_activations = (more - less for more, less in zip(published, forecast()))
 
-    assert extra_weights == 2 * sum(weight.numel() for weight in world_model.build(model).vae.parameters())
+    assert extra_weights == 2 * sum(weight.numel() for weight in loading.build(model).vae.parameters())
     assert extra_in_preview > extra_weights
     assert extra_activations > 0

@@ -38,6 +38,7 @@ from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
 from worldreel.train.models import world_model
 from worldreel.train.run.monitoring.log import read
+from worldreel.train.saved import loading
 from worldreel.train.step import stages
 
 STAGES = (Autoencoder(geometry_share=1), Decoder(), Joint(), SelfSupervised(), Rendering(latent_weight=1.0))
@@ -62,7 +63,7 @@ def _clip() -> AnnotatedClip:
 @cache
 def _models() -> world_model.Models:
     """Builds a model with noise on its zero-initialized layers, which would otherwise block gradients."""
-    models = world_model.build(ModelConfig(renderer=True))
+    models = loading.build(ModelConfig(renderer=True))
     with torch.no_grad():
         for weight in (*models.dit.proj_out.parameters(), *models.renderer.parameters()):
             weight += 0.02 * torch.randn(weight.shape, generator=torch.Generator().manual_seed(0))

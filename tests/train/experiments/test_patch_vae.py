@@ -9,7 +9,7 @@ from worldreel.train.data.sample import normalize_rgb
 from worldreel.train.encoding import latents
 from worldreel.train.experiments.bases.patch_vae import BatchRenorm, PatchVAE
 from worldreel.train.experiments.recipes import ROOMS_TEXT
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 
 DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 
@@ -17,7 +17,7 @@ DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
 @pytest.mark.slow
 def test_dct_initialized_vae_reconstructs_a_video_without_training(tmp_path):
     video = normalize_rgb(torch.from_numpy(rooms.clip(0).rgb))[None]
-    vae = world_model.build(DCT).vae
+    vae = loading.build(DCT).vae
     vae.save_pretrained(tmp_path)
 
     def error(model: PatchVAE) -> torch.Tensor:

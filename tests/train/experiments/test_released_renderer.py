@@ -20,9 +20,9 @@ from worldreel.shared.errors import InputError
 from worldreel.train.config import Rendering
 from worldreel.train.experiments.renderer.network import Renderer
 from worldreel.train.generate.sampling import generate
-from worldreel.train.models import upgrade, world_model
 from worldreel.train.run.checkpoint import checkpoints
 from worldreel.train.run.checkpoint.checkpoints import Checkpoints
+from worldreel.train.saved import loading, upgrade
 
 RELEASE = Path(__file__).parents[2] / "released" / "4adf171.tar.xz"
 
@@ -45,7 +45,7 @@ def model(tmp_path_factory) -> Path:
     shapes = {released_name(name): tuple(value.shape) for name, value in Renderer(32, 16, 8).state_dict().items()}
     weights = {name: torch.from_numpy(filling.value(name, shape, gain=0.5)) for name, shape in shapes.items()}
     (model / "painter").mkdir()
-    save_file(weights, model / "painter" / world_model.WEIGHTS)
+    save_file(weights, model / "painter" / loading.WEIGHTS)
     return model
 
 
@@ -53,7 +53,7 @@ def model(tmp_path_factory) -> Path:
 def test_model_from_an_earlier_release_still_generates_the_same_clip(model):
     """The numbers are those that 4adf171 generates with this model."""
     image = scene.tiny("orbit").rgb[0]
-    clip = generate(world_model.load(model), image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
+    clip = generate(loading.load(model), image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
     last = clip.rgb[-1], clip.depth.z[-1], clip.motion.dynamic[-1], clip.flow.forward[-1], clip.motion.scene_flow[-1]
     assert [np.abs(array).mean() for array in last] == pytest.approx(
         [127.32, 1.0003, 0.0019531, 0.24022, 5.3888e-05], rel=2e-3
@@ -62,19 +62,19 @@ def test_model_from_an_earlier_release_still_generates_the_same_clip(model):
 
 @pytest.mark.slow
 def test_finetuning_loads_the_renderer_weights_of_the_base_and_rejects_another_resolution(model):
-    loaded = world_model.load(model)
+    loaded = loading.load(model)
     config = loaded.config.changed(base=str(model))
     base_state = loaded.renderer.state_dict()
 
     assert all(
-        torch.equal(value, base_state[name]) for name, value in world_model.build(config).renderer.state_dict().items()
+        torch.equal(value, base_state[name]) for name, value in loading.build(config).renderer.state_dict().items()
     )
     with pytest.raises(InputError, match=r"is not a renderer for model\.detail=1"):
-        world_model.build(config.changed(detail=1))
+        loading.build(config.changed(detail=1))
 
 
 def test_checkpoint_with_old_renderer_parameter_names_is_restored(model, tmp_path):
-    released = load_file(model / "painter" / world_model.WEIGHTS)
+    released = load_file(model / "painter" / loading.WEIGHTS)
     tensors = {f"model/painter.{name}": value for name, value in released.items()}
     save_file(tensors, tmp_path / "rank-00000.safetensors", metadata={"rows": json.dumps(dict.fromkeys(tensors, 0))})
     checkpoints._write_state(tmp_path, {"ranks": 1})

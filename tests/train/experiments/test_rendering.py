@@ -26,7 +26,7 @@ from worldreel.train.experiments.recipes import ROOMS_RENDERER, TINY
 from worldreel.train.experiments.renderer import losses
 from worldreel.train.experiments.renderer.network import Renderer
 from worldreel.train.generate.sampling import Sampler, decode, denoise, generate
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading, saving
 from worldreel.train.step import parallel, stages
 
 SAMPLER = Sampler(steps=1, guidance=1.0)
@@ -80,7 +80,7 @@ def test_untrained_renderer_reproduces_the_clip_when_given_ground_truth_geometry
 
 @pytest.mark.slow
 def test_renderer_losses_decrease_when_training_on_one_clip():
-    models = world_model.build(ModelConfig(renderer=True))
+    models = loading.build(ModelConfig(renderer=True))
     batch = examples.batch("orbit")
     for frozen in models.frozen(["renderer"]):
         frozen.requires_grad_(False)
@@ -117,14 +117,14 @@ def test_recipe_with_a_2x_renderer_rejects_other_training_stages():
 def test_renderer_makes_the_input_image_the_first_frame_and_leaves_depth_unchanged(tmp_path):
     image = scene.tiny("orbit").rgb[0]
     models = examples.built(renderer=True)
-    models.save(tmp_path)
+    saving.save(models, tmp_path)
 
     def generate_clip(model, sampler):
         first = sample.image(image, 48, 64)
         return decode(model, denoise(model, first, "a room", 9, sampler), first, "a room", sampler)
 
     with torch.no_grad():
-        rendered, reloaded = (generate_clip(model, SAMPLER) for model in (models, world_model.load(tmp_path)))
+        rendered, reloaded = (generate_clip(model, SAMPLER) for model in (models, loading.load(tmp_path)))
         unrendered = generate_clip(models, replace(SAMPLER, render=False))
 
     assert np.array_equal(rendered.rgb[0], image)
@@ -140,7 +140,7 @@ def test_generation_in_bfloat16_gives_nearly_the_depth_and_flow_of_float32(rende
     config = load(ModelConfig, SHIPPED / "model" / "model.yaml")
     half = Parallel(precision="bfloat16")
     with_renderer = config.changed(base=str(SHIPPED / "model"), renderer=True, detail=2, warp=False, upscale=1)
-    models = world_model.build(with_renderer) if renderer else world_model.load(SHIPPED / "model")
+    models = loading.build(with_renderer) if renderer else loading.load(SHIPPED / "model")
     image = photo.read(str(SHIPPED / "room.png"))
     size = ROOMS_RENDERER.sizes[0].model_dump()
 

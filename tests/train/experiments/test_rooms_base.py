@@ -8,10 +8,11 @@ from worldreel.train.bases import diffusion
 from worldreel.train.config import ModelConfig
 from worldreel.train.experiments.recipes import ROOMS_TEXT
 from worldreel.train.models import dit, world_model
+from worldreel.train.saved import loading, saving
 
 
 def build(base: str) -> world_model.Models:
-    return world_model.build(ModelConfig(base=base, text=ROOMS_TEXT, geometry_rows="copy"))
+    return loading.build(ModelConfig(base=base, text=ROOMS_TEXT, geometry_rows="copy"))
 
 
 @torch.no_grad()
@@ -28,8 +29,8 @@ def predict_clean_latents(
 @pytest.mark.parametrize(("base", "sees_pure_noise"), [("rooms", True), ("rooms2", False)])
 def test_small_base_model_keeps_its_variant_and_predictions_after_saving_and_loading(base, sees_pure_noise, tmp_path):
     """The variants differ at the last timestep, where only `rooms` depends on the noise."""
-    build(base).save(tmp_path)
-    models = world_model.load(tmp_path)
+    saving.save(build(base), tmp_path)
+    models = loading.load(tmp_path)
     assert models.base is bases.of(models.dit) is bases.find(base)
     assert torch.allclose(predict_clean_latents(models, 0, 999), predict_clean_latents(build(base), 0, 999), atol=1e-5)
     assert (

@@ -23,8 +23,8 @@ from worldreel.train.config import LatentConfig, ModelConfig
 from worldreel.train.data import sample, targets
 from worldreel.train.encoding.geometry import geometry_video
 from worldreel.train.experiments import detail, inbetween, warping
+from worldreel.train.generate import outputs
 from worldreel.train.generate.sampling import generate
-from worldreel.train.models import outputs
 
 ROOM = 6
 """A ball rolls away while the camera orbits. Objects that leave the view or hide each other are followed less well."""

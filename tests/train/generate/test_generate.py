@@ -19,8 +19,9 @@ from worldreel.train.data import sample, stream
 from worldreel.train.encoding.geometry import geometry_video
 from worldreel.train.experiments import matching
 from worldreel.train.experiments.recipes import TINY
+from worldreel.train.generate import outputs
 from worldreel.train.generate.sampling import Sampler, denoise, generate
-from worldreel.train.models import outputs, world_model
+from worldreel.train.models import world_model
 
 SIZE = {"frames": 17, "height": 48, "width": 64}
 

@@ -16,6 +16,7 @@ from worldreel.train.generate import placement
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import dit, world_model
 from worldreel.train.models.dpt import TemporalDPT
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel
 from worldreel.train.step.costs.activations import Peak
 
@@ -31,7 +32,7 @@ def test_low_gpu_memory_triggers_offloading_with_the_same_result_or_else_an_erro
         text = TextConfig(kind="bytes", length=16, width=256, dtype="float32")
         with memory(free) as counted:
             before = counted.now
-            models = placement.place(world_model.build(ModelConfig(base="small", text=text)), config, [SIZE], device)
+            models = placement.place(loading.build(ModelConfig(base="small", text=text)), config, [SIZE], device)
             with parallel.precision(config, device):
                 clip = generate(models, np.full((16, 32, 3), 90, np.uint8), "a room", steps=1, **SIZE.model_dump())
             return clip.rgb, models.swaps_on, counted.peak - before

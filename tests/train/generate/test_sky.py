@@ -13,13 +13,13 @@ from worldreel.train.config import (
 )
 from worldreel.train.generate import sampling
 from worldreel.train.losses import terms
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 
 
 @pytest.fixture(scope="module")
 def fitted():
     """Overfits a model's decoder to the sky mask of one clip, and returns the model and that clip's latents."""
-    models = world_model.build(ModelConfig())
+    models = loading.build(ModelConfig())
     batch = unreliable.batch(unreliable.make().clip)
     latents = models.latents(batch)
     optimizer = torch.optim.Adam(models.dpt.parameters(), lr=5e-3)

@@ -22,7 +22,8 @@ from worldreel.pipelines import recipes
 from worldreel.train.config import ModelConfig
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import dit, world_model
+from worldreel.train.models import dit
+from worldreel.train.saved import loading
 from worldreel.train.step import stages
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "paper.md"
@@ -32,7 +33,7 @@ HEIGHT, WIDTH = 32, 48
 @pytest.fixture(scope="module")
 def models():
     """Builds a model with perturbed output layers, because zero-initialized outputs would hide errors."""
-    built = world_model.build(ModelConfig(seed=3))
+    built = loading.build(ModelConfig(seed=3))
     random = torch.Generator().manual_seed(0)
     with torch.no_grad():
         for weight in (*built.dit.proj_out.parameters(), *built.dpt.heads.parameters()):

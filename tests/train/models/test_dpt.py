@@ -7,8 +7,8 @@ from worldreel.shared.errors import InputError
 from worldreel.train.config import SIZES, DecoderConfig, Parallel
 from worldreel.train.models import dpt
 from worldreel.train.models.dpt import TemporalAttention, TemporalDPT, positions
-from worldreel.train.models.upgrade import upgrade_decoder
 from worldreel.train.run.checkpoint import checkpoints
+from worldreel.train.saved.upgrade import upgrade_decoder
 from worldreel.train.step import parallel
 
 

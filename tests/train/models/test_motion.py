@@ -17,8 +17,9 @@ from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Batch, collate
 from worldreel.train.data.targets import from_clip
 from worldreel.train.losses import subsample, supervised
-from worldreel.train.models import motion, world_model
+from worldreel.train.models import motion
 from worldreel.train.models.dpt import TemporalDPT
+from worldreel.train.saved import loading
 from worldreel.train.step import stages
 
 
@@ -118,9 +119,9 @@ def test_finetuning_adds_and_trains_a_motion_branch_without_changing_existing_de
         "train", "worlds:1", "rooms:1", tmp_path / "run", *(f"--set={option}" for option in small + finetuning_options)
     )
 
-    old, new = (load_file(tmp_path / run / "model" / "decoder" / world_model.WEIGHTS) for run in ("base", "run"))
+    old, new = (load_file(tmp_path / run / "model" / "decoder" / loading.WEIGHTS) for run in ("base", "run"))
     assert all(torch.equal(new[name], value) for name, value in old.items())
     assert {name.partition(".")[0] for name in new.keys() - old.keys()} == {"motion_branch", "motion_blend"}
     assert new["motion_branch.mask_out.bias"].any()
     assert new["motion_blend.shares.2.bias"].any()
-    assert world_model.load(tmp_path / "run" / "model").dpt.config.motion_branch == 8
+    assert loading.load(tmp_path / "run" / "model").dpt.config.motion_branch == 8

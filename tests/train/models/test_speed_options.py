@@ -21,7 +21,7 @@ from worldreel.pipelines.train.run import cache_text
 from worldreel.shared import config, shards
 from worldreel.shared.errors import InputError
 from worldreel.train.config import ModelConfig, TrainRecipe
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading, saving
 
 pytestmark = pytest.mark.slow
 
@@ -124,7 +124,7 @@ def test_speed_and_memory_options_do_not_change_the_trained_model(
 
 @pytest.mark.parametrize("is_named", [True, False])
 def test_training_rejects_a_text_embedding_cache_from_another_encoder(is_named, plain, small, tmp_path):
-    world_model.build(ModelConfig(seed=9)).save("other")
+    saving.save(loading.build(ModelConfig(seed=9)), "other")
     cache_text(str(small), "scratch", with_options("model.base=other"))
     if not is_named:  # as earlier releases wrote it
         Path("scratch/encoder.yaml").unlink()
@@ -153,6 +153,4 @@ def test_publish_restores_the_text_encoder_that_an_earlier_release_did_not_save(
 
     worldreel("publish", "run", "published")
 
-    assert (
-        world_model.load(Path("published")).text([PROMPT]).equal(world_model.load(plain / "run/model").text([PROMPT]))
-    )
+    assert loading.load(Path("published")).text([PROMPT]).equal(loading.load(plain / "run/model").text([PROMPT]))

@@ -12,8 +12,8 @@ from worldreel.shared import config, shards
 from worldreel.train.config import Conditions, ModelConfig, TrainRecipe
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.inputs.camera.condition import Camera
-from worldreel.train.models import origin
 from worldreel.train.run import finetuning
+from worldreel.train.saved import origin
 
 BASE = f"model.base={SHIPPED / 'model'}"
 

@@ -13,8 +13,8 @@ from tests.support.training.runs import assert_equal, losses, snapshot, train, w
 from worldreel.shared import config
 from worldreel.shared.files import paths
 from worldreel.train.config import ModelConfig
-from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import export, pins, record
+from worldreel.train.saved import loading, saving
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +25,7 @@ ADAPTERS = "model/adapters/pytorch_lora_weights.safetensors"
 def finished(small, tmp_path_factory):
     """A LoRA run with an EMA. Its base has been deleted, so it depends on its own copy."""
     folder = tmp_path_factory.mktemp("finished")
-    world_model.build(ModelConfig(seed=1)).save(folder / "base")
+    saving.save(loading.build(ModelConfig(seed=1)), folder / "base")
     options = {"model": {"base": str(folder / "base"), "lora_rank": 2}, "adam": {"ema_decay": 0.5}}
     train(quick(("generator", 1), ("decoder", 1), **options), small, folder / "run")
     shutil.rmtree(folder / "base")
@@ -101,7 +101,7 @@ def test_model_that_cannot_be_exported_again_stays_as_it_is(small, run, harm, re
 def test_model_in_a_bucket_is_exported_again(small, bucket):
     run = paths.of(f"{bucket}/run")
     train(quick(("generator", 1), model={"lora_rank": 2}), small, run)
-    transformer = run / "model/transformer" / world_model.WEIGHTS
+    transformer = run / "model/transformer" / loading.WEIGHTS
     before = transformer.read_bytes()
     assert model_options(run).guidance is None
 
@@ -113,7 +113,7 @@ def test_model_in_a_bucket_is_exported_again(small, bucket):
 
 def test_fine_tuned_model_keeps_options_that_were_changed_to_their_defaults_when_the_run_is_extended(small, tmp_path):
     base, run = tmp_path / "base", tmp_path / "run"
-    world_model.build(ModelConfig(warp=True, guidance=2, sampling_steps=3)).save(base)
+    saving.save(loading.build(ModelConfig(warp=True, guidance=2, sampling_steps=3)), base)
     train(quick(("generator", 1), model={"base": str(base)}), small, run)
     inherited = model_options(run)
     assert (inherited.warp, inherited.guidance, inherited.sampling_steps) == (True, 2, 3)
@@ -129,8 +129,8 @@ def test_model_is_not_exported_again_from_a_base_whose_frozen_weights_differ(sma
     run = tmp_path / "run"
     train(quick(("generator", 1), model={"lora_rank": 2}), small, run)
     before = snapshot(run)
-    build = world_model.build
-    monkeypatch.setattr(world_model, "build", lambda model, **named: build(model.changed(seed=1), **named))
+    build = loading.build
+    monkeypatch.setattr(loading, "build", lambda model, **named: build(model.changed(seed=1), **named))
 
     message = refusal("train", small, run, "--set=model.guidance=2")
 

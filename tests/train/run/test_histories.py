@@ -13,7 +13,7 @@ import threading
 from collections import Counter
 from contextlib import closing, suppress
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -36,6 +36,7 @@ from worldreel.train.run.checkpoint.record import of_model
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.start import WORKING
 from worldreel.train.run.state import RunState
+from worldreel.train.saved import loading, saving
 from worldreel.train.step import parallel
 from worldreel.train.step.optimizer import Optimizer
 
@@ -115,8 +116,8 @@ class ScriptedTrainer:
 
         if record.step < recipe.num_steps:
             return "stopped"
-        models = Mock(world_model.Models, save=self._save, new_parts=())
-        export._write(models, self.run / "model", record, target=target)
+        with patch.object(saving, "save", lambda _, folder: self._save(folder)):
+            export._write(Mock(world_model.Models, new_parts=()), self.run / "model", record, target=target)
         return "trained"
 
     def check(self, model: Model, is_last: bool) -> None:
@@ -206,7 +207,7 @@ class RealTrainer:
         monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *args, wait: save(*args, wait=True))
 
     def change_base(self, version: int) -> None:
-        world_model.build(ModelConfig(seed=version)).save(self.base)
+        saving.save(loading.build(ModelConfig(seed=version)), self.base)
 
     def recipe(self, options: histories.Options):
         return recipe_of(options, self.base).changed(mixture={"data": 1, "rooms": 1})
@@ -359,7 +360,7 @@ def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
 def scripted(tmp_path_factory):
     """Yields a function that creates a fake trainer in a folder. Its base model has a configuration but no weights."""
     base = tmp_path_factory.mktemp("base")
-    world_model.build(ModelConfig()).dit.save_config(base / "transformer")
+    loading.build(ModelConfig()).dit.save_config(base / "transformer")
     with parallel.join() as world, pytest.MonkeyPatch.context() as patch:
         # JSON is YAML, and is written many times faster
         patch.setattr(config, "save", lambda recipe: recipe.model_dump_json().encode())

@@ -19,9 +19,9 @@ from worldreel.shared.files import paths
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.encoding import latents
-from worldreel.train.models import world_model
 from worldreel.train.run import cache_folder, disk_space
 from worldreel.train.run.preflight import cache_plan, checks
+from worldreel.train.saved import loading
 from worldreel.train.step.costs import memory
 
 pytestmark = pytest.mark.slow
@@ -199,7 +199,7 @@ def test_latent_cache_reserves_disk_space_for_the_larger_checkpoints_of_a_later_
     saving = {"every": 1, "keep": 2}
     train(recipe(2, checkpoints=saving), small, tmp_path)
     longer_recipe = ranks.quick(("generator", 2), ("joint", 3), checkpoints=saving)
-    models = world_model.build(longer_recipe.model)
+    models = loading.build(longer_recipe.model)
     saved_bytes = sum(path.stat().st_size for path in tmp_path.glob("checkpoints/*/*.safetensors"))
 
     reserved_bytes = cache_folder.reserved_bytes(tmp_path / "latents", tmp_path, longer_recipe, models, previews=())
@@ -210,7 +210,7 @@ def test_latent_cache_reserves_disk_space_for_the_larger_checkpoints_of_a_later_
 @pytest.mark.parametrize(("step", "num_previews"), [(0, 3), (3, 2)])
 def test_latent_cache_leaves_the_disk_space_of_the_remaining_previews(tmp_path, step, num_previews):
     options = ranks.quick(("generator", 5), checkpoints={"every": 2})
-    models = world_model.build(options.model)
+    models = loading.build(options.model)
     previews = [Size(frames=9, height=96, width=96)] * 4
 
     without_previews, with_previews = (
@@ -243,7 +243,7 @@ def test_cache_forecast_counts_existing_latents_as_usable_space_only_inside_the_
     options = recipe(latent_cache=cache)
     data = checks.open_data(options, (str(small),), checks.open_selection(options, [str(small)]))
 
-    plan = cache_plan.plan_cache(options, run, data, world_model.build(options.model), torch.float32)
+    plan = cache_plan.plan_cache(options, run, data, loading.build(options.model), torch.float32)
 
     assert plan.room_bytes == room_bytes
 

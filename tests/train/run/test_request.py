@@ -22,10 +22,10 @@ from worldreel.train import loop
 from worldreel.train.config import Change, ModelConfig, Phase, TrainRecipe
 from worldreel.train.data import reader
 from worldreel.train.encoding import text_encoders
-from worldreel.train.models import origin, world_model
 from worldreel.train.run.callbacks import damaged_clips
 from worldreel.train.run.checkpoint import export, pins, record
 from worldreel.train.run.preflight import checks
+from worldreel.train.saved import loading, origin, saving
 from worldreel.train.step import health, parallel
 
 
@@ -125,10 +125,10 @@ def test_finished_run_without_checkpoints_is_not_retrained_and_cannot_be_extende
 @pytest.mark.slow
 def test_model_exported_from_a_checkpoint_is_refreshed_after_that_step_is_retrained(small, run):
     def export_weights(step):
-        return load_file(export.folder(run, step) / "transformer" / world_model.WEIGHTS)
+        return load_file(export.folder(run, step) / "transformer" / loading.WEIGHTS)
 
     assert_equal(export_weights(2), weights(run))
-    file = run / "model-2" / "transformer" / world_model.WEIGHTS
+    file = run / "model-2" / "transformer" / loading.WEIGHTS
     assert file.stat().st_mode & 0o777 == file.parent.stat().st_mode & 0o666  # colleagues can read it
     with pytest.raises(InputError, match="expected a checkpoint of step 4, but the saved steps are: 1, 2, 3"):
         export_weights(4)
@@ -157,7 +157,7 @@ def test_export_of_a_checkpoint_is_announced_and_offered_once_that_checkpoint_is
 @pytest.mark.slow
 def test_model_exported_from_a_checkpoint_has_the_ema_weights(small, tmp_path):
     train(quick(("generator", 2), adam={"ema_decay": 0.5}), small, tmp_path)
-    assert_equal(load_file(export.folder(tmp_path, 2) / "transformer" / world_model.WEIGHTS), weights(tmp_path))
+    assert_equal(load_file(export.folder(tmp_path, 2) / "transformer" / loading.WEIGHTS), weights(tmp_path))
 
 
 @pytest.mark.slow
@@ -217,7 +217,7 @@ def test_damaged_clip_is_reported_once_and_does_not_update_the_weights(small, tm
     monkeypatch.setattr(damaged_clips, "NUM_TOLERATED", 1)
 
     train(recipe, dataset_folder, run)
-    assert_equal(weights(run), dict(world_model.build(recipe.model).dit.state_dict()))
+    assert_equal(weights(run), dict(loading.build(recipe.model).dit.state_dict()))
 
     # A longer run samples the clip a second time.
     assert "(2 skipped)" in train(quick(("generator", 6), mixture={"a": 1}), dataset_folder, run).message
@@ -263,29 +263,29 @@ def test_resumed_run_keeps_its_original_frozen_weights_if_the_base_model_is_over
     """With LoRA, nearly all of the transformer is read from the base."""
     base = tmp_path / "base"
     run = tmp_path / "run"
-    first = world_model.build(ModelConfig(seed=1))
-    first.save(base)
+    first = loading.build(ModelConfig(seed=1))
+    saving.save(first, base)
     train(quick(("generator", 1), model={"base": str(base), "lora_rank": 2}), small, run)
 
     shutil.rmtree(run / pins.FOLDER / pins.read(run)[str(base)])
     worldreel("train", small, run, "--set", "phases.0.steps=2")  # the base is as it was, so it is copied again
 
     # Once the base has changed, the run relies on its own copy.
-    world_model.build(ModelConfig(seed=2)).save(base)
+    saving.save(loading.build(ModelConfig(seed=2)), base)
     worldreel("train", small, run, "--set", "phases.0.steps=3")
     for model in (run / "model", export.folder(run, 2)):
-        assert_equal(load_file(model / "decoder" / world_model.WEIGHTS), first.dpt.state_dict())
-        assert_equal(load_file(model / "vae" / world_model.WEIGHTS), first.vae.state_dict())
+        assert_equal(load_file(model / "decoder" / loading.WEIGHTS), first.dpt.state_dict())
+        assert_equal(load_file(model / "vae" / loading.WEIGHTS), first.vae.state_dict())
 
     # If that copy is damaged too, the run cannot resume.
-    next(run.glob(f"{pins.FOLDER}/*/vae/{world_model.WEIGHTS}")).write_bytes(b"damaged")
+    next(run.glob(f"{pins.FOLDER}/*/vae/{loading.WEIGHTS}")).write_bytes(b"damaged")
     assert "no longer holds that model" in refusal("train", small, run, "--set", "phases.0.steps=4")
 
 
 @pytest.mark.slow
 def test_advice_for_a_moved_base_continues_the_run(small, tmp_path):
     base, moved, run = tmp_path / "base", tmp_path / "moved", tmp_path / "run"
-    world_model.build(ModelConfig(seed=1)).save(base)
+    saving.save(loading.build(ModelConfig(seed=1)), base)
     train(quick(("generator", 1), model={"base": str(base), "lora_rank": 2}), small, run)
     base.rename(moved)
     longer = "train", small, run, "--set=phases.0.steps=2"
@@ -304,11 +304,11 @@ def test_advice_for_a_moved_base_continues_the_run(small, tmp_path):
 @pytest.mark.slow
 def test_final_export_does_not_use_a_base_that_was_replaced_during_training(small, tmp_path, before_step):
     base, run = tmp_path / "base", tmp_path / "run"
-    world_model.build(ModelConfig(seed=1)).save(base)
+    saving.save(loading.build(ModelConfig(seed=1)), base)
 
     def replace_base(*_):
         shutil.rmtree(run / pins.FOLDER)
-        world_model.build(ModelConfig(seed=2)).save(base)
+        saving.save(loading.build(ModelConfig(seed=2)), base)
 
     before_step[0] = replace_base
     with pytest.raises(InputError, match="no longer holds that model"):
@@ -324,11 +324,11 @@ def test_resumed_run_keeps_the_original_hub_revision_of_its_base_model(small, tm
     (cached / "refs").mkdir(parents=True)
 
     for steps in (1, 2):
-        world_model.build(ModelConfig(seed=steps)).save(cached / "snapshots" / (str(steps) * 40))
+        saving.save(loading.build(ModelConfig(seed=steps)), cached / "snapshots" / (str(steps) * 40))
         (cached / "refs" / "main").write_text(str(steps) * 40)
         train(quick(("decoder", steps), model={"base": "someone/base"}), small, run)
 
-    assert_equal(weights(run), world_model.build(ModelConfig(seed=1)).dit.state_dict())
+    assert_equal(weights(run), loading.build(ModelConfig(seed=1)).dit.state_dict())
 
 
 @pytest.mark.slow
@@ -343,9 +343,9 @@ def saved_base(tmp_path_factory):
     """Saves a model with a renderer, LoRA adapters and unusual options. Returns the model and its folder."""
     decoder = ModelConfig().decoder_config.changed(patch=1)
     options = {"decoder": decoder, "renderer": True, "text": {"kind": "bytes", "length": 24, "dtype": "float32"}}
-    base = world_model.build(ModelConfig(**options, latent={"depth_high": 0.9}, lora_rank=2, seed=5))
+    base = loading.build(ModelConfig(**options, latent={"depth_high": 0.9}, lora_rank=2, seed=5))
     folder = tmp_path_factory.mktemp("base")
-    base.save(folder)
+    saving.save(base, folder)
     return base, folder
 
 
@@ -364,9 +364,9 @@ def test_finetuning_inherits_model_options_except_lora_rank_and_seed(saved_base)
 def test_finetuning_loads_the_base_weights(saved_base):
     base, folder = saved_base
 
-    model = world_model.build(finetuning_config(folder))
+    model = loading.build(finetuning_config(folder))
 
-    assert "decoder, renderer, adapters (merged into the transformer); new: nothing" in model.describe_origin()
+    assert "decoder, renderer, adapters (merged into the transformer); new: nothing" in loading.describe_origin(model)
     for name in ("vae", "dpt", "renderer"):
         assert_equal(getattr(model, name).state_dict(), getattr(base, name).state_dict())
 
@@ -382,8 +382,8 @@ def test_finetuning_rejects_a_different_decoder_size(saved_base, tmp_path):
 
 
 def test_text_embedding_cache_uses_the_encoder_of_the_base_model_and_rejects_other_writers(small, tmp_path):
-    base = world_model.build(ModelConfig(text={"kind": "bytes", "length": 24, "dtype": "float32"}))
-    base.save(tmp_path / "base")
+    base = loading.build(ModelConfig(text={"kind": "bytes", "length": 24, "dtype": "float32"}))
+    saving.save(base, tmp_path / "base")
 
     cache_text(str(small), str(tmp_path / "text"), quick(("joint", 1), model={"base": str(tmp_path / "base")}))
     assert text_encoders.CachedText(tmp_path / "text")([""]).equal(base.text([""]))

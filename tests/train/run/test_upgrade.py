@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.training import ranks
-from worldreel.train.models.integrity import TRAINING
 from worldreel.train.run import upgrade
 from worldreel.train.run.checkpoint import record
 from worldreel.train.run.request import Command
+from worldreel.train.saved.integrity import TRAINING
 
 TIME_EMBEDDING = "dit.condition_embedder.time_proj.weight"
 

@@ -12,10 +12,10 @@ import torch.distributed as dist
 
 from tests.support.training import corpus, examples, ranks, runs, two_machines
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Phase
-from worldreel.train.models import world_model
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import checks, layout, remedies
 from worldreel.train.run.preflight.needs import Needs
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import memory, traffic
 
@@ -133,7 +133,7 @@ def test_lora_muon_the_decoder_and_the_vae_train_as_on_one_rank(folder, tmp_path
 @pytest.mark.parametrize("name", RECIPES)
 def test_the_forecast_agrees_with_the_bytes_that_cross_between_the_machines(folder, name):
     recipe = with_parallel(RECIPES[name], mode="fsdp" if name == "flat" else "hybrid")
-    models = world_model.build(recipe.model)
+    models = loading.build(recipe.model)
 
     forecast = [traffic.of_step(recipe, phase, models, WORLD) for phase in recipe.schedule for _ in phase.steps]
 
@@ -143,7 +143,7 @@ def test_the_forecast_agrees_with_the_bytes_that_cross_between_the_machines(fold
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "bytes_per_weight"), [("hybrid", 4), ("bfloat16", 2)])
 def test_a_step_of_two_micro_batches_sends_each_gradient_once(folder, name, bytes_per_weight):
-    num_weights = sum(weight.numel() for weight in world_model.build(BASE.model).dit.parameters())
+    num_weights = sum(weight.numel() for weight in loading.build(BASE.model).dit.parameters())
 
     assert received_bytes(folder, name)[0] == pytest.approx(bytes_per_weight * num_weights, rel=0.01)
 

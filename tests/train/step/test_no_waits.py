@@ -15,7 +15,7 @@ from torch._subclasses.fake_tensor import FakeTensorMode, unset_fake_temporarily
 from tests.support.training import examples
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, SelfSupervised
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 from worldreel.train.step import stages
 
 DEVICE = torch.device("meta")
@@ -94,7 +94,7 @@ def move_to_fake_device(module):
 def test_forward_and_backward_pass_need_no_host_device_synchronization(stage, mode):
     """They run on fake tensors, on which reading a value or making a blocking copy fails."""
     with unset_fake_temporarily():
-        built = world_model.build(ModelConfig())
+        built = loading.build(ModelConfig())
         batch = examples.batch("orbit", "lateral")
         text = built.text([""] * 2)
     for module in stages.trainable(stage, built).values():

@@ -21,11 +21,11 @@ from worldreel.train import loop
 from worldreel.train.bases import sequence
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import record
 from worldreel.train.run.checkpoint.checkpoints import list_committed
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import checks
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel, stages
 
 pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings on two ranks
@@ -119,7 +119,7 @@ def test_scaled_down_paper_recipe_validates_previews_resumes_and_caches_latents_
 @pytest.mark.slow
 def test_each_training_stage_updates_exactly_the_networks_that_it_trains(two_ranks):
     """The three stages train the transformer, the decoder, and then both."""
-    built = world_model.build(launched.FULL.model)
+    built = loading.build(launched.FULL.model)
     before = {
         f"model/{name}": parameter.detach()
         for network in ("dit", "dpt")
@@ -301,7 +301,7 @@ def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path):
 
 
 def test_model_reports_the_gpu_as_its_device_while_weights_are_offloaded_to_the_cpu():
-    built = world_model.build(ModelConfig())
+    built = loading.build(ModelConfig())
     with parallel.join() as world:
         parallel.prepare_for_training(built.dit, SHARDED.changed(offload=True), world)
         weight = next(built.dit.parameters())
@@ -351,7 +351,7 @@ def test_tokens_are_padded_only_where_ranks_do_not_divide_them(tokens, padded):
 
 def test_sequence_parallelism_rejects_heads_that_do_not_divide_among_ranks():
     with pytest.raises(InputError, match="the transformer's 2 heads do not divide among so many ranks"):
-        sequence.divide_tokens(world_model.build(ModelConfig()).dit, None, 3)
+        sequence.divide_tokens(loading.build(ModelConfig()).dit, None, 3)
 
 
 @pytest.mark.slow
@@ -376,7 +376,7 @@ def batch(root):
 
 
 def gradient(batch, checkpointing):
-    built = world_model.build(ModelConfig())
+    built = loading.build(ModelConfig())
     with parallel.join() as world:
         for module in (built.dit, built.dpt):
             parallel.prepare_for_training(module, Parallel(activation_checkpointing=checkpointing), world)
@@ -409,7 +409,7 @@ def test_selective_checkpointing_does_not_recompute_attention(batch, monkeypatch
             return function(*args, **(kwargs or {}))
 
     def count_attention_calls(checkpointing):
-        built = world_model.build(ModelConfig())
+        built = loading.build(ModelConfig())
         parallel.checkpoint_activations(built.dit, checkpointing)
         Counting.calls = 0
         with Counting():
@@ -420,7 +420,7 @@ def test_selective_checkpointing_does_not_recompute_attention(batch, monkeypatch
     full = count_attention_calls("full")
     selective = count_attention_calls("selective")
 
-    layers = world_model.build(ModelConfig()).dit.config.num_layers
+    layers = loading.build(ModelConfig()).dit.config.num_layers
     assert full == plain + layers
     assert selective == plain
 
@@ -457,7 +457,7 @@ def test_sequence_parallelism_cannot_be_combined_with_compilation():
 
 
 def test_blocks_finds_all_transformer_blocks_of_the_dit_and_the_decoder():
-    built = world_model.build(ModelConfig())
+    built = loading.build(ModelConfig())
     assert set(built.dit.transformer_blocks) <= set(parallel.blocks(built.dit))
     assert set(built.dpt.backbone.blocks) <= set(parallel.blocks(built.dpt))
 

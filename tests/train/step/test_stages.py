@@ -26,8 +26,8 @@ from worldreel.train.config import (
 )
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import world_model
 from worldreel.train.models.world_model import Models
+from worldreel.train.saved import loading, saving
 from worldreel.train.step import stages
 
 ALL = (Autoencoder(), Generator(), Decoder(), Joint(), SelfSupervised(), Rendering(), Rendering(latent_weight=1.0))
@@ -43,7 +43,7 @@ def _batch(*kinds: str) -> sample.Batch:
 @cache
 def _models() -> Models:
     """Builds a tiny model and perturbs its zero-initialized weights, which would otherwise block gradients."""
-    built = world_model.build(ModelConfig(seed=3, renderer=True))
+    built = loading.build(ModelConfig(seed=3, renderer=True))
     with torch.no_grad():
         for weight in (*built.dit.proj_out.parameters(), *built.renderer.parameters()):
             weight += 0.02 * torch.randn(weight.shape, generator=torch.Generator().manual_seed(0))
@@ -212,9 +212,9 @@ def test_stages_declare_the_labels_that_they_read():
 @pytest.mark.slow
 @pytest.mark.parametrize("lora_rank", [0, 2])
 def test_saved_and_reloaded_model_has_the_same_config_and_loss(tmp_path, lora_rank):
-    models = world_model.build(ModelConfig(lora_rank=lora_rank))
-    models.save(tmp_path)
-    loaded = world_model.load(tmp_path)
+    models = loading.build(ModelConfig(lora_rank=lora_rank))
+    saving.save(models, tmp_path)
+    loaded = loading.load(tmp_path)
 
     batch = _batch("many_moving", "orbit")
     assert loaded.config == models.config
@@ -226,7 +226,7 @@ def test_diffusers_loads_the_vae_and_the_scheduler_of_a_saved_model(tmp_path):
     from diffusers.models.autoencoders.autoencoder_kl_cogvideox import AutoencoderKLCogVideoX
     from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMScheduler
 
-    examples.built().save(tmp_path)
+    saving.save(examples.built(), tmp_path)
 
     vae = AutoencoderKLCogVideoX.from_pretrained(tmp_path, subfolder="vae", low_cpu_mem_usage=False)
     scheduler = CogVideoXDDIMScheduler.from_pretrained(tmp_path, subfolder="scheduler")
@@ -237,13 +237,13 @@ def test_diffusers_loads_the_vae_and_the_scheduler_of_a_saved_model(tmp_path):
 
 def test_loading_rejects_a_folder_without_model_options_or_transformer(tmp_path):
     with pytest.raises(InputError, match=r"model\.yaml: is missing"):
-        world_model.load(tmp_path)
-    examples.built().save(tmp_path)
+        loading.load(tmp_path)
+    saving.save(examples.built(), tmp_path)
     shutil.rmtree(tmp_path / "transformer")
     with pytest.raises(InputError, match=r"transformer/\*\.safetensors: is missing"):
-        world_model.load(tmp_path)
+        loading.load(tmp_path)
 
 
 def test_building_rejects_an_empty_base_folder(tmp_path):
     with pytest.raises(InputError, match="no transformer in the diffusers layout"):
-        world_model.build(ModelConfig(base=str(tmp_path)))
+        loading.build(ModelConfig(base=str(tmp_path)))

@@ -14,7 +14,8 @@ from torch.nn import functional as F
 from ....shared.clip import KEY_STRIDE
 from ....shared.geometry import warp
 from ...data.sample import Predicted
-from ...models import outputs, pose
+from ...generate import outputs
+from ...models import pose
 from ..holes import dilate
 from .unet import Bottleneck, UNet, zero_init
 

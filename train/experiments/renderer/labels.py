@@ -10,7 +10,8 @@ from torch import Tensor
 
 from ....shared import camera
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
-from ...models import outputs, pose
+from ...generate import outputs
+from ...models import pose
 from .geometry_head import Geometry
 from .network import Rendered
 

@@ -13,9 +13,10 @@ from ....shared.clip import KEY_STRIDE
 from ....shared.geometry import warp
 from ...config import Rendering
 from ...data.sample import Batch, Predicted, normalize_rgb
+from ...generate import outputs
 from ...losses import supervised
 from ...losses.reduce import masked_mean, weighted_mean
-from ...models import outputs, pose
+from ...models import pose
 from ..splatting import NEAR_PLANE
 from .geometry_head import Geometry
 from .network import Renderer

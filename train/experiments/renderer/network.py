@@ -14,7 +14,8 @@ from torch.nn import functional as F
 from ....shared import camera
 from ....shared.geometry import warp
 from ...data.sample import Predicted
-from ...models import outputs, pose
+from ...generate import outputs
+from ...models import pose
 from .. import splatting
 from ..holes import dilate
 from .geometry_head import Geometry, GeometryHead

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass, field
 
-from ...models import camera_range
 from ...models.world_model import Models
+from ...saved import camera_range
 from ...step import stages
 from . import Callback, MicroBatch, Optimizer, ScheduledPhase, Step
 

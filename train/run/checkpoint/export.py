@@ -27,8 +27,8 @@ from ....shared.output import Output, RecordEntry, aside, checksums, kinds
 from ...bases import snapshot
 from ...config.upgrade import load_model_config
 from ...encoding.text_encoders import CachedText
-from ...models import integrity, world_model
 from ...models.world_model import Models
+from ...saved import integrity, loading, saving
 from ...step import parallel, stages
 from ...step.parallel import World
 from .. import upgrade
@@ -162,7 +162,7 @@ def _build_from_verified_base(run_folder: AnyPath, training: TrainingHistory) ->
 def build(run_folder: AnyPath, training: TrainingHistory) -> Models:
     """Builds the model with which the run started, from the base that it pinned."""
     config = pins.locate(training.recipe, run_folder, training.pins).model.changed(fps=training.fps)
-    models = world_model.build(config)
+    models = loading.build(config)
     return replace(models, config=training.recipe.model.changed(fps=training.fps))
 
 
@@ -300,7 +300,7 @@ def _write(
 def _save_with_metadata(models: Models, path: Path, training: TrainingHistory, checkpoint: str = "") -> bytes:
     """Empties a folder, saves the model and its training.json there, and returns the bytes of that JSON file."""
     shutil.rmtree(path, ignore_errors=True)
-    models.save(path)
+    saving.save(models, path)
 
     metadata: dict[str, Any] = {"averaged": training.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
     metadata["new_parts"] = models.new_parts  # `train.generate.trained` reads it

@@ -23,7 +23,7 @@ from ... import bases
 from ...bases import snapshot
 from ...config import ModelConfig
 from ...config.model import SHIPPED
-from ...models import origin
+from ...saved import origin
 from . import pins, record, trained_on
 from .record import Ancestry, EarlierRun, LicensedClips, TrainingHistory
 

@@ -22,7 +22,7 @@ from ...bases import snapshot
 from ...bases.base import network_config
 from ...config import ModelConfig, TrainRecipe
 from ...encoding import text_encoders
-from ...models import integrity, origin, text_cache, world_model
+from ...saved import integrity, loading, origin, text_cache
 
 log = logging.getLogger(__name__)
 
@@ -130,7 +130,7 @@ def _check_text_cache(model: ModelConfig, pinned_model: ModelConfig) -> None:
     The encoder is loaded on the CPU for this. A pretrained base without a text encoder only causes a warning.
     """
     folder = Path(model.text.folder)
-    encoder = world_model.encoder_behind_cache(pinned_model)
+    encoder = loading.encoder_behind_cache(pinned_model)
     if encoder is None and bases.is_published(model.base):
         log.warning(
             f"{model.base} has no text encoder, so the trained model will take only the prompts that are "

@@ -13,8 +13,8 @@ from ...bases import snapshot
 from ...config import Phase, Size, TrainRecipe
 from ...config.upgrade import load_train_recipe
 from ...generate import trained
-from ...models.camera_range import CameraRange
-from ...models.integrity import TRAINING
+from ...saved.camera_range import CameraRange
+from ...saved.integrity import TRAINING
 from ...step.health import Health
 from .. import upgrade
 from . import history

@@ -18,7 +18,8 @@ from ....shared.process.terminal import number
 from ...config import Size, TrainRecipe
 from ...data import latent_cache, supervision, worker_count
 from ...data.clips import Selection
-from ...models import integrity, world_model
+from ...models.world_model import Models
+from ...saved import integrity, loading
 from ...step import parallel
 from ...step.costs import memory, traffic
 from ...step.parallel import World
@@ -99,7 +100,7 @@ def report(
     preview_sizes = _list_preview_sizes(recipe, data)
     checks.check_sizes(recipe)
     with torch.device("meta"):
-        models = world_model.build(recipe.model)
+        models = loading.build(recipe.model)
     if history is None or history.step == 0:
         effects.check(recipe, requested, data, models, has_shards=has_shards)
 
@@ -180,7 +181,7 @@ def _list_preview_sizes(recipe: TrainRecipe, data: Data) -> list[Size]:
     return [memory.largest_size(recipe.changed(sizes=data.sizes).clip_sizes)] if has_previews(recipe) else []
 
 
-def _uses_gpus(recipe: TrainRecipe, models: world_model.Models, typed: Command | None) -> bool:
+def _uses_gpus(recipe: TrainRecipe, models: Models, typed: Command | None) -> bool:
     """Guesses whether the run will use GPUs. A large run counts, since people plan those on machines without one."""
     is_on_cluster = typed is not None and any(word.startswith("--address") for word in typed.launch)
     is_large = sum(parameter.numel() for parameter in models.dit.parameters()) > MAX_CPU_PARAMETERS
@@ -261,7 +262,7 @@ def _describe_time(forecaster: duration.Forecaster, world: World) -> Iterator[tu
 
 
 def _describe_network(
-    recipe: TrainRecipe, models: world_model.Models, world: World, durations: list[duration.Duration]
+    recipe: TrainRecipe, models: Models, world: World, durations: list[duration.Duration]
 ) -> Iterator[tuple[str, str]]:
     """Yields the (title, text) rows on the network that a run needs. `durations` are those of its phases."""
     gigabits = [8e-9 * traffic.of_step(recipe, phase, models, world) * len(phase.steps) for phase in recipe.schedule]
@@ -282,7 +283,7 @@ def _describe_network(
         yield "", "To halve the exchange, set parallel.gradient_precision=bfloat16."
 
 
-def _larger_batch_helps(recipe: TrainRecipe, models: world_model.Models, world: World) -> bool:
+def _larger_batch_helps(recipe: TrainRecipe, models: Models, world: World) -> bool:
     """Checks whether more micro-batches in a step would fit into memory, and add nothing to the step's exchange."""
     if any(phase.batch for phase in recipe.phases):  # the option `batch` does not reach such a phase
         return False

@@ -12,8 +12,8 @@ import torch
 from ...config import Phase, Size, TrainRecipe
 from ...data import worker_count
 from ...data.worker_count import Machine
-from ...models import world_model
 from ...models.world_model import Models
+from ...saved import loading
 from ...step.costs import activations, host, memory
 from ...step.parallel import World
 from ..callbacks import validation
@@ -139,4 +139,4 @@ def build_shapes(models: Models, **options: object) -> Models:
     """Builds the networks again without weights, with these changes to the model's options."""
     with torch.device("meta"):
         config = (models.built_from or models.config).changed(**options)
-        return world_model.build(config)
+        return loading.build(config)

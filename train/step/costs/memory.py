@@ -11,8 +11,8 @@ from torch import Tensor, nn
 
 from ...config import Autoencoder, Decoder, Joint, Phase, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
 from ...encoding import text_encoders
-from ...models import world_model
 from ...models.world_model import Models
+from ...saved import loading
 from .. import muon, parallel, stages
 from ..networks import find_frozen_weights
 from ..parallel import World
@@ -231,7 +231,7 @@ def exported_networks(models: Models) -> list[nn.Module]:
     if not isinstance(models.text, text_encoders.CachedText):
         return models.modules
     with torch.device("meta"):
-        text = world_model.encoder_behind_cache(models.built_from or models.config)
+        text = loading.encoder_behind_cache(models.built_from or models.config)
     return models.modules if text is None else [*models.modules, text.encoder]
 
 

@@ -14,9 +14,9 @@ from tests.support.training.ranks import quick
 from tests.support.training.runs import assert_equal, only_steps, saved_steps, snapshot, train, weights
 from worldreel.shared.errors import InputError
 from worldreel.train.config import ModelConfig, TextConfig
-from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import export, frozen, pins
 from worldreel.train.run.checkpoint.record import TrainingHistory
+from worldreel.train.saved import loading, saving
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +41,7 @@ def saving_all_weights():
 
 
 def save_base(folder, seed):
-    world_model.build(ModelConfig(seed=seed)).save(folder)
+    saving.save(loading.build(ModelConfig(seed=seed)), folder)
     return folder
 
 
@@ -50,7 +50,7 @@ def test_lora_checkpoint_and_ema_hold_exactly_the_trained_weights(small, tmp_pat
     with only_steps():
         train(recipe, small, tmp_path)
 
-    models = world_model.build(recipe.model)
+    models = loading.build(recipe.model)
     trained = {f"dit.{name}" for name, _ in models.dit.named_parameters() if re.search(TRAINED_BY_LORA, name)}
     trained |= {f"dpt.heads.{name}" for name, _ in models.dpt.heads.named_parameters()}
     names = saved_tensors(tmp_path).keys()
@@ -63,7 +63,7 @@ def test_learned_positions_of_cogvideox_count_as_frozen_weights(tmp_path):
     model = ModelConfig(base=str(base), text=TextConfig(dtype="float32"), lora_rank=2)
     for rank, is_frozen in (2, True), (0, False):
         recipe = quick(("generator", 1), model=model.changed(lora_rank=rank))
-        names = frozen.identify(world_model.build(recipe.model), TrainingHistory(recipe=recipe), None)
+        names = frozen.identify(loading.build(recipe.model), TrainingHistory(recipe=recipe), None)
         assert ("dit.patch_embed.pos_embedding" in names) == is_frozen
 
 
@@ -82,7 +82,7 @@ def test_resumed_lora_run_ends_with_the_weights_of_a_run_that_saves_everything(s
     train(lora_recipe(("generator", 3), ema_decay=ema_decay), small, run)
 
     assert_equal(weights(run), weights(reference))
-    assert_equal(load_file(export.folder(run, 3) / "transformer" / world_model.WEIGHTS), weights(reference))
+    assert_equal(load_file(export.folder(run, 3) / "transformer" / loading.WEIGHTS), weights(reference))
 
 
 def test_weights_survive_when_a_run_unfreezes_and_then_freezes_them(small, tmp_path):
@@ -94,7 +94,7 @@ def test_weights_survive_when_a_run_unfreezes_and_then_freezes_them(small, tmp_p
             phases = [joint_phase(steps, freeze_backbone=freeze_backbone)]
             with only_steps():
                 train(lora_recipe(("joint", 1)).changed(phases=phases), small, folder)
-        return load_file(export.folder(folder, 3) / "decoder" / world_model.WEIGHTS)
+        return load_file(export.folder(folder, 3) / "decoder" / loading.WEIGHTS)
 
     with saving_all_weights():
         expected = train_step_by_step(reference)
@@ -106,13 +106,13 @@ def test_earlier_run_keeps_its_own_frozen_weights_if_its_unpinned_base_has_chang
     base, run = save_base(tmp_path / "base", seed=1), tmp_path / "run"
     with saving_all_weights(), patch.object(pins, "pin_versions", lambda *_: {}), only_steps():
         train(lora_recipe(("generator", 1), base=base), small, run)
-    original = load_file(base / "transformer" / world_model.WEIGHTS)["transformer_blocks.0.ff.net.2.weight"].clone()
+    original = load_file(base / "transformer" / loading.WEIGHTS)["transformer_blocks.0.ff.net.2.weight"].clone()
 
     save_base(base, seed=2)
     with only_steps():
         train(lora_recipe(("generator", 2), base=base), small, run)
 
-    exported = load_file(export.folder(run, 2) / "transformer" / world_model.WEIGHTS)
+    exported = load_file(export.folder(run, 2) / "transformer" / loading.WEIGHTS)
     assert torch.equal(exported["transformer_blocks.0.ff.net.2.weight"], original)
 
 
@@ -126,7 +126,7 @@ def assert_refused(message, small, run, base):
 
     assert snapshot(run) == before
     assert "is finished" in train(lora_recipe(("generator", 1), base=base), small, run).message
-    world_model.load(export.folder(run))
+    loading.load(export.folder(run))
 
 
 def test_run_is_refused_while_its_base_in_the_hub_cache_has_changed_or_is_gone(small, tmp_path, monkeypatch):
@@ -158,7 +158,7 @@ def test_run_is_refused_if_both_its_local_base_and_its_copy_are_gone(small, tmp_
 
 def test_random_base_may_be_rounded_differently_but_not_drawn_differently(tmp_path):
     history = TrainingHistory(recipe=lora_recipe(("generator", 1)))
-    models = world_model.build(history.recipe.model)
+    models = loading.build(history.recipe.model)
     history.frozen_weights = frozen.identify(models, history, None)
 
     for weight in models.dit.parameters():
@@ -166,4 +166,4 @@ def test_random_base_may_be_rounded_differently_but_not_drawn_differently(tmp_pa
     frozen.check_base(models, history, tmp_path)
 
     with pytest.raises(InputError, match="install the versions of worldreel and torch that started the run"):
-        frozen.check_base(world_model.build(history.recipe.model.changed(seed=1)), history, tmp_path)
+        frozen.check_base(loading.build(history.recipe.model.changed(seed=1)), history, tmp_path)

@@ -13,8 +13,8 @@ from tests.support.training.runs import train
 from worldreel.curate.config import Licences, Splits
 from worldreel.pipelines.export.publish.model import publish
 from worldreel.train.config import ModelConfig
-from worldreel.train.models import world_model
 from worldreel.train.run.checkpoint import lineage, trained_on
+from worldreel.train.saved import loading, saving
 
 pytestmark = pytest.mark.slow
 
@@ -144,7 +144,7 @@ def test_licence_correction_reaches_a_finetuned_model_whose_base_run_was_deleted
 
 
 def test_model_card_warns_if_the_training_data_of_the_base_is_unknown(tmp_path):
-    world_model.build(ModelConfig()).save(tmp_path / "base")
+    saving.save(loading.build(ModelConfig()), tmp_path / "base")
     assert "may be non-commercial" in model_card(trained(tmp_path, "MIT", tmp_path / "base"))
 
 
@@ -152,4 +152,4 @@ def test_lora_readme_gives_the_checksum_but_not_the_path_of_the_base_weights(tmp
     first = trained(tmp_path / "first", "MIT", lora_rank=2)
     note = (trained(tmp_path / "second", "MIT", first, lora_rank=2) / "adapters" / "README.md").read_text()
     assert str(first) not in note
-    assert hashlib.sha256((first / "transformer" / world_model.WEIGHTS).read_bytes()).hexdigest() in note
+    assert hashlib.sha256((first / "transformer" / loading.WEIGHTS).read_bytes()).hexdigest() in note

@@ -11,8 +11,8 @@ from tests.support.processes import forked
 from tests.support.training import ranks
 from worldreel.shared.errors import InputError
 from worldreel.shared.files import paths
-from worldreel.train.models import world_model
 from worldreel.train.run.preflight import checks
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel
 
 RUN = "s3://bucket/run"
@@ -24,7 +24,7 @@ def checkpoint_bytes(models):
 
 
 def check_with_room_for(num_checkpoints, monkeypatch):
-    models = world_model.build(ranks.BASE.model)
+    models = loading.build(ranks.BASE.model)
     usage = SimpleNamespace(free=num_checkpoints * checkpoint_bytes(models))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     checks.check_disk(ranks.BASE, models, paths.of(RUN))
@@ -43,7 +43,7 @@ def check_share(rank, folder, disk, share):
     """Runs as one of two ranks. Asserts that the disk of rank 1 needs room for this share of a checkpoint."""
     os.environ["XDG_CACHE_HOME"] = str(folder / disk)
     dist.init_process_group("gloo", init_method=(folder / "ranks").as_uri(), rank=rank, world_size=2)
-    models = world_model.build(ranks.BASE.model)
+    models = loading.build(ranks.BASE.model)
     with parallel.join() as world:
         needed_gib, _ = checks.disk_gib(ranks.BASE, models, paths.of(RUN), world)
     assert rank == 0 or needed_gib * 2**30 == share * checkpoint_bytes(models)

@@ -9,9 +9,9 @@ from tests.support.training import runs
 from tests.support.training.ranks import quick
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import read_index
-from worldreel.train.models import world_model
 from worldreel.train.run import disk_space
 from worldreel.train.run.preflight import checks, trials
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import memory
 
@@ -33,7 +33,7 @@ def run(finished, tmp_path):
 
 @pytest.fixture(scope="module")
 def models():
-    return world_model.build(FIRST.model)
+    return loading.build(FIRST.model)
 
 
 @pytest.mark.slow

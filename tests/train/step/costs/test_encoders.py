@@ -12,7 +12,8 @@ from worldreel.train.config.model import SHIPPED
 from worldreel.train.data import sample, targets
 from worldreel.train.data.latent_cache import LatentCache, LatentWriter
 from worldreel.train.data.noise import Noise
-from worldreel.train.models import conditioning, world_model
+from worldreel.train.models import conditioning
+from worldreel.train.saved import loading
 from worldreel.train.step.costs import encoders
 
 pytestmark = pytest.mark.slow
@@ -23,9 +24,9 @@ SIZE = Size(frames=9, height=128, width=128)
 @pytest.fixture(scope="module", params=[*tiny_bases.PARTS, "included"])
 def models(request, tmp_path_factory):
     if request.param == "included":
-        return world_model.load(SHIPPED / "model")
+        return loading.load(SHIPPED / "model")
     base = tiny_bases.write(request.param, tmp_path_factory.mktemp("base"))
-    return world_model.build(ModelConfig(base=str(base), text=TextConfig(length=8, dtype="float32")))
+    return loading.build(ModelConfig(base=str(base), text=TextConfig(length=8, dtype="float32")))
 
 
 @pytest.fixture

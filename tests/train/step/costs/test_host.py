@@ -5,7 +5,7 @@ import torch
 
 from tests.support.training import ranks
 from worldreel.train.config import Parallel
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 from worldreel.train.step.costs import host
 from worldreel.train.step.parallel import World
 
@@ -24,7 +24,7 @@ def test_only_the_machines_of_the_first_replica_copy_a_checkpoint(config, first_
     """The expected values are multiples of the weights. A checkpoint has 3, and the offloaded state has 4."""
     recipe = ranks.generator(1, parallel=config)
     with torch.device("meta"):
-        models = world_model.build(recipe.model)
+        models = loading.build(recipe.model)
     weight_bytes = sum(weight.nbytes for weight in models.dit.parameters())
 
     for rank, multiple in (0, first_machine), (3, first_machine), (4, second_machine):

@@ -6,7 +6,7 @@ import torch
 from tests.benchmarks import bench_memory_forecast
 from tests.support.training import ranks
 from worldreel.train.config import ModelConfig, Parallel, Size
-from worldreel.train.models import world_model
+from worldreel.train.saved import loading
 from worldreel.train.step.costs import activations, memory
 from worldreel.train.step.parallel import World
 
@@ -25,7 +25,7 @@ def test_memory_forecast_of_a_training_step_is_within_10_percent_of_real_allocat
 
 @pytest.mark.slow
 def test_gradient_accumulation_adds_one_gradient_shard_to_the_memory_forecast():
-    models = world_model.build(ranks.BASE.model)
+    models = loading.build(ranks.BASE.model)
     world = World(rank=0, size=2, device=CPU, group=None)
     sizes = (Size(frames=9, height=64, width=96),)
 
@@ -37,7 +37,7 @@ def test_gradient_accumulation_adds_one_gradient_shard_to_the_memory_forecast():
 
 
 def test_memory_forecast_with_activation_checkpointing_includes_the_recomputed_block():
-    models = world_model.build(ranks.BASE.model)
+    models = loading.build(ranks.BASE.model)
     size = Size(frames=9, height=128, width=192)
 
     stored, recomputed = (

@@ -10,8 +10,9 @@ from torch.utils._pytree import tree_leaves
 from tests.support.training import corpus, shortcuts, tiny_bases
 from worldreel.pipelines import recipes
 from worldreel.train.generate import placement
-from worldreel.train.models import dpt, world_model
+from worldreel.train.models import dpt
 from worldreel.train.run.preflight import dry_run
+from worldreel.train.saved import loading
 from worldreel.train.step import parallel
 from worldreel.train.step.costs import activations, memory
 
@@ -57,7 +58,7 @@ def published(tmp_path_factory):
 
 def build_empty(recipe):
     with torch.device("meta"):
-        return world_model.build(recipe.model)
+        return loading.build(recipe.model)
 
 
 def remember(measure):

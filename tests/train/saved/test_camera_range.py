@@ -10,8 +10,8 @@ from tests.support.training import examples, ranks
 from tests.support.training.runs import train
 from worldreel.train.config import Conditions
 from worldreel.train.config.model import SHIPPED
-from worldreel.train.models import camera_range
-from worldreel.train.models.camera_range import CameraRange, Extent
+from worldreel.train.saved import camera_range, saving
+from worldreel.train.saved.camera_range import CameraRange, Extent
 
 
 def test_camera_range_ignores_one_outlier_and_includes_the_base_models_range():
@@ -42,7 +42,7 @@ def test_camera_range_is_unknown_after_finetuning_a_camera_model_that_recorded_n
     small, tmp_path, base_follows_cameras
 ):
     """The range says how far the training cameras moved, and must also cover what the base model has learned."""
-    examples.built(conditions=Conditions(camera={} if base_follows_cameras else None)).save(tmp_path / "base")
+    saving.save(examples.built(conditions=Conditions(camera={} if base_follows_cameras else None)), tmp_path / "base")
     recipe = ranks.quick(("generator", 1), model={"base": str(tmp_path / "base"), "conditions": {"camera": {}}})
 
     train(recipe, small, tmp_path / "run")

@@ -18,7 +18,8 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow
 from ...shared.geometry import align, warp
 from ..data.sample import Predicted
 from ..encoding.geometry import SKY_DISTANCE
-from . import pose, tracking
+from ..models import pose
+from . import tracking
 from .video_depth import VideoDepth
 
 SOURCE = "worldreel"

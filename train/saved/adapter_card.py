@@ -6,9 +6,10 @@ from ...shared import files
 from .. import bases
 from ..bases import snapshot
 from ..config import ModelConfig
-from .dit import Transformer
-from .lora import WIDENED
+from ..models.dit import Transformer
 
+WIDENED = "widened.safetensors"
+"""The file beside the adapters that holds the transformer's first and last layers."""
 _CARD = """\
 # LoRA adapters
 
@@ -45,7 +46,7 @@ _BUILD_RANDOM_BASE = """\
 from pathlib import Path
 from worldreel.shared.config import load
 from worldreel.train.config import ModelConfig
-from worldreel.train.models.world_model import build
+from worldreel.train.saved.loading import build
 
 transformer = build(load(ModelConfig, Path("model.yaml"), ["lora_rank=0"])).dit"""
 

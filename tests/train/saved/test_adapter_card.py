@@ -10,7 +10,8 @@ from PIL import Image
 
 from tests.support.training import tiny_bases
 from worldreel.train.config import Conditions, ModelConfig, TextConfig
-from worldreel.train.models import adapter_card, lora, world_model
+from worldreel.train.models import lora
+from worldreel.train.saved import adapter_card, loading, saving
 
 
 def generate(pipeline):
@@ -34,10 +35,10 @@ def test_lora_readme_code_reproduces_the_merged_model(tmp_path, monkeypatch, bas
     config = ModelConfig(lora_rank=2, conditions=Conditions(camera=camera))
     if base != "tiny":
         config = config.changed(base=str(tiny_bases.write(base, tmp_path / "base")), text=TextConfig(dtype="float32"))
-    models = world_model.build(config)
+    models = loading.build(config)
     for weight in lora.trainable(models.dit).parameters():
         torch.nn.init.normal_(weight, std=0.2)
-    models.save(tmp_path / "model")
+    saving.save(models, tmp_path / "model")
 
     (code,) = re.findall(r"```python\n(.*?)```", (tmp_path / "model/adapters/README.md").read_text(), re.DOTALL)
     monkeypatch.chdir(tmp_path / "model")
@@ -59,9 +60,7 @@ def test_lora_readme_code_reproduces_the_merged_model(tmp_path, monkeypatch, bas
 
 def test_lora_readme_pins_the_hub_revision_of_the_base_model(tmp_path, monkeypatch):
     monkeypatch.setattr(adapter_card, "_list_checksums", lambda _: "")
-    adapter_card.write(
-        tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base="maker/model"), "maker/model@abc"
-    )
+    adapter_card.write(tmp_path, loading.build(ModelConfig()).dit, ModelConfig(base="maker/model"), "maker/model@abc")
     assert "revision='abc'" in (tmp_path / "README.md").read_text()
 
 
@@ -71,7 +70,7 @@ def test_lora_readme_lists_the_checksum_of_the_base_weights(tmp_path):
     (base / "transformer/config.json").write_text("{}")
     (base / "transformer/model.safetensors").write_bytes(b"weights")
 
-    adapter_card.write(tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base=str(base)), str(base))
+    adapter_card.write(tmp_path, loading.build(ModelConfig()).dit, ModelConfig(base=str(base)), str(base))
 
     checksum = hashlib.sha256(b"weights").hexdigest()
     assert f"{checksum}  transformer/model.safetensors" in (tmp_path / "README.md").read_text()
@@ -83,7 +82,7 @@ def test_lora_readme_asks_for_a_base_that_is_not_on_the_hub_and_hides_its_path(t
     copy = tmp_path / "pinned"
     copy.mkdir()
 
-    adapter_card.write(tmp_path, world_model.build(ModelConfig()).dit, ModelConfig(base=base), str(copy))
+    adapter_card.write(tmp_path, loading.build(ModelConfig()).dit, ModelConfig(base=base), str(copy))
 
     card = (tmp_path / "README.md").read_text()
     assert 'base = "/path/to/base"' in card

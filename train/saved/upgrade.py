@@ -10,8 +10,8 @@ from .. import bases
 from ..config import DecoderConfig, ModelConfig
 from ..config.model import TextConfig
 from ..encoding.text_encoders import CachedText
-from . import pose
-from .dpt import TemporalDPT, build_sky_head
+from ..models import pose
+from ..models.dpt import TemporalDPT, build_sky_head
 
 CAMERA_OUTPUT_LAYER = "heads.camera.2."
 SKY_HEAD = "heads.tasks.sky."

@@ -15,13 +15,13 @@ from tests.support.training.runs import train
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 from worldreel.train.config.model import SHIPPED
-from worldreel.train.models import world_model
 from worldreel.train.run.preflight import dry_run
+from worldreel.train.saved import loading
 
 pytestmark = pytest.mark.slow
 
 IMAGE = SHIPPED / "room.png"
-DECODER = f"decoder/{world_model.WEIGHTS}"
+DECODER = f"decoder/{loading.WEIGHTS}"
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +76,7 @@ def test_loading_a_model_reports_any_missing_or_truncated_file(copied, harm, has
         content = path.read_bytes()
         harm(path)
         with pytest.raises(InputError, match=f"{path.parent}/.*{path.suffix}: is (missing|damaged)"):
-            world_model.load(copied)
+            loading.load(copied)
         path.write_bytes(content)
 
 
@@ -97,18 +97,18 @@ def test_generate_publish_and_train_reject_a_model_with_a_missing_text_encoder(c
 def test_loading_rejects_modified_weights_until_their_checksum_is_deleted(copied):
     flip_a_bit(copied / DECODER)
     with pytest.raises(InputError, match=f"{DECODER}: has changed since training wrote it"):
-        world_model.load(copied)
+        loading.load(copied)
 
     record = json.loads((copied / "training.json").read_text())
     del record["checksums"][DECODER]
     (copied / "training.json").write_text(json.dumps(record))
-    world_model.load(copied)
+    loading.load(copied)
 
 
 def test_edited_model_options_are_used_with_a_warning(copied, caplog):
     options = copied / "model.yaml"
     options.write_text(options.read_text().replace("sampling_steps: 2", "sampling_steps: 3"))
-    assert world_model.load(copied).config.sampling_steps == 3
+    assert loading.load(copied).config.sampling_steps == 3
     assert [record.message.partition(": ")[0] for record in caplog.records] == [str(options)]
 
 
