@@ -34,7 +34,7 @@ from worldreel.pipelines.engine.workers import mailbox
 from worldreel.pipelines.recipes import ANNOTATE
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.process import heap
-from worldreel.train.step.costs.activations import Peak
+from worldreel.train.forecast.activations import Peak
 
 FRAMES, HEIGHT, WIDTH = 49, 480, 720
 

@@ -31,9 +31,9 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from worldreel.train.bases import CogVideoX, Wan, Wan22, diffusion
 from worldreel.train.config import Parallel, Size
+from worldreel.train.forecast import flops
 from worldreel.train.models import dit
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import flops
 
 SIZES = (Size(), Size(height=384, width=576), Size(frames=25), Size(height=240, width=368))
 WAYS = {

@@ -66,4 +66,4 @@ def no_repeated_targets_image(request, monkeypatch):
 def no_count_of_decoder_flops(request, monkeypatch):
     """Skips a count that takes a second for each size, except in the tests of base models, costs and reports."""
     if request.path.parent.name not in ("bases", "costs", "preflight", "monitoring"):
-        monkeypatch.setattr("worldreel.train.step.costs.flops.decoder_forward", lambda *_: 1.0)
+        monkeypatch.setattr("worldreel.train.forecast.flops.decoder_forward", lambda *_: 1.0)

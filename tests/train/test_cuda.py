@@ -6,13 +6,13 @@ import torch
 from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
 from worldreel.shared.errors import InputError
-from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel
+from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel, largest_size
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
+from worldreel.train.forecast import activations
 from worldreel.train.run.preflight import trials
 from worldreel.train.saved import loading
 from worldreel.train.step import parallel, stages
-from worldreel.train.step.costs import activations, memory
 
 pytestmark = [
     pytest.mark.gpu,
@@ -140,7 +140,7 @@ def test_vae_memory_estimate_matches_the_measured_peak_under_autocast():
     models = loading.build(ranks.BASE.model)
     recipe = ranks.BASE
     device = torch.device("cuda")
-    size = memory.largest_size(recipe.sizes)
+    size = largest_size(recipe.sizes)
     forecast = activations.of_vae_encoder(models, size, torch.bfloat16)
     parallel.freeze(models.vae, recipe.parallel, device)
     vae = models.vae.to(device)

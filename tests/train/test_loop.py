@@ -30,6 +30,7 @@ from worldreel.shared.shards import codecs
 from worldreel.train import loop
 from worldreel.train.config import Adam, Parallel, Size
 from worldreel.train.data import reader
+from worldreel.train.forecast import host, memory
 from worldreel.train.generate.sampling import generate
 from worldreel.train.run.callbacks import previews
 from worldreel.train.run.checkpoint.checkpoints import list_committed
@@ -38,7 +39,6 @@ from worldreel.train.run.preflight import dry_run
 from worldreel.train.run.start import WORKING
 from worldreel.train.saved import loading
 from worldreel.train.step import optimizer, parallel
-from worldreel.train.step.costs import host, memory
 from worldreel.train.step.parallel import World
 
 

@@ -23,6 +23,7 @@ from .model import (
     ModelConfig,
     Size,
     TextConfig,
+    largest_size,
     nearest_size,
 )
 from .run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, ScheduledPhase, TrainRecipe

@@ -1,5 +1,6 @@
 """The options of the model: sample sizes, base model, latents, text encoder and decoder."""
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -53,6 +54,11 @@ class Size(Config):
 
     def __str__(self) -> str:
         return f"{self.frames}x{self.height}x{self.width}"
+
+
+def largest_size(sizes: Iterable[Size]) -> Size:
+    """Returns the first of the sizes that have the most pixels."""
+    return max(sizes, key=lambda size: size.frames * size.height * size.width)
 
 
 class DecoderConfig(Config):

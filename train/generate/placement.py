@@ -12,11 +12,11 @@ from torch import nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 
 from ...shared.errors import InputError
-from ..config import Parallel, Size
+from ..config import Parallel, Size, largest_size
+from ..forecast import activations
 from ..models import dpt
 from ..models.world_model import Models
 from ..step import parallel
-from ..step.costs import activations
 
 USABLE_SHARE = 0.85
 """The share of free memory that tensors may take. The rest is for cuDNN's workspaces and for fragmentation."""
@@ -44,8 +44,7 @@ def place(models: Models, config: Parallel, sizes: Sequence[Size], device: torch
     if device.type == "cpu":
         return models
 
-    largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
-    plan = choose(models, largest, torch.cuda.mem_get_info(device)[0])
+    plan = choose(models, largest_size(sizes), torch.cuda.mem_get_info(device)[0])
     if plan.tiles:
         models.vae.enable_tiling()
     for module in models.modules:

@@ -1,5 +1,6 @@
 """Decides where a run's latent cache is, and how much of it the run may fill."""
 
+import math
 import posixpath
 import shutil
 import uuid
@@ -11,12 +12,12 @@ from ...shared.errors import InputError, StorageError
 from ...shared.files import local_copy, paths
 from ...shared.files.paths import AnyPath
 from ..config import Size, TrainRecipe
-from ..data.latent_cache import existing_parent
+from ..data.latent_cache import existing_parent, free_bytes
+from ..forecast import memory
+from ..forecast.disk_space import disk_bytes
 from ..models.world_model import Models
-from ..step.costs import memory
 from ..step.parallel import World
 from .checkpoint import checkpoints
-from .disk_space import disk_bytes
 
 _MAX_MARGIN_BYTES = 2**30
 _MARGIN_SHARE = 0.01
@@ -98,3 +99,21 @@ def reserved_bytes(
         saved_bytes = sum(sum(files.sizes(path).values()) for path in checkpoints.list_committed(checkpoint_folder))
         needed_bytes = max(needed_bytes, disk_bytes(recipe, models, previews, step) - saved_bytes)
     return margin + needed_bytes
+
+
+def room_bytes(
+    folder: AnyPath, run_folder: AnyPath, recipe: TrainRecipe, models: Models, previews: Sequence[Size], step: int = 0
+) -> float:
+    """Returns the size to which the latent cache in `folder` may grow, beside what `reserved_bytes` leaves free."""
+    reserved = reserved_bytes(folder, run_folder, recipe, models, previews, step)
+    limit_bytes = (recipe.latent_cache_gb or math.inf) * 2**30
+    return min(limit_bytes, free_bytes(folder, reserved) + _count_own_bytes(folder, run_folder))
+
+
+def _count_own_bytes(folder: AnyPath, run_folder: AnyPath) -> int:
+    """Returns the size of a local latent cache inside the run folder. Any other may be shared, and counts as 0."""
+    if not isinstance(folder, Path) or not isinstance(run_folder, Path):
+        return 0
+    if not folder.resolve().is_relative_to(run_folder.resolve()):
+        return 0
+    return sum(path.stat().st_size for path in folder.glob("*/*.clip"))

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
-from itertools import takewhile
 
 import numpy as np
 import torch
@@ -17,21 +16,16 @@ import torch
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards.row_types import SelectionRow
-from ..config import Autoencoder, Reading, Rendering, ScheduledPhase
-from ..data import cache_entries, latent_cache, reader
+from ..config import Reading, ScheduledPhase
+from ..data import cache_entries, cache_policy, latent_cache, reader
+from ..data.run_data import Data
 from ..data.used_windows import FirstUse, StreamRange, UsedWindows
+from ..forecast import encoders
 from ..models.world_model import Models
 from ..step import parallel
-from ..step.costs import encoders
 from ..step.networks import Networks
-from .data import Data
 from .state import RunState
 
-MAX_MISSING_SHARE = 0.8
-"""The share of samples that need encoding above which the cache is not filled in advance.
-
-All ranks then encode in nearly every step anyway, so a separate pass would only delay the first step.
-"""
 _LOOKUP_THREADS = 32
 _CLIPS_PER_ROUND = 512
 """Each rank looks up this many clips before the ranks compare their progress, and check whether they must stop."""
@@ -39,19 +33,6 @@ _MISSING_WINDOW = np.dtype(
     [("num_bytes", "i8"), ("range_index", "i4"), ("position", "i8"), ("name", f"S{cache_entries.NAME_LENGTH}")]
 )
 """A window that the cache lacks. There can be millions, so they are kept in an array."""
-
-
-def is_worthwhile(num_missing_windows: float, num_samples: int) -> bool:
-    """Decides whether to encode the missing windows before the steps, instead of during them."""
-    return num_missing_windows <= MAX_MISSING_SHARE * num_samples
-
-
-def phases_sharing_latents(phases: Sequence[ScheduledPhase], reading: Reading) -> list[ScheduledPhase]:
-    """Returns those of the phases that read cached latents, up to the first one that changes the VAE."""
-    if reading.keep:
-        return []
-    with_same_vae = takewhile(lambda phase: not isinstance(phase.stage, Autoencoder), phases)
-    return [phase for phase in with_same_vae if not isinstance(phase.stage, Rendering)]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -95,7 +76,9 @@ class PreEncoder:
             f"The latent cache {folder} will grow by {latent_cache.describe_bytes(needed_bytes)}, "
             f"for the latents and first frames of {number(len(missing), 'window')}."
         )
-        if not is_worthwhile(len(missing), sum(len(stream_range.positions) for stream_range in ranges)):
+        if not cache_policy.is_worth_pre_encoding(
+            len(missing), sum(len(stream_range.positions) for stream_range in ranges)
+        ):
             self.state.log.note("caching", f"{growth} They are encoded during the steps.", windows=len(missing))
             return
 

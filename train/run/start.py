@@ -16,6 +16,8 @@ from ...shared.output import kinds
 from ...shared.process import messages, signals, spawning
 from .. import bases
 from ..config import Size, TrainRecipe
+from ..data.run_data import Data
+from ..forecast.needs import Needs
 from ..models.world_model import Models
 from ..saved import camera_range, loading
 from ..step import parallel, stages
@@ -34,10 +36,9 @@ from .callbacks import (
 )
 from .checkpoint import checkpoints, export, frozen, lineage, pins, seen, trained_on
 from .checkpoint.record import TrainingHistory
-from .data import Data, Loader
+from .loader import Loader
 from .monitoring import first_samples, predictions, waiting
 from .preflight import checks, effects, layout, overview, trials
-from .preflight.needs import Needs
 from .request import WENT_BACK, Command, Request, StartingPoint
 from .state import RunState
 from .trainer import Outcome, Trainer

@@ -7,6 +7,7 @@ import torch
 
 from ...shared.process.terminal import number
 from ..config import Adam, Autoencoder, ScheduledPhase
+from ..data import cache_policy
 from ..step import parallel, stages
 from ..step.networks import Networks
 from ..step.optimizer import Optimizer
@@ -14,7 +15,7 @@ from ..step.step import Step
 from . import pre_encoding
 from .callbacks import Callbacks
 from .checkpoint import export
-from .data import Loader
+from .loader import Loader
 from .state import RunState
 
 
@@ -66,7 +67,7 @@ class Trainer:
         if loader.latents is None or not is_shared or phase.index <= self._last_cached_phase:
             return
 
-        phases = pre_encoding.phases_sharing_latents(self.state.schedule[phase.index :], loader.data.reading)
+        phases = cache_policy.phases_sharing_latents(self.state.schedule[phase.index :], loader.data.reading)
         if phases:
             encoder = pre_encoding.PreEncoder(
                 state=self.state, data=loader.data, networks=self.networks, models=self.models, writer=loader.latents

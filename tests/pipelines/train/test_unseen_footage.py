@@ -19,7 +19,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.shards.selection import read_selection
 from worldreel.train import loop
 from worldreel.train.run import withheld
-from worldreel.train.run.callbacks.validation import Evaluation
+from worldreel.train.run.callbacks import validation
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("without_plots")]
 
@@ -75,7 +75,7 @@ def used(prepared: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, set[str]]
     names = names_by_id(prepared)
     used = {"training": set(), "validation": set()}
     accumulate_gradient = loop.accumulate_gradient
-    load_samples = Evaluation._load_samples
+    load_samples = validation._load_samples
 
     def note_step(trainer, step, batch):
         batch = list(batch)
@@ -88,7 +88,7 @@ def used(prepared: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, set[str]]
             yield batch, noise
 
     monkeypatch.setattr(loop, "accumulate_gradient", note_step)
-    monkeypatch.setattr(Evaluation, "_load_samples", note_validation)
+    monkeypatch.setattr(validation, "_load_samples", note_validation)
     return used
 
 

@@ -27,7 +27,7 @@ from worldreel.pipelines.train.run import cache_text
 from worldreel.shared import config
 from worldreel.train import loop
 from worldreel.train.config import Size, TrainRecipe
-from worldreel.train.run import disk_space
+from worldreel.train.forecast import disk_space
 from worldreel.train.run.preflight import dry_run
 
 from . import meter

@@ -13,9 +13,9 @@ from worldreel.train import loop
 from worldreel.train.config import SIZES, Conditions, DecoderConfig, ModelConfig, Size, TrainRecipe
 from worldreel.train.experiments.bases import patch_vae, rooms, small
 from worldreel.train.experiments.renderer import geometry_head, network
+from worldreel.train.forecast import flops
 from worldreel.train.run.monitoring import first_samples, log
 from worldreel.train.saved import loading, origin, saving
-from worldreel.train.step.costs import flops
 
 TINY_BASES = {"paper": "cogvideox", "wan-2.1": "wan-2.1", "wan-2.2": "wan-2.2"}
 

@@ -6,8 +6,8 @@ import torch
 from tests.support.training import examples, shortcuts
 from worldreel.train.config import Parallel, Size
 from worldreel.train.encoding import latents
+from worldreel.train.forecast import activations
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import activations
 
 
 @pytest.fixture(autouse=True)

@@ -11,9 +11,9 @@ import torch.distributed as dist
 
 from tests.support.processes import forked
 from worldreel.train import loop
+from worldreel.train.forecast import flops
 from worldreel.train.run.callbacks import images
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import flops
 
 
 def launch(work: Callable[[Path], None], folder: Path, num_ranks: int = 4) -> None:

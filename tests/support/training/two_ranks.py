@@ -22,9 +22,9 @@ from worldreel.train.config import ModelConfig, Size
 from worldreel.train.config.recipes import PAPER
 from worldreel.train.data import reader
 from worldreel.train.encoding import latents
+from worldreel.train.forecast import flops
 from worldreel.train.run.callbacks import images, previews
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import flops
 
 NUM_RANKS = 2
 STEPS = 2

@@ -15,9 +15,9 @@ from tests.support.training import ranks, runs, tiny_bases
 from worldreel.train.bases import wan
 from worldreel.train.config import ModelConfig, Parallel, Size, TextConfig
 from worldreel.train.config.model import SHIPPED
+from worldreel.train.forecast import activations, memory
 from worldreel.train.saved import loading
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import activations, memory
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("default")]  # of another build of torch
 

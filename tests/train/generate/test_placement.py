@@ -12,13 +12,13 @@ from worldreel.shared.errors import InputError
 from worldreel.train.bases.cogvideox import CogVideoX
 from worldreel.train.config import PAPER_MODEL, ModelConfig, Parallel, Size, TextConfig
 from worldreel.train.encoding import text_encoders
+from worldreel.train.forecast.activations import Peak
 from worldreel.train.generate import placement
 from worldreel.train.generate.sampling import generate
 from worldreel.train.models import dit, world_model
 from worldreel.train.models.dpt import TemporalDPT
 from worldreel.train.saved import loading
 from worldreel.train.step import parallel
-from worldreel.train.step.costs.activations import Peak
 
 SIZE = Size(frames=9, height=16, width=32)
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-import torch
 
 from tests.support.command import refusal, worldreel
 from tests.support.training import corpus, ranks
@@ -19,10 +18,9 @@ from worldreel.shared.files import paths
 from worldreel.train import loop
 from worldreel.train.config import Size
 from worldreel.train.encoding import latents
-from worldreel.train.run import cache_folder, disk_space
-from worldreel.train.run.preflight import cache_plan, checks
+from worldreel.train.forecast import disk_space, memory
+from worldreel.train.run import cache_folder
 from worldreel.train.saved import loading
-from worldreel.train.step.costs import memory
 
 pytestmark = pytest.mark.slow
 
@@ -234,18 +232,16 @@ def test_training_caches_no_latents_if_its_previews_need_the_whole_disk(small, t
 
 @pytest.mark.parametrize(("cache", "room_bytes"), [("latents", 5000), ("../shared", 0)])
 def test_cache_forecast_counts_existing_latents_as_usable_space_only_inside_the_run_folder(
-    small, tmp_path, monkeypatch, cache, room_bytes
+    tmp_path, monkeypatch, cache, room_bytes
 ):
     monkeypatch.setattr(memory, "on_disk", lambda *_: float(shutil.disk_usage(tmp_path).total))
     run = tmp_path / "run"
     run.mkdir()
     files.write_whole(run / cache / "vae" / "window.clip", bytes(5000))
     options = recipe(latent_cache=cache)
-    data = checks.open_data(options, (str(small),), checks.open_selection(options, [str(small)]))
+    models = loading.build(options.model)
 
-    plan = cache_plan.plan_cache(options, run, data, loading.build(options.model), torch.float32)
-
-    assert plan.room_bytes == room_bytes
+    assert cache_folder.room_bytes(run / cache, run, options, models, previews=()) == room_bytes
 
 
 def test_run_in_a_bucket_reuses_its_cached_latents_on_another_machine(small, bucket, encodings, before_step):

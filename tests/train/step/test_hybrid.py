@@ -12,12 +12,12 @@ import torch.distributed as dist
 
 from tests.support.training import corpus, examples, ranks, runs, two_machines
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Phase
+from worldreel.train.forecast import memory, traffic
+from worldreel.train.forecast.needs import Needs
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import checks, layout, remedies
-from worldreel.train.run.preflight.needs import Needs
 from worldreel.train.saved import loading
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import memory, traffic
 
 pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ....shared.errors import InputError
-from ..data import Data
+from ...data.run_data import Data
 from . import Callback, Step
 
 NUM_TOLERATED = 8

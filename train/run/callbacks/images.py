@@ -7,10 +7,10 @@ import numpy as np
 import torch
 
 from ...config import Decoder
+from ...data.run_data import Data
 from ...data.stream import Stream
 from ...step import stages
 from ...step.networks import Networks
-from ..data import Data
 from ..monitoring import clip_images, first_samples, predictions, sheet
 from . import Callback
 

@@ -9,11 +9,11 @@ from torch import Tensor
 
 from ....shared.process import messages
 from ...config import Generator, Joint, ScheduledPhase
+from ...data.run_data import Data
+from ...forecast.flops import ThroughputMeter
 from ...models.world_model import Models
 from ...step import stages
-from ...step.costs.flops import ThroughputMeter
 from ...step.sums import WeightedMeans
-from ..data import Data
 from ..monitoring import waiting
 from ..monitoring.log import Record
 from . import Callback, MicroBatch, Optimizer, Step

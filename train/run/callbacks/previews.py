@@ -13,13 +13,13 @@ from ....shared.errors import InputError
 from ...config import Size
 from ...config.run import upscale_size
 from ...data import prompts
+from ...data.run_data import Data
 from ...data.stream import size_for
 from ...generate import input_warnings, requests, sampling, trained
 from ...generate.lists import CAMERA_SCALE, ImageList
 from ...generate.sampling import Requested, Sampler, generate
 from ...step.networks import Networks
 from .. import cached_prompts
-from ..data import Data
 from ..monitoring import clip_images, preview
 from . import Callback, Step
 

@@ -1,1 +1,1 @@
-"""Checks and forecasts that run before a training begins."""
+"""Checks, trial steps and the dry run, which come before a training begins. `train.forecast` has their estimates."""

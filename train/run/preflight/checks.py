@@ -27,20 +27,20 @@ from ...data import unlabeled, worker_count
 from ...data.clips import Selection, check_current
 from ...data.combined import CombinedSelection
 from ...data.latent_cache import describe_bytes
+from ...data.run_data import Data
 from ...data.sample import check_size
 from ...data.stream import Stream
+from ...forecast import memory
+from ...forecast.disk_space import missing_bytes
+from ...forecast.needs import Needs, has_previews
 from ...models.world_model import Models
 from ...step import parallel
-from ...step.costs import memory
 from ...step.parallel import World
 from ..cache_folder import find_sharing_ranks
 from ..checkpoint import checkpoints
-from ..data import Data
-from ..disk_space import missing_bytes
 from ..monitoring.log import check as check_trackers
 from ..withheld import Withheld
 from . import layout, remedies
-from .needs import Needs, has_previews
 
 log = logging.getLogger(__name__)
 

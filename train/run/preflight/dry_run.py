@@ -15,23 +15,23 @@ from ....shared import files
 from ....shared.files import paths
 from ....shared.process import device, messages
 from ....shared.process.terminal import number
-from ...config import Size, TrainRecipe
+from ...config import Size, TrainRecipe, largest_size
 from ...data import latent_cache, supervision, worker_count
 from ...data.clips import Selection
+from ...data.run_data import Data
+from ...forecast import cache_plan, duration, memory, traffic
+from ...forecast.disk_space import disk_bytes
+from ...forecast.needs import Needs, has_previews
 from ...models.world_model import Models
 from ...saved import integrity, loading
 from ...step import parallel
-from ...step.costs import memory, traffic
 from ...step.parallel import World
-from .. import cached_prompts, withheld
+from .. import cache_folder, cached_prompts, withheld
 from ..callbacks import previews
 from ..checkpoint import pins
 from ..checkpoint.record import TrainingHistory
-from ..data import Data
-from ..disk_space import disk_bytes
 from ..request import Command, Request
-from . import cache_plan, checks, duration, effects, layout, overview
-from .needs import Needs, has_previews
+from . import checks, effects, layout, overview
 
 MAX_CPU_PARAMETERS = 100_000_000
 """A larger transformer is forecast for GPUs, even if the dry run is made on a machine without one."""
@@ -131,16 +131,15 @@ def report(
 
     vae_dtype = parallel.dtype_of(models.vae, recipe.parallel, world.device)
     first_step = history.step if history else 0
-    plan = cache_plan.plan_cache(recipe, paths.of(run), data, models, vae_dtype, preview_sizes, first_step)
-    if plan.folder is not None and plan.num_windows:
+    plan = cache_plan.CachePlan()
+    if cache := cache_folder.locate(recipe.latent_cache, paths.of(run)):
+        room_bytes = cache_folder.room_bytes(cache, paths.of(run), recipe, models, preview_sizes, first_step)
+        plan = cache_plan.plan_cache(recipe, data, models, vae_dtype, room_bytes)
+    if plan.num_windows:
         size = latent_cache.describe_bytes(plan.needed_bytes)
-        rows.append(
-            ("Cache", f"about {size} for the latents of {number(plan.num_windows, 'window')}, in {plan.folder}")
-        )
+        rows.append(("Cache", f"about {size} for the latents of {number(plan.num_windows, 'window')}, in {cache}"))
         if plan.needed_bytes > plan.room_bytes:
-            text = latent_cache.describe_lack_of_room(
-                plan.folder, plan.needed_bytes, plan.room_bytes, recipe.latent_cache_gb
-            )
+            text = latent_cache.describe_lack_of_room(cache, plan.needed_bytes, plan.room_bytes, recipe.latent_cache_gb)
             findings.insert(0, overview.Finding("cache_too_small", text))
 
     if uses_gpus:
@@ -178,7 +177,7 @@ def _list_preview_sizes(recipe: TrainRecipe, data: Data) -> list[Size]:
     """Returns the size of each preview video. Raises InputError if their table is unusable."""
     if recipe.validation.prompts:
         return [example.size for example in previews.read_examples(recipe.validation.prompts, recipe.clip_sizes, data)]
-    return [memory.largest_size(recipe.changed(sizes=data.sizes).clip_sizes)] if has_previews(recipe) else []
+    return [largest_size(recipe.changed(sizes=data.sizes).clip_sizes)] if has_previews(recipe) else []
 
 
 def _uses_gpus(recipe: TrainRecipe, models: Models, typed: Command | None) -> bool:
@@ -197,8 +196,8 @@ def _describe_memory(needs: Needs) -> Iterator[tuple[str, str]]:
         where = "on one GPU" if world.size == 1 else f"on each of {world.size} GPUs"
     yield "Memory", f"{_format_gib(needs.gpu_bytes())} {where}"
 
-    largest = memory.largest_size(recipe.sizes)
-    if memory.largest_size((*needs.data.sizes, largest)) not in needs.data.sizes:
+    largest = largest_size(recipe.sizes)
+    if largest_size((*needs.data.sizes, largest)) not in needs.data.sizes:
         needed = _format_gib(memory.of_step(recipe, needs.models, world))
         yield "", f"{needed} with clips of the recipe's largest size, {overview.describe_size(largest)}"
     if needs.previews:

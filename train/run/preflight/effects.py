@@ -4,8 +4,8 @@ from ....shared.config import precedence
 from ....shared.errors import InputError
 from ...config import TrainRecipe
 from ...data import coverage
+from ...data.run_data import Data
 from ...models.world_model import Models
-from ..data import Data
 from . import overview
 
 

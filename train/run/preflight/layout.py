@@ -9,9 +9,9 @@ import torch
 
 from ....shared.process.terminal import number
 from ...config import Parallel, TrainRecipe
+from ...forecast import memory
 from ...models.world_model import Models
 from ...step import parallel
-from ...step.costs import memory
 from ...step.parallel import World
 
 USABLE_SHARE = 0.85

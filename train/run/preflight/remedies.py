@@ -11,9 +11,9 @@ from ....shared.errors import InputError
 from ....shared.process import terminal
 from ... import bases
 from ...config import TrainRecipe
+from ...forecast.needs import Needs, build_shapes, has_previews
 from ...models.world_model import Models
 from . import layout
-from .needs import Needs, build_shapes, has_previews
 
 Remedy = tuple[str, ...]
 """Values of `--set` that belong together."""

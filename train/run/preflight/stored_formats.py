@@ -10,8 +10,8 @@ from ....shared.shards.clip_formats import SAME_RATE, ClipFormats
 from ...config import TrainRecipe
 from ...data import stream
 from ...data.clips import load_clips
+from ...data.run_data import Data
 from ...data.sample import FPS
-from ..data import Data
 
 
 class StoredFormats:

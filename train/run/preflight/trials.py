@@ -14,20 +14,20 @@ from torch import Tensor, nn
 from ....shared import files
 from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
-from ...config import Phase, ScheduledPhase
+from ...config import Phase, ScheduledPhase, largest_size
+from ...data import evaluations
 from ...data.latent_cache import describe_bytes
 from ...data.noise import Noise
+from ...data.run_data import Data
 from ...data.stream import Stream
+from ...forecast.needs import Needs
 from ...step import parallel, stages
-from ...step.costs import memory
 from ...step.networks import Networks
 from ...step.parallel import World
 from ..callbacks import previews, validation
 from ..checkpoint.checkpoints import FROZEN_WEIGHTS, Checkpoints, find
-from ..data import Data
 from ..monitoring import preview
 from . import layout, remedies
-from .needs import Needs
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +84,7 @@ def _trial_positions(phase: ScheduledPhase, stream: Stream, world: World) -> Seq
 
     They are those of the first step. On a GPU, samples of the largest size are preferred, to test the peak memory.
     """
-    largest = memory.largest_size([stream.size(0), *(size for _, size in stream.sources())])
+    largest = largest_size([stream.size(0), *(size for _, size in stream.sources())])
     if largest == stream.size(0) or world.device.type == "cpu":
         return stream.positions(0, world.data_rank, world.data_size)[: phase.micro_batch]
     dataset = next(dataset for dataset, size in stream.sources() if size == largest)
@@ -93,12 +93,12 @@ def _trial_positions(phase: ScheduledPhase, stream: Stream, world: World) -> Seq
 
 def try_validation(needs: Needs, networks: Networks) -> None:
     """Evaluates the largest held-out sample for each phase that will be validated. It may exceed all trained sizes."""
-    for index, evaluation in validation.list_held_out_evaluations(needs.recipe, needs.data).items():
+    for index, evaluation in evaluations.list_held_out_evaluations(needs.recipe, needs.data).items():
         phase = needs.recipe.schedule[index]
         _, position = evaluation.find_largest_sample(needs.data)
         networks.unfreeze(phase.stage)
         with _refusing_out_of_memory(needs, phase, "validation"), _reserving_memory(needs, phase.options):
-            evaluation.measure(networks, needs.data, range(position, position + 1))
+            validation.measure(evaluation, networks, needs.data, range(position, position + 1))
 
 
 def try_preview(needs: Needs, networks: Networks, examples: Sequence[previews.PreviewInput], folder: AnyPath) -> None:
@@ -108,7 +108,7 @@ def try_preview(needs: Needs, networks: Networks, examples: Sequence[previews.Pr
     """
     if not examples:
         return
-    largest = memory.largest_size(example.size for example in examples)
+    largest = largest_size(example.size for example in examples)
     example = next(example for example in examples if example.size == largest)
 
     try:

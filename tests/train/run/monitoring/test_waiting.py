@@ -5,8 +5,8 @@ import pytest
 from tests.support.command import terminal_output
 from tests.support.training import ranks
 from tests.support.training.runs import events, train
+from worldreel.train.forecast.flops import ThroughputMeter
 from worldreel.train.run.monitoring import waiting
-from worldreel.train.step.costs.flops import ThroughputMeter
 
 RECIPE = ranks.quick(("generator", 100))
 

@@ -16,9 +16,9 @@ from tests.support.training import runs
 from worldreel.shared import config
 from worldreel.shared.errors import InputError
 from worldreel.train.config import TrainRecipe
+from worldreel.train.forecast import memory
 from worldreel.train.run.monitoring.log import Log
 from worldreel.train.run.preflight import checks
-from worldreel.train.step.costs import memory
 
 pytestmark = [pytest.mark.gpu, pytest.mark.skipif(not card.IS_SIMULATED, reason="needs the simulated GPU")]
 

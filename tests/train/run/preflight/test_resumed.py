@@ -9,11 +9,10 @@ from tests.support.training import runs
 from tests.support.training.ranks import quick
 from worldreel.shared.errors import InputError
 from worldreel.shared.shards import read_index
-from worldreel.train.run import disk_space
+from worldreel.train.forecast import disk_space, memory
 from worldreel.train.run.preflight import checks, trials
 from worldreel.train.saved import loading
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import memory
 
 FIRST = quick(("generator", 1))
 EXTENDED = quick(("generator", 1), ("decoder", 1), preflight=True)

@@ -10,11 +10,11 @@ from torch import nn
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
-from ....shared.clip import num_keys
-from ...bases.base import Base
-from ...config import Size
-from ...encoding import latents, text_encoders
-from ...models.world_model import Models
+from ...shared.clip import num_keys
+from ..bases.base import Base
+from ..config import Size
+from ..encoding import latents, text_encoders
+from ..models.world_model import Models
 
 _ENTRY_HEADER_BYTES = 3300
 """The approximate size of the headers and checksums in a file of the latent cache."""

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 
 from ..config import Size, TrainRecipe
 from ..models.world_model import Models
-from ..step.costs import memory
+from . import memory
 
 PREVIEW_FILE_BYTES_PER_PIXEL = 2
 """The size of a preview's video, contact sheet and 3-D view, for each pixel of each frame. It was measured."""

@@ -14,17 +14,17 @@ from torch import Tensor, nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from ....shared.clip import num_keys
-from ...config import Decoder, Joint, Parallel, SelfSupervised, Size
-from ...data import targets
-from ...data.noise import Noise
-from ...data.sample import Batch, Predicted
-from ...encoding import latents
-from ...encoding.geometry import geometry_video
-from ...losses import terms
-from ...models import dpt
-from ...models.world_model import Models
-from .. import parallel
+from ...shared.clip import num_keys
+from ..config import Decoder, Joint, Parallel, SelfSupervised, Size
+from ..data import targets
+from ..data.noise import Noise
+from ..data.sample import Batch, Predicted
+from ..encoding import latents
+from ..encoding.geometry import geometry_video
+from ..losses import terms
+from ..models import dpt
+from ..models.world_model import Models
+from ..step import parallel
 
 MAX_COMPUTED_PIXELS = 250_000
 """A CPU computes a micro-batch of up to this size faster than torch propagates its shapes."""

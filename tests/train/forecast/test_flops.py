@@ -8,8 +8,8 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
 from worldreel.train.config import SIZES, ModelConfig, Size
+from worldreel.train.forecast.flops import ThroughputMeter, TransformerFlops, decoder_forward, peak, per_sample
 from worldreel.train.saved.loading import build
-from worldreel.train.step.costs.flops import ThroughputMeter, TransformerFlops, decoder_forward, peak, per_sample
 
 BASE = TransformerFlops()
 

@@ -4,19 +4,16 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import numpy as np
 import torch
 
-from ....shared.files.paths import AnyPath
-from ...config import ScheduledPhase, Size, TrainRecipe
-from ...data import latent_cache
-from ...data.used_windows import StreamRange, UsedWindows
-from ...models.world_model import Models
-from ...step.costs import encoders
-from .. import cache_folder, pre_encoding
-from ..data import Data
+from ..config import ScheduledPhase, Size, TrainRecipe
+from ..data import cache_policy
+from ..data.run_data import Data
+from ..data.used_windows import StreamRange, UsedWindows
+from ..models.world_model import Models
+from . import encoders
 
 MAX_COUNTED_CLIPS = 1000
 """The windows of more clips are estimated from a random sample of this many."""
@@ -39,7 +36,6 @@ class CacheUse:
 class CachePlan:
     """A forecast of a run's latent cache: how large it gets, whether it fits, and when it is filled."""
 
-    folder: AnyPath | None = None
     num_windows: int = 0
     needed_bytes: float = 0.0
     room_bytes: float = math.inf
@@ -49,43 +45,18 @@ class CachePlan:
     """How each phase that reads the cache uses it, by the phase's index."""
 
 
-def plan_cache(
-    recipe: TrainRecipe,
-    run_folder: AnyPath,
-    data: Data,
-    models: Models,
-    dtype: torch.dtype,
-    previews: Sequence[Size] = (),
-    step: int = 0,
-) -> CachePlan:
+def plan_cache(recipe: TrainRecipe, data: Data, models: Models, dtype: torch.dtype, room_bytes: float) -> CachePlan:
     """Forecasts the size of the latent cache and its miss rate in each phase.
 
-    `dtype` is the VAE's precision. The cache leaves room for previews of these sizes after `step`.
+    `dtype` is the VAE's precision, and `room_bytes` the size to which the cache may grow.
     """
-    folder = cache_folder.locate(recipe.latent_cache, run_folder)
-    if folder is None:
-        return CachePlan()
-
-    reserved_bytes = cache_folder.reserved_bytes(folder, run_folder, recipe, models, previews, step)
-    limit_bytes = (recipe.latent_cache_gb or math.inf) * 2**30
-    disk_bytes = latent_cache.free_bytes(folder, reserved_bytes) + _count_own_bytes(folder, run_folder)
-    plan = CachePlan(folder=folder, room_bytes=min(limit_bytes, disk_bytes))
-
+    plan = CachePlan(room_bytes=room_bytes)
     entry_bytes = {size: encoders.cache_entry_bytes(models.base, size, dtype) for size in recipe.sizes}
     for phase in recipe.schedule:
-        phases = pre_encoding.phases_sharing_latents(recipe.schedule[phase.index :], recipe.reading)
+        phases = cache_policy.phases_sharing_latents(recipe.schedule[phase.index :], recipe.reading)
         if phases and phases[0].index not in plan.uses:
             _add_phases(plan, phases, data, entry_bytes)
     return plan
-
-
-def _count_own_bytes(folder: AnyPath, run_folder: AnyPath) -> int:
-    """Returns the size of a local latent cache inside the run folder. Any other may be shared, and counts as 0."""
-    if not isinstance(folder, Path) or not isinstance(run_folder, Path):
-        return 0
-    if not folder.resolve().is_relative_to(run_folder.resolve()):
-        return 0
-    return sum(path.stat().st_size for path in folder.glob("*/*.clip"))
 
 
 def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, entry_bytes: dict[Size, int]) -> None:
@@ -102,7 +73,7 @@ def _add_phases(plan: CachePlan, phases: Sequence[ScheduledPhase], data: Data, e
     plan.needed_bytes += needed_bytes
 
     num_samples = [len(stream_range.positions) for stream_range in ranges]
-    if fitting_share == 1 and pre_encoding.is_worthwhile(windows.total(), sum(num_samples)):
+    if fitting_share == 1 and cache_policy.is_worth_pre_encoding(windows.total(), sum(num_samples)):
         plan.pre_encoded += windows
         plan.uses |= {phase.index: CacheUse(miss_share=0.0) for phase in phases}
         return

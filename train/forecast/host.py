@@ -3,10 +3,10 @@
 Like the estimates for a GPU, these leave out what the libraries need for themselves.
 """
 
-from ...config import Size, TrainRecipe
-from ...models.world_model import Models
-from .. import parallel, stages
-from ..parallel import World
+from ..config import Size, TrainRecipe
+from ..models.world_model import Models
+from ..step import parallel, stages
+from ..step.parallel import World
 from . import memory
 
 PREVIEW_BYTES_PER_PIXEL = 115

@@ -9,16 +9,14 @@ from dataclasses import dataclass, field, replace
 
 import torch
 
-from ...config import Phase, Size, TrainRecipe
-from ...data import worker_count
-from ...data.worker_count import Machine
-from ...models.world_model import Models
-from ...saved import loading
-from ...step.costs import activations, host, memory
-from ...step.parallel import World
-from ..callbacks import validation
-from ..data import Data
-from . import cache_plan
+from ..config import Phase, Size, TrainRecipe, largest_size
+from ..data import evaluations, worker_count
+from ..data.run_data import Data
+from ..data.worker_count import Machine
+from ..models.world_model import Models
+from ..saved import loading
+from ..step.parallel import World
+from . import activations, cache_plan, host, memory
 
 
 @dataclass
@@ -78,7 +76,7 @@ class Needs:
         loaders = self.machine.num_ranks * self._loader_bytes()
         peaks = {"saves a checkpoint": loaders + host.of_checkpoint(*run), "exports the model": host.of_export(*run)}
         if self.previews:
-            peaks["generates a preview"] = loaders + host.of_preview(*run, memory.largest_size(self.previews))
+            peaks["generates a preview"] = loaders + host.of_preview(*run, largest_size(self.previews))
         return peaks
 
     def _with_trained_sizes(self) -> TrainRecipe:
@@ -103,7 +101,7 @@ class Needs:
     def _measure_validations(self) -> dict[int, float]:
         """Measures each validation of a size that is not trained. One of a trained size needs less than a step."""
         measured = {}
-        for index, evaluation in validation.list_held_out_evaluations(self.recipe, self.data).items():
+        for index, evaluation in evaluations.list_held_out_evaluations(self.recipe, self.data).items():
             size, _ = evaluation.find_largest_sample(self.data)
             if size not in self.data.sizes:
                 stage = evaluation.stage

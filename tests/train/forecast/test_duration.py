@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.training import ranks
 from worldreel.train.data import timing
-from worldreel.train.run.preflight import checks, dry_run, duration
-from worldreel.train.step.costs import encoders, flops, memory, traffic
+from worldreel.train.forecast import duration, encoders, flops, memory, traffic
+from worldreel.train.run.preflight import checks, dry_run
 
 pytestmark = pytest.mark.slow
 

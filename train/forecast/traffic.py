@@ -7,10 +7,10 @@ all-gather or a reduce-scatter then brings (n - 1) / n of the whole tensor into 
 import torch
 from torch import nn
 
-from ...config import ScheduledPhase, TrainRecipe
-from ...models.world_model import Models
-from .. import parallel, stages
-from ..parallel import World
+from ..config import ScheduledPhase, TrainRecipe
+from ..models.world_model import Models
+from ..step import parallel, stages
+from ..step.parallel import World
 
 
 def of_step(recipe: TrainRecipe, phase: ScheduledPhase, models: Models, world: World) -> float:

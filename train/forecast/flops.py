@@ -12,11 +12,11 @@ import torch
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
-from ....shared.clip import num_keys
-from ....shared.process import system
-from ...config import DecoderConfig, Size
-from ...models import dpt
-from ...models.world_model import Models
+from ...shared.clip import num_keys
+from ...shared.process import system
+from ..config import DecoderConfig, Size
+from ..models import dpt
+from ..models.world_model import Models
 
 TEXT_TOKENS = 226
 

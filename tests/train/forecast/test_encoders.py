@@ -12,9 +12,9 @@ from worldreel.train.config.model import SHIPPED
 from worldreel.train.data import sample, targets
 from worldreel.train.data.latent_cache import LatentCache, LatentWriter
 from worldreel.train.data.noise import Noise
+from worldreel.train.forecast import encoders
 from worldreel.train.models import conditioning
 from worldreel.train.saved import loading
-from worldreel.train.step.costs import encoders
 
 pytestmark = pytest.mark.slow
 

@@ -9,12 +9,13 @@ from torch.utils._pytree import tree_leaves
 
 from tests.support.training import corpus, shortcuts, tiny_bases
 from worldreel.pipelines import recipes
+from worldreel.train.config import largest_size
+from worldreel.train.forecast import activations, memory
 from worldreel.train.generate import placement
 from worldreel.train.models import dpt
 from worldreel.train.run.preflight import dry_run
 from worldreel.train.saved import loading
 from worldreel.train.step import parallel
-from worldreel.train.step.costs import activations, memory
 
 pytestmark = pytest.mark.slow
 
@@ -125,7 +126,7 @@ def test_generation_fits_one_80_gb_gpu_and_cuda_kernel_limits_without_vae_tiling
         parallel.freeze(network, recipe.parallel, GPU)
 
     with CudaLimits() as limits:
-        plan = placement.choose(models, memory.largest_size(recipe.sizes), free=78 * 2**30)
+        plan = placement.choose(models, largest_size(recipe.sizes), free=78 * 2**30)
 
     assert not limits.refused
     assert not plan.tiles

@@ -13,16 +13,16 @@ from functools import cache, partial
 
 import torch
 
-from ....shared import files
-from ...bases.base import is_float32
-from ...config import Autoencoder, Decoder, Generator, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
-from ...data import timing
-from ...data.stream import Stream
-from ...data.worker_count import Machine
-from ...models.world_model import Models
-from ...step import stages
-from ...step.costs import encoders, flops
-from ..data import Data
+from ...shared import files
+from ..bases.base import is_float32
+from ..config import Autoencoder, Decoder, Generator, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
+from ..data import timing
+from ..data.run_data import Data
+from ..data.stream import Stream
+from ..data.worker_count import Machine
+from ..models.world_model import Models
+from ..step import stages
+from . import encoders, flops
 from .cache_plan import CachePlan, CacheUse
 
 TRAINING_FLOPS = 384e12

@@ -6,8 +6,8 @@ import torch
 from tests.benchmarks import bench_memory_forecast
 from tests.support.training import ranks
 from worldreel.train.config import ModelConfig, Parallel, Size
+from worldreel.train.forecast import activations, memory
 from worldreel.train.saved import loading
-from worldreel.train.step.costs import activations, memory
 from worldreel.train.step.parallel import World
 
 CPU = torch.device("cpu")

@@ -5,8 +5,8 @@ import torch
 
 from tests.support.training import ranks
 from worldreel.train.config import Parallel
+from worldreel.train.forecast import host
 from worldreel.train.saved import loading
-from worldreel.train.step.costs import host
 from worldreel.train.step.parallel import World
 
 

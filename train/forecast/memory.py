@@ -9,13 +9,24 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 
-from ...config import Autoencoder, Decoder, Joint, Phase, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
-from ...encoding import text_encoders
-from ...models.world_model import Models
-from ...saved import loading
-from .. import muon, parallel, stages
-from ..networks import find_frozen_weights
-from ..parallel import World
+from ..config import (
+    Autoencoder,
+    Decoder,
+    Joint,
+    Phase,
+    ScheduledPhase,
+    SelfSupervised,
+    Size,
+    Stage,
+    TrainRecipe,
+    largest_size,
+)
+from ..encoding import text_encoders
+from ..models.world_model import Models
+from ..saved import loading
+from ..step import muon, parallel, stages
+from ..step.networks import find_frozen_weights
+from ..step.parallel import World
 from . import activations
 
 GATHERED_BLOCKS = 3
@@ -301,8 +312,3 @@ def _num_trained(stage: Stage, models: Models) -> int:
 
 def _num_weights(module: nn.Module) -> int:
     return sum(parameter.numel() for parameter in module.parameters())
-
-
-def largest_size(sizes: Iterable[Size]) -> Size:
-    """Returns the first of the sizes that have the most pixels."""
-    return max(sizes, key=lambda size: size.frames * size.height * size.width)

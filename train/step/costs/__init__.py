@@ -1,1 +1,0 @@
-"""Counts the operations and the memory that a model needs."""
