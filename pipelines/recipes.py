@@ -3,7 +3,7 @@
 import logging
 import string
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
@@ -39,23 +39,9 @@ from ..shared.errors import InputError, NotFound
 from ..shared.files import paths
 from ..shared.plugins import Kinds, with_installed
 from ..train.config import TrainRecipe
+from ..train.config import recipes as published
 from ..train.config.model import NEW_BASES
-from ..train.config.recipes import PAPER, WAN_2_1, WAN_2_2
 from ..train.config.upgrade import load_train_recipe
-from ..train.experiments.recipes import (
-    DECODER,
-    MEDIUM,
-    ROOMS,
-    ROOMS_ARMS,
-    ROOMS_DECODER,
-    ROOMS_RENDERER,
-    ROOMS_VAE,
-    SHIPPED,
-    SHIPPED_CAMERA,
-    SHIPPED_MOTION,
-    SMALL,
-    TINY,
-)
 from ..train.run import saved_options
 from . import path_options, sources, upgrade
 from .dataset import manifest
@@ -384,23 +370,26 @@ def curate_recipe(name_or_file: str, overrides: Sequence[str]) -> CurateRecipe:
     return load(CurateRecipe, recipe, overrides)
 
 
-TRAIN = {
-    "tiny": TINY,
-    "decoder": DECODER,
-    "small": SMALL,
-    "medium": MEDIUM,
-    "paper": PAPER,
-    "wan-2.1": WAN_2_1,
-    "wan-2.2": WAN_2_2,
-    "shipped": SHIPPED,
-    "shipped-motion": SHIPPED_MOTION,
-    "shipped-camera": SHIPPED_CAMERA,
-    "rooms-vae": ROOMS_VAE,
-    "rooms": ROOMS,
-    "rooms-decoder": ROOMS_DECODER,
-    "rooms-renderer": ROOMS_RENDERER,
-    "rooms-arms": ROOMS_ARMS,
-}
+class _TrainRecipes(Mapping[str, TrainRecipe]):
+    """The built-in recipes of `train` by name. Those of the experiments are imported only if they are asked for."""
+
+    def __getitem__(self, name: str) -> TrainRecipe:
+        return published.BY_NAME[name] if name in published.BY_NAME else self._experimental()[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter((*published.BY_NAME, *self._experimental()))
+
+    def __len__(self) -> int:
+        return len(published.BY_NAME) + len(self._experimental())
+
+    @staticmethod
+    def _experimental() -> dict[str, TrainRecipe]:
+        from ..train.experiments.recipes import BY_NAME
+
+        return BY_NAME
+
+
+TRAIN = _TrainRecipes()
 FINETUNE = "finetune"
 """The name of the training recipe that is derived from its base."""
 
@@ -419,7 +408,8 @@ def recipe_of_run(run_folder: str, name_or_file: str | None, overrides: Sequence
     resumed run starts from its saved options, which a YAML file and `overrides` can change. Raises InputError for a
     built-in recipe that is not the run's.
     """
-    if name_or_file in (None, *TRAIN, FINETUNE) and (saved_path := saved_options.find_recipe(run_folder)):
+    is_built_in = name_or_file in (None, FINETUNE) or (not config.is_file_name(name_or_file) and name_or_file in TRAIN)
+    if is_built_in and (saved_path := saved_options.find_recipe(run_folder)):
         base = precedence.as_defaults(load_train_recipe(saved_path))
         if name_or_file is not None:
             _check_recipe_of_run(run_folder, base, name_or_file, overrides)
@@ -473,7 +463,7 @@ def _name_origin(recipe: TrainRecipe) -> str | None:
     base = recipe.model.base
     if base in NEW_BASES:
         return base.rstrip(string.digits)  # `rooms2` is the second version of `rooms`
-    return base if base in (PAPER.model.base, WAN_2_1.model.base, WAN_2_2.model.base) else None
+    return base if any(base == other.model.base for other in published.BY_NAME.values()) else None
 
 
 def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]) -> str:
@@ -505,13 +495,13 @@ def _resolve_train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainR
     return precedence.as_defaults(finetuning.derive_recipe(overrides))
 
 
-def _resolve_recipe[R: Config](name_or_file: str, built_in: dict[str, R], *derived: str) -> R | paths.AnyPath:
+def _resolve_recipe[R: Config](name_or_file: str, built_in: Mapping[str, R], *derived: str) -> R | paths.AnyPath:
     """Returns the built-in recipe of this name, or the path of a YAML recipe file.
 
     Any other name raises an InputError that lists the built-in recipes and the further names in `derived`.
     """
-    if name_or_file in built_in:
-        return precedence.as_defaults(built_in[name_or_file])
     if config.is_file_name(name_or_file):
         return paths.of(name_or_file)
+    if name_or_file in built_in:
+        return precedence.as_defaults(built_in[name_or_file])
     raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join((*built_in, *derived))}, or a .yaml file")

@@ -1,7 +1,7 @@
 """The training loop.
 
 A run is a sequence of phases. The paper has three: one trains the video generator (the DiT), one trains the geometry
-decoder (the DPT), and one trains both jointly. `step/stages.py` defines what each of them minimizes.
+decoder (the DPT), and one trains both jointly. `stages/` defines what each of them minimizes.
 
 The number of a step determines its samples, their noise and its learning rate. A resumed run therefore does exactly
 what an uninterrupted run would have done. On another number of ranks, it still gets the same samples and noise.
@@ -15,13 +15,13 @@ from collections.abc import Iterable, Sequence
 from contextlib import closing
 from dataclasses import replace
 
+from . import stages
 from .config import ScheduledPhase, TrainRecipe
 from .config.recipes import PAPER
 from .run.callbacks.previews import Show
 from .run.request import Command
 from .run.start import start_run
 from .run.trainer import Outcome, Trainer
-from .step import stages
 from .step.step import MicroBatch, Step
 
 __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]

@@ -18,12 +18,11 @@ from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
 from ...shared.process import device, messages
 from ...shared.process.limits import memory_gib
-from ...train.config import Generator, Joint, Size, TrainRecipe
+from ...train.config import Size, TrainRecipe
 from ...train.config.model import SHIPPED
 from ...train.config.upgrade import load_train_recipe
 from ...train.data import stream
-from ...train.experiments import windows
-from ...train.generate import input_warnings, placement, requests, sampling, trained
+from ...train.generate import input_warnings, placement, requests, sampling, trained, windowing
 from ...train.generate.sampling import NOTHING, PendingClip, Requested, Sampler
 from ...train.run.checkpoint import export, record
 from ...train.saved import camera_range, integrity, loading
@@ -146,7 +145,7 @@ class ClipGenerator:
         """Measures the largest move and turn of a camera path within any window of frames that is generated at once."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         overlap, count = self._plan_windows(size)
-        window_paths = (windows.cut_values(values, index, size.frames, overlap) for index in range(count))
+        window_paths = (windowing.cut_values(values, index, size.frames, overlap) for index in range(count))
         return camera_range.cover([camera_range.measure_path(torch.from_numpy(path)) for path in window_paths])
 
     def describe(self, clip: AnnotatedClip, conditions: Requested) -> list[str]:
@@ -166,7 +165,7 @@ class ClipGenerator:
         if overlap is None:  # a single step starts from noise alone: it sees one frame, not how objects moved before
             overlap = 1 if self._sampler.steps == 1 else min(9, size.frames - 4)
 
-        count = num_prompts if self._frames is None else windows.count_windows(self._frames, size.frames, overlap)
+        count = num_prompts if self._frames is None else windowing.count_windows(self._frames, size.frames, overlap)
         if count < num_prompts:
             raise InputError(
                 f"{self._frames} frames are too few for {num_prompts} prompts: each prompt needs its own window of "
@@ -191,37 +190,28 @@ class ClipGenerator:
         """Does the part of a call that needs the device, and returns the rest, which may run in another thread."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         overlap, count = self._plan_windows(size)
+        prompts = [prompt, *self._then]
         with parallel.precision(self._parallel, self._device):
-            finish_windows = windows.start_long(
+            finish = windowing.start(
                 self._models,
                 image,
-                [prompt, *self._then],
+                prompts,
+                size,
+                self._sampler,
                 num_windows=count,
                 overlap=overlap,
-                **size.model_dump(),
-                sampler=self._sampler,
                 conditions=conditions,
             )
 
         clip_id = self.clip_id(image, prompt, conditions, **more)
-        return lambda: self._complete(*finish_windows(), clip_id, conditions, more)
+        return lambda: self._complete(finish(), clip_id, conditions, more)
 
     def _complete(
-        self,
-        clip: AnnotatedClip,
-        drifts: Sequence[windows.Drift],
-        clip_id: str,
-        conditions: Requested,
-        more: Mapping[str, Any],
+        self, clip: AnnotatedClip, clip_id: str, conditions: Requested, more: Mapping[str, Any]
     ) -> AnnotatedClip:
         """Cuts a clip to the requested length, and gives it its ID and its provenance."""
-        for window_number, drift in enumerate(drifts, 1):
-            differences = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
-            log.debug(
-                f"Windows {window_number} and {window_number + 1} differ in their shared frames by: {differences}"
-            )
         if self._frames is not None and self._frames < len(clip.rgb):
-            clip = windows.shorten(clip, self._frames)
+            clip = windowing.shorten(clip, self._frames)
 
         provenance = clip.provenance["generate"] | self.settings | dict(more)
         if conditions:
@@ -234,7 +224,7 @@ class ClipGenerator:
 
         `prompts` has the name, if any, and the prompt of each clip.
         """
-        stages = [phase.stage for phase in self._recipe.phases if isinstance(phase.stage, Generator | Joint)]
+        stages = [phase.stage.denoising for phase in self._recipe.phases if phase.stage.denoising]
         steps = self._sampler.steps
 
         notes = [f"{sentence} {trained.REMEDY}" for sentence in self._untrained]

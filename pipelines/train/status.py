@@ -13,7 +13,7 @@ from ...shared.files.paths import AnyPath
 from ...shared.output import is_busy, kinds
 from ...shared.process import messages
 from ...shared.process.terminal import number
-from ...train.config import Generator, Joint, TrainRecipe
+from ...train.config import TrainRecipe
 from ...train.config.upgrade import load_train_recipe
 from ...train.run.checkpoint import record
 from ...train.run.checkpoint.checkpoints import list_committed, list_kept_steps, release_command
@@ -54,7 +54,7 @@ def show(run_folder: str, *, as_json: bool = False) -> None:
 
 def suggest_generating(run_folder: str, recipe: TrainRecipe) -> None:
     """Prints the next step after a finished run, if the run has trained the generator."""
-    if any(isinstance(phase.stage, Generator | Joint) for phase in recipe.phases):
+    if any(phase.stage.denoising for phase in recipe.phases):
         messages.next_step(messages.command("generate", run_folder, "new", "--image", "IMAGE", "--prompt", "TEXT"))
 
 

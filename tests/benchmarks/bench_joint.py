@@ -21,6 +21,7 @@ from worldreel.pipelines.evaluate.experiments import arms
 from worldreel.pipelines.evaluate.model import measures
 from worldreel.pipelines.train import rooms
 from worldreel.shared.geometry import metrics
+from worldreel.train import stages
 from worldreel.train.config import LABELS, DepthConsistencyTerm, Joint, Regularizing
 from worldreel.train.config.losses import L2_OVER_L1, SmoothFlowTerm
 from worldreel.train.config.model import SHIPPED
@@ -32,7 +33,6 @@ from worldreel.train.encoding import latents
 from worldreel.train.experiments.recipes import ROOMS
 from worldreel.train.models.world_model import Models
 from worldreel.train.saved import loading
-from worldreel.train.step import stages
 
 SUMS = Regularizing(
     depth_consistency=DepthConsistencyTerm(weight=12 * L2_OVER_L1), smooth_flow=SmoothFlowTerm(weight=L2_OVER_L1)

@@ -27,7 +27,7 @@ from worldreel.train.config import (
     TrainRecipe,
 )
 from worldreel.train.run.monitoring.log import read
-from worldreel.train.step.stages import Generator
+from worldreel.train.stages import Generator
 
 
 def main() -> None:

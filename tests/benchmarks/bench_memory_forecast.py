@@ -16,13 +16,14 @@ import torch
 from torch.profiler import ProfilerActivity, profile
 
 from tests.support import scene
+from worldreel.train import stages
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel, Phase, Size, TrainRecipe
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.forecast import memory
 from worldreel.train.models import dpt
 from worldreel.train.saved import loading
-from worldreel.train.step import optimizer, parallel, stages
+from worldreel.train.step import optimizer, parallel
 from worldreel.train.step.networks import Networks
 
 CPU = parallel.World(rank=0, size=1, device=torch.device("cpu"), group=None)

@@ -64,6 +64,6 @@ def no_repeated_targets_image(request, monkeypatch):
 
 @pytest.fixture(autouse=True)
 def no_count_of_decoder_flops(request, monkeypatch):
-    """Skips a count that takes a second for each size, except in the tests of base models, costs and reports."""
-    if request.path.parent.name not in ("bases", "costs", "preflight", "monitoring"):
+    """Skips a count that takes a second for each size, except in the tests of base models, forecasts and reports."""
+    if request.path.parent.name not in ("bases", "forecast", "preflight", "monitoring"):
         monkeypatch.setattr("worldreel.train.forecast.flops.decoder_forward", lambda *_: 1.0)

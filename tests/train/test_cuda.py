@@ -6,13 +6,14 @@ import torch
 from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
 from worldreel.shared.errors import InputError
+from worldreel.train import stages
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, Parallel, largest_size
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
 from worldreel.train.forecast import activations
 from worldreel.train.run.preflight import trials
 from worldreel.train.saved import loading
-from worldreel.train.step import parallel, stages
+from worldreel.train.step import parallel
 
 pytestmark = [
     pytest.mark.gpu,

@@ -28,11 +28,11 @@ from .model import (
 )
 from .run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, ScheduledPhase, TrainRecipe
 from .stages import (
-    ARMS,
     LABELS,
     LATENT,
     Autoencoder,
     Decoder,
+    Denoising,
     Generator,
     Joint,
     Rendering,

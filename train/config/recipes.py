@@ -50,3 +50,5 @@ WAN_2_2 = WAN_2_1.changed(
     ),
 )
 """Fine-tunes Wan 2.2 TI2V-5B in the paper's three phases, on clips of up to 121 frames at 704x1280."""
+
+BY_NAME = {"paper": PAPER, "wan-2.1": WAN_2_1, "wan-2.2": WAN_2_2}

@@ -12,7 +12,7 @@ from .change import DATA, FIXED, FREE, LATER
 from .change import Change as Change
 from .inputs import Augmentations
 from .model import Count, ModelConfig, Share, Size
-from .stages import Rendering, Stage
+from .stages import Stage
 
 
 class Phase(Config):
@@ -292,7 +292,7 @@ class TrainRecipe(Config):
             raise InputError("A training recipe needs at least one phase and one size.")
         if len({str(size) for size in self.sizes}) < len(self.sizes):
             raise InputError(f"sizes {', '.join(map(str, self.sizes))}: a size is listed twice")
-        if self.model.detail > 1 and not all(isinstance(phase.stage, Rendering) for phase in self.phases):
+        if self.model.detail > 1 and not all("renderer" in phase.stage.networks for phase in self.phases):
             raise InputError(
                 f"model.detail={self.model.detail}: only the stage `renderer` can be trained with this setting. "
                 "Train the other stages first, in a run with model.detail=1."

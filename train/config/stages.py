@@ -1,6 +1,9 @@
-"""The stages of training, and the arms of the ablation that are made of them."""
+"""The options of each stage of training, and what it needs. `train.stages` has the losses.
 
-from typing import Annotated, ClassVar, Literal
+A stage declares which networks it trains and which inputs it reads, so that other code need not ask for its type.
+"""
+
+from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import Field
 
@@ -16,8 +19,40 @@ LABELS = LATENT | MOTION
 class _Stage(Config):
     """The base class of training stages. It derives from a stage's losses which labels the data loader must read."""
 
+    needs_prompts: ClassVar[bool] = False
+    """Whether the stage runs the transformer, and so needs the embeddings of the captions."""
+    reads_cached_latents: ClassVar[bool] = True
+    """Whether cached VAE latents can stand in for a sample's videos."""
     own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"diffusion_geometry": GEOMETRY}
     """The labels that each loss outside `terms` needs. A loss that is not listed needs none."""
+
+    @property
+    def networks(self) -> frozenset[str]:
+        """The networks that the stage trains wholly or in part: `dit`, `dpt`, `vae` or `renderer`."""
+        raise NotImplementedError
+
+    @property
+    def trains_transformer(self) -> bool:
+        return "dit" in self.networks
+
+    @property
+    def trains_vae(self) -> bool:
+        return "vae" in self.networks
+
+    @property
+    def trains_branch_alone(self) -> bool:
+        """Whether the stage trains only the decoder's motion branch, or the layer that blends it in."""
+        return False
+
+    @property
+    def supervises_decoder(self) -> bool:
+        """Whether the DPT itself learns to predict geometry in this stage."""
+        return "dpt" in self.networks and not self.trains_branch_alone
+
+    @property
+    def denoising(self) -> "Denoising | None":
+        """The options of the diffusion loss, or None if the stage does not have that loss."""
+        return None
 
     @property
     def terms(self) -> dict[str, Term]:
@@ -32,9 +67,14 @@ class _Stage(Config):
         input_labels = self.decoder_input if model.decoder_config.reads == "geometry" else ()
         return tuple(sorted({*self.terms[loss].labels, *input_labels}))
 
-    @property
-    def trains_transformer(self) -> bool:
-        return isinstance(self, _Denoising) or (isinstance(self, Rendering) and self.latent_weight > 0)
+    def without_plugins(self) -> Self:
+        """Returns the stage with the losses of plug-ins switched off."""
+        groups = {
+            name: group.model_copy(update={loss: None for loss, term in group if callable(term)})
+            for name, group in self
+            if isinstance(group, Config)
+        }
+        return self.model_copy(update=groups)
 
     @property
     def decoder_input(self) -> tuple[str, ...]:
@@ -56,18 +96,8 @@ class _Stage(Config):
         return LATENT | self.parts_beside_latents
 
 
-class Autoencoder(_Stage):
-    """Trains a small model's own VAE to reconstruct RGB videos and geometry videos, which show depth and optical
-    flow."""
-
-    kind: Literal["autoencoder"] = "autoencoder"
-    geometry_share: Share = 0.35
-    """The fraction of the samples in which the VAE reconstructs depth and optical flow. In the others, it
-    reconstructs RGB frames."""
-
-
-class _Denoising(_Stage):
-    """The base class of the stages that train the transformer."""
+class Denoising(_Stage):
+    """The base class of the stages that train the transformer with the diffusion loss."""
 
     caption_dropout: Share = 0.1
     """The fraction of samples that are trained without their caption."""
@@ -80,19 +110,33 @@ class _Denoising(_Stage):
     """The extra weight of moving objects in the diffusion loss of the geometry latent, where everything else has the
     weight 1. The paper uses 0."""
 
+    needs_prompts: ClassVar[bool] = True
+
+    @property
+    def denoising(self) -> "Denoising":
+        return self
+
     @property
     def parts_beside_latents(self) -> frozenset[str]:
         return super().parts_beside_latents | ({"motion.dynamic"} if self.foreground else frozenset())
 
 
-class Generator(_Denoising):
+class Generator(Denoising):
     """Trains the video transformer to denoise the RGB latent and the geometry latent (equation 1 of the paper)."""
 
     kind: Literal["generator"] = "generator"
 
+    @property
+    def networks(self) -> frozenset[str]:
+        return frozenset({"dit"})
+
 
 class _DecoderOnly(_Stage):
     """The base class of the stages that learn nothing from a video without labels."""
+
+    @property
+    def networks(self) -> frozenset[str]:
+        return frozenset({"dpt"})
 
     def needs(self, model: ModelConfig) -> tuple[tuple[str, ...], ...]:
         return tuple(dict.fromkeys(self.labels_of(loss, model) for loss in self.terms))
@@ -109,8 +153,12 @@ class Decoder(_DecoderOnly):
     is several times as fast as `all`. `motion_blend` trains only the layer that mixes that network's output with the
     main output."""
 
+    @property
+    def trains_branch_alone(self) -> bool:
+        return self.trains != "all"
 
-class Joint(_Denoising):
+
+class Joint(Denoising):
     """Trains the transformer and the decoder end to end, with the diffusion loss, the decoder's losses and the
     regularizers (equation 4 of the paper)."""
 
@@ -127,6 +175,33 @@ class Joint(_Denoising):
     freeze_backbone: bool = False
     """Freeze the decoder except for its heads, as one arm of the paper's ablation does. Gradients still reach the
     transformer."""
+
+    @property
+    def networks(self) -> frozenset[str]:
+        return frozenset({"dit", "dpt"})
+
+    @property
+    def supervises_decoder(self) -> bool:
+        return self.dpt_weight > 0
+
+
+# The paper does not have the following stages. Their losses are in `train.experiments`.
+
+
+class Autoencoder(_Stage):
+    """Trains a small model's own VAE to reconstruct RGB videos and geometry videos, which show depth and optical
+    flow."""
+
+    kind: Literal["autoencoder"] = "autoencoder"
+    geometry_share: Share = 0.35
+    """The fraction of the samples in which the VAE reconstructs depth and optical flow. In the others, it
+    reconstructs RGB frames."""
+
+    reads_cached_latents: ClassVar[bool] = False
+
+    @property
+    def networks(self) -> frozenset[str]:
+        return frozenset({"vae"})
 
 
 class SelfSupervised(_DecoderOnly):
@@ -154,7 +229,13 @@ class Rendering(_Stage):
     """The weight of the mean squared error of the generated latents. With 0, the transformer is frozen in this stage;
     with a larger value, it is fine-tuned too."""
 
+    needs_prompts: ClassVar[bool] = True
+    reads_cached_latents: ClassVar[bool] = False
     own_losses: ClassVar[dict[str, tuple[str, ...]]] = {"depth": ("depth",), "mask": ("dynamic",)}
+
+    @property
+    def networks(self) -> frozenset[str]:
+        return frozenset({"renderer", "dit"} if self.latent_weight > 0 else {"renderer"})
 
     @property
     def parts(self) -> frozenset[str]:
@@ -163,28 +244,3 @@ class Rendering(_Stage):
 
 Stage = Annotated[Autoencoder | Generator | Decoder | Joint | SelfSupervised | Rendering, Field(discriminator="kind")]
 """Any training stage; a recipe chooses one by its `kind`."""
-
-
-class Arm(Config):
-    """One row of the ablation: a model and its stages. Options that a stage does not set are those of the recipe."""
-
-    geometry_latent: bool = True
-    stages: tuple[Stage, ...] = (Generator(), Decoder(), Joint())
-    split_joint: bool = False
-    """Train the transformer and the decoder apart, each for the steps of the joint stage."""
-
-
-ARMS = {
-    "full": Arm(),
-    "base_finetuned": Arm(geometry_latent=False, stages=(Generator(),)),
-    "without_geometry_latent": Arm(geometry_latent=False),
-    "without_joint": Arm(stages=(Generator(), Decoder())),
-    "without_joint_equal_steps": Arm(split_joint=True),
-    "frozen_backbone": Arm(stages=(Generator(), Decoder(), Joint(freeze_backbone=True))),
-    "self_supervised": Arm(stages=(Generator(), SelfSupervised())),
-    **{
-        f"reg_weight_{weight:g}": Arm(stages=(Generator(), Decoder(), Joint(reg_weight=weight)))
-        for weight in (0.0, 0.05, 0.5, 5.0)
-    },
-}
-"""The paper's arms, a control, a sweep of the weight of its regularizers, and training without labels."""

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import takewhile
 
-from ..config import Autoencoder, Reading, Rendering, ScheduledPhase
+from ..config import Reading, ScheduledPhase
 
 MAX_MISSING_SHARE = 0.8
 """The share of samples that need encoding above which the cache is not filled in advance.
@@ -21,5 +21,5 @@ def phases_sharing_latents(phases: Sequence[ScheduledPhase], reading: Reading) -
     """Returns those of the phases that read cached latents, up to the first one that changes the VAE."""
     if reading.keep:
         return []
-    with_same_vae = takewhile(lambda phase: not isinstance(phase.stage, Autoencoder), phases)
-    return [phase for phase in with_same_vae if not isinstance(phase.stage, Rendering)]
+    with_same_vae = takewhile(lambda phase: not phase.stage.trains_vae, phases)
+    return [phase for phase in with_same_vae if phase.stage.reads_cached_latents]

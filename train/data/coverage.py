@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ...shared.process.terminal import number
-from ..config import Generator, Joint, ModelConfig, Phase, Stage
+from ..config import ModelConfig, Phase, Stage
 from ..inputs import augmentation
 from ..inputs.condition import Condition
 from . import prompts, reader
@@ -143,7 +143,7 @@ def _dropout_of(condition: Condition, stream: Stream, sample: _Sample) -> float:
     """Returns the probability that a sample loses the condition. It depends on the prompt, which has a dropout too."""
     stage, sampled = sample
     prompt = augmentation.reword(sampled.motion_prompt or prompts.plain(stream.row(sampled)), sampled.variants)
-    uncaptioned = stage.caption_dropout if isinstance(stage, Generator | Joint) else 0.0
+    uncaptioned = stage.denoising.caption_dropout if stage.denoising else 0.0
     return uncaptioned * condition.dropout_of("") + (1 - uncaptioned) * condition.dropout_of(prompt)
 
 

@@ -18,7 +18,7 @@ from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.shards.exclusion_columns import map_unusable_labels
 from ...shared.shards.kept import exclusions_in, sampling_weights
 from ...shared.shards.row_types import SelectionRow
-from ..config import Generator, Joint, Stage, TrainRecipe
+from ..config import Stage, TrainRecipe
 from . import moving_pixels
 from .clips import Selection
 from .moving_pixels import ALONG, REACHED, TARGETS, ClipCounts
@@ -122,7 +122,7 @@ def _find_first_stage_of_each_loss(recipe: TrainRecipe) -> dict[str, Stage]:
 
 
 def _list_losses(stage: Stage, recipe: TrainRecipe) -> Iterator[str]:
-    if isinstance(stage, Generator | Joint):
+    if stage.denoising:
         yield "diffusion_rgb"
         if recipe.model.geometry_latent:
             yield "diffusion_geometry"

@@ -290,3 +290,18 @@ ROOMS_ARMS = ROOMS.changed(
 )
 """Trains every stage briefly on synthetic rooms, for `evaluate ablate`. Set `model.base` to a model without
 geometry."""
+
+BY_NAME = {
+    "tiny": TINY,
+    "decoder": DECODER,
+    "small": SMALL,
+    "medium": MEDIUM,
+    "shipped": SHIPPED,
+    "shipped-motion": SHIPPED_MOTION,
+    "shipped-camera": SHIPPED_CAMERA,
+    "rooms-vae": ROOMS_VAE,
+    "rooms": ROOMS,
+    "rooms-decoder": ROOMS_DECODER,
+    "rooms-renderer": ROOMS_RENDERER,
+    "rooms-arms": ROOMS_ARMS,
+}

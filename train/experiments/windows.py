@@ -5,8 +5,8 @@ renders its video, regions that come back into view are repainted from earlier f
 `Drift` measures how well each window continues the one before.
 """
 
-import math
-from collections.abc import Callable, Sequence
+import logging
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -17,16 +17,19 @@ from torch import Tensor
 
 from ...shared import camera
 from ...shared.clip import KEY_STRIDE, AnnotatedClip
-from ...shared.errors import InputError
 from ...shared.geometry import metrics, warp
+from ..config import Size
 from ..data import sample
 from ..encoding import latents
 from ..generate import sampling
 from ..generate.sampling import NOTHING, Requested, Sampler, denoise
+from ..generate.windowing import cut_values
 from ..models import dit
 from ..models.world_model import Models
 from . import splatting
 from .detail import downscale_video
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,32 +53,23 @@ def start_long(
     models: Models,
     image: UInt8[np.ndarray, "H W 3"],
     prompts: Sequence[str],
+    size: Size,
+    sampler: Sampler,
     *,
     num_windows: int,
     overlap: int,
-    frames: int,
-    height: int,
-    width: int,
-    sampler: Sampler,
     conditions: Requested = NOTHING,
-) -> Callable[[], tuple[AnnotatedClip, list[Drift]]]:
+) -> sampling.PendingClip:
     """Generates a long clip as `num_windows` overlapping windows, each of which continues the one before.
 
-    Each window has `frames` frames, and shares `overlap` (4N + 1) of them with the next. It has its own prompt; the
+    Each window has the given size, and shares `overlap` (4N + 1) frames with the next. It has its own prompt; the
     last prompt holds for all that follow, and so does the last value of a condition.
 
-    The returned function labels the last window, on the CPU and in any thread. It gives the joined clip, and the drift
-    between each pair of neighboring windows. Raises InputError for sizes that the model cannot generate, and for
-    overlaps that do not end at a latent frame.
+    The returned function labels the last window, on the CPU and in any thread. It gives the joined clip, whose
+    scores hold the worst drift between neighboring windows.
     """
-    models.check_size(frames, height, width)
-    if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:
-        raise InputError(
-            f"windows of {frames} frames overlap by {overlap}, but --overlap must be 1, 5, 9, ... "
-            f"and less than {frames}."
-        )
-
-    first_frame = sample.image(image, height, width).to(models.device)
+    frames = size.frames
+    first_frame = sample.image(image, size.height, size.width).to(models.device)
     restores = sampler.render and (models.config.warp or models.renderer is not None)
     clip = None
     drifts = []
@@ -100,10 +94,11 @@ def start_long(
 
     _, finish_last_window = start_window(num_windows - 1)
 
-    def finish() -> tuple[AnnotatedClip, list[Drift]]:
+    def finish() -> AnnotatedClip:
         whole, _, all_drifts = _append(clip, finish_last_window(), drifts, overlap, restores=restores)
+        _log_drifts(all_drifts)
         scores = {**whole.scores, **_worst_drift_scores(all_drifts)}
-        return replace(whole, caption=", then ".join(prompts), scores=scores), all_drifts
+        return replace(whole, caption=", then ".join(prompts), scores=scores)
 
     return finish
 
@@ -124,9 +119,10 @@ def _append(
     return join(clip, window, overlap), window, [*drifts, drift]
 
 
-def cut_values(values: np.ndarray, window: int, frames: int, overlap: int) -> np.ndarray:
-    """Returns a condition's values for the frames of one window. Frames beyond the end repeat the last value."""
-    return values.take(window * (frames - overlap) + np.arange(frames), axis=0, mode="clip")
+def _log_drifts(drifts: list[Drift]) -> None:
+    for window_number, drift in enumerate(drifts, 1):
+        differences = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
+        log.debug(f"Windows {window_number} and {window_number + 1} differ in their shared frames by: {differences}")
 
 
 def _worst_drift_scores(drifts: list[Drift]) -> dict[str, float]:
@@ -134,19 +130,9 @@ def _worst_drift_scores(drifts: list[Drift]) -> dict[str, float]:
 
     The worst scale is the factor farthest from 1.
     """
-    if not drifts:
-        return {}
     worst = {name: max(vars(drift)[name] for drift in drifts) for name in ("color", "depth", "position", "angle_deg")}
     worst["scale"] = max((drift.scale for drift in drifts), key=lambda scale: abs(np.log(scale)))
     return {f"drift_{name}": float(value) for name, value in worst.items()}
-
-
-def count_windows(frames: int, window: int, overlap: int) -> int:
-    """Returns how many overlapping windows cover `frames`. Raises InputError unless `frames` is 4N + 1."""
-    if frames < 1 + KEY_STRIDE or (frames - 1) % KEY_STRIDE:
-        nearest = 1 + KEY_STRIDE * max(1, round((frames - 1) / KEY_STRIDE))
-        raise InputError(f"A video cannot have {frames} frames: expected {KEY_STRIDE}N + 1, the nearest is {nearest}")
-    return max(1, math.ceil((frames - overlap) / max(window - overlap, 1)))
 
 
 def _encode_overlap(
@@ -276,8 +262,3 @@ def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annotated
         old, new = (np.zeros(clip.shape, bool) if clip.overlay is None else clip.overlay for clip in (before, after))
         joined["overlay"] = extend(old, new)
     return replace(before, frames=np.arange(len(joined["rgb"])), **joined)
-
-
-def shorten(clip: AnnotatedClip, frames: int) -> AnnotatedClip:
-    """Keeps the first frames of a clip, 4N + 1 of them."""
-    return clip.cut(0, frames - 1).with_(scores=clip.scores)

@@ -15,13 +15,13 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from ...shared.clip import num_keys
-from ..config import Decoder, Joint, Parallel, SelfSupervised, Size
+from .. import stages
+from ..config import Parallel, Size, Stage
 from ..data import targets
 from ..data.noise import Noise
 from ..data.sample import Batch, Predicted
 from ..encoding import latents
 from ..encoding.geometry import geometry_video
-from ..losses import terms
 from ..models import dpt
 from ..models.world_model import Models
 from ..step import parallel
@@ -145,7 +145,7 @@ def _predict(models: Models, transformer: Any, size: Size, num_samples: int) -> 
     return base.predict(transformer, noisy, image, text, torch.zeros(num_samples, dtype=torch.int64))
 
 
-def of_decoder(models: Models, stage: Decoder | Joint | SelfSupervised, workload: Workload) -> float:
+def of_decoder(models: Models, stage: Stage, workload: Workload) -> float:
     """Measures the peak activation bytes of a forward and backward pass through the decoder and its losses."""
     with _decoder_example(models, workload) as (decoder, latent, batch):
         _prepare_for_training(decoder, workload)
@@ -156,9 +156,7 @@ def of_decoder(models: Models, stage: Decoder | Joint | SelfSupervised, workload
     return peak.most
 
 
-def of_decoder_forward(
-    models: Models, workload: Workload, stage: Decoder | Joint | SelfSupervised | None = None
-) -> float:
+def of_decoder_forward(models: Models, workload: Workload, stage: Stage | None = None) -> float:
     """Measures the peak activation bytes of the decoder without gradients, and of a stage's losses if one is given."""
     with _decoder_example(models, workload) as (decoder, latent, batch), torch.no_grad():
         parallel.freeze(decoder, workload.config, workload.device)
@@ -194,20 +192,15 @@ def of_autoencoder(models: Models, workload: Workload) -> float:
     return peak.most
 
 
-def _sum_losses(stage: Decoder | Joint | SelfSupervised, predicted: Predicted, batch: Batch) -> Tensor:
+def _sum_losses(stage: Stage, predicted: Predicted, batch: Batch) -> Tensor:
     """Sums a training stage's losses on the decoder's output, in order to measure the memory of backpropagation.
 
     Plug-in losses may not work on fake tensors, so the sum of the depth stands in for them.
     """
-    if isinstance(stage, SelfSupervised):
-        losses = terms.self_supervising(stage.supervision, predicted, batch)
-    else:
-        without_plugins = {name: None for name, term in stage.decoding if callable(term)}
-        losses = terms.decoding(stage.decoding.model_copy(update=without_plugins), predicted, batch)
-
-    if isinstance(stage, Joint):
-        noise = Noise(seed=0, positions=tuple(range(len(batch.ids))))
-        losses |= terms.regularizing(stage.regularizing, predicted, batch, noise)
+    decoder_losses = stages.objective_of(stage).decoder_losses
+    assert decoder_losses is not None
+    noise = Noise(seed=0, positions=tuple(range(len(batch.ids))))
+    losses = decoder_losses(stage.without_plugins(), predicted, batch, noise)
     return sum((loss.sum() for loss in losses.values()), start=predicted.depth.sum())
 
 

@@ -14,14 +14,14 @@ from functools import cache, partial
 import torch
 
 from ...shared import files
+from .. import stages
 from ..bases.base import is_float32
-from ..config import Autoencoder, Decoder, Generator, ScheduledPhase, SelfSupervised, Size, Stage, TrainRecipe
+from ..config import Generator, ScheduledPhase, Size, Stage, TrainRecipe
 from ..data import timing
 from ..data.run_data import Data
 from ..data.stream import Stream
 from ..data.worker_count import Machine
 from ..models.world_model import Models
-from ..step import stages
 from . import encoders, flops
 from .cache_plan import CachePlan, CacheUse
 
@@ -155,13 +155,13 @@ class Forecaster:
         A miss on any rank counts, because the other ranks have to wait for it.
         """
         counts = self._encoder_flops(size)
-        if isinstance(phase.stage, Autoencoder):
+        if phase.stage.trains_vae:
             return 6 * counts.video  # an encoder and a decoder of a similar size, each with its backward pass
         if not use.miss_share:
             return 0.0
 
         per_miss = counts.window
-        if isinstance(phase.stage, Decoder | SelfSupervised):
+        if phase.stage.networks == {"dpt"}:
             # The decoder reads one latent. The others are encoded only for the cache.
             per_miss = counts.video + (counts.window - counts.video) * use.stored_share / use.miss_share
         chance_of_any_miss = 1 - (1 - use.miss_share) ** (self._num_shares * phase.micro_batch)

@@ -3,9 +3,10 @@
 Like the estimates for a GPU, these leave out what the libraries need for themselves.
 """
 
+from .. import stages
 from ..config import Size, TrainRecipe
 from ..models.world_model import Models
-from ..step import parallel, stages
+from ..step import parallel
 from ..step.parallel import World
 from . import memory
 

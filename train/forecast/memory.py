@@ -9,13 +9,11 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 
+from .. import stages
 from ..config import (
-    Autoencoder,
-    Decoder,
     Joint,
     Phase,
     ScheduledPhase,
-    SelfSupervised,
     Size,
     Stage,
     TrainRecipe,
@@ -24,7 +22,7 @@ from ..config import (
 from ..encoding import text_encoders
 from ..models.world_model import Models
 from ..saved import loading
-from ..step import muon, parallel, stages
+from ..step import muon, parallel
 from ..step.networks import find_frozen_weights
 from ..step.parallel import World
 from . import activations
@@ -52,13 +50,13 @@ def measure_activations(recipe: TrainRecipe, models: Models, device: torch.devic
     for phase in _costliest_phases(recipe):
         workload = activations.Workload(size, phase.micro_batch, recipe.parallel, device)
         transformer = activations.TransformerBytes()
-        if "dit" in stages.trainable(phase.stage, models):
+        if phase.stage.trains_transformer:
             transformer = activations.of_transformer(models, workload)
 
         decoding = 0.0
-        if isinstance(phase.stage, Decoder | Joint | SelfSupervised):
+        if "dpt" in phase.stage.networks:
             decoding = activations.of_decoder(models, phase.stage, workload)
-        elif isinstance(phase.stage, Autoencoder):
+        elif phase.stage.trains_vae:
             decoding = activations.of_autoencoder(models, workload)
         measured[phase.index] = StepActivations(
             encoding=phase.micro_batch * encoding, transformer=transformer, decoding=decoding
@@ -187,9 +185,9 @@ def measure_validation(recipe: TrainRecipe, stage: Stage, size: Size, models: Mo
     peaks = [activations.of_encoding(models, size, parallel.dtype_of(models.vae, recipe.parallel, device))]
     if stage.trains_transformer:
         peaks.append(activations.of_transformer_forward(models, workload))
-    if isinstance(stage, Decoder | Joint | SelfSupervised):
+    if "dpt" in stage.networks:
         peaks.append(activations.of_decoder_forward(models, workload, stage))
-    elif isinstance(stage, Autoencoder):
+    elif stage.trains_vae:
         peaks.append(activations.of_vae_decoder(models, size, parallel.dtype_of(models.vae, recipe.parallel, device)))
     return activations.of_sample(size) + max(peaks)
 

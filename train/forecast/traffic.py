@@ -7,9 +7,10 @@ all-gather or a reduce-scatter then brings (n - 1) / n of the whole tensor into 
 import torch
 from torch import nn
 
+from .. import stages
 from ..config import ScheduledPhase, TrainRecipe
 from ..models.world_model import Models
-from ..step import parallel, stages
+from ..step import parallel
 from ..step.parallel import World
 
 

@@ -17,7 +17,7 @@ from ...shared.clip import KEY_STRIDE, AnnotatedClip, Clip, num_keys
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ..bases import diffusion
-from ..config import ModelConfig
+from ..config import ModelConfig, Size
 from ..data import sample
 from ..data.noise import Noise
 from ..extensions import Slot
@@ -111,29 +111,28 @@ def generate(
     """
     models.check_size(frames, height, width)
     sampler = Sampler(**options)
-    first = sample.image(image, height, width).to(models.device)
-    z0 = denoise(models, first, prompt, frames, sampler, conditions=conditions)
-    clip_id = clip_id_of(image, prompt, (frames, height, width), vars(sampler), conditions=conditions)
-    return replace(decode(models, z0, first, prompt, sampler), id=clip_id)
+    clip = start(models, image, prompt, Size(frames=frames, height=height, width=width), sampler, conditions)()
+    return replace(clip, id=clip_id_of(image, prompt, (frames, height, width), vars(sampler), conditions=conditions))
 
 
-def decode(
-    models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
-) -> AnnotatedClip:
-    """Decodes denoised latents into a labeled clip.
-
-    The VAE gives the frames and the flow, and the DPT the other labels. If the model has a renderer, that makes the
-    labels instead.
-
-    The clip also stores the input image `first`, the sampling options, and the post-processing that was applied.
-    """
-    return start_decoding(models, z0, first, prompt, sampler)()
+@torch.no_grad()
+def start(
+    models: Models, image: UInt8[np.ndarray, "H W 3"], prompt: str, size: Size, sampler: Sampler, conditions: Requested
+) -> PendingClip:
+    """Runs the networks for one clip: the transformer denoises its latents, and the VAE and the DPT decode them."""
+    first = sample.image(image, size.height, size.width).to(models.device)
+    z0 = denoise(models, first, prompt, size.frames, sampler, conditions=conditions)
+    return start_decoding(models, z0, first, prompt, sampler)
 
 
 def start_decoding(
     models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
 ) -> PendingClip:
-    """Does the part of `decode` that needs the model's device, and returns the rest, which holds no GPU memory."""
+    """Decodes denoised latents on the model's device. The returned function labels the clip, and holds no GPU memory.
+
+    The VAE gives the frames and the flow, and the DPT the other labels. If the model has a renderer, that makes the
+    labels instead. The clip also stores the input image `first`, the sampling options, and any post-processing.
+    """
     sampler = sampler.resolve(models)
     config = models.config
     if config.postprocessing or sampler.match_objects:
@@ -202,7 +201,7 @@ def denoise(
     first = F.avg_pool2d(first.movedim(-1, 0), models.config.output_factor).movedim(0, -1)
     num_latent = num_keys(1 + (frames - 1) // models.config.output_factor)
     latent_size = (side // models.base.cell for side in first.shape[:2])
-    xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *latent_size), first)
+    xt = pure_noise = noise.normal("start", (num_latent, models.dit.config.out_channels, *latent_size), first)
 
     prompts = texts(models, prompt, sampler)
     guidance = sampler.guidance
@@ -216,14 +215,14 @@ def denoise(
         return diffusion.apply_guidance(predictions[:1], predictions[-1:], guidance)
 
     if sampler.method == "scheduler" and fixed is None:  # with fixed frames, ddim takes its place
-        return models.base.sample(models.dit, start, condition, text, sampler.steps, guide)
+        return models.base.sample(models.dit, pure_noise, condition, text, sampler.steps, guide)
 
     times = diffusion.trailing(sampler.steps, len(models.alpha_bar)).tolist()
     previous_step = None
     for t, t_next in zip(times, [*times[1:], None]):
         a = models.alpha_bar[t : t + 1].to(first.device)
         a_next = torch.ones_like(a) if t_next is None else models.alpha_bar[t_next : t_next + 1].to(first.device)
-        xt = _keep_fixed(xt, fixed, start, a)
+        xt = _keep_fixed(xt, fixed, pure_noise, a)
         xt_per_prompt = xt.expand(len(prompts), -1, -1, -1, -1)
         v = dit.predict(models.dit, xt_per_prompt, condition, text, torch.full((len(prompts),), t, device=first.device))
         v = guide(v)
@@ -234,7 +233,7 @@ def denoise(
             step_noise = noise.normal(f"step {t}", tuple(xt.shape[1:]), xt)
             xt = diffusion.dpm(xt, x0, a, a_next, step_noise, previous_step)
             previous_step = (x0, a)
-    return _keep_fixed(xt, fixed, start, torch.ones_like(models.alpha_bar[:1]).to(first.device))
+    return _keep_fixed(xt, fixed, pure_noise, torch.ones_like(models.alpha_bar[:1]).to(first.device))
 
 
 def texts(models: Models, prompt: str, sampler: Sampler) -> list[str]:
@@ -251,17 +250,17 @@ def with_frame_rate(prompt: str, fps: float, config: ModelConfig) -> str:
 def _keep_fixed(
     xt: Float[Tensor, "1 F Z h w"],
     fixed: Float[Tensor, "1 M Z h w"] | None,
-    start: Float[Tensor, "1 F Z h w"],
+    pure_noise: Float[Tensor, "1 F Z h w"],
     a: Float[Tensor, " 1"],
 ) -> Float[Tensor, "1 F Z h w"]:
     """Overwrites the first frames of the noisy latent `xt` with the known latents `fixed`, as in inpainting.
 
-    They are first mixed with the noise `start`, to the noise level whose alpha_bar is `a`.
+    They are first mixed with `pure_noise`, to the noise level whose alpha_bar is `a`.
     """
     if fixed is None:
         return xt
     num = fixed.shape[1]
-    return torch.cat((diffusion.add_noise(fixed, start[:, :num], a), xt[:, num:]), dim=1)
+    return torch.cat((diffusion.add_noise(fixed, pure_noise[:, :num], a), xt[:, num:]), dim=1)
 
 
 def clip_id_of(image: np.ndarray, *others: Any, conditions: Requested = NOTHING) -> str:

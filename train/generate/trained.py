@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from .. import bases
-from ..config import Decoder, Joint, ModelConfig, Rendering, SelfSupervised, Size, Stage, TrainRecipe
+from ..config import ModelConfig, Size, Stage, TrainRecipe
 
 REMEDY = "Use a step after the phase that trains it, or add such a phase to the run."
 _NETWORKS = frozenset({"transformer", "decoder", "renderer"})
@@ -53,18 +53,10 @@ def list_networks_of_stage(stage: Stage) -> list[str]:
     """Returns the networks that a stage trains. The motion branch alone does not count as the decoder."""
     is_trained = {
         "transformer": stage.trains_transformer,
-        "decoder": _trains_decoder(stage),
-        "renderer": isinstance(stage, Rendering),
+        "decoder": stage.supervises_decoder,
+        "renderer": "renderer" in stage.networks,
     }
     return [network for network in is_trained if is_trained[network]]
-
-
-def _trains_decoder(stage: Stage) -> bool:
-    if isinstance(stage, Decoder):
-        return stage.trains == "all"
-    if isinstance(stage, Joint):
-        return stage.dpt_weight > 0
-    return isinstance(stage, SelfSupervised)
 
 
 def find_networks_of_spans(spans: Iterable[Mapping[str, Any]]) -> set[str]:

@@ -1,22 +1,23 @@
 """Computes the losses that a recipe enables: one unweighted number for each sample, by the name of the loss."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any
 
 import torch
 from jaxtyping import Float, Int64
 from torch import Tensor
-from torch.nn import functional as F
 
 from ..config import Decoding, Regularizing, SelfSupervision
 from ..data.noise import Noise
 from ..data.sample import Batch, Predicted, copy_to_device
+from ..extensions import Slot
 from ..loss import Term
-from . import regularizers, self_supervision, supervised
+from . import regularizers, supervised
 from .reduce import root_mean, sum_of_norms
 
 Terms = dict[str, Tensor]
+BRANCH_FLOW = Slot[Callable[[Tensor, Batch], Tensor]]("the loss on the motion branch's optical flow")
 
 
 def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
@@ -28,7 +29,7 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
     config = config.model_copy(update=dict.fromkeys(plugins))
 
     terms: Terms = {}
-    with _full_precision(predicted):
+    with full_precision(predicted):
         if config.depth:
             terms["depth"] = supervised.depth(predicted, batch)
         if config.points:
@@ -44,7 +45,7 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
         if config.sky:
             terms["sky"] = supervised.sky(predicted, batch)
         if config.flow and predicted.key_flow is not None:
-            terms["flow"] = supervised.flow(predicted.key_flow, batch)
+            terms["flow"] = BRANCH_FLOW.get()(predicted.key_flow, batch)
 
         for name, plugin in plugins.items():
             terms[name] = plugin(predicted, batch)
@@ -55,32 +56,13 @@ def regularizing(config: Regularizing, predicted: Predicted, batch: Batch, noise
     """Computes the enabled regularizers by name: depth consistency and smooth scene flow (equation 3 of the paper)."""
     terms: Terms = {}
     reduce = root_mean if config.reduction == "mean" else sum_of_norms
-    with _full_precision(predicted):
+    with full_precision(predicted):
         if config.depth_consistency:
             pairs = sample_frame_pairs(predicted, noise, config.depth_consistency.num_random_pairs)
             max_gap = config.depth_consistency.max_depth_gap
             terms["depth_consistency"] = regularizers.depth_consistency(predicted, batch, pairs, max_gap, reduce)
         if config.smooth_flow:
             terms["smooth_flow"] = regularizers.smooth_flow(predicted, batch.moving, reduce)
-    return terms
-
-
-def self_supervising(config: SelfSupervision, predicted: Predicted, batch: Batch) -> Terms:
-    """Computes the enabled self-supervised losses by name. They need only optical flow and motion masks as labels."""
-    terms: Terms = {}
-    with _full_precision(predicted):
-        if config.reprojection:
-            delta = config.reprojection.huber_delta_diagonals
-            terms["reprojection"] = self_supervision.reprojection(predicted, batch, delta)
-        if config.static_depth:
-            terms["static_depth"] = self_supervision.static_depth(predicted, batch)
-        if config.agreement:
-            terms["agreement"] = self_supervision.agreement(predicted, batch)
-        if config.mask:
-            terms["mask"] = supervised.mask(predicted, batch)
-        if config.smooth_flow:
-            moving = F.pad(batch.key_flow_valid, (0, 0, 0, 0, 0, 1)) & batch.dynamic
-            terms["smooth_flow"] = regularizers.smooth_flow(predicted, moving)
     return terms
 
 
@@ -106,6 +88,6 @@ def sample_frame_pairs(predicted: Predicted, noise: Noise, num_random: int | Non
     return torch.cat((pairs, torch.stack((first, (first + step) % num_frames), dim=-1)), dim=1)
 
 
-def _full_precision(predicted: Predicted) -> AbstractContextManager[Any]:
+def full_precision(predicted: Predicted) -> AbstractContextManager[Any]:
     """Turns autocast off for the losses, because multiplying poses in half precision would move every surface."""
     return torch.autocast(predicted.depth.device.type, enabled=False)

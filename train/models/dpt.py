@@ -25,9 +25,8 @@ from ...shared.errors import InputError
 from ...shared.process import messages
 from ..config import SIZES, DecoderConfig, Size
 from ..data.sample import Predicted
+from ..extensions import Slot
 from . import pose
-from .blend import PredictionBlend
-from .motion import MotionBranch
 
 OVERVIEW_GRID = 4, 6
 """Rows and columns of the coarse image that the camera's token sees."""
@@ -35,6 +34,8 @@ NO_SKY_LOGIT = -2.0
 """The sky's logit before training: a probability of 12 %."""
 MAX_HEAD_ELEMENTS = 2**28
 """The size of the largest feature map that the heads compute at once: 1 GiB. CUDA cannot upsample to 2^31 elements."""
+MOTION_BRANCH = Slot[Callable[[int, int], tuple[nn.Module, nn.Module]]]("the motion branch")
+"""Builds a second network that the paper does not have, and the layer that blends its prediction with the DPT's."""
 
 
 class TemporalDPT(nn.Module):
@@ -55,8 +56,7 @@ class TemporalDPT(nn.Module):
         self.backbone = Backbone(self.config, in_channels)
         self.heads = Heads(self.config)
         if self.config.motion_branch:
-            self.motion_branch = MotionBranch(self.config.motion_branch, in_channels)
-            self.motion_blend = PredictionBlend()
+            self.motion_branch, self.motion_blend = MOTION_BRANCH.get()(self.config.motion_branch, in_channels)
 
     def forward(self, latent: Float[Tensor, "B K C h w"], *, only_branch: bool = False) -> Predicted:
         """Predicts depth, pointmaps, cameras, masks and scene flow for each frame of a video latent.

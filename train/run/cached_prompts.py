@@ -5,7 +5,7 @@ from pathlib import Path
 
 from ...shared.errors import InputError
 from ...shared.process.terminal import number
-from ..config import Generator, Joint, ModelConfig, Rendering, TrainRecipe
+from ..config import ModelConfig, TrainRecipe
 from ..data import prompts, sample
 from ..data.clips import Selection
 from ..encoding import text_encoders
@@ -38,8 +38,7 @@ def _read_preview_prompts(table: str) -> list[str]:
 
 def check_samples(selection: Selection, recipe: TrainRecipe, step: int = 0) -> None:
     """Raises InputError if the text cache lacks a prompt of the training or validation samples from `step` on."""
-    stages = [phase.stage for phase in recipe.schedule_after(step)]
-    if any(isinstance(stage, Generator | Joint | Rendering) for stage in stages):
+    if any(phase.stage.needs_prompts for phase in recipe.schedule_after(step)):
         splits = {*recipe.splits, "validation"} if recipe.logging.validate_every else recipe.splits
         check(recipe.model, prompts.of_selection(selection, recipe, splits), "the clips")
 

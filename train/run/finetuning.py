@@ -7,7 +7,7 @@ from ...shared import config
 from ...shared.config import precedence
 from ...shared.errors import InputError
 from ..bases import snapshot
-from ..config import Autoencoder, Decoder, Joint, ModelConfig, Phase, Reading, Saving, TrainRecipe
+from ..config import Decoder, Joint, ModelConfig, Phase, Reading, Saving, TrainRecipe
 from ..config.model import SHIPPED
 from ..saved import origin
 from .checkpoint import record
@@ -39,7 +39,7 @@ def derive_recipe(overrides: Sequence[str]) -> TrainRecipe:
         )
 
     base_recipe = history.recipe
-    phases = {phase.stage.kind: phase for phase in base_recipe.phases if not isinstance(phase.stage, Autoencoder)}
+    phases = {phase.stage.kind: phase for phase in base_recipe.phases if not phase.stage.trains_vae}
     if not phases:
         raise InputError(f"{base}: has only a trained VAE, so there is nothing to fine-tune; use it as model.vae")
 
@@ -93,7 +93,7 @@ def _adapt_for_finetuning(phase: Phase) -> Phase:
     if isinstance(stage, Decoder | Joint) and (term := stage.decoding.scene_flow):
         # a fixed weight of dynamic pixels may have suited the base's objects, but fails on smaller ones
         stage = stage.changed(decoding=stage.decoding.changed(scene_flow=term.changed(foreground=None)))
-    if isinstance(stage, Decoder):
+    if stage.trains_branch_alone:
         stage = stage.changed(trains="all")
 
     learning_rate = min(phase.learning_rate, MAX_LEARNING_RATE)

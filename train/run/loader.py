@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 import torch
 
 from ...shared.files.paths import AnyPath
-from ..config import Reading, Rendering, ScheduledPhase, Stage
+from ..config import Reading, ScheduledPhase, Stage
 from ..data import latent_cache, reader
 from ..data.noise import Noise
 from ..data.run_data import Data
@@ -72,7 +72,7 @@ class Loader:
     def _build_dataset(self, phase: ScheduledPhase, steps: range, reading: Reading) -> reader.Samples:
         """Builds the dataset that loads this rank's micro-batches for the given steps of a phase."""
         stages = self.stages if reading.keep else [phase.stage]  # samples that stay in memory serve all phases
-        needs_pixels = any(isinstance(stage, Rendering) for stage in stages)
+        needs_pixels = not all(stage.reads_cached_latents for stage in stages)
         return reader.Samples(
             self.data.stream_of(phase),
             self.data.folders[0],

@@ -14,13 +14,13 @@ from ...shared import files, output
 from ...shared.files import buckets, paths
 from ...shared.output import kinds
 from ...shared.process import messages, signals, spawning
-from .. import bases
+from .. import bases, stages
 from ..config import Size, TrainRecipe
 from ..data.run_data import Data
 from ..forecast.needs import Needs
 from ..models.world_model import Models
 from ..saved import camera_range, loading
-from ..step import parallel, stages
+from ..step import parallel
 from ..step.networks import Networks
 from . import cache_folder, cached_prompts, finished, removed_footage, saved_options, withheld
 from .callbacks import (

@@ -6,9 +6,10 @@ from dataclasses import dataclass, replace
 import torch
 
 from ...shared.process.terminal import number
-from ..config import Adam, Autoencoder, ScheduledPhase
+from .. import stages
+from ..config import Adam, ScheduledPhase
 from ..data import cache_policy
-from ..step import parallel, stages
+from ..step import parallel
 from ..step.networks import Networks
 from ..step.optimizer import Optimizer
 from ..step.step import Step
@@ -53,7 +54,7 @@ class Trainer:
         if "vae" in self.networks.trained:
             parallel.broadcast_weights(vae, self.state.world)  # each rank has gathered running statistics of its own
             self.loader.close_cache()  # its latents may be those of earlier weights
-        if not isinstance(phase.stage, Autoencoder):
+        if not phase.stage.trains_vae:
             self.loader.open_cache(vae)
         return Optimizer(self._prepare_models(phase), self.networks, phase, self.adam)
 
@@ -126,7 +127,7 @@ class Trainer:
         clean_latents = {} if self.loader.data.reading.memory_gb else None
         self.models = replace(self.networks.models, cache=self.loader.latents, clean_latents=clean_latents)
 
-        if world.size > 1 and "vae" in self.networks.trained and not isinstance(phase.stage, Autoencoder):
+        if world.size > 1 and "vae" in self.networks.trained and not phase.stage.trains_vae:
             # A rank that has a sample's latents skips the VAE, and would leave the others waiting for its shards.
             self.models = replace(self.models, vae=parallel.copy_unsharded(self.models.vae, world.device))
         return self.networks.unfreeze(phase.stage)

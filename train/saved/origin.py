@@ -7,7 +7,7 @@ from ...shared.config import precedence
 from ...shared.errors import InputError
 from .. import bases
 from ..bases import snapshot
-from ..config import Conditions, Decoder, ModelConfig, TrainRecipe
+from ..config import Conditions, ModelConfig, TrainRecipe
 from ..config.upgrade import load_model_config
 from .upgrade import RENDERER_FOLDERS
 
@@ -63,7 +63,8 @@ def inherit(recipe: TrainRecipe, place: str = "", resumed: ModelConfig | None = 
     for name in inheritable_names:
         if getattr(model, name) == getattr(ModelConfig(), name):
             inherited_names.add(name)
-    if resumed is None and adds_motion_branch(model, base) and _trains_branch_alone(recipe):
+    trains_branch_alone = any(phase.stage.trains_branch_alone for phase in recipe.phases)
+    if resumed is None and adds_motion_branch(model, base) and trains_branch_alone:
         inherited_names.discard("decoder")
 
     values = {name: getattr(resumed or base, name) for name in inherited_names}
@@ -95,10 +96,6 @@ def with_dropout(conditions: Conditions) -> Conditions:
         if not condition.dropout
     }
     return conditions.changed(**changed)
-
-
-def _trains_branch_alone(recipe: TrainRecipe) -> bool:
-    return any(isinstance(phase.stage, Decoder) and phase.stage.trains != "all" for phase in recipe.phases)
 
 
 def _unset_defaults(recipe: TrainRecipe) -> TrainRecipe:

@@ -6,10 +6,11 @@ from contextlib import AbstractContextManager, contextmanager
 import torch
 from torch import Tensor, nn
 
+from .. import stages
 from ..config import Parallel, Phase, Stage
 from ..encoding import text_encoders
 from ..models.world_model import Models
-from . import parallel, stages
+from . import parallel
 
 
 def find_frozen_weights(phases: Sequence[Phase], models: Models) -> dict[str, Tensor]:

@@ -6,8 +6,9 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from .. import stages
 from ..config import Adam, Phase, ScheduledPhase
-from . import parallel, stages, update_check
+from . import parallel, update_check
 from .muon import Muon
 from .networks import Networks
 

@@ -28,7 +28,7 @@ from ....shared.output import kinds
 from ....shared.process import device, messages, spawning
 from ....shared.shards.selection import check_current
 from ....train import loop
-from ....train.config import ARMS, TrainRecipe
+from ....train.config import TrainRecipe
 from ....train.config.upgrade import load_train_recipe
 from ....train.data.sample import Batch
 from ....train.data.stream import Stream
@@ -44,6 +44,7 @@ from ..model.measures import FeatureStatistics, frechet
 from ..model.report import QUALITY, count_measured
 from . import ablation_baselines, ablation_report, arms
 from .ablation_report import BASELINE, HOW, RENDERING, RENDERING_COLUMNS
+from .arms import ARMS
 from .seeds import Measures
 
 Run = tuple[str, int]

@@ -9,22 +9,49 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from ....shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from ....shared.config import Config
 from ....shared.errors import InputError
 from ....shared.geometry import metrics, warp
 from ....shared.labels import visualize
-from ....train.config import ARMS, Decoder, Generator, Joint, Phase, Stage, TrainRecipe
+from ....train.config import Decoder, Generator, Joint, Phase, SelfSupervised, Stage, TrainRecipe
 from ....train.data.noise import Noise
 from ....train.data.sample import Batch, Predicted, normalize_rgb
 from ....train.encoding import latents
 from ....train.generate.sampling import generate
 from ....train.models.world_model import Models
-from ....train.step import stages
+from ....train.stages.decoder import encode_clean_latent
+from ....train.stages.generator import Denoised, denoise
 from ..model.decoder import measure_prediction, predict_constant
 
 CLEAN, NOISY = "clean ", "noisy "
 """Prefixes of the metrics of the decoder's two inputs: a clip's true latent, and one that the transformer denoised."""
 NUM_TIMES = 9
 """The number of diffusion times from which each clip is denoised."""
+
+
+class Arm(Config):
+    """One row of the ablation: a model and its stages. Options that a stage does not set are those of the recipe."""
+
+    geometry_latent: bool = True
+    stages: tuple[Stage, ...] = (Generator(), Decoder(), Joint())
+    split_joint: bool = False
+    """Train the transformer and the decoder apart, each for the steps of the joint stage."""
+
+
+ARMS = {
+    "full": Arm(),
+    "base_finetuned": Arm(geometry_latent=False, stages=(Generator(),)),
+    "without_geometry_latent": Arm(geometry_latent=False),
+    "without_joint": Arm(stages=(Generator(), Decoder())),
+    "without_joint_equal_steps": Arm(split_joint=True),
+    "frozen_backbone": Arm(stages=(Generator(), Decoder(), Joint(freeze_backbone=True))),
+    "self_supervised": Arm(stages=(Generator(), SelfSupervised())),
+    **{
+        f"reg_weight_{weight:g}": Arm(stages=(Generator(), Decoder(), Joint(reg_weight=weight)))
+        for weight in (0.0, 0.05, 0.5, 5.0)
+    },
+}
+"""The paper's arms, a control, a sweep of the weight of its regularizers, and training without labels."""
 
 
 def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
@@ -44,8 +71,8 @@ def make_arm_recipe(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
         phases = tuple(part for phase in phases for part in _split_joint(phase))
 
     # If the base has a renderer, it is trained last.
-    renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
-    phases += tuple(phase for phase in base.phases if renders and phase.stage.kind == "renderer")
+    renders = base.model.renderer and any("dpt" in stage.networks for stage in arm.stages)  # it needs a trained DPT
+    phases += tuple(phase for phase in base.phases if renders and "renderer" in phase.stage.networks)
     model = base.model.changed(geometry_latent=arm.geometry_latent, renderer=renders, warp=False, upscale=1, seed=seed)
     return base.changed(model=model, phases=phases, seed=seed)
 
@@ -66,7 +93,7 @@ def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:
 
 def has_decoder(recipe: TrainRecipe) -> bool:
     """Whether some phase trains the decoder. Without one, the model's geometry means nothing."""
-    return any(phase.stage.kind != "generator" for phase in recipe.phases)
+    return any("dpt" in phase.stage.networks for phase in recipe.phases)
 
 
 @torch.no_grad()
@@ -89,7 +116,7 @@ def measure_held_out(models: Models, batch: Batch, index: int, *, decoder: bool)
             measures |= metrics.prefixed(NOISY, measure_prediction(predicted, labels))
         by_time.append(measures)
 
-    clean = measure_prediction(_predict(models, stages.encode_clean_latent(models, batch)), labels) if decoder else {}
+    clean = measure_prediction(_predict(models, encode_clean_latent(models, batch)), labels) if decoder else {}
     return metrics.prefixed(CLEAN, clean) | metrics.average(by_time)
 
 
@@ -180,7 +207,7 @@ def draw_maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
     """
     on_device = batch.to(models.device)
     denoised = models.decoder_input(_denoise(models, on_device, position=3).x0)  # from time 181 of 1000
-    predictions = [_predict(models, latent) for latent in (stages.encode_clean_latent(models, on_device), denoised)]
+    predictions = [_predict(models, latent) for latent in (encode_clean_latent(models, on_device), denoised)]
     rows = [
         (batch.key_depth, batch.dynamic.float(), batch.scene_flow),
         *((predicted.depth, predicted.dynamic_logit.sigmoid(), predicted.scene_flow) for predicted in predictions),
@@ -199,10 +226,10 @@ def draw_maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
     return np.concatenate(lines)
 
 
-def _denoise(models: Models, batch: Batch, position: int) -> stages.Denoised:
+def _denoise(models: Models, batch: Batch, position: int) -> Denoised:
     """Denoises one clip with its caption and first frame; `position` determines the noise and its time."""
     noise = Noise(seed=0, positions=(position,))
-    return stages.denoise(Generator(caption_dropout=0, image_dropout=0), models, batch, noise)
+    return denoise(Generator(caption_dropout=0, image_dropout=0), models, batch, noise)
 
 
 def _predict(models: Models, latent: Tensor) -> Predicted:

@@ -19,7 +19,8 @@ from ....train.encoding import latents
 from ....train.encoding.geometry import depth_and_flow, flow_target, geometry_video
 from ....train.models import pose
 from ....train.saved import loading
-from ....train.step import parallel, stages
+from ....train.stages.decoder import encode_clean_latent
+from ....train.step import parallel
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +73,7 @@ def load_decoder(model: Path, recipe: TrainRecipe) -> Iterator[Predict]:
     """Loads a trained model, and yields a function that decodes geometry from a batch's noise-free latent."""
     models = loading.load(model)
     with parallel.inference(models.modules, recipe.parallel):
-        yield lambda batch: models.dpt(stages.encode_clean_latent(models, batch.to(models.device))).cpu()
+        yield lambda batch: models.dpt(encode_clean_latent(models, batch.to(models.device))).cpu()
 
 
 def predict_constant(batch: Batch) -> Predicted:

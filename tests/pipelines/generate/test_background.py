@@ -17,9 +17,8 @@ from worldreel.pipelines.generate.background import Background
 from worldreel.shared import config, shards
 from worldreel.shared.errors import InputError, StorageError
 from worldreel.train.config import Size
-from worldreel.train.experiments import windows
 from worldreel.train.experiments.recipes import TINY
-from worldreel.train.generate import outputs
+from worldreel.train.generate import outputs, sampling
 from worldreel.train.saved import saving
 
 pytestmark = pytest.mark.slow
@@ -78,7 +77,7 @@ def test_next_clip_is_denoised_meanwhile_but_no_further_one(inputs, tmp_path, ow
     def hold(number):
         assert is_denoising[min(number + 1, len(NAMES) - 1)].wait(DEADLOCK_SECONDS)
 
-    with before(windows, "denoise", denoise), before(owner, function, hold):
+    with before(sampling, "denoise", denoise), before(owner, function, hold):
         generate(inputs, tmp_path)
 
     assert saved_at_start == [0, 0, 1, 2]
@@ -97,7 +96,7 @@ def test_error_while_denoising_lets_the_previous_clip_be_saved(inputs, tmp_path,
     def hold(number):
         assert number != 1 or has_failed.wait(DEADLOCK_SECONDS)
 
-    with before(windows, "denoise", fail), before(outputs, "annotate", hold), pytest.raises(type(error)):
+    with before(sampling, "denoise", fail), before(outputs, "annotate", hold), pytest.raises(type(error)):
         generate(inputs, tmp_path)
     assert_saved_and_resumable(inputs, tmp_path, "ab")
 

@@ -20,7 +20,7 @@ from worldreel.train.data.latent_cache import LatentCache, LatentWriter
 from worldreel.train.data.stream import Stream
 from worldreel.train.encoding import latents
 from worldreel.train.inputs.mirror import Mirror
-from worldreel.train.step import stages
+from worldreel.train.stages.decoder import encode_clean_latent
 
 SIZE = Size(frames=9, height=16, width=32)
 BATCH, STEPS = 2, 12
@@ -110,9 +110,7 @@ def test_augmented_samples_do_not_depend_on_caching_workers_ranks_or_resuming(ro
         assert_same_labels(batch, expected)
         assert torch.equal(batch.rgb, expected.rgb)
         assert torch.equal(batch.flow, expected.flow)
-        assert torch.equal(
-            stages.encode_clean_latent(models, batch), latents.scale_latents(models.vae, encoded).geometry.mean
-        )
+        assert torch.equal(encode_clean_latent(models, batch), latents.scale_latents(models.vae, encoded).geometry.mean)
 
 
 @pytest.mark.slow

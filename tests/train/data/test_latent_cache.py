@@ -13,7 +13,7 @@ from tests.support.training import examples, ranks, runs
 from worldreel.shared import files
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.shards import codecs, members
-from worldreel.train import loop
+from worldreel.train import loop, stages
 from worldreel.train.config import Decoder, Generator, Joint, Parallel, Reading, SelfSupervised, Size
 from worldreel.train.data import latent_cache, reader
 from worldreel.train.data.latent_cache import CachedWindow, LatentCache, LatentWriter
@@ -23,7 +23,6 @@ from worldreel.train.data.stream import Stream
 from worldreel.train.data.window import Window
 from worldreel.train.encoding.latents import encode_batch
 from worldreel.train.run.monitoring.log import read
-from worldreel.train.step import stages
 
 SIZE = Size(frames=9, height=32, width=48)
 

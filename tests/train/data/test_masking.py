@@ -21,7 +21,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.shards.index import WORDS
 from worldreel.shared.shards.selection import LABELS, SELECTION, USABILITY
-from worldreel.train import loop
+from worldreel.train import loop, stages
 from worldreel.train.config import (
     Autoencoder,
     Decoder,
@@ -39,7 +39,7 @@ from worldreel.train.losses import supervised
 from worldreel.train.models import world_model
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.saved import loading
-from worldreel.train.step import stages
+from worldreel.train.stages.decoder import encode_clean_latent
 
 STAGES = (Autoencoder(geometry_share=1), Decoder(), Joint(), SelfSupervised(), Rendering(latent_weight=1.0))
 SIZE = ranks.BASE.sizes[0]
@@ -180,7 +180,7 @@ def test_camera_translation_is_not_supervised_without_depth_to_give_it_a_scale(t
     farther[..., :3, 3] *= 100
     moved = replace(batch, world_from_cam=farther)
 
-    predicted = _models().dpt(stages.encode_clean_latent(_models(), batch))
+    predicted = _models().dpt(encode_clean_latent(_models(), batch))
 
     assert supervised.cameras(predicted, batch) == supervised.cameras(predicted, moved) > 0
     assert torch.equal(_gradient(Rendering(), batch), _gradient(Rendering(), moved))

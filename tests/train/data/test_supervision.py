@@ -16,6 +16,7 @@ from worldreel import ClipDataset, stream_clips
 from worldreel.curate import select
 from worldreel.shared import shards
 from worldreel.shared.labels.pixel_filter import PixelFilter
+from worldreel.train import stages
 from worldreel.train.config import (
     LABELS,
     Decoder,
@@ -28,7 +29,7 @@ from worldreel.train.data import latent_cache, moving_pixels, reader, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
-from worldreel.train.step import stages
+from worldreel.train.stages.decoder import encode_clean_latent
 
 SIZE = Size(frames=9, height=48, width=64)
 OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]
@@ -99,7 +100,7 @@ def test_accumulated_loss_is_the_mean_over_only_the_samples_that_have_its_labels
         batch = loaded.batch
         noise = Noise(seed=0, positions=loaded.positions)
         total += stages.loss(Decoder(), models, batch, noise, torch.tensor(5.0))["mask"].item()
-        sample_losses = supervised.mask(models.dpt(stages.encode_clean_latent(models, batch)), batch).tolist()
+        sample_losses = supervised.mask(models.dpt(encode_clean_latent(models, batch)), batch).tolist()
         labeled_losses += [loss for loss, name in zip(sample_losses, batch.ids) if name in ("good", "dancer")]
 
     assert len(labeled_losses) == 3

@@ -14,7 +14,7 @@ from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents, text_encoders
 from worldreel.train.encoding.geometry import depth_and_flow, geometry_video
 from worldreel.train.models import dit
-from worldreel.train.step import stages
+from worldreel.train.stages.generator import denoise
 
 CONFIG = LatentConfig()
 STORED_FLOW = LatentConfig(rigid_flow=False)
@@ -143,8 +143,7 @@ def test_image_dropout_makes_the_prediction_independent_of_the_first_frame():
 
     for dropout, same in ((1.0, True), (0.0, False)):
         predictions = [
-            stages.denoise(Generator(image_dropout=dropout), models, inputs, _noise(2)).x0
-            for inputs in (batch, inverted)
+            denoise(Generator(image_dropout=dropout), models, inputs, _noise(2)).x0 for inputs in (batch, inverted)
         ]
         assert torch.equal(*predictions) == same
 

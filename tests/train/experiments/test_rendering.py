@@ -17,6 +17,7 @@ from worldreel.shared.config import load
 from worldreel.shared.errors import InputError
 from worldreel.shared.geometry import warp
 from worldreel.shared.video import photo
+from worldreel.train import stages
 from worldreel.train.config import ModelConfig, Parallel, Rendering
 from worldreel.train.config.model import SHIPPED
 from worldreel.train.data import sample
@@ -25,9 +26,9 @@ from worldreel.train.experiments import splatting
 from worldreel.train.experiments.recipes import ROOMS_RENDERER, TINY
 from worldreel.train.experiments.renderer import losses
 from worldreel.train.experiments.renderer.network import Renderer
-from worldreel.train.generate.sampling import Sampler, decode, denoise, generate
+from worldreel.train.generate.sampling import Sampler, denoise, generate, start_decoding
 from worldreel.train.saved import loading, saving
-from worldreel.train.step import parallel, stages
+from worldreel.train.step import parallel
 
 SAMPLER = Sampler(steps=1, guidance=1.0)
 
@@ -121,7 +122,7 @@ def test_renderer_makes_the_input_image_the_first_frame_and_leaves_depth_unchang
 
     def generate_clip(model, sampler):
         first = sample.image(image, 48, 64)
-        return decode(model, denoise(model, first, "a room", 9, sampler), first, "a room", sampler)
+        return start_decoding(model, denoise(model, first, "a room", 9, sampler), first, "a room", sampler)()
 
     with torch.no_grad():
         rendered, reloaded = (generate_clip(model, SAMPLER) for model in (models, loading.load(tmp_path)))

@@ -1,5 +1,7 @@
 """Long videos are generated in overlapping windows, which are aligned, compared and joined."""
 
+import logging
+import re
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -9,8 +11,9 @@ import pytest
 from tests.support import scene
 from tests.support.training import examples
 from worldreel.shared.errors import InputError
-from worldreel.train.config import Conditions
+from worldreel.train.config import Conditions, Size
 from worldreel.train.experiments import windows
+from worldreel.train.generate import windowing
 from worldreel.train.generate.sampling import Sampler
 from worldreel.train.inputs.camera.condition import Camera
 
@@ -76,24 +79,20 @@ def test_drift_measures_color_and_camera_mismatches_between_overlapping_windows(
 
 
 @pytest.mark.slow
-def test_long_generation_joins_overlapping_windows_and_reports_their_drift():
-    whole, drifts = windows.start_long(
-        examples.built(),
-        scene.tiny("orbit").rgb[0],
-        ["a room"],
-        num_windows=3,
-        overlap=5,
-        frames=9,
-        height=48,
-        width=64,
-        sampler=Sampler(steps=2, guidance=1.0, seed=1),
-    )()
+def test_long_generation_joins_overlapping_windows_and_reports_their_drift(caplog):
+    image = scene.tiny("orbit").rgb[0]
+    size = Size(frames=9, height=48, width=64)
+    sampler = Sampler(steps=2, guidance=1.0, seed=1)
+
+    with caplog.at_level(logging.DEBUG, "worldreel"):
+        whole = windowing.start(examples.built(), image, ["a room"], size, sampler, num_windows=3, overlap=5)()
 
     assert whole.shape == (17, 48, 64)
     assert whole.motion.key_scene_flow.shape == (4, 48, 64, 3)
-    assert len(drifts) == 2
-    assert drifts[0].color < 0.2  # the overlap is held to
-    assert whole.scores["drift_color"] == max(drift.color for drift in drifts)
+    color_drifts = [float(value) for value in re.findall(r"shared frames by: color (\S+),", caplog.text)]
+    assert len(color_drifts) == 2
+    assert color_drifts[0] < 0.2  # the overlap is held to
+    assert f"{whole.scores['drift_color']:.3g}" == f"{max(color_drifts):.3g}"
     assert whole.scores["drift_scale"] > 0
 
 
@@ -117,31 +116,24 @@ def test_static_regions_get_their_earlier_colors_when_the_camera_returns():
 
 
 def test_window_count_covers_the_video_and_rejects_invalid_lengths():
-    assert [windows.count_windows(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
+    assert [windowing.count_windows(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
     with pytest.raises(InputError, match=r"expected 4N \+ 1, the nearest is 97"):
-        windows.count_windows(96, 49, 9)
+        windowing.count_windows(96, 49, 9)
 
 
 def test_shortening_a_clip_also_cuts_its_flow_and_scene_flow():
-    short = windows.shorten(_cut_window(0, 17), 13)
+    short = windowing.shorten(_cut_window(0, 17), 13)
     true = _cut_window(0, 13)
     assert np.array_equal(short.flow.backward, true.flow.backward)
     assert np.array_equal(short.motion.key_scene_flow, true.motion.key_scene_flow)
 
 
-def test_long_generation_rejects_an_overlap_that_is_not_4n_plus_1_frames():
+@pytest.mark.parametrize("num_windows", [1, 2])
+def test_generation_rejects_an_overlap_that_is_not_4n_plus_1_frames(num_windows):
+    image = scene.tiny("orbit").rgb[0]
+    size = Size(frames=9, height=48, width=64)
     with pytest.raises(InputError, match="overlap by 4"):
-        windows.start_long(
-            examples.built(),
-            scene.tiny("orbit").rgb[0],
-            [""],
-            num_windows=2,
-            overlap=4,
-            frames=9,
-            height=48,
-            width=64,
-            sampler=Sampler(steps=1),
-        )
+        windowing.start(examples.built(), image, [""], size, Sampler(steps=1), num_windows=num_windows, overlap=4)
 
 
 def test_shortening_and_joining_clips_handle_optional_overlay_masks_and_depth_confidence():
@@ -149,7 +141,7 @@ def test_shortening_and_joining_clips_handle_optional_overlay_masks_and_depth_co
     overlay = np.random.default_rng(0).random(plain.shape) < 0.1
     clip = plain.with_(overlay=overlay, depth=replace(plain.depth, confidence=overlay.astype(np.float32)))
 
-    short = windows.shorten(clip, 9)
+    short = windowing.shorten(clip, 9)
     assert np.array_equal(short.overlay, overlay[:9])
     assert np.array_equal(short.depth.confidence, overlay[:9])
 
@@ -171,9 +163,10 @@ def test_long_generation_conditions_each_window_on_its_part_of_the_camera_path()
         translations.append(values[0, :, 3].tolist())
         return maps(self, values, *cells)
 
-    options = {"frames": 9, "height": 16, "width": 32, "sampler": Sampler(steps=1, guidance=1.0)}
+    size = Size(frames=9, height=16, width=32)
+    sampler = Sampler(steps=1, guidance=1.0)
     image = np.zeros((16, 32, 3), np.uint8)
     with patch.object(Camera, "maps", note_translations):
-        windows.start_long(models, image, [""], num_windows=2, overlap=1, conditions={"camera": path}, **options)
+        windowing.start(models, image, [""], size, sampler, num_windows=2, overlap=1, conditions={"camera": path})
 
     np.testing.assert_allclose(translations, [[0, 0, 0], [0, 0.05, 0.1]], atol=1e-6)

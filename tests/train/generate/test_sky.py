@@ -37,7 +37,7 @@ def test_generated_clip_has_the_learned_sky_mask_and_no_depth_or_scene_flow_ther
     models, z0 = fitted
     models = replace(models, config=models.config.changed(warp=warp))
 
-    clip = sampling.decode(models, z0, torch.zeros(48, 64, 3), "", sampling.Sampler())
+    clip = sampling.start_decoding(models, z0, torch.zeros(48, 64, 3), "", sampling.Sampler())()
 
     sky = clip.motion.sky
     true_sky = unreliable.make().sky

@@ -96,7 +96,7 @@ def generate(truth: AnnotatedClip, noise: float) -> tuple[AnnotatedClip, float]:
     )
     rgb = sample.normalize_rgb(batch.rgb)
     with patch.multiple(Models, decode=lambda *_: (rgb, predicted), geometry_video=lambda *_: video):
-        clip = sampling.decode(models, torch.zeros(1, 3, 32, 1, 1), rgb[0, 0], "", sampling.Sampler())
+        clip = sampling.start_decoding(models, torch.zeros(1, 3, 32, 1, 1), rgb[0, 0], "", sampling.Sampler())()
     return clip, float(batch.scale)
 
 

@@ -19,12 +19,12 @@ from scipy.special import expit, huber
 
 from tests.support import scene
 from worldreel.pipelines import recipes
+from worldreel.train import stages
 from worldreel.train.config import ModelConfig
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.models import dit
 from worldreel.train.saved import loading
-from worldreel.train.step import stages
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "paper.md"
 HEIGHT, WIDTH = 32, 48

@@ -6,10 +6,10 @@ import pytest
 import torch
 
 from tests.support.training import examples
+from worldreel.train import stages
 from worldreel.train.config import Generator
 from worldreel.train.data.noise import Noise
 from worldreel.train.losses import supervised
-from worldreel.train.step import stages
 
 
 def test_moving_pixel_marks_its_latent_cell_in_its_own_and_the_next_latent_frame():

@@ -13,7 +13,8 @@ from worldreel.train.config import Decoding, Joint, Regularizing, SelfSupervisio
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Batch, Predicted
-from worldreel.train.losses import reduce, regularizers, self_supervision, supervised, terms
+from worldreel.train.experiments import self_supervision
+from worldreel.train.losses import reduce, regularizers, supervised, terms
 from worldreel.train.models import pose
 
 NOISE = Noise(seed=0, positions=(0,))
@@ -188,7 +189,7 @@ def test_self_supervised_loss_grows_with_errors_in_depth_points_cameras_or_scene
     truth = examples.truth(batch)
 
     def _total(predicted: Predicted) -> float:
-        losses = terms.self_supervising(SelfSupervision(mask=None), predicted, batch)
+        losses = self_supervision.self_supervising(SelfSupervision(mask=None), predicted, batch)
         return terms.weighted_sum(SelfSupervision(mask=None), losses).item()
 
     at_truth = _total(truth)
@@ -215,7 +216,7 @@ def test_sample_without_labels_gives_zero_losses_and_zero_gradients():
 
     losses = terms.decoding(Decoding(), predicted, batch)
     losses |= terms.regularizing(Regularizing(), predicted, batch, NOISE)
-    losses |= terms.self_supervising(SelfSupervision(), predicted, batch)
+    losses |= self_supervision.self_supervising(SelfSupervision(), predicted, batch)
     assert {name: value.item() for name, value in losses.items()} == dict.fromkeys(losses, 0.0)
 
     torch.stack(list(losses.values())).sum().backward()
@@ -246,7 +247,7 @@ def test_losses_need_no_host_device_synchronization_in_forward_or_backward(famil
         elif family == "regularizing":
             losses = terms.regularizing(Regularizing(), predicted, batch, NOISE)
         else:
-            losses = terms.self_supervising(SelfSupervision(), predicted, batch)
+            losses = self_supervision.self_supervising(SelfSupervision(), predicted, batch)
         torch.stack(list(losses.values())).sum().backward()
 
         # As a control, the guard does catch a boolean index.
@@ -266,7 +267,7 @@ def test_losses_are_unchanged_by_bfloat16_autocast():
             truth = examples.truth(batch)
             losses.append(terms.decoding(Decoding(), truth, batch))
             losses[-1] |= terms.regularizing(Regularizing(), truth, batch, noise)
-            losses[-1] |= terms.self_supervising(SelfSupervision(), truth, batch)
+            losses[-1] |= self_supervision.self_supervising(SelfSupervision(), truth, batch)
 
     assert {name: float(value) for name, value in losses[0].items()} == {n: float(v) for n, v in losses[1].items()}
 
@@ -281,7 +282,7 @@ def test_points_behind_the_camera_give_finite_gradients():
     predicted = examples.changed(truth, camera=camera, depth=depth_map)
 
     losses = terms.regularizing(Regularizing(), predicted, batch, NOISE)
-    losses |= terms.self_supervising(SelfSupervision(), predicted, batch)
+    losses |= self_supervision.self_supervising(SelfSupervision(), predicted, batch)
     torch.stack(list(losses.values())).sum().backward()
 
     assert torch.isfinite(camera.grad).all()
@@ -337,7 +338,7 @@ def test_loss_gradients_match_finite_differences(family):
         if family == "regularizing":
             losses = terms.regularizing(Regularizing(), predicted, batch, NOISE)
             return terms.weighted_sum(Regularizing(), losses)
-        losses = terms.self_supervising(SelfSupervision(), predicted, batch)
+        losses = self_supervision.self_supervising(SelfSupervision(), predicted, batch)
         return terms.weighted_sum(SelfSupervision(), losses)
 
     assert torch.autograd.gradcheck(_total, [leaves[name] for name in names], fast_mode=True, eps=1e-7, atol=1e-5)

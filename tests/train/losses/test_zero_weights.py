@@ -9,6 +9,7 @@ import torch
 from tests.support.training import examples, unreliable
 from worldreel.shared.labels.pixel_filter import PixelFilter
 from worldreel.shared.labels.weights import WindowExclusions
+from worldreel.train import stages
 from worldreel.train.config import (
     Decoding,
     Generator,
@@ -19,14 +20,15 @@ from worldreel.train.config import (
 from worldreel.train.data import sample
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Predicted
-from worldreel.train.losses import supervised, terms
-from worldreel.train.step import stages
+from worldreel.train.experiments import self_supervision
+from worldreel.train.experiments.motion_branch import losses as branch_losses
+from worldreel.train.losses import terms
 
 NOISE = Noise(seed=0, positions=(0,))
 FAMILIES = {
     Decoding: terms.decoding,
     Regularizing: lambda config, predicted, batch: terms.regularizing(config, predicted, batch, NOISE),
-    SelfSupervision: terms.self_supervising,
+    SelfSupervision: self_supervision.self_supervising,
 }
 LOSSES = [(family, name) for family in FAMILIES for name, term in family() if hasattr(term, "weight")]
 MIN_CONFIDENCE = 0.2
@@ -83,7 +85,7 @@ def test_decoder_losses_and_gradients_ignore_targets_with_zero_weight(family, na
 
 
 def test_the_flow_loss_of_a_motion_branch_ignores_targets_without_weight():
-    right, wrong = (supervised.flow(torch.ones_like(batch.key_flow), batch) for batch in right_and_wrong(0))
+    right, wrong = (branch_losses.flow(torch.ones_like(batch.key_flow), batch) for batch in right_and_wrong(0))
     assert right > 0
     torch.testing.assert_close(wrong, right, rtol=1e-5, atol=1e-9)
 

@@ -27,6 +27,7 @@ from worldreel.shared.errors import InputError
 from worldreel.shared.output import kinds
 from worldreel.train import loop
 from worldreel.train.config import ModelConfig
+from worldreel.train.experiments.recipes import BY_NAME
 from worldreel.train.models import world_model
 from worldreel.train.run import request
 from worldreel.train.run.callbacks import Callbacks
@@ -250,7 +251,7 @@ def run_random_commands(seed: int, trainer, num_commands: int, monkeypatch) -> C
     is_warm = trainer.diverges and seed % 5 == 0
     model = Model(histories.first_options(rng, trainer.diverges, is_warm))
     trainer.scale = 1e-4 if is_warm else 1.0
-    monkeypatch.setitem(recipes.TRAIN, "tiny", trainer.recipe(model.options))
+    monkeypatch.setitem(BY_NAME, "tiny", trainer.recipe(model.options))
 
     def issue(command: Command, event: str = "", is_advised: bool = False) -> tuple[str, str]:
         goes_back = model.goes_back(command)

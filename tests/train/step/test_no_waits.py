@@ -13,10 +13,10 @@ from torch import Tensor, nn
 from torch._subclasses.fake_tensor import FakeTensorMode, unset_fake_temporarily
 
 from tests.support.training import examples
+from worldreel.train import stages
 from worldreel.train.config import Decoder, Generator, Joint, ModelConfig, SelfSupervised
 from worldreel.train.data.noise import Noise
 from worldreel.train.saved import loading
-from worldreel.train.step import stages
 
 DEVICE = torch.device("meta")
 

@@ -17,7 +17,7 @@ from tests.support.training import corpus, ranks, runs
 from tests.support.training import two_ranks as launched
 from tests.support.training.runs import after_backward
 from worldreel.shared.errors import InputError
-from worldreel.train import loop
+from worldreel.train import loop, stages
 from worldreel.train.bases import sequence
 from worldreel.train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
 from worldreel.train.data.noise import Noise
@@ -26,7 +26,7 @@ from worldreel.train.run.checkpoint.checkpoints import list_committed
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.run.preflight import checks
 from worldreel.train.saved import loading
-from worldreel.train.step import parallel, stages
+from worldreel.train.step import parallel
 
 pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings on two ranks
 

@@ -10,9 +10,10 @@ import torch.distributed as dist
 
 from tests.support.processes import forked
 from tests.support.training import ranks, runs
+from worldreel.train import stages
 from worldreel.train.data import reader
 from worldreel.train.run.checkpoint import checkpoints, export, pins
-from worldreel.train.step import parallel, stages
+from worldreel.train.step import parallel
 
 pytestmark = pytest.mark.slow
 

@@ -4,9 +4,10 @@ from dataclasses import replace
 
 import torch
 from jaxtyping import Float
-from torch import Tensor
+from torch import Tensor, nn
 
 from ....shared.clip import num_keys
+from ....shared.errors import InputError
 from ...bases import diffusion
 from ...config import Rendering
 from ...data.noise import Noise
@@ -14,15 +15,26 @@ from ...data.sample import Batch, copy_to_device, normalize_rgb
 from ...encoding import latents
 from ...encoding.geometry import cell_weights, geometry_video
 from ...losses import supervised
-from ...models import conditioning, dit
+from ...models import conditioning, dit, lora
 from ...models.world_model import Models
+from ...stages.averaging import Losses, add_up, rescale_to_labeled
 from .. import detail
-from .losses import Losses, weighted_losses
+from .losses import weighted_losses
 from .network import Renderer
 
 
-def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
-    """Computes the training losses of the renderer, the network that sharpens generated videos.
+def trainable(stage: Rendering, models: Models) -> dict[str, nn.Module]:
+    """Returns the renderer, and with `latent_weight` also the transformer. Raises InputError without a renderer."""
+    if models.renderer is None:
+        raise InputError(
+            "The stage `renderer` has nothing to train, because the model has no renderer: set model.renderer=true"
+        )
+    renderer: dict[str, nn.Module] = {"renderer": models.renderer}
+    return renderer | ({"dit": lora.trainable(models.dit)} if stage.latent_weight else {})
+
+
+def loss(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
+    """Computes the losses of the renderer, the network that sharpens generated videos, and their `total`.
 
     A video is generated from each clip's first frame, sharpened, and compared with the real clip. If
     `stage.latent_weight` is positive, the diffusion transformer is trained too, with an added loss on its latents.
@@ -37,7 +49,8 @@ def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Loss
     terms = weighted_losses(stage, models.renderer, z, decoded, predicted, batch)
     if stage.latent_weight:
         terms["latent"] = stage.latent_weight * _latent_error(models, z, batch)
-    return terms
+    losses = rescale_to_labeled(terms, stage, models, batch)
+    return losses | {"total": add_up(losses)}
 
 
 def _generate_in_one_step(

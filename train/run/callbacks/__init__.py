@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...config import ScheduledPhase
+from ...stages.averaging import Losses
 from ...step.optimizer import Optimizer
-from ...step.stages import Losses
 from ...step.step import MicroBatch, Step
 from ..state import RunState
 

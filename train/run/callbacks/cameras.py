@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from ...models.world_model import Models
 from ...saved import camera_range
-from ...step import stages
+from ...stages.averaging import Losses
 from . import Callback, MicroBatch, Optimizer, ScheduledPhase, Step
 
 
@@ -23,7 +23,7 @@ class CameraStatistics(Callback):
     def on_phase_start(self, phase: ScheduledPhase, optimizer: Optimizer) -> None:
         self._range = self.state.record.camera_range if phase.stage.trains_transformer else None
 
-    def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
+    def after_backward(self, step: Step, micro: MicroBatch, losses: Losses) -> None:
         if self._range is not None:
             self._extents += camera_range.measure_batch(self.models.config.conditions, micro.samples)
 

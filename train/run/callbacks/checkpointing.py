@@ -6,7 +6,7 @@ from torch import Tensor
 
 from ....shared.errors import InputError, StorageError
 from ....shared.process import messages
-from ...config import Autoencoder, ScheduledPhase
+from ...config import ScheduledPhase
 from ...step import parallel
 from ...step.networks import Networks
 from ...step.step import MicroBatch
@@ -37,7 +37,7 @@ class Checkpointing(Callback):
 
     def before_forward(self, step: Step) -> None:
         self._is_in_pass = True
-        if isinstance(step.phase.stage, Autoencoder):  # its forward pass updates running statistics
+        if step.phase.stage.trains_vae:  # its forward pass updates running statistics
             self._updating_step = step.number
 
     def after_backward(self, step: Step, micro: MicroBatch, losses: dict[str, Tensor]) -> None:

@@ -9,7 +9,7 @@ import torch
 from ...config import Decoder
 from ...data.run_data import Data
 from ...data.stream import Stream
-from ...step import stages
+from ...stages.decoder import encode_clean_latent
 from ...step.networks import Networks
 from ..monitoring import clip_images, first_samples, predictions, sheet
 from . import Callback
@@ -65,6 +65,6 @@ class PredictionsImage(Callback):
         for position in list(positions.values())[:NUM_PREDICTED_CLIPS]:
             batch = self.data.read(stream, [position]).batch
             with torch.no_grad(), self.networks.autocast():
-                predicted = models.dpt(stages.encode_clean_latent(models, batch.to(self.state.world.device))).cpu()
+                predicted = models.dpt(encode_clean_latent(models, batch.to(self.state.world.device))).cpu()
             title = f"clip {batch.ids[0][:8]}, {origin}: labels above the decoder's predictions"
             yield batch.ids[0], sheet.row(title, predictions.draw(batch, predicted, models.config.latent))

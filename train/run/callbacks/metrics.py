@@ -8,11 +8,12 @@ from dataclasses import dataclass
 from torch import Tensor
 
 from ....shared.process import messages
-from ...config import Generator, Joint, ScheduledPhase
+from ... import stages
+from ...config import ScheduledPhase
 from ...data.run_data import Data
 from ...forecast.flops import ThroughputMeter
 from ...models.world_model import Models
-from ...step import stages
+from ...stages.averaging import Losses, divisors
 from ...step.sums import WeightedMeans
 from ..monitoring import waiting
 from ..monitoring.log import Record
@@ -45,14 +46,14 @@ class Metrics(Callback):
             self.models, stages.networks([phase.options], self.models), world.device, world.size
         )
 
-    def after_backward(self, step: Step, micro: MicroBatch, losses: stages.Losses) -> None:
+    def after_backward(self, step: Step, micro: MicroBatch, losses: Losses) -> None:
         """Adds a micro-batch's losses, and the time spent waiting for it, to the next line of metrics."""
         stage = step.phase.stage
         summed = {name: loss * micro.loss_divisor for name, loss in losses.items()}
-        self._sums.add(summed, stages.divisors(losses, stage, self.models, micro.samples))
+        self._sums.add(summed, divisors(losses, stage, self.models, micro.samples))
         self._meter.waited_seconds += micro.waited_seconds
-        if step.phase.micro_batch == 1 and isinstance(stage, Generator | Joint):
-            self._add_by_timestep(summed["diffusion_rgb"], micro, stage.least_time)
+        if step.phase.micro_batch == 1 and stage.denoising:
+            self._add_by_timestep(summed["diffusion_rgb"], micro, stage.denoising.least_time)
 
     def on_step_end(self, step: Step) -> None:
         """Updates the progress bar, and logs the mean losses, gradient norm and throughput every `every` steps."""

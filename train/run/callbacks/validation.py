@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 import torch
 
+from ... import stages
 from ...config import Logging, Stage
 from ...data.evaluations import Evaluation, find_last_decoder_phase
 from ...data.noise import Noise
@@ -12,7 +13,8 @@ from ...data.reader import Samples
 from ...data.run_data import Data
 from ...data.sample import Batch
 from ...data.stream import Stream
-from ...step import stages
+from ...stages.averaging import divisors
+from ...stages.decoder import encode_clean_latent
 from ...step.networks import Networks
 from ...step.parallel import World
 from ...step.sums import WeightedMeans
@@ -69,7 +71,7 @@ def measure(evaluation: Evaluation, networks: Networks, data: Data, positions: r
         if evaluation.has_losses:
             with networks.autocast():
                 losses = stages.loss(stage, models, batch, noise, torch.ones((), device=world.device))
-            sums.add(losses, stages.divisors(losses, stage, models, batch))
+            sums.add(losses, divisors(losses, stage, models, batch))
         if stage.terms:
             _add_errors(stage, sums, networks, data, batch)
     return sums.take_means(world)
@@ -78,7 +80,7 @@ def measure(evaluation: Evaluation, networks: Networks, data: Data, positions: r
 def _add_errors(stage: Stage, sums: WeightedMeans, networks: Networks, data: Data, batch: Batch) -> None:
     """Runs the decoder on the noise-free latent, and adds its errors and those of trivial baselines to `sums`."""
     with networks.autocast():
-        predicted = networks.models.dpt(stages.encode_clean_latent(networks.models, batch))
+        predicted = networks.models.dpt(encode_clean_latent(networks.models, batch))
     for name, errors in baseline.measure(predicted, batch, stage.terms).items():
         weight = batch.weight * batch.has(stage.labels_of(name.partition(".")[2], data.model))
         sums.add({name: (errors * weight).sum()}, {name: weight.sum()})

@@ -24,12 +24,13 @@ from ....shared.errors import InputError
 from ....shared.files import local_copy
 from ....shared.files.paths import AnyPath, BucketPath
 from ....shared.output import Output, RecordEntry, aside, checksums, kinds
+from ... import stages
 from ...bases import snapshot
 from ...config.upgrade import load_model_config
 from ...encoding.text_encoders import CachedText
 from ...models.world_model import Models
 from ...saved import integrity, loading, saving
-from ...step import parallel, stages
+from ...step import parallel
 from ...step.parallel import World
 from .. import upgrade
 from . import checkpoints, frozen, history, pins, record

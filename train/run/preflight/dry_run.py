@@ -135,7 +135,7 @@ def report(
     if cache := cache_folder.locate(recipe.latent_cache, paths.of(run)):
         room_bytes = cache_folder.room_bytes(cache, paths.of(run), recipe, models, preview_sizes, first_step)
         plan = cache_plan.plan_cache(recipe, data, models, vae_dtype, room_bytes)
-    if plan.num_windows:
+    if cache and plan.num_windows:
         size = latent_cache.describe_bytes(plan.needed_bytes)
         rows.append(("Cache", f"about {size} for the latents of {number(plan.num_windows, 'window')}, in {cache}"))
         if plan.needed_bytes > plan.room_bytes:

@@ -7,12 +7,12 @@ from typing import NamedTuple
 from ....shared.process import messages
 from ....shared.process.terminal import number
 from ....shared.shards.index import WORDS
+from ... import stages
 from ...config import Size, Stage, TrainRecipe
 from ...data import coverage, prompts
 from ...data.run_data import Data
 from ...encoding import text_encoders
 from ...models.world_model import Models
-from ...step import stages
 from .stored_formats import StoredFormats
 
 MAX_COUNTED_PROMPTS = 10_000

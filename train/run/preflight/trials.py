@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from ....shared import files
 from ....shared.errors import InputError
 from ....shared.files.paths import AnyPath
+from ... import stages
 from ...config import Phase, ScheduledPhase, largest_size
 from ...data import evaluations
 from ...data.latent_cache import describe_bytes
@@ -21,7 +22,7 @@ from ...data.noise import Noise
 from ...data.run_data import Data
 from ...data.stream import Stream
 from ...forecast.needs import Needs
-from ...step import parallel, stages
+from ...step import parallel
 from ...step.networks import Networks
 from ...step.parallel import World
 from ..callbacks import previews, validation

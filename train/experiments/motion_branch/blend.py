@@ -6,10 +6,10 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from ...shared import camera
-from ..data.sample import Predicted
-from . import pose
-from .motion import small_head
+from ....shared import camera
+from ...data.sample import Predicted
+from ...models import pose
+from .network import small_head
 
 
 class PredictionBlend(nn.Module):

@@ -3,6 +3,8 @@
 import shutil
 from dataclasses import replace
 from functools import cache
+from typing import get_args
+from unittest.mock import patch
 
 import pytest
 import torch
@@ -10,11 +12,13 @@ from pydantic import TypeAdapter
 
 from tests.support import scene
 from tests.support.training import examples
+from worldreel.pipelines.evaluate.experiments.arms import ARMS
 from worldreel.shared.config import Config
 from worldreel.shared.errors import InputError
+from worldreel.train import stages
 from worldreel.train.config import (
-    ARMS,
     LATENT,
+    SIZES,
     Autoencoder,
     Decoder,
     Generator,
@@ -26,11 +30,12 @@ from worldreel.train.config import (
 )
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
+from worldreel.train.encoding import latents
 from worldreel.train.models.world_model import Models
 from worldreel.train.saved import loading, saving
-from worldreel.train.step import stages
 
 ALL = (Autoencoder(), Generator(), Decoder(), Joint(), SelfSupervised(), Rendering(), Rendering(latent_weight=1.0))
+VARIANTS = (Decoder(trains="motion_branch"), Decoder(trains="motion_blend"), Joint(freeze_backbone=True))
 NOISE = Noise(seed=0, positions=(4, 5))
 
 
@@ -41,9 +46,10 @@ def _batch(*kinds: str) -> sample.Batch:
 
 
 @cache
-def _models() -> Models:
+def _models(motion_branch: int = 0) -> Models:
     """Builds a tiny model and perturbs its zero-initialized weights, which would otherwise block gradients."""
-    built = loading.build(ModelConfig(seed=3, renderer=True))
+    decoder = SIZES["tiny"].changed(motion_branch=motion_branch)
+    built = loading.build(ModelConfig(seed=3, renderer=True, decoder=decoder))
     with torch.no_grad():
         for weight in (*built.dit.proj_out.parameters(), *built.renderer.parameters()):
             weight += 0.02 * torch.randn(weight.shape, generator=torch.Generator().manual_seed(0))
@@ -77,6 +83,39 @@ def test_each_training_stage_gives_finite_gradients_to_exactly_its_trainable_net
     assert all(torch.isfinite(value).all() for value in gradients.values())
     for part in trained:
         assert any(value.any() for name, value in gradients.items() if name.startswith(part))
+
+
+@pytest.mark.parametrize("stage", [*ALL, *VARIANTS], ids=lambda stage: stage.kind)
+def test_each_stage_does_what_its_options_declare(stage):
+    """The rest of the trainer goes by the declarations, so compare them with what a forward pass really uses."""
+    models = _models(motion_branch=8)
+    with patch.object(Models, "context", autospec=True, side_effect=Models.context) as context, torch.no_grad():
+        losses = stages.loss(stage, models, _batch("orbit"), Noise(seed=0, positions=(0,)))
+    modules = stages.trainable(stage, models)
+
+    assert stage.networks == {name.partition(".")[0] for name in modules}
+    assert stage.needs_prompts == context.called
+    assert (stage.denoising is not None) == ("diffusion_rgb" in losses)
+    assert stage.supervises_decoder == bool(modules.keys() & {"dpt", "dpt.heads"})
+    assert (stages.objective_of(stage).decoder_losses is not None) == ("dpt" in stage.networks)
+
+
+@pytest.mark.parametrize("stage", ALL, ids=lambda stage: stage.kind)
+def test_only_a_stage_that_reads_cached_latents_can_do_without_the_videos(stage):
+    models = _models()
+    batch = _batch("many_moving", "orbit")
+    with torch.no_grad():
+        cached = replace(
+            batch, encoded=latents.encode_batch(models.vae, batch, models.config.latent, models.base.image_latent)
+        )
+        blanked = replace(cached, rgb=torch.cat((batch.rgb[:, :1], batch.rgb[:, 1:] * 0), dim=1), flow=batch.flow * 0)
+        first, second = (stages.loss(stage, models, variant, NOISE)["total"] for variant in (cached, blanked))
+
+    assert stage.reads_cached_latents == torch.equal(first, second)
+
+
+def test_every_kind_of_stage_is_tested():
+    assert {type(stage) for stage in ALL} == set(get_args(get_args(Stage)[0]))
 
 
 @pytest.mark.slow

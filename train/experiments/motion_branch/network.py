@@ -20,10 +20,10 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from ...shared import camera, products
-from ...shared.geometry import warp
-from ..data.sample import Predicted
-from . import pose
+from ....shared import camera, products
+from ....shared.geometry import warp
+from ...data.sample import Predicted
+from ...models import pose
 
 GRID, FINE_GRID = 2, 4
 """The points along a side of a latent cell: for flow, and for depth and masks."""

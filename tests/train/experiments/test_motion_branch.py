@@ -12,15 +12,15 @@ from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.pipelines import recipes
 from worldreel.shared import camera
 from worldreel.shared.errors import InputError
+from worldreel.train import stages
 from worldreel.train.config import SIZES, Decoder
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.sample import Batch, collate
 from worldreel.train.data.targets import from_clip
-from worldreel.train.losses import subsample, supervised
-from worldreel.train.models import motion
+from worldreel.train.experiments.motion_branch import losses as branch_losses
+from worldreel.train.experiments.motion_branch import network, subsample
 from worldreel.train.models.dpt import TemporalDPT
 from worldreel.train.saved import loading
-from worldreel.train.step import stages
 
 
 def tour(speed: float = 0.5) -> Batch:
@@ -32,8 +32,8 @@ def test_camera_fit_to_true_flow_recovers_poses_and_leaves_residuals_on_moving_o
     batch = tour()
     log_z = batch.key_depth[:, :-1, ..., None].log()
 
-    fit = motion._fit_camera_motion(batch.key_flow, log_z, batch.intrinsics[:, 0, 0], torch.ones_like(log_z))
-    world_from_cam = motion._chain_poses(fit.steps)
+    fit = network._fit_camera_motion(batch.key_flow, log_z, batch.intrinsics[:, 0, 0], torch.ones_like(log_z))
+    world_from_cam = network._chain_poses(fit.steps)
 
     true_motion = (batch.world_from_cam - torch.eye(4)).abs().max()
     assert true_motion > 0.05
@@ -49,7 +49,7 @@ def test_matching_depth_edges_recovers_the_scale_of_optical_flow(scale):
     batch = tour(speed=1.0)
     flow = batch.key_flow[:, :, ::2, ::2] / 2 / scale
     scales = torch.tensor([0.5, 0.7, 1.0, 1.4, 2.0, 2.8, 4.0, 5.6])
-    difference, contrast = motion._match_edges(flow, batch.key_depth[..., None].log(), scales)
+    difference, contrast = network._match_edges(flow, batch.key_depth[..., None].log(), scales)
     assert scales[(difference.sum((0, 1, 2, 3)) / contrast.sum((0, 1, 2, 3))).argmin()] == scale
 
 
@@ -59,13 +59,13 @@ def test_halving_a_batchs_resolution_keeps_its_pointmap_and_flow_consistent(posi
     halved = subsample.halve(batch, Noise(seed=0, positions=(position,)))
     candidates = [batch.points[:, :, row::2, column::2] for row in (0, 1) for column in (0, 1)]
     assert sum(torch.allclose(halved.points, points, atol=1e-5) for points in candidates) == 1
-    assert supervised.flow(halved.key_flow, halved) < 0.01
+    assert branch_losses.flow(halved.key_flow, halved) < 0.01
 
 
 def test_flow_loss_penalizes_a_wrong_direction_more_than_a_wrong_scale():
     batch = tour(speed=1.0)
-    assert float(supervised.flow(2 * batch.key_flow, batch)) == pytest.approx(math.log(2) / 2, abs=0.03)
-    assert supervised.flow(-batch.key_flow, batch) > 1
+    assert float(branch_losses.flow(2 * batch.key_flow, batch)) == pytest.approx(math.log(2) / 2, abs=0.03)
+    assert branch_losses.flow(-batch.key_flow, batch) > 1
 
 
 @pytest.mark.slow
@@ -86,10 +86,10 @@ def test_motion_branch_gives_float32_outputs_and_finite_nonzero_gradients_under_
 
 def test_the_branch_predicts_points_that_agree_with_its_depth_and_cameras():
     torch.manual_seed(0)
-    branch = motion.MotionBranch(8, 16)
+    branch = network.MotionBranch(8, 16)
     torch.nn.init.normal_(branch.flow_out.weight, std=0.3)
     predicted = branch(torch.randn(1, 3, 16, 4, 6), (32, 48))
-    world_from_cam, intrinsics = motion.pose.decode(predicted.camera[0], 32, 48)
+    world_from_cam, intrinsics = network.pose.decode(predicted.camera[0], 32, 48)
     torch.testing.assert_close(predicted.points[0], camera.pointmap(predicted.depth[0], world_from_cam, intrinsics))
 
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
-from ..data.noise import Noise
-from ..data.sample import Batch
-from ..models import pose
+from ...data.noise import Noise
+from ...data.sample import Batch
+from ...models import pose
 
 
 def halve(batch: Batch, noise: Noise) -> Batch:

@@ -1,8 +1,8 @@
-"""The loss of the video VAE: it learns to reconstruct RGB videos and geometry videos."""
+"""The stage `autoencoder`: a small model's own VAE learns to reconstruct RGB videos and geometry videos."""
 
 import torch
 from jaxtyping import Float
-from torch import Tensor
+from torch import Tensor, nn
 
 from ...shared.clip import KEY_STRIDE
 from ..config import Autoencoder
@@ -10,11 +10,23 @@ from ..data.noise import Noise
 from ..data.sample import Batch, normalize_rgb
 from ..encoding.geometry import geometry_video
 from ..loss import GEOMETRY
+from ..losses.reduce import masked_mean
 from ..models.world_model import Models
-from .reduce import masked_mean
+from ..stages.averaging import Losses
 
 SQUARED_WEIGHT = 4.0
 """Weight of squared errors, which PSNR measures, relative to absolute errors, which keep edges sharp."""
+
+
+def trainable(stage: Autoencoder, models: Models) -> dict[str, nn.Module]:
+    """Returns the VAE."""
+    return {"vae": models.vae}
+
+
+def loss(stage: Autoencoder, models: Models, batch: Batch, noise: Noise) -> Losses:
+    """Computes the reconstruction loss of each sample, which is also the `total`."""
+    total = reconstruction(stage, models, batch, noise)
+    return {"reconstruction": total, "total": total}
 
 
 def reconstruction(stage: Autoencoder, models: Models, batch: Batch, noise: Noise) -> Float[Tensor, " B"]:

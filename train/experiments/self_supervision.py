@@ -1,4 +1,4 @@
-"""Self-supervised losses, whose only labels are the optical flow between latent frames and the motion mask.
+"""The stage `self_supervised`, whose only labels are the optical flow between latent frames and the motion mask.
 
 Convention: without labels the scale of a scene is free, so `agreement` pulls the mean distance of its points to 1, the
 unit of all predictions. Poses, depth, points and scene flow are predicted; intrinsics are the clip's if it has them.
@@ -8,18 +8,59 @@ import math
 
 import torch
 from jaxtyping import Float, Int64
-from torch import Tensor
+from torch import Tensor, nn
 from torch.nn import functional as F
 
 from ...shared import camera
 from ...shared.geometry import warp
+from ..config import SelfSupervised, SelfSupervision
+from ..data.noise import Noise
 from ..data.sample import Batch, Predicted
+from ..losses import regularizers, supervised, terms
+from ..losses.reduce import masked_mean, weighted_mean
 from ..models import pose
-from . import regularizers
-from .reduce import masked_mean, weighted_mean
+from ..models.world_model import Models
+from ..stages.averaging import Losses, rescale_to_labeled
+from ..stages.decoder import encode_clean_latent
 
 NEAR_PLANE = 0.05
 """The smallest z of a visible point, in units of the mean distance of a scene's points."""
+
+
+def trainable(stage: SelfSupervised, models: Models) -> dict[str, nn.Module]:
+    """Returns the whole decoder."""
+    return {"dpt": models.dpt}
+
+
+def loss(stage: SelfSupervised, models: Models, batch: Batch, noise: Noise) -> Losses:
+    """Computes the self-supervised losses of each sample, and their weighted `total`."""
+    predicted = models.dpt(encode_clean_latent(models, batch))
+    losses = rescale_to_labeled(decoder_losses(stage, predicted, batch, noise), stage, models, batch)
+    return losses | {"total": terms.weighted_sum(stage.supervision, losses)}
+
+
+def decoder_losses(stage: SelfSupervised, predicted: Predicted, batch: Batch, noise: Noise) -> Losses:
+    """Computes the stage's losses for a prediction, without their weights."""
+    return self_supervising(stage.supervision, predicted, batch)
+
+
+def self_supervising(config: SelfSupervision, predicted: Predicted, batch: Batch) -> Losses:
+    """Computes the enabled self-supervised losses by name. They need only optical flow and motion masks as labels."""
+    losses: Losses = {}
+    with terms.full_precision(predicted):
+        if config.reprojection:
+            delta = config.reprojection.huber_delta_diagonals
+            losses["reprojection"] = reprojection(predicted, batch, delta)
+        if config.static_depth:
+            losses["static_depth"] = static_depth(predicted, batch)
+        if config.agreement:
+            losses["agreement"] = agreement(predicted, batch)
+        if config.mask:
+            losses["mask"] = supervised.mask(predicted, batch)
+        if config.smooth_flow:
+            moving = F.pad(batch.key_flow_valid, (0, 0, 0, 0, 0, 1)) & batch.dynamic
+            losses["smooth_flow"] = regularizers.smooth_flow(predicted, moving)
+    return losses
 
 
 def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: float = 0.005) -> Float[Tensor, " B"]:
@@ -37,11 +78,11 @@ def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: floa
     uv = camera.project(p_next, regularizers.select(intrinsics, target)[:, :, None, None], near=NEAR_PLANE)
 
     error = (uv - warp.targets(batch.key_flow)) / math.hypot(*batch.key_flow.shape[2:4])
-    loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta_diagonals).sum(-1)
+    huber = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta_diagonals).sum(-1)
 
     # A point that is too near, or behind the camera, was projected as if on the near plane. Pull it forward.
     too_near = (1 - p_next[..., 2] / NEAR_PLANE).clamp_min(0)
-    return weighted_mean(loss / huber_delta_diagonals + too_near, batch.key_flow_weight)
+    return weighted_mean(huber / huber_delta_diagonals + too_near, batch.key_flow_weight)
 
 
 def static_depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
