@@ -18,6 +18,7 @@ from tests.support.command import worldreel
 from tests.support.commits import PACKAGES
 from worldreel.pipelines import cli, recipes
 from worldreel.shared import shards
+from worldreel.shared.shards import index, selection
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [*manual.USER_PAGES, ROOT / "CONTRIBUTING.md", ROOT / "ARCHITECTURE.md", ROOT / "examples" / "README.md"]
@@ -59,6 +60,14 @@ def test_documented_commands_use_only_existing_subcommands_and_options(page: Pat
 def test_relative_links_in_the_docs_point_to_existing_files(page: Path) -> None:
     for target in re.findall(r"\]\((?!https?:)([^)#]+)", page.read_text()):
         assert (page.parent / target).exists(), f"{page.name} links to {target}"
+
+
+@pytest.mark.parametrize("page", [*PAGES, ROOT / "CHANGELOG.md"], ids=lambda page: page.name)
+def test_links_to_sections_point_to_existing_headings(page: Path) -> None:
+    for target, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#([^)]+)\)", page.read_text()):
+        headings = re.findall(r"^#+ (.*)", (page.parent / (target or page.name)).read_text(), re.MULTILINE)
+        anchors = {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+        assert anchor in anchors, f"{page.name} links to {target}#{anchor}"
 
 
 def test_the_docs_include_or_link_every_example() -> None:
@@ -149,6 +158,18 @@ def test_data_format_reference_lists_the_files_of_a_stored_clip() -> None:
     members = shards.encode(scene.tiny("orbit"), shards.Store())
     documented = (ROOT / "docs" / "reference" / "data-format.md").read_text()
     assert {m for m in members if f"`{m}`" not in documented and not m.startswith(("key_flow", "motion.key"))} == set()
+
+
+def test_data_format_reference_lists_every_column_of_the_index_and_of_the_selection() -> None:
+    page = (ROOT / "docs" / "reference" / "data-format.md").read_text()
+
+    def list_columns(heading: str) -> set[str]:
+        section = page.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+        first_cells = re.findall(r"^\| (.*?) \|", section, re.MULTILINE)
+        return set(re.findall(r"`(\w+)`", " ".join(first_cells)))
+
+    assert set(index.INDEX.names) - list_columns("The index") == set()
+    assert set(selection.CURATED.names) - set(index.INDEX.names) - list_columns("The selection") == set()
 
 
 def test_architecture_page_names_every_folder_and_only_existing_paths() -> None:
