@@ -2,6 +2,7 @@
 
 # ruff: noqa: F401
 
+from .experimental_stages import Autoencoder, Rendering, SelfSupervised
 from .inputs import Augmentations, Conditions
 from .losses import (
     BranchFlowTerm,
@@ -27,15 +28,5 @@ from .model import (
     nearest_size,
 )
 from .run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, ScheduledPhase, TrainRecipe
-from .stages import (
-    LABELS,
-    LATENT,
-    Autoencoder,
-    Decoder,
-    Denoising,
-    Generator,
-    Joint,
-    Rendering,
-    SelfSupervised,
-    Stage,
-)
+from .stage_needs import LABELS
+from .stages import Decoder, Denoising, Generator, Joint, Stage

@@ -45,7 +45,7 @@ class SceneFlowTerm(Term):
     """A loss that compares the predicted 3-D motion of each pixel with the clip's scene flow."""
 
     weight: Weight = 5.0
-    """The factor by which the scene flow loss is multiplied before the losses are summed."""
+    """The factor by which the scene flow loss is multiplied before the losses are summed (the paper's λ_flow)."""
     foreground: Weight | None = None
     """The extra weight of moving pixels in the scene flow loss: with 9, a moving pixel counts 10 times as much as a
     static one. With null, moving and static pixels are averaged separately, and errors are divided by the objects'

@@ -16,7 +16,8 @@ PAPER = TrainRecipe(
     latent_cache="latents",
     partial_clips=True,
 )
-"""Fine-tunes CogVideoX-5B-I2V as the paper does: on eight GPUs, with batches of 8 samples of 49 frames at 480x720."""
+"""Fine-tunes CogVideoX-5B-I2V in the paper's three phases: on eight GPUs, with batches of 8 samples of up to 49 frames
+at 480x720."""
 
 
 def _sizes(height: int, width: int, *, frames: tuple[int, ...]) -> tuple[Size, ...]:

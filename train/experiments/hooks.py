@@ -25,7 +25,10 @@ STAGES = {
 
 
 def register() -> None:
-    """Makes the experimental features available to the trainer, which never imports them itself."""
+    """Makes the experimental features available to the trainer, which never imports them itself.
+
+    The package `worldreel` lists it in `extensions.providers`, so it runs when an empty slot is first read.
+    """
     rooms = Rooms2(), Rooms()
     bases.VARIANTS.fill(rooms)
     bases.UNTRAINED.fill({**{base.name: base for base in rooms}, **dict.fromkeys(SHAPES, SmallCogVideoX())})

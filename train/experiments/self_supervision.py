@@ -21,7 +21,7 @@ from ..losses.reduce import masked_mean, weighted_mean
 from ..models import pose
 from ..models.world_model import Models
 from ..stages.averaging import Losses, rescale_to_labeled
-from ..stages.decoder import encode_clean_latent
+from ..stages.clean_latents import encode_clean_latent
 
 NEAR_PLANE = 0.05
 """The smallest z of a visible point, in units of the mean distance of a scene's points."""

@@ -72,7 +72,7 @@ class Sampler:
             raise InputError(f"the sampler is {self.method!r}, expected ddim or dpm")
         for name in ("steps", "guidance", "fps"):
             value = getattr(self, name)
-            if value and value < 1:
+            if value is not None and value < 1:
                 raise InputError(f"{name} is {value}, expected 1 or more")
         for name in ("steps", "guidance", "fps", "seed"):
             limits.check_number(name, name, getattr(self, name) or 0)
@@ -123,57 +123,6 @@ def start(
     first = sample.image(image, size.height, size.width).to(models.device)
     z0 = denoise(models, first, prompt, size.frames, sampler, conditions=conditions)
     return start_decoding(models, z0, first, prompt, sampler)
-
-
-def start_decoding(
-    models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
-) -> PendingClip:
-    """Decodes denoised latents on the model's device. The returned function labels the clip, and holds no GPU memory.
-
-    The VAE gives the frames and the flow, and the DPT the other labels. If the model has a renderer, that makes the
-    labels instead. The clip also stores the input image `first`, the sampling options, and any post-processing.
-    """
-    sampler = sampler.resolve(models)
-    config = models.config
-    if config.postprocessing or sampler.match_objects:
-        derive_labels = POSTPROCESSING.get()(models, z0, first, prompt, sampler)
-    else:
-        derive_labels = _run_decoders(models, z0, prompt, sampler)
-
-    postprocessing = [option for option in config.postprocessing if sampler.render or option != "warp=true"]
-    if models.renderer is None:  # a renderer makes the labels itself
-        postprocessing += [f"{name}=true" for name in ("gate_scene_flow", "match_objects") if getattr(sampler, name)]
-    settings = {"prompt": prompt, **vars(sampler), "postprocessing": postprocessing}
-    input_image = pixels(first)
-    return lambda: derive_labels().with_(input_image=input_image, provenance={"generate": settings})
-
-
-def _run_decoders(models: Models, z0: Float[Tensor, "1 F Z h w"], prompt: str, sampler: Sampler) -> PendingClip:
-    """Runs the VAE and the DPT of a model without post-processing, and copies their results to the CPU."""
-    video, predicted = models.decode(z0)
-    clip = unlabeled(models, video[0], prompt, sampler)
-    predicted = predicted.cpu()
-    geometry = models.geometry_video(z0)
-    geometry = None if geometry is None else geometry.cpu()
-
-    def derive_labels() -> AnnotatedClip:
-        latent_frame_labels = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
-        labeled = outputs.annotate(clip, latent_frame_labels, geometry, models.config.latent.min_flow_diagonals)
-        return outputs.with_sky(labeled, predicted.sky_logit[0])
-
-    return derive_labels
-
-
-def unlabeled(models: Models, rgb: Float[Tensor, "T H W 3"], prompt: str, sampler: Sampler) -> Clip:
-    """Wraps a generated video in -1..1 in a clip without labels."""
-    fps = sampler.fps or models.fps
-    frames = np.arange(len(rgb))
-    return Clip(id="generated", rgb=pixels(rgb), fps=fps, source="generated", frames=frames, caption=prompt)
-
-
-def pixels(rgb: Float[Tensor, "*shape"]) -> UInt8[np.ndarray, "*shape"]:
-    """Converts colors in -1..1 to 8 bits."""
-    return ((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy()
 
 
 def denoise(
@@ -234,6 +183,57 @@ def denoise(
             xt = diffusion.dpm(xt, x0, a, a_next, step_noise, previous_step)
             previous_step = (x0, a)
     return _keep_fixed(xt, fixed, pure_noise, torch.ones_like(models.alpha_bar[:1]).to(first.device))
+
+
+def start_decoding(
+    models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
+) -> PendingClip:
+    """Decodes denoised latents on the model's device. The returned function labels the clip, and holds no GPU memory.
+
+    The VAE gives the frames and the flow, and the DPT the other labels. If the model has a renderer, that makes the
+    labels instead. The clip also stores the input image `first`, the sampling options, and any post-processing.
+    """
+    sampler = sampler.resolve(models)
+    config = models.config
+    if config.postprocessing or sampler.match_objects:
+        derive_labels = POSTPROCESSING.get()(models, z0, first, prompt, sampler)
+    else:
+        derive_labels = _run_decoders(models, z0, prompt, sampler)
+
+    postprocessing = [option for option in config.postprocessing if sampler.render or option != "warp=true"]
+    if models.renderer is None:  # a renderer makes the labels itself
+        postprocessing += [f"{name}=true" for name in ("gate_scene_flow", "match_objects") if getattr(sampler, name)]
+    settings = {"prompt": prompt, **vars(sampler), "postprocessing": postprocessing}
+    input_image = pixels(first)
+    return lambda: derive_labels().with_(input_image=input_image, provenance={"generate": settings})
+
+
+def _run_decoders(models: Models, z0: Float[Tensor, "1 F Z h w"], prompt: str, sampler: Sampler) -> PendingClip:
+    """Runs the VAE and the DPT of a model without post-processing, and copies their results to the CPU."""
+    video, predicted = models.decode(z0)
+    clip = unlabeled(models, video[0], prompt, sampler)
+    predicted = predicted.cpu()
+    geometry = models.geometry_video(z0)
+    geometry = None if geometry is None else geometry.cpu()
+
+    def derive_labels() -> AnnotatedClip:
+        latent_frame_labels = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
+        labeled = outputs.annotate(clip, latent_frame_labels, geometry, models.config.latent.min_flow_diagonals)
+        return outputs.with_sky(labeled, predicted.sky_logit[0])
+
+    return derive_labels
+
+
+def unlabeled(models: Models, rgb: Float[Tensor, "T H W 3"], prompt: str, sampler: Sampler) -> Clip:
+    """Wraps a generated video in -1..1 in a clip without labels."""
+    fps = sampler.fps or models.fps
+    frames = np.arange(len(rgb))
+    return Clip(id="generated", rgb=pixels(rgb), fps=fps, source="generated", frames=frames, caption=prompt)
+
+
+def pixels(rgb: Float[Tensor, "*shape"]) -> UInt8[np.ndarray, "*shape"]:
+    """Converts colors in -1..1 to 8 bits."""
+    return ((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy()
 
 
 def texts(models: Models, prompt: str, sampler: Sampler) -> list[str]:

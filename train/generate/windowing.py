@@ -1,4 +1,4 @@
-"""Generates a clip of a requested length in windows of the model's own length.
+"""Divides a clip into windows of the model's own length, and starts generating them.
 
 The paper's model generates one window, of which a shorter clip keeps the first frames. Joining several windows into a
 longer clip is an experiment.

@@ -1,4 +1,4 @@
-"""L_reg: depth, cameras and scene flow must agree with each other, independently of their labels (equation 3).
+"""L_reg: the predicted depth must agree between frames, and the predicted scene flow must be smooth (equation 3).
 
 Convention: frames are latent frames; a pair (i, j) holds their indices; X is a point in camera j.
 """

@@ -92,7 +92,7 @@ def _cross_entropy(logit: Float[Tensor, "B K H W"], target: Bool[Tensor, "B K H 
 
 
 def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> Float[Tensor, " B"]:
-    """Computes the L1 loss of the scene flow, in which a moving pixel counts `1 + foreground` times."""
+    """Computes L_flow as the paper describes it: an L1 loss in which a moving pixel counts `1 + foreground` times."""
     error = predicted.scene_flow - batch.scene_flow
     error = weigh_by_ray(error, viewing_rays(batch), batch.across_weight, batch.along_weight)
     pixel_weight = (batch.across_weight > 0) * (1 + foreground * batch.dynamic.to(error.dtype))
@@ -100,7 +100,7 @@ def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> F
 
 
 def balanced_scene_flow(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """Computes a scene flow loss that averages moving and static pixels separately, so that small objects matter.
+    """Computes our default L_flow, which averages moving and static pixels separately, so that small objects matter.
 
     Errors are divided by the mean speed of the moving pixels. These get an L1 loss, and static pixels a Huber loss.
     Under L1, static pixels would pull with full force at the slightest noise. The head would then reach their exact

@@ -3,7 +3,7 @@
 Patches of 2x2 latent cells are the tokens of a transformer, with one camera token for each frame. Its blocks attend
 within a frame and over all frames in turn. The outputs of four blocks (taps) become a feature pyramid, which
 convolutions fuse from coarse to fine. Attention over time makes the two coarse levels consistent. All tasks share this
-backbone; each head is two convolutions in float32.
+backbone; each head is two convolutions in float32. The sky head and the optional motion branch are our additions.
 
 Axes: B batch, K latent frames, h w latent cells, p q tokens (h/2, w/2), L tokens, D width, C features.
 """

@@ -4,8 +4,7 @@
     decoder     the decoder learns depth, points, cameras, masks and scene flow             equation 2
     joint       both learn together, with regularizers                                      equations 3 and 4
 
-Other code calls the functions below, which find a stage's file. A stage's options, and what it needs from the rest of
-the trainer, are in `config/stages.py`.
+Other code calls the functions below, which find a stage's file. A stage's options are in `config/stages.py`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -34,7 +33,7 @@ class Objective[S]:
     """The losses on the decoder's output, if the stage trains the decoder. The forecast of memory runs them alone."""
 
 
-PAPER: Mapping[str, Objective[Any]] = {
+OF_PAPER: Mapping[str, Objective[Any]] = {
     "generator": Objective(generator.trainable, generator.loss),
     "decoder": Objective(decoder.trainable, decoder.loss, decoder.decoder_losses),
     "joint": Objective(joint.trainable, joint.loss, joint.decoder_losses),
@@ -43,9 +42,9 @@ EXPERIMENTAL = Slot[Mapping[str, Objective[Any]]]("the stages that the paper doe
 
 
 def objective_of(stage: Stage) -> Objective[Any]:
-    """Returns the functions that define a stage."""
+    """Returns the functions that define a stage. Training only a part of the decoder is an experiment of its own."""
     name = "motion_branch" if stage.trains_branch_alone else stage.kind
-    return PAPER[name] if name in PAPER else EXPERIMENTAL.get()[name]
+    return OF_PAPER[name] if name in OF_PAPER else EXPERIMENTAL.get()[name]
 
 
 def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:

@@ -64,16 +64,27 @@ def denoise(stage: Denoising, models: Models, batch: Batch, noise: Noise) -> Den
     eps = noise.normal("diffusion", tuple(x0.shape[1:]), x0)
     xt = diffusion.add_noise(x0, eps, signal)
     target = diffusion.velocity(x0, eps, signal)
-
-    has_geometry = batch.has(GEOMETRY)
-    channels = models.base.channels
     if dit.has_geometry(models.dit):
-        # A clip without geometry labels gets pure noise, because the latent of missing labels never occurs in sampling.
-        is_labeled = has_geometry[:, None, None, None, None]
-        geometry = torch.where(is_labeled, xt[:, :, channels:], eps[:, :, channels:])
-        xt = torch.cat((xt[:, :, :channels], geometry), dim=2)
+        xt = _hide_missing_geometry(xt, eps, batch, models.base.channels)
 
     v = dit.predict(models.dit, xt, image, context, t)
+    losses = _diffusion_losses(stage, models, v, target, batch, encoded)
+    if models.base.min_noise:  # some base models count the nearly clean timesteps less
+        damping = ((1 - signal) / models.base.min_noise).clamp(max=1).to(x0.dtype)
+        losses = {name: loss * damping for name, loss in losses.items()}
+    return Denoised(losses=losses, x0=diffusion.x0_of(xt, v, signal), signal=signal.to(x0.dtype))
+
+
+def _diffusion_losses(
+    stage: Denoising,
+    models: Models,
+    v: Float[Tensor, "B F Z h w"],
+    target: Float[Tensor, "B F Z h w"],
+    batch: Batch,
+    encoded: latents.Latents,
+) -> Losses:
+    """Compares the predicted velocity with its target: L_diff(rgb), and L_diff(gm) if there is a geometry latent."""
+    channels = models.base.channels
     losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}
     if dit.has_geometry(models.dit):
         weight = encoded.geometry_weight
@@ -82,10 +93,19 @@ def denoise(stage: Denoising, models: Models, batch: Batch, noise: Noise) -> Den
         losses["diffusion_geometry"] = supervised.diffusion(
             v[:, :, channels:], target[:, :, channels:], batch.overlay, weight
         )
-    if models.base.min_noise:
-        damping = ((1 - signal) / models.base.min_noise).clamp(max=1).to(x0.dtype)
-        losses = {name: loss * damping for name, loss in losses.items()}
-    return Denoised(losses=losses, x0=diffusion.x0_of(xt, v, signal), signal=signal.to(x0.dtype))
+    return losses
+
+
+def _hide_missing_geometry(
+    xt: Float[Tensor, "B F Z h w"], eps: Float[Tensor, "B F Z h w"], batch: Batch, channels: int
+) -> Float[Tensor, "B F Z h w"]:
+    """Gives a clip without geometry labels pure noise as its geometry latent, which follows the first `channels`.
+
+    The latent of missing labels never occurs in sampling, so the transformer should not learn to rely on it.
+    """
+    is_labeled = batch.has(GEOMETRY)[:, None, None, None, None]
+    geometry = torch.where(is_labeled, xt[:, :, channels:], eps[:, :, channels:])
+    return torch.cat((xt[:, :, :channels], geometry), dim=2)
 
 
 def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> Float[Tensor, "B F Z h w"]:

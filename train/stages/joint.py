@@ -6,6 +6,9 @@
 The decoder reads the clean geometry latent that the transformer predicts, so its losses reach the transformer. L_diff
 and L_dpt are those of the two other stages. The terms of L_reg are `depth_consistency` and `smooth_flow` of
 `losses/regularizers.py`. λ_dpt = 0.1 and λ_reg = 0.5 are in `Joint` of `config/stages.py`.
+
+By default, we depart from these equations in two ways. L_dpt and L_reg count less at noisy timesteps. And the terms of
+L_reg are means with small weights of their own, where the paper has sums; `L2_OVER_L1` of `config/losses.py` says why.
 """
 
 import torch

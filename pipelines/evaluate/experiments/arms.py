@@ -19,7 +19,7 @@ from ....train.data.sample import Batch, Predicted, normalize_rgb
 from ....train.encoding import latents
 from ....train.generate.sampling import generate
 from ....train.models.world_model import Models
-from ....train.stages.decoder import encode_clean_latent
+from ....train.stages.clean_latents import encode_clean_latent
 from ....train.stages.generator import Denoised, denoise
 from ..model.decoder import measure_prediction, predict_constant
 

@@ -19,7 +19,7 @@ from ....train.encoding import latents
 from ....train.encoding.geometry import depth_and_flow, flow_target, geometry_video
 from ....train.models import pose
 from ....train.saved import loading
-from ....train.stages.decoder import encode_clean_latent
+from ....train.stages.clean_latents import encode_clean_latent
 from ....train.step import parallel
 
 log = logging.getLogger(__name__)

@@ -16,8 +16,9 @@ from ....shared.errors import InputError
 from ....shared.geometry import metrics
 from ....shared.process import device, messages
 from ....shared.shards.selection import check_current
-from ....train.config import LATENT, TrainRecipe
+from ....train.config import TrainRecipe
 from ....train.data.stream import Stream
+from ....train.loss import LATENT
 from ....train.saved import loading
 from ...dataset import progress
 from ...generate import test_sets

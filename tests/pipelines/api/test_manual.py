@@ -26,9 +26,7 @@ def find_blocks(language: str) -> str:
 def test_python_examples_in_the_manual_print_their_documented_output(annotated: Path, tmp_path: Path) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     shutil.copy(annotated / "videos" / "good.mp4", tmp_path / "video.mp4")
-    shutil.copy(manual.ROOT / "shared" / "read_member.py", tmp_path)
     worldreel("curate", out, "--set=report.previews=0", "--set=splits={validation: 0, test: 0}")
-    worldreel("publish", out, tmp_path / "published", "--kept")
     quick = [option.removeprefix("--set=") for option in (*SMALL, KNOWN_FOCAL, "cut.max_clips_per_shot=1")]
     code = find_blocks("python").replace('["cut.frames=25"]', repr(quick))
 

@@ -20,7 +20,7 @@ from worldreel.train.data.latent_cache import LatentCache, LatentWriter
 from worldreel.train.data.stream import Stream
 from worldreel.train.encoding import latents
 from worldreel.train.inputs.mirror import Mirror
-from worldreel.train.stages.decoder import encode_clean_latent
+from worldreel.train.stages.clean_latents import encode_clean_latent
 
 SIZE = Size(frames=9, height=16, width=32)
 BATCH, STEPS = 2, 12

@@ -39,7 +39,7 @@ from worldreel.train.losses import supervised
 from worldreel.train.models import world_model
 from worldreel.train.run.monitoring.log import read
 from worldreel.train.saved import loading
-from worldreel.train.stages.decoder import encode_clean_latent
+from worldreel.train.stages.clean_latents import encode_clean_latent
 
 STAGES = (Autoencoder(geometry_share=1), Decoder(), Joint(), SelfSupervised(), Rendering(latent_weight=1.0))
 SIZE = ranks.BASE.sizes[0]

@@ -29,7 +29,7 @@ from worldreel.train.data import latent_cache, moving_pixels, reader, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
-from worldreel.train.stages.decoder import encode_clean_latent
+from worldreel.train.stages.clean_latents import encode_clean_latent
 
 SIZE = Size(frames=9, height=48, width=64)
 OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]

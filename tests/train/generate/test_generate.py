@@ -186,3 +186,13 @@ def test_generation_defaults_to_the_frame_rate_of_the_training_data(tmp_path, mo
         worldreel("generate", run, out, "--image", tmp_path / "first.png", "--prompt", "a room", "--steps", 1, *options)
         (clip,) = shards.read_clips(str(out / "shards"))
         assert (clip.fps, clip.caption, encoded_prompts[-2:]) == (fps, "a room", [text, ""])
+
+
+@pytest.mark.parametrize("option", ["steps", "guidance", "fps"])
+def test_sampling_options_of_0_are_refused_and_those_of_1_are_taken(option):
+    """Guidance 0 would ignore the prompt, and 0 fps would stand for the model's rate."""
+    models = examples.built()
+
+    with pytest.raises(InputError, match=f"{option} is 0, expected 1 or more"):
+        Sampler(**{option: 0}).resolve(models)
+    assert getattr(Sampler(**{option: 1}).resolve(models), option) == 1

@@ -17,7 +17,6 @@ from worldreel.shared.config import Config
 from worldreel.shared.errors import InputError
 from worldreel.train import stages
 from worldreel.train.config import (
-    LATENT,
     SIZES,
     Autoencoder,
     Decoder,
@@ -31,6 +30,7 @@ from worldreel.train.config import (
 from worldreel.train.data import sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.encoding import latents
+from worldreel.train.loss import LATENT
 from worldreel.train.models.world_model import Models
 from worldreel.train.saved import loading, saving
 

@@ -10,6 +10,7 @@ from ...losses import terms
 from ...models.world_model import Models
 from ...stages import decoder
 from ...stages.averaging import Losses, rescale_to_labeled
+from ...stages.clean_latents import encode_clean_latent
 from . import subsample
 
 
@@ -31,7 +32,7 @@ def loss(stage: Decoder, models: Models, batch: Batch, noise: Noise) -> Losses:
     if stage.trains == "motion_blend":
         return decoder.loss(stage, models, batch, noise)
 
-    predicted = models.dpt(decoder.encode_clean_latent(models, batch), only_branch=True)
+    predicted = models.dpt(encode_clean_latent(models, batch), only_branch=True)
     losses = terms.decoding(stage.decoding, predicted, subsample.halve(batch, noise))
     losses = rescale_to_labeled(losses, stage, models, batch)
     return losses | {"total": terms.weighted_sum(stage.decoding, losses)}

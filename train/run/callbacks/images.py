@@ -9,7 +9,7 @@ import torch
 from ...config import Decoder
 from ...data.run_data import Data
 from ...data.stream import Stream
-from ...stages.decoder import encode_clean_latent
+from ...stages.clean_latents import encode_clean_latent
 from ...step.networks import Networks
 from ..monitoring import clip_images, first_samples, predictions, sheet
 from . import Callback

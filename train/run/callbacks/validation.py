@@ -14,7 +14,7 @@ from ...data.run_data import Data
 from ...data.sample import Batch
 from ...data.stream import Stream
 from ...stages.averaging import divisors
-from ...stages.decoder import encode_clean_latent
+from ...stages.clean_latents import encode_clean_latent
 from ...step.networks import Networks
 from ...step.parallel import World
 from ...step.sums import WeightedMeans
