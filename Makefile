@@ -131,7 +131,7 @@ bench-stability: $(VENV)/dev.stamp  ## what harmless edits, a COMMIT and each ca
 ifeq ($(MAKECMDGOALS),compare)
 MAKEFLAGS += --question
 endif
-compare:  ## every difference from COMMIT in labels, readers, training and signatures; DATA=FOLDER, see docs/contributing/benchmark.md
+compare:  ## every difference from COMMIT in labels, shards, readers, training, generation and signatures; DATA=FOLDER, see docs/contributing/benchmark.md
 	$(if $(COMMIT),,$(error Name the commit to compare with: make compare COMMIT=HEAD))
 	+@test -e $(VENV)/dev.stamp || MAKEFLAGS= $(MAKE) install
 	+@$(BIN)/python -m tests.benchmarks.compare "$$COMMIT" $(if $(DATA),--data "$$DATA") $(if $(ONLY),--only "$$ONLY") \

@@ -1,4 +1,4 @@
-"""Runs the checkout beside a commit, and lists every difference in labels, readers, training and signatures.
+"""Runs the checkout beside a commit, and lists every difference in what they compute, store and accept.
 
 It exits with 0 if nothing differs, with 1 if something does, and with 2 if it could not compare everything.
 tests/benchmarks/compare.py says what it compares.
@@ -26,7 +26,18 @@ from worldreel.shared import files
 from worldreel.shared.errors import InputError
 from worldreel.shared.process.terminal import number
 
-PARTS = ("demo", "data", "readers", "training", "signatures")
+PARTS = (
+    "demo",
+    "data",
+    "shards",
+    "readers",
+    "mirror",
+    "training",
+    "experiments",
+    "forecast",
+    "generation",
+    "signatures",
+)
 DATA_CUT = (*bench_stability.SHORT_CLIPS, "cut.max_clips_per_shot=1")
 PRINTED_LINES = 15
 """How many differences are printed under one heading. The file lists all."""
@@ -89,7 +100,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     files.write_whole(asked.out, listing.encode())
     print(f"The checkout, compared with {asked.commit}:")
     for part, result in results.items():
-        print(f"  {part:<12}{result.summary}")
+        print(f"  {part:<13}{result.summary}")
     if listing:
         print(f"All differences are in {asked.out}")
     return max(result.status for result in results.values())
@@ -103,7 +114,14 @@ def plan(part: str, asked: argparse.Namespace, other: Runner) -> Observation:
         sequences = bench_stability.find_videos(asked.data, asked.only.split())
         return plan_labels(videos.list_sequences(sequences, asked.cache), DATA_CUT, asked)
 
-    # Both versions get the commit's datasets, so that a change of the labels does not show here again.
+    if part in ("shards", "mirror"):
+        return lambda runner: runner.observe(f"observe_{part}")
+
+    # Both versions get the commit's datasets and models, so that a change of labels or training does not show again.
+    if part == "generation":
+        return lambda runner: runner.observe(
+            "observe_generation", other.run("write_models", other.run("write_datasets"))
+        )
     arguments = names.list_documented_names() if part == "signatures" else []
     return lambda runner: runner.observe(f"observe_{part}", other.run("write_datasets"), *arguments)
 

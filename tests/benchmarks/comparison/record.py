@@ -36,6 +36,11 @@ class Fingerprint:
         return cls(dtype=str(array.dtype), shape=array.shape, digest=digest, sample=values[positions])
 
 
+def as_array(content: bytes) -> np.ndarray:
+    """Returns the bytes of a file as a value that a record can hold."""
+    return np.frombuffer(content, np.uint8)
+
+
 def save(record: Record, folder: Path = Path()) -> None:
     """Writes a record, in which arrays may stand for their fingerprints."""
     samples = {}

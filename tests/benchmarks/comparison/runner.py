@@ -14,9 +14,16 @@ from tests.support import commits
 from worldreel.annotate.networks import cache as network_cache
 from worldreel.shared import files
 from worldreel.shared.errors import InputError
+from worldreel.shared.version import COMMIT_FILE
 
 HERE = Path(__file__).parent
-SHARED_CODE = (HERE / "record.py", HERE / "command_line.py", versions.ROOT / "tests" / "support" / "observing.py")
+SHARED_CODE = (
+    HERE / "command_line.py",
+    HERE / "full_clip.py",
+    HERE / "record.py",
+    HERE / "training_runs.py",
+    versions.ROOT / "tests" / "support" / "observing.py",
+)
 """What the scripts import from outside the product."""
 QUOTED_LINES = 12
 
@@ -32,7 +39,8 @@ class Runner:
         if source.keys().isdisjoint(commits.ENTRY_FILES):
             raise InputError(f"{name}: has no package worldreel, so it is too old to be compared. Name a later commit.")
         self.name = name
-        self._source = source
+        # Without this file, both versions write the same version number into a model's files and their checksums.
+        self._source = {path: content for path, content in source.items() if path != COMMIT_FILE}
         self._work = work
         self._cache = cache
 
@@ -61,7 +69,8 @@ class Runner:
         command = [sys.executable, "-P", "-m", f"{__package__}.{script}", *arguments]
         done = subprocess.run(command, cwd=folder, env=self._environment, capture_output=True, text=True)
         if done.returncode:
-            last_lines = done.stderr.splitlines()[-QUOTED_LINES:]
+            errors, _, _ = done.stderr.partition("nanobind: leaked")  # Triton's report at exit would hide the cause
+            last_lines = errors.splitlines()[-QUOTED_LINES:]
             title = f"{script} failed with {self.name} (exit code {done.returncode}):"
             raise ScriptError("\n    ".join([title, *last_lines]))
 
@@ -84,5 +93,5 @@ def move_into_cache(folder: Path, entry: Path) -> None:
 
 def _describe_setup() -> str:
     """Names what results depend on besides the source: Python and the libraries."""
-    libraries = sorted(f"{package.name}=={package.version}" for package in metadata.distributions())
-    return " ".join([sys.version, *libraries])
+    libraries = (package for package in metadata.distributions() if package.name != "worldreel")
+    return " ".join([sys.version, *sorted(f"{library.name}=={library.version}" for library in libraries)])

@@ -1,16 +1,14 @@
 """Compares the source with a copy that has one planted fault of each kind. Each must show, and only where it acts."""
 
-import io
 import os
 import re
 import subprocess
 import sys
-from contextlib import redirect_stderr, redirect_stdout
-from types import SimpleNamespace
 
 import pytest
 
 from tests.benchmarks.comparison import command, record
+from tests.benchmarks.comparison.planting import find, run_compare
 from tests.benchmarks.comparison.runner import Runner, ScriptError
 from tests.benchmarks.stability import versions
 from tests.support import commits
@@ -67,26 +65,8 @@ webdataset.DataPipeline.with_epoch = lambda self, steps: _with_epoch(self, steps
     "pipelines/cli/curate.py": ("def curate(", "def curate(extra: Out, "),
     "pipelines/cli/export.py": ('"tapvid3d", ', ""),
 }
-SMALL = "cut.frames=5 cut.min_frames=5 cut.height=64 cut.width=96 cut.max_clips_per_shot=1"
-
-
-def plant(fault, source):
-    """Appends a text to the source, or replaces the first text of a pair with the second."""
-    text = source.decode()
-    return (text + fault if isinstance(fault, str) else text.replace(*fault)).encode()
-
-
-def run_compare(folder, faults, *options):
-    """Compares the present source, as the commit, with a checkout that has `faults` in its files."""
-    source = commits.read_source(None)
-    faulty = source | {path: plant(fault, source[path]) for path, fault in faults.items()}
-    places = "--out", str(folder / "compare.txt"), "--cache", str(folder / "cache")
-    with pytest.MonkeyPatch.context() as patch, redirect_stdout(io.StringIO()) as out, redirect_stderr(out):
-        patch.setattr(commits, "read_source", lambda commit: source if commit else faulty)
-        status = command.main(["HEAD", *places, "--set", SMALL, *options])
-
-    sections = re.findall(r"^(\[.*)\n((?: .*\n)*)", (folder / "compare.txt").read_text(), re.MULTILINE)
-    return SimpleNamespace(status=status, printed=out.getvalue(), differences=dict(sections))
+QUICK_PARTS = ("--parts", "demo", "readers", "training", "signatures")
+"""The other parts are tested in test_stored_arrays.py and test_models.py."""
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +76,7 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def faulty(folder):
-    result = run_compare(folder, FAULTS)
+    result = run_compare(folder, FAULTS, *QUICK_PARTS)
     assert result.status == 1, result.printed
     return result
 
@@ -106,10 +86,6 @@ def changed_interface(folder):
     result = run_compare(folder, INTERFACE_FAULTS, "--parts", "readers", "signatures")
     assert result.status == 1, result.printed
     return result
-
-
-def find(result, pattern):
-    return {heading: lines for heading, lines in result.differences.items() if re.search(pattern, heading)}
 
 
 @pytest.mark.slow
@@ -201,7 +177,7 @@ def test_the_stages_and_the_resumption_of_a_stream_are_compared(changed_interfac
 
 @pytest.mark.slow
 def test_the_same_source_is_equal_and_comes_from_the_cache(faulty, folder):
-    result = run_compare(folder, {})
+    result = run_compare(folder, {}, *QUICK_PARTS)
     assert (result.status, result.differences) == (0, {})
     assert result.printed.count("equal in all") == 4
     assert "Running" not in result.printed
