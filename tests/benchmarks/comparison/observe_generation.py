@@ -23,12 +23,8 @@ OUT = Path("generated")
 def list_commands(models: str) -> dict[str, list[object]]:
     """Returns the arguments of `generate` for each clip. They may override the prompt."""
     unsharpened = [OUT, "--no-render", f"--prompt={PROMPT_OF_RESTING_OBJECT}"]
-    plain = [
-        f"{models}/plain",
-        OUT,
-        "--steps=2",
-        "--no-gate",
-    ]  # its motion mask is empty, and would hide the scene flow
+    # Its motion mask is empty, so gating would hide the scene flow.
+    plain = [f"{models}/plain", OUT, "--steps=2", "--no-gate"]
     renderer = [f"{models}/renderer", OUT, "--steps=1", "--guidance=1"]
     return {
         "included model": [OUT],
