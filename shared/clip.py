@@ -1,16 +1,19 @@
 """The value that passes through every stage: a clip with its labels.
 
 A `Clip` has pixels and their source. An `AnnotatedClip` also has at most one `Depth`, `Cameras`, `Flow`, ... Datasets
-with ground truth provide some of these labels, and annotators add the missing ones.
+with ground truth provide some of these labels, and annotators add the missing ones. Every array has a row in the table
+of `arrays.py`.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+import functools
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
+from .arrays import ARRAYS, ArraySpec
 from .errors import InputError
 from .origin import Origin, Origins, is_from_stage
 from .scale import ScaleSource
@@ -36,6 +39,11 @@ GUESSED_FOCAL_SIGMA = 0.3
 def num_keys(frames: int) -> int:
     """Returns the number of latent frames of a clip with this many frames."""
     return (frames - 1) // KEY_STRIDE + 1
+
+
+def time_axis_lengths(frames: int) -> dict[str, int]:
+    """Returns the length of each time axis in a clip with this many frames; see `ArraySpec.axes`."""
+    return {"T": frames, "P": frames - 1, "Q": num_keys(frames) - 1}
 
 
 @dataclass(frozen=True, kw_only=True, eq=False, repr=False)
@@ -137,7 +145,7 @@ class RawDepth(Depth):
 
     def plain(self) -> Depth:
         """Converts this to a `Depth` with the same arrays, unit, source and origin. Its `from_network` is False."""
-        arrays = {"z": self.z, "valid": self.valid, "confidence": self.confidence}
+        arrays = {spec.field: getattr(self, spec.field) for spec in ARRAYS.values() if spec.label == "depth"}
         return Depth(**arrays, metric=self.metric, source=self.source, origin=self.origin)
 
 
@@ -433,52 +441,17 @@ class AnnotatedClip(Clip):
         for name, flow, stride in (("flow", self.flow, 1), ("key flow", self.key_flow, KEY_STRIDE)):
             if flow is not None and flow.stride != stride:
                 raise ValueError(f"{self.id}: {name} has stride {flow.stride}, expected {stride}")
-        for name, array, expected in self._expected_shapes():
-            if array is not None and array.shape != expected:
-                raise ValueError(f"{self.id}: {name} is {array.shape}, but the frames require {expected}")
+        self._check_shapes()
 
-    def _expected_shapes(self) -> Iterator[tuple[str, np.ndarray | None, tuple[int, ...]]]:
-        """Yields (name, array, expected shape) for each label array, so that it can be checked against the frames."""
-        t, h, w = self.shape
-        steps = t - 1
-        key_steps = (t - 1) // KEY_STRIDE
-        yield "frame numbers", self.frames, (t,)
-        yield "overlay", self.overlay, (t, h, w)
-
-        if (depth := self.depth) is not None:
-            yield "depth", depth.z, (t, h, w)
-            yield "depth confidence", depth.confidence, (t, h, w)
-        if self.raw_depth is not None:
-            yield "depth", self.raw_depth.z, (t, h, w)
-        if self.instances is not None:
-            yield "instances", self.instances.ids, (t, h, w)
-        if (points := self.points) is not None:
-            yield "points", points.p_cam, (t, h, w, 3)
-            yield "points.valid", points.valid, (t, h, w)
-        if (cameras := self.cameras) is not None:
-            yield "cameras", cameras.world_from_cam, (t, 4, 4)
-            yield "intrinsics", cameras.intrinsics, (t, 4)
-
-        for name, flow, pairs in (("flow", self.flow, steps), ("key flow", self.key_flow, key_steps)):
-            if flow is not None:
-                yield name, flow.forward, (pairs, h, w, 2)
-                yield f"backward {name}", flow.backward, (pairs, h, w, 2)
-                yield f"uncertainty of {name}", flow.uncertainty, (pairs, h, w)
-
-        if (motion := self.motion) is not None:
-            yield "dynamic", motion.dynamic, (t, h, w)
-            yield "scene flow", motion.scene_flow, (steps, h, w, 3)
-            yield "scene_flow_valid", motion.scene_flow_valid, (steps, h, w)
-            yield "key scene flow", motion.key_scene_flow, (key_steps, h, w, 3)
-            yield "key_scene_flow_valid", motion.key_scene_flow_valid, (key_steps, h, w)
-            yield "scene_flow_confidence", motion.scene_flow_confidence, (steps, h, w)
-            yield "key_scene_flow_confidence", motion.key_scene_flow_confidence, (key_steps, h, w)
-            yield "sky", motion.sky, (t, h, w)
-            yield "unknown", motion.unknown, (t, h, w)
-            yield "attached", motion.attached, (t, h, w)
-            yield "instances", motion.instances, (t, h, w)
-        if (tracks := self.tracks) is not None:
-            yield "tracks", tracks.p_world, (t, *tracks.p_world.shape[1:])
+    def _check_shapes(self) -> None:
+        """Raises ValueError if an array with a time axis does not fit the number or the size of the frames."""
+        clip_shape = self.shape
+        for spec, array in arrays_of(self):
+            if spec.time_axis is None:
+                continue
+            required = _required_shape(spec.axes, clip_shape, array.shape)
+            if array.shape != required:
+                raise ValueError(f"{self.id}: clip.{spec.name} is {array.shape}, but the frames require {required}")
 
     @property
     def has_given_cameras(self) -> bool:
@@ -523,26 +496,21 @@ class AnnotatedClip(Clip):
         if last - first + 1 == len(self.rgb):
             return self
 
-        # A label has one entry per frame, per pair of consecutive frames, or per step of four frames.
         frames = slice(first, last + 1)
-        steps = slice(first, last)
         key_steps = None if first % KEY_STRIDE else slice(first // KEY_STRIDE, last // KEY_STRIDE)
-        of_steps = ("scene_flow", "scene_flow_valid", "scene_flow_confidence")
-        motion_slices: dict[str, slice | None] = dict.fromkeys(of_steps, steps)
-        motion_slices |= {f"key_{name}": key_steps for name in of_steps}
-        per_frame_labels = ("depth", "points", "cameras", "tracks", "instances")
+        entries = {"T": frames, "P": slice(first, last), "Q": key_steps}
 
-        return replace(
+        def cut_array(spec: ArraySpec, array: np.ndarray) -> np.ndarray | None:
+            if spec.time_axis is None:
+                return array
+            kept = entries[spec.time_axis]
+            return None if kept is None else array[kept]
+
+        return map_arrays(
             self,
-            rgb=self.rgb[frames],
+            cut_array,
             fps=self.fps if self.has_one_rate else timing.mean_fps(self.frame_times[frames] / self.fps, self.fps),
-            frames=self.frames[frames],
-            overlay=None if self.overlay is None else self.overlay[frames],
             source_map=self.source_map and self.source_map.cut(frames, int(self.frames[0])),
-            **{name: _slice_arrays(getattr(self, name), frames) for name in per_frame_labels},
-            flow=_slice_arrays(self.flow, steps),
-            key_flow=key_steps and _slice_arrays(self.key_flow, key_steps),
-            motion=_slice_arrays(self.motion, frames, **motion_slices),
             raw_depth=None,
             scores={},
         )
@@ -572,6 +540,50 @@ class AnnotatedClip(Clip):
         return np.where(valid[..., None], p_world.float().numpy(), np.float32(0))
 
 
+STORED_LABELS: dict[str, type] = {
+    clip_field.name: get_args(clip_field.type)[0]
+    for clip_field in fields(AnnotatedClip)
+    if any(spec.label == clip_field.name and spec.codec for spec in ARRAYS.values())
+}
+"""The class of each label that shards store, such as `Depth`, by the name of its field in a clip."""
+
+
+def arrays_of(clip: AnnotatedClip) -> Iterator[tuple[ArraySpec, np.ndarray]]:
+    """Yields every array that the clip has, with its description."""
+    for spec in ARRAYS.values():
+        owner = getattr(clip, spec.label) if spec.label else clip
+        if owner is not None and (array := getattr(owner, spec.field)) is not None:
+            yield spec, array
+
+
+def map_arrays(
+    clip: AnnotatedClip, change: Callable[[ArraySpec, np.ndarray], np.ndarray | None], **others: Any
+) -> AnnotatedClip:
+    """Returns a copy of the clip in which every array is replaced by what `change` returns for it.
+
+    None drops an array, and a label that loses all its arrays is dropped too. `others` are new values for fields of the
+    clip, whose arrays `change` does not see.
+    """
+    arrays_by_label: dict[str, dict[str, np.ndarray | None]] = {}
+    for spec, array in arrays_of(clip):
+        if (spec.label or spec.field) not in others:
+            arrays_by_label.setdefault(spec.label, {})[spec.field] = change(spec, array)
+
+    values: dict[str, Any] = arrays_by_label.pop("", {})
+    for label_name, arrays in arrays_by_label.items():
+        label = getattr(clip, label_name)
+        if all(array is None for array in arrays.values()):
+            values[label_name] = None
+        elif any(array is not getattr(label, name) for name, array in arrays.items()):  # a new label checks its values
+            values[label_name] = replace(label, **arrays)
+    return replace(clip, **values, **others)
+
+
+def is_unread(array: np.ndarray) -> bool:
+    """Checks whether an array is one broadcast zero, which stands for an array that was not read from its shard."""
+    return not any(array.strides) and not array.flat[:1].any()
+
+
 def focal_sigma(cameras: Cameras) -> float:
     """Returns the relative standard deviation of the focal length. An estimate that nothing has tested is a guess."""
     return cameras.focal_rel_ci or (GUESSED_FOCAL_SIGMA if cameras.focal_source in ("prior", "network") else 0.0)
@@ -590,19 +602,13 @@ def depth_maps(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "T H W"], Bool[
     return None
 
 
-def _slice_arrays(label: Any, default_slice: slice, **field_slices: slice | None) -> Any:
-    """Copies a label, such as `Depth` or `Motion`, with every array sliced along the time axis. None stays None.
-
-    `field_slices` overrides the slice of single fields. A field whose slice is None is set to None.
-    """
-    if label is None:
-        return None
-    arrays = {}
-    for name, value in vars(label).items():
-        if isinstance(value, np.ndarray):
-            time_slice = field_slices.get(name, default_slice)
-            arrays[name] = None if time_slice is None else value[time_slice]
-    return replace(label, **arrays)
+@functools.lru_cache(maxsize=1024)  # every copy of a clip checks all its arrays
+def _required_shape(axes: str, clip_shape: tuple[int, int, int], actual: tuple[int, ...]) -> tuple[int, ...]:
+    """Returns the shape that `axes` stands for in a clip. An axis of free size, such as N, has its `actual` size."""
+    frames, height, width = clip_shape
+    names = axes.split()
+    sizes = dict(zip(names, actual)) | time_axis_lengths(frames) | {"H": height, "W": width}
+    return tuple(int(name) if name.isdigit() else sizes.get(name, 0) for name in names)
 
 
 def _check_finite(name: str, array: np.ndarray | None) -> None:

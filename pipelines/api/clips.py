@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from ...shared import files, limits, shards, video
-from ...shared.clip import AnnotatedClip
+from ...shared.clip import STORED_LABELS, AnnotatedClip
 from ...shared.errors import InputError
 from ...shared.process import system
 from ...shared.process.clock import Clock
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
-LABELS = ("rgb", "overlay", "cameras", "depth", "points", "flow", "key_flow", "motion", "tracks")
+LABELS = ("rgb", "overlay", *STORED_LABELS)
 MIN_FRAMES = 5
 MIN_SIDE_PX = 32
 

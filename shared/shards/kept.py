@@ -16,7 +16,7 @@ from jaxtyping import Float32, Int32
 
 from .. import shards
 from ..clip import KEY_STRIDE, AnnotatedClip
-from ..labels import weights
+from ..labels import similarity, weights
 from ..labels.exclusions import Exclusion, Frames, frames_with, other_frames
 from ..labels.pixel_filter import PixelFilter
 from ..labels.weights import NO_EXCLUSIONS, LabelWeights, WindowExclusions
@@ -233,23 +233,10 @@ def _cut_to_kept(clip: AnnotatedClip, row: ClipRow) -> AnnotatedClip:
 
 
 def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
-    """Transforms a clip's poses, scene flow and tracks so that its first camera is the world frame, as in a shard."""
-    cameras, motion, tracks = clip.cameras, clip.motion, clip.tracks
+    """Transforms a clip's labels so that its first camera is the world frame, as in a shard."""
+    cameras = clip.cameras
     if cameras is None or np.array_equal(cameras.world_from_cam[0], np.eye(4)):
         return clip
-
-    first_from_world = np.linalg.inv(cameras.world_from_cam[0])
-    first_from_world[3] = (0, 0, 0, 1)
-    rotation = first_from_world[:3, :3].T.astype(np.float32)
-    translation = first_from_world[:3, 3].astype(np.float32)
-
-    if motion is not None:
-        key_scene_flow = None if motion.key_scene_flow is None else motion.key_scene_flow @ rotation
-        is_read = any(motion.scene_flow.strides)  # otherwise it is one broadcast zero
-        scene_flow = motion.scene_flow @ rotation if is_read else motion.scene_flow
-        motion = replace(motion, scene_flow=scene_flow, key_scene_flow=key_scene_flow)
-    if tracks is not None:
-        tracks = replace(tracks, p_world=(tracks.p_world @ rotation + translation) * tracks.valid[..., None])
 
     # Imported clips are joined by the pose that their origin has in the label file.
     if record := clip.provenance.get("import"):
@@ -258,5 +245,6 @@ def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
         first_pose = np.array(record["first_pose"]) @ step
         clip = replace(clip, provenance={**clip.provenance, "import": {**record, "first_pose": first_pose.tolist()}})
 
-    cameras = replace(cameras, world_from_cam=first_from_world @ cameras.world_from_cam)
-    return clip.with_(cameras=cameras, motion=motion, tracks=tracks)
+    first_from_world = np.linalg.inv(cameras.world_from_cam[0])
+    first_from_world[3] = (0, 0, 0, 1)
+    return similarity.transform(clip, first_from_world)

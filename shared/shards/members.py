@@ -2,7 +2,7 @@
 
 Each array is a member: `rgb.mp4`, `cameras.npz`, `depth.wrz`, `flow.forward.wrz`, `motion.dynamic.wrz`, ... Everything
 else (sources, units, scores) is in `json`, with the checksum of every member, so that any members can be verified
-together with `json`.
+together with `json`. The names, order and codecs of the members follow from the table in `shared/arrays.py`.
 """
 
 import json
@@ -14,7 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from ..clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Scaled, Tracks
+from ..arrays import ARRAYS, ArraySpec, Codec, Kind
+from ..clip import KEY_STRIDE, STORED_LABELS, AnnotatedClip, Cameras, Depth, Points, Scaled, arrays_of
 from ..config.store import Store
 from ..errors import InputError
 from ..origin import Origin, is_from_stage
@@ -31,65 +32,25 @@ PUBLISHED_NAMES = {"json": "worldreel.txt"}
 PUBLISHED_FACTS = "facts.json"
 """The suffix of a published clip's second JSON file, whose fields are the same for all clips."""
 
-_LABEL_CLASSES = {
-    "cameras": Cameras,
-    "flow": Flow,
-    "depth": Depth,
-    "motion": Motion,
-    "key_flow": Flow,
-    "points": Points,
-    "tracks": Tracks,
+_CODECS: dict[Codec, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
+    "depth": (codecs.encode_depth, codecs.decode_depth),
+    "flow": (codecs.encode_flow, codecs.decode_flow),
+    "instances": (codecs.encode_instances, codecs.decode_instances),
+    "mask": (codecs.encode_mask, codecs.decode_mask),
+    "points": (codecs.encode_points, codecs.decode_half),
+    "scene_flow": (codecs.encode_scene_flow, codecs.decode_half),
+    "tracks": (codecs.encode_tracks, codecs.decode_tracks),
+    "uncertainty": (codecs.encode_uncertainty, codecs.decode_half),
 }
+"""The encoder and decoder of each compact codec. Frames, cameras and the input image have common formats instead."""
 
-_FLOW = (codecs.encode_flow, codecs.decode_flow)
-_SCENE_FLOW = (codecs.encode_scene_flow, codecs.decode_half)
-_UNCERTAINTY = (codecs.encode_uncertainty, codecs.decode_half)
-_MASK = (codecs.encode_mask, codecs.decode_mask)
+_COMPACT = {name: _CODECS[spec.codec] for name, spec in ARRAYS.items() if spec.codec in _CODECS}
+"""The encoder and decoder of each array that is stored as a `.wrz` file, or as an `.npy` file if that is asked for."""
 
-_COMPACT: dict[str, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
-    "overlay": _MASK,
-    "flow.forward": _FLOW,
-    "depth.z": (codecs.encode_depth, codecs.decode_depth),
-    "motion.dynamic": _MASK,
-    "motion.unknown": _MASK,
-    "motion.attached": _MASK,
-    "motion.key_scene_flow": _SCENE_FLOW,
-    "motion.key_scene_flow_valid": _MASK,
-    "motion.key_scene_flow_confidence": _UNCERTAINTY,
-    "flow.backward": _FLOW,
-    "motion.scene_flow": _SCENE_FLOW,
-    "motion.scene_flow_valid": _MASK,
-    "motion.scene_flow_confidence": _UNCERTAINTY,
-    "motion.sky": _MASK,
-    "motion.instances": (codecs.encode_instances, codecs.decode_instances),
-    "key_flow.forward": _FLOW,
-    "key_flow.backward": _FLOW,
-    "depth.confidence": _UNCERTAINTY,
-    "flow.uncertainty": _UNCERTAINTY,
-    "key_flow.uncertainty": _UNCERTAINTY,
-    "points.p_cam": (codecs.encode_points, codecs.decode_half),
-    "points.valid": _MASK,
-    "tracks.p_world": (codecs.encode_tracks, codecs.decode_tracks),
-    "tracks.visible": _MASK,
-    "tracks.valid": _MASK,
-}
-"""The encoder and decoder of each array in the compact codec, by `label.field`."""
+_ORDER = ("json", "cameras", *(name for name, spec in ARRAYS.items() if spec.codec))
+"""The order of a clip's files in the tar."""
 
-_ORDER = ("json", "cameras", "rgb", *_COMPACT)
-"""The order of a clip's files in the tar.
-
-The files that training reads come first: frames, overlay, forward flow, depth, motion masks and key scene flow.
-"""
-
-_FINE = {"flow.forward", "flow.backward", "depth.z"}
-"""Members whose encoder has an option for ground truth."""
-
-_ADDED = {
-    "motion.unknown": "motion.dynamic",
-    "motion.attached": "motion.dynamic",
-    "motion.scene_flow_confidence": "motion.scene_flow_valid",
-    "motion.key_scene_flow_confidence": "motion.key_scene_flow_valid",
-}
+_ADDED = {name: spec.added_to for name, spec in ARRAYS.items() if spec.added_to}
 """Maps each array that was added to the format later to the array that it is always read with.
 
 The JSON file has their checksums under `crc32_added`, and leaves them out of `slots`. That hides them from the releases
@@ -113,14 +74,10 @@ def encode(
         InputError: If a value cannot be encoded.
     """
     lossless = store.codec == "plain"
-    labels = {label_name: label for label_name in _LABEL_CLASSES if (label := getattr(clip, label_name)) is not None}
-    if store.pointmaps == "dense" and "points" not in labels and "cameras" in labels and "depth" in labels:
-        labels["points"] = _unproject_depth(labels["depth"], labels["cameras"])
-    arrays = {
-        name: array
-        for label_name, label in labels.items()
-        for name, array in _arrays_of_label(label_name, label).items()
-    }
+    if store.pointmaps == "dense" and clip.points is None and clip.cameras is not None and clip.depth is not None:
+        clip = clip.with_(points=_unproject_depth(clip.depth, clip.cameras))
+    labels = {label_name: label for label_name in STORED_LABELS if (label := getattr(clip, label_name)) is not None}
+    arrays = _compact_arrays(clip)
 
     members = {
         "rgb.mp4": reuse.get("rgb.mp4") or codecs.encode_rgb(clip.rgb, clip.fps, 0 if lossless else store.rgb_crf)
@@ -130,16 +87,15 @@ def encode(
     has_estimated_flow = is_from_stage("flow", clip.provenance)
     extension = "npy" if lossless else "wrz"
     for name, array in arrays.items():
-        fine = bool(truth) and labels[name.partition(".")[0]].source == truth
-        suffix = f"{name}.{extension}"
+        spec = ARRAYS[name]
+        fine = bool(truth) and spec.label in labels and labels[spec.label].source == truth
+        suffix = f"{_member_name(name)}.{extension}"
         members[suffix] = reuse.get(suffix) or _encode_array(clip.id, name, array, lossless, fine, has_estimated_flow)
-    if clip.overlay is not None:
-        suffix = f"overlay.{extension}"
-        members[suffix] = reuse.get(suffix) or _encode_array(clip.id, "overlay", clip.overlay, lossless, False)
     if clip.input_image is not None:
         members["input_image.png"] = codecs.encode_image(clip.input_image)
 
     # Everything else goes into the JSON file, together with the checksums of the other files.
+    label_shapes = {_member_name(name): list(array.shape) for name, array in arrays.items() if ARRAYS[name].label}
     metadata = {
         "format": FORMAT,
         "id": clip.id,
@@ -154,7 +110,7 @@ def encode(
         # They are not in `slots`, where earlier releases refuse a field that they do not know.
         "origins": {label_name: label.origin for label_name, label in labels.items() if isinstance(label, Scaled)},
         "scale_source": _find_scale_source(clip),
-        "shapes": {name: list(array.shape) for name, array in {"rgb": clip.rgb, **arrays}.items()},
+        "shapes": {"rgb": list(clip.rgb.shape), **label_shapes},
         "crc32": checksums({suffix: data for suffix, data in members.items() if _stem(suffix) not in _ADDED}),
     }
     if added := {suffix: data for suffix, data in members.items() if _stem(suffix) in _ADDED}:
@@ -175,12 +131,12 @@ def find_unchanged(edited: AnnotatedClip, stored: AnnotatedClip, stored_members:
 
     Encoding them again would take time, and the video would lose quality.
     """
-    edited_arrays = _arrays_of_clip(edited)
+    edited_arrays, stored_arrays = ({"rgb": clip.rgb, **_compact_arrays(clip)} for clip in (edited, stored))
     unchanged_names = set()
-    for name, array in _arrays_of_clip(stored).items():
+    for name, array in stored_arrays.items():
         if name in edited_arrays and (edited_arrays[name] is array or np.array_equal(edited_arrays[name], array)):
             unchanged_names.add(name)
-    return {suffix: data for suffix, data in stored_members.items() if suffix.rpartition(".")[0] in unchanged_names}
+    return {suffix: data for suffix, data in stored_members.items() if _stem(suffix) in unchanged_names}
 
 
 def verify_members(clip_id: str, members: Members) -> dict[str, Any]:
@@ -232,7 +188,7 @@ def decode_pairs(clip_id: str, members: Members, starts: Sequence[int]) -> list[
 
     pairs: list[dict[str, dict[str, np.ndarray]]] = [{} for _ in starts]
     for suffix in members.keys() & (metadata["crc32"] | metadata.get("crc32_added", {})):
-        if "key_" in suffix or suffix.startswith(("rgb", "tracks", "input_image")):
+        if (spec := ARRAYS.get(_stem(suffix))) and not _is_read_for_pairs(spec):
             continue
         num_entries = shapes.get(suffix.rpartition(".")[0], [num_frames])[0]
         wanted = sorted({entry for start in starts for entry in pair(start, num_entries)})
@@ -250,30 +206,31 @@ def decode_pairs(clip_id: str, members: Members, starts: Sequence[int]) -> list[
     ]
 
 
+def _is_read_for_pairs(spec: ArraySpec) -> bool:
+    """Checks whether `decode_pairs` decodes an array: it must be a map of each frame or pair, but not the video."""
+    return spec.is_map and spec.time_axis != "Q" and spec.codec != "rgb"
+
+
 def _build_clip(clip_id: str, arrays: dict[str, dict[str, np.ndarray]], metadata: dict[str, Any]) -> AnnotatedClip:
     """Builds a clip from its JSON metadata, and from the decoded arrays of each label."""
     try:
-        rgb = arrays.pop("rgb", {}).get("rgb", _zeros(metadata["shapes"]["rgb"], np.uint8))
-        overlay = arrays.pop("overlay", {}).get("overlay")
-        input_image = arrays.pop("input_image", {}).get("input_image")
+        own_arrays: dict[str, Any] = {"rgb": _zeros(metadata["shapes"]["rgb"], np.uint8)} | arrays.pop("", {})
         labels = {
             label_name: _build_label(label_name, label_arrays, metadata) for label_name, label_arrays in arrays.items()
         }
         return AnnotatedClip(
             id=metadata["id"],
-            rgb=rgb,
             fps=metadata["fps"],
             source=metadata["source"],
             frames=np.array(metadata["frames"], np.int64),
             caption=metadata["caption"],
             caption_source=metadata.get("caption_source", ""),
             licence=metadata["licence"],
-            overlay=overlay,
-            input_image=input_image,
             known_intrinsics=np.array(metadata["known_intrinsics"]) if "known_intrinsics" in metadata else None,
             source_map=SourceMap.from_json(metadata["source_map"]) if "source_map" in metadata else None,
             scores=metadata["scores"],
             provenance=metadata.get("provenance", {}),
+            **own_arrays,
             **labels,
         ).with_scale_source(metadata["scale_source"])
     except KeyError as error:
@@ -406,71 +363,57 @@ def _stem(suffix: str) -> str:
     return "depth.z" if stem == "depth" else stem
 
 
-def _arrays_of_label(label_name: str, label: Any) -> dict[str, np.ndarray]:
-    """Returns the arrays of one label that are stored as files, by names such as `flow.forward`.
-
-    Cameras give no arrays, because they are encoded separately into a single file.
-    """
-    if label_name == "cameras":
-        return {}
-    if label_name == "depth":  # `valid` is not stored: it is where z is above 0
-        confidence = {} if label.confidence is None else {"depth.confidence": label.confidence}
-        return {"depth": np.where(label.valid, label.z, np.float32(0)), **confidence}
-    names = [field.name for field in fields(label) if isinstance(getattr(label, field.name), np.ndarray)]
-    return {f"{label_name}.{name}": getattr(label, name) for name in names}
+def _member_name(name: str) -> str:
+    """Converts the name of an array to that of its file, without the extension. It is the inverse of `_stem`."""
+    return "depth" if name == "depth.z" else name
 
 
-def _arrays_of_clip(clip: AnnotatedClip) -> dict[str, np.ndarray]:
-    """Returns a clip's frames and label arrays, except the cameras, by names such as `rgb` and `flow.forward`."""
-    arrays = {"rgb": clip.rgb}
-    if clip.overlay is not None:
-        arrays["overlay"] = clip.overlay
-    for label_name in _LABEL_CLASSES:
-        if getattr(clip, label_name) is not None:
-            arrays |= _arrays_of_label(label_name, getattr(clip, label_name))
+def _compact_arrays(clip: AnnotatedClip) -> dict[str, np.ndarray]:
+    """Returns the clip's arrays that have a compact codec, as they are stored, by names such as `flow.forward`."""
+    arrays = {spec.name: array for spec, array in arrays_of(clip) if spec.name in _COMPACT}
+    if clip.depth is not None:  # `valid` is not stored: it is where z is above 0
+        arrays["depth.z"] = np.where(clip.depth.valid, clip.depth.z, np.float32(0))
     return arrays
 
 
-def _encode_array(
-    clip_id: str, name: str, array: np.ndarray, lossless: bool, fine: bool, coarse_flow: bool = False
-) -> bytes:
+def _encode_array(clip_id: str, name: str, array: np.ndarray, lossless: bool, fine: bool, coarse_flow: bool) -> bytes:
     """Encodes one label array with the codec that belongs to its name, or as an npy file if `lossless` is set.
 
     `fine` quantizes ground-truth depth and flow more finely. Otherwise, `coarse_flow` quantizes flow more coarsely.
     """
-    stem = _stem(f"{name}.wrz")
-    encode, _ = _COMPACT[stem]
+    spec = ARRAYS[name]
+    encode, _ = _COMPACT[name]
     try:
         if lossless:
             return codecs.encode_plain(array)
-        if coarse_flow and not fine and encode is codecs.encode_flow:
+        if coarse_flow and not fine and spec.codec == "flow":
             return codecs.encode_flow(array, coarse=True)
-        return encode(array, fine=True) if fine and stem in _FINE else encode(array)
+        return encode(array, fine=True) if fine and spec.fine else encode(array)
     except ValueError as error:
-        raise InputError(f"{clip_id}: {name}: {error}") from None
+        raise InputError(f"{clip_id}: {_member_name(name)}: {error}") from None
 
 
 def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None) -> tuple[str, dict[str, np.ndarray]]:
     """Decodes one file of a clip, and returns the name of its label and the arrays for that label's fields.
 
-    For example, `flow.forward.wrz` gives `("flow", {"forward": array})`.
+    For example, `flow.forward.wrz` gives `("flow", {"forward": array})`. An array of the clip itself has the label "".
     """
     stem = _stem(suffix)
-    label_name, _, field = stem.partition(".")
+    label_name, _, field = stem.rpartition(".")
     try:
         array = decode_member(suffix, data, frames)
     except ValueError as error:
         raise InputError(f"clip {clip_id}: {suffix}: {error}") from None
-    if array is None:
+    if array is None or stem not in _ORDER:
         raise InputError(
             f"clip {clip_id}: this version of worldreel cannot read the member {suffix}. Update worldreel."
         )
 
     if isinstance(array, dict):
-        return label_name, array
+        return stem, array
     if stem == "depth.z":
         return label_name, {"z": array, "valid": array > 0}
-    return label_name, {field or label_name: array}
+    return label_name, {field: array}
 
 
 def _decode_entries(clip_id: str, suffix: str, data: bytes, entries: list[int]) -> tuple[str, dict[str, np.ndarray]]:
@@ -487,10 +430,11 @@ def _decode_entries(clip_id: str, suffix: str, data: bytes, entries: list[int]) 
 
 def _decode_compact(stem: str, data: bytes, frames: range | None) -> np.ndarray:
     """Decompresses the array named `stem`. If `frames` is given, the other frames may be left as zeros."""
-    encode, decode = _COMPACT[stem]
-    if frames is None or encode in (codecs.encode_mask, codecs.encode_tracks):  # these cost little
+    spec = ARRAYS[stem]
+    _, decode = _COMPACT[stem]
+    if frames is None or spec.codec in ("mask", "tracks"):  # these cost little
         return decode(data)
-    if "key_" in stem:
+    if spec.time_axis == "Q":
         return decode(data, slice(frames[0] // KEY_STRIDE, frames[-1] // KEY_STRIDE + 1))
     return decode(data, slice(frames.start, frames.stop, frames.step))
 
@@ -499,7 +443,7 @@ def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:
     """Returns the fields of a label that go into the clip's JSON file, such as `source` and `metric`."""
     values = {
         f.name: getattr(label, f.name)
-        for f in fields(_LABEL_CLASSES[label_name])
+        for f in fields(STORED_LABELS[label_name])
         if f"{label_name}.{f.name}" not in _ADDED
     }
     return {
@@ -514,12 +458,12 @@ def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[
 
     Required arrays that were not read are filled with zeros.
     """
-    label_class = _LABEL_CLASSES[label_name]
+    label_class = STORED_LABELS[label_name]
     values = metadata["slots"][label_name]
     for field in fields(label_class):
         if field.default is MISSING and field.name not in values and field.name not in arrays:
-            dtype = bool if field.name in ("dynamic", "valid", "visible", "scene_flow_valid") else np.float32
-            arrays[field.name] = _zeros(metadata["shapes"][f"{label_name}.{field.name}"], dtype)
+            spec = ARRAYS[f"{label_name}.{field.name}"]
+            arrays[field.name] = _zeros(metadata["shapes"][spec.name], bool if spec.kind is Kind.MASK else np.float32)
 
     scalars: dict[str, Any] = {
         name: tuple(value) if isinstance(value, list) else value for name, value in values.items()

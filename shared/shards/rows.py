@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from typing import Any
 
-from ..clip import AnnotatedClip
+from ..clip import STORED_LABELS, AnnotatedClip
 from ..labels.instances import dynamic_instances
 from ..labels.motion_words import camera_motion, object_motion
 from ..video import timing
@@ -18,8 +18,7 @@ def index_row(
     `write_shard` later adds the name of the tar and the byte ranges of the clip's files.
     """
     num_frames, height, width = clip.shape
-    label_names = ("depth", "points", "cameras", "flow", "key_flow", "motion", "tracks")
-    labels = {label_name: label for label_name in label_names if (label := getattr(clip, label_name)) is not None}
+    labels = {label_name: label for label_name in STORED_LABELS if (label := getattr(clip, label_name)) is not None}
     scaled_label = clip.depth or clip.cameras
 
     return {

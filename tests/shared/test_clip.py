@@ -27,41 +27,49 @@ def refused(act: Callable[[], Any]) -> str:
         (
             "depth",
             {"z": (4, 24, 32), "valid": (4, 24, 32)},
-            "a1b2c3d4: depth is (4, 24, 32), but the frames require (9, 24, 32)",
+            "a1b2c3d4: clip.depth.z is (4, 24, 32), but the frames require (9, 24, 32)",
         ),
         (
             "depth",
             {"z": (9, 24, 31), "valid": (9, 24, 31)},
-            "a1b2c3d4: depth is (9, 24, 31), but the frames require (9, 24, 32)",
+            "a1b2c3d4: clip.depth.z is (9, 24, 31), but the frames require (9, 24, 32)",
         ),
-        ("flow", {"forward": (9, 24, 32, 2), "backward": (9, 24, 32, 2), "uncertainty": None}, "a1b2c3d4: flow is (9,"),
+        (
+            "flow",
+            {"forward": (9, 24, 32, 2), "backward": (9, 24, 32, 2), "uncertainty": None},
+            "a1b2c3d4: clip.flow.forward is (9,",
+        ),
         ("flow", {"stride": 4}, "a1b2c3d4: flow has stride 4, expected 1"),
         ("key_flow", {"stride": 1}, "a1b2c3d4: key flow has stride 1, expected 4"),
         (
             "key_flow",
             {"forward": (3, 24, 32, 2), "backward": (3, 24, 32, 2), "uncertainty": None},
-            "a1b2c3d4: key flow is (3,",
+            "a1b2c3d4: clip.key_flow.forward is (3,",
         ),
         (
             "cameras",
             {"world_from_cam": 8, "intrinsics": 8},
-            "a1b2c3d4: cameras is (8, 4, 4), but the frames require (9, 4, 4)",
+            "a1b2c3d4: clip.cameras.world_from_cam is (8, 4, 4), but the frames require (9, 4, 4)",
         ),
-        ("motion", {"dynamic": (8, 24, 32), "sky": None, "instances": None}, "a1b2c3d4: dynamic is (8, 24, 32)"),
+        (
+            "motion",
+            {"dynamic": (8, 24, 32), "sky": None, "instances": None},
+            "a1b2c3d4: clip.motion.dynamic is (8, 24, 32)",
+        ),
         (
             "motion",
             {"scene_flow": (9, 24, 32, 3), "scene_flow_valid": (9, 24, 32)},
-            "a1b2c3d4: scene flow is (9, 24, 32, 3)",
+            "a1b2c3d4: clip.motion.scene_flow is (9, 24, 32, 3)",
         ),
         (
             "motion",
             {"key_scene_flow": (1, 24, 32, 3), "key_scene_flow_valid": (1, 24, 32)},
-            "a1b2c3d4: key scene flow is (1,",
+            "a1b2c3d4: clip.motion.key_scene_flow is (1,",
         ),
         (
             "tracks",
             {"p_world": 8, "visible": 8, "valid": 8},
-            "a1b2c3d4: tracks is (8, 11, 3), but the frames require (9,",
+            "a1b2c3d4: clip.tracks.p_world is (8, 11, 3), but the frames require (9,",
         ),
     ],
 )
@@ -167,9 +175,9 @@ for act in (lambda: Depth(z=z, valid=valid, metric=True, source='x'),
     assert done.stdout.splitlines() == [
         "depth from x: valid is (5, 4, 1), z is (5, 4, 6)",
         "tracks from x: visible is (5, 7), valid is (4, 7), p_world is (5, 7, 3)",
-        "a: backward flow is (3, 4, 6, 2), but the frames require (4, 4, 6, 2)",
-        "a: scene_flow_valid is (5, 4, 6), but the frames require (4, 4, 6)",
-        "a: frame numbers is (4,), but the frames require (5,)",
+        "a: clip.flow.backward is (3, 4, 6, 2), but the frames require (4, 4, 6, 2)",
+        "a: clip.motion.scene_flow_valid is (5, 4, 6), but the frames require (4, 4, 6)",
+        "a: clip.frames is (4,), but the frames require (5,)",
     ]
 
 

@@ -8,7 +8,6 @@ renders its video, regions that come back into view are repainted from earlier f
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 import numpy as np
 import torch
@@ -16,8 +15,10 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from ...shared import camera
-from ...shared.clip import KEY_STRIDE, AnnotatedClip
+from ...shared.arrays import ArraySpec
+from ...shared.clip import KEY_STRIDE, AnnotatedClip, arrays_of, map_arrays, time_axis_lengths
 from ...shared.geometry import metrics, warp
+from ...shared.labels.similarity import transform
 from ..config import Size
 from ..data import sample
 from ..encoding import latents
@@ -215,50 +216,24 @@ def _align(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> tuple[D
     return drift, aligned
 
 
-def transform(clip: AnnotatedClip, world_from_window: np.ndarray, scale: float) -> AnnotatedClip:
-    """Applies a similarity transform to the clip's cameras, depth and scene flow: first `scale`, then the pose."""
-    assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
-    poses = clip.cameras.world_from_cam.copy()
-    poses[:, :3, 3] *= scale
-
-    rotation = (world_from_window[:3, :3] * scale).astype(np.float32)
-    scene_flow = {"scene_flow": clip.motion.scene_flow @ rotation.T}
-    if clip.motion.key_scene_flow is not None:
-        scene_flow["key_scene_flow"] = clip.motion.key_scene_flow @ rotation.T
-
-    return clip.with_(
-        depth=replace(clip.depth, z=clip.depth.z * np.float32(scale)),
-        cameras=replace(clip.cameras, world_from_cam=world_from_window @ poses),
-        motion=replace(clip.motion, **scene_flow),
-    )
-
-
 def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
     """Concatenates two clips and their labels in time, skipping the first `overlap` frames of `after`.
 
-    Label arrays that `after` lacks are dropped.
+    Label arrays that either clip lacks are dropped. So are tracks, because each clip follows other points.
     """
-    num_pairs = len(after.rgb) - 1
-    # An array's length tells whether it has an entry per frame, per pair of frames, or per pair of latent frames.
-    overlap_by_length = {
-        num_pairs + 1: overlap,
-        num_pairs: overlap - 1,
-        num_pairs // KEY_STRIDE: (overlap - 1) // KEY_STRIDE,
-    }
-
-    def extend(old: np.ndarray, new: np.ndarray | None) -> np.ndarray | None:
-        return None if new is None else np.concatenate((old, new[overlap_by_length[len(new)] :]))
-
-    joined: dict[str, Any] = {"rgb": extend(before.rgb, after.rgb)}
-    for label_name in ("depth", "cameras", "flow", "key_flow", "motion"):
-        if (label := getattr(before, label_name)) is not None:
-            arrays = {name: array for name, array in vars(label).items() if isinstance(array, np.ndarray)}
-            later_arrays = vars(getattr(after, label_name))
-            joined[label_name] = replace(
-                label, **{name: extend(array, later_arrays[name]) for name, array in arrays.items()}
-            )
-
     if before.overlay is not None or after.overlay is not None:
-        old, new = (np.zeros(clip.shape, bool) if clip.overlay is None else clip.overlay for clip in (before, after))
-        joined["overlay"] = extend(old, new)
-    return replace(before, frames=np.arange(len(joined["rgb"])), **joined)
+        before, after = (
+            replace(clip, overlay=np.zeros(clip.shape, bool)) if clip.overlay is None else clip
+            for clip in (before, after)
+        )
+    later_arrays = dict(arrays_of(after))
+    num_shared = time_axis_lengths(overlap)
+
+    def extend(spec: ArraySpec, array: np.ndarray) -> np.ndarray | None:
+        if spec.time_axis is None:
+            return array
+        if spec not in later_arrays:
+            return None
+        return np.concatenate((array, later_arrays[spec][num_shared[spec.time_axis] :]))
+
+    return map_arrays(before, extend, frames=np.arange(len(before.rgb) + len(after.rgb) - overlap), tracks=None)

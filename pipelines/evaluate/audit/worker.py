@@ -10,7 +10,8 @@ import numpy as np
 import torch
 
 from ....shared import files, shards
-from ....shared.clip import AnnotatedClip
+from ....shared.arrays import ArraySpec, Kind
+from ....shared.clip import AnnotatedClip, map_arrays
 from ....shared.config import digest
 from ....shared.process import heartbeat
 from ...engine import tasks as engine_tasks
@@ -23,6 +24,11 @@ WIDTH = 160
 """Frames and labels are reduced to about this width in pixels."""
 _NUM_SOUND_SHOWN = 4
 """This many clips at the start of each group are stored for the report even if their labels are sound."""
+_AUDITED_MAPS = {
+    *("overlay", "depth.z", "depth.valid", "depth.confidence", "flow.forward", "flow.backward"),
+    *("motion.dynamic", "motion.scene_flow", "motion.scene_flow_valid"),
+}
+"""The arrays with an entry for each pixel that the audit reads, besides the frames."""
 _Item = tuple[str, dict[str, bytes], dict[str, Any]]
 """A clip's ID, its encoded files by name, and its index row, ready to be written to a shard."""
 
@@ -162,22 +168,18 @@ def _downsample_clip(clip: AnnotatedClip) -> AnnotatedClip:
     step = max(1, round(clip.shape[2] / WIDTH))
     grid = np.s_[:, step // 2 :: step, step // 2 :: step]
 
-    def subsample(label: Any, *names: str, divisor: int = 0) -> Any:
-        """Subsamples the label's arrays `names`, and sets its other arrays to None."""
-        arrays = {name: array for name, array in vars(label).items() if isinstance(array, np.ndarray)}
-        subsampled = {
-            name: arrays[name][grid] / divisor if divisor else arrays[name][grid] for name in names if name in arrays
-        }
-        return replace(label, **dict.fromkeys(arrays) | subsampled)
+    def subsample(spec: ArraySpec, array: np.ndarray) -> np.ndarray | None:
+        if not spec.is_map:
+            return array
+        if spec.name not in _AUDITED_MAPS:
+            return None
+        return array[grid] / step if spec.kind is Kind.FLOW else array[grid]
 
     height, width = clip.rgb[grid].shape[1:3]
-    return clip.with_(
+    return map_arrays(
+        clip,
+        subsample,
         rgb=np.stack([cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip.rgb]),
-        overlay=None if clip.overlay is None else clip.overlay[grid],
-        depth=clip.depth and subsample(clip.depth, "z", "valid", "confidence"),
         cameras=clip.cameras and replace(clip.cameras, intrinsics=clip.cameras.intrinsics / step),
-        flow=clip.flow and subsample(clip.flow, "forward", "backward", divisor=step),
-        motion=clip.motion and subsample(clip.motion, "dynamic", "scene_flow", "scene_flow_valid"),
-        **dict.fromkeys(("points", "key_flow", "tracks")),
-        scores=clip.scores,
+        tracks=None,
     )

@@ -5,14 +5,14 @@ Formats that can store the distortion, or have no cameras, keep the frames. All 
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
 import cv2
 import numpy as np
 from jaxtyping import Float, Float32, Float64, UInt8
 
 from ....shared import camera
-from ....shared.clip import AnnotatedClip, Flow
+from ....shared.arrays import ARRAYS, ArraySpec, Kind
+from ....shared.clip import AnnotatedClip, Flow, map_arrays
 from ....shared.geometry import distortion
 from ....shared.labels.tracks.surfaces import BilinearCorners
 from ....shared.source_map import Size, SourceMap
@@ -69,16 +69,8 @@ class Undistortion:
     def apply(self, clip: AnnotatedClip) -> AnnotatedClip:
         """Removes the lens distortion from a clip's frames, depth, flow and masks, and gives it pinhole intrinsics."""
         cameras = clip.cameras and replace(clip.cameras, intrinsics=np.tile(self.intrinsics, (len(clip.rgb), 1)))
-        return clip.with_(
-            rgb=self.resample_rgb(clip.rgb),
-            overlay=None if clip.overlay is None else _map_frames(self._nearest, clip.overlay),
-            cameras=cameras,
-            depth=self._resample_label(clip.depth, z=self._resample_depth),
-            flow=clip.flow and self.resample_flow(clip.flow),
-            key_flow=clip.key_flow and self.resample_flow(clip.key_flow),
-            motion=self._resample_label(clip.motion),
-            source_map=clip.source_map and self.extend_source_map(clip.source_map),
-        )
+        source_map = clip.source_map and self.extend_source_map(clip.source_map)
+        return map_arrays(clip, self._resample_array, cameras=cameras, source_map=source_map)
 
     def resample_rgb(self, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
         """Undistorts frames of any resolution."""
@@ -89,24 +81,26 @@ class Undistortion:
 
     def resample_flow(self, flow: Flow) -> Flow:
         """Undistorts both ends of each flow vector."""
-        return self._resample_label(flow, forward=self._resample_vectors, backward=self._resample_vectors)
+        specs = (spec for spec in ARRAYS.values() if spec.label == "flow" and getattr(flow, spec.field) is not None)
+        return replace(flow, **{spec.field: self._resample_array(spec, getattr(flow, spec.field)) for spec in specs})
 
     def _to_stored(self, uv: Pixels) -> Pixels:
         center = self._lens_intrinsics[2:]
         return distort_pixels((uv - center) / self._zoom + center, self._lens_intrinsics, self._k1).astype(np.float32)
 
-    def _resample_label(self, label: Any, **resamplers: Callable[[np.ndarray], np.ndarray]) -> Any:
-        """Undistorts all arrays of a label, such as `Depth`, frame by frame.
-
-        `resamplers` gives the function for a field by its name. Other fields use the nearest neighbor.
-        """
-        if label is None:
-            return None
-        arrays = {}
-        for name, value in vars(label).items():
-            if isinstance(value, np.ndarray):
-                arrays[name] = _map_frames(resamplers.get(name, self._nearest), value)
-        return replace(label, **arrays)
+    def _resample_array(self, spec: ArraySpec, array: np.ndarray) -> np.ndarray:
+        """Undistorts an array of a clip frame by frame, if it has an entry for each pixel."""
+        if not spec.is_map:
+            return array
+        match spec.kind:
+            case Kind.COLOR:
+                return self.resample_rgb(array)
+            case Kind.LENGTH:
+                return _map_frames(self._resample_depth, array)
+            case Kind.FLOW:
+                return _map_frames(self._resample_vectors, array)
+            case _:
+                return _map_frames(self._nearest, array)
 
     def _nearest(self, image: np.ndarray) -> np.ndarray:
         return sample_image(image, self._stored_uv, cv2.INTER_NEAREST)

@@ -7,7 +7,7 @@ from jaxtyping import Float32
 
 from ....annotate.joining.result import Placement
 from ....shared import camera
-from ....shared.clip import KEY_STRIDE, AnnotatedClip
+from ....shared.clip import SCENE_FLOW_STRIDES, AnnotatedClip
 from .lens import Undistortion
 
 
@@ -43,7 +43,7 @@ def place_clip(clip: AnnotatedClip, placement: Placement, lens: Undistortion | N
         z = np.stack([stored_z * placement.depth_factor(t, stored_z.shape) for t, stored_z in enumerate(clip.depth.z)])
         placed = placed.with_(depth=replace(clip.depth, z=z, metric=metric))
 
-    for name, stride in (("scene_flow", 1), ("key_scene_flow", KEY_STRIDE)):
+    for name, stride in SCENE_FLOW_STRIDES.items():
         stored_flow = getattr(clip.motion, name, None)
         if placed.motion is None or stored_flow is None or not any(stored_flow.strides):
             continue  # it was not read

@@ -24,7 +24,7 @@ from worldreel.pipelines.export.publish import data_card
 from worldreel.pipelines.export.run import export_all
 from worldreel.shared import read_member, shards
 from worldreel.shared.errors import InputError
-from worldreel.shared.shards import codecs, members, selection
+from worldreel.shared.shards import members, selection
 from worldreel.train.config.model import SHIPPED
 
 pytestmark = pytest.mark.usefixtures("with_cached_work")
@@ -300,11 +300,9 @@ def test_standalone_reader_decodes_every_label_exactly_like_the_library() -> Non
         "instances": random.integers(0, 9, (3, 20, 30)).astype(np.int32),
     }
 
-    decoders = dict(members._COMPACT.values())
-    for kind, array in arrays.items():
-        encode = getattr(codecs, f"encode_{kind}")
-        data = encode(array)
-        np.testing.assert_array_equal(read_member.read_member(data), decoders[encode](data), kind)
+    for kind, (encode, decode) in members._CODECS.items():
+        data = encode(arrays[kind])
+        np.testing.assert_array_equal(read_member.read_member(data), decode(data), kind)
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
-from tests.support import scene
+from tests.support import every_array, scene
 from tests.support.training import examples
 from worldreel.shared.errors import InputError
 from worldreel.train.config import Conditions, Size
@@ -63,6 +63,13 @@ def test_aligning_and_joining_two_overlapping_windows_recovers_the_original_clip
     assert np.allclose(whole.cameras.world_from_cam, clip.cameras.world_from_cam, atol=1e-5)
     assert np.array_equal(whole.flow.forward, clip.flow.forward)
     assert np.allclose(whole.motion.key_scene_flow, clip.motion.key_scene_flow, atol=1e-5)
+
+
+@pytest.mark.parametrize("overlap", [1, 5])
+def test_joining_two_windows_of_a_clip_gives_back_every_array_but_the_tracks(overlap):
+    clip = every_array.render(every_array.room()).with_(raw_depth=None)
+    joined = windows.join(clip.cut(0, 8), clip.cut(9 - overlap, 12), overlap)
+    every_array.assert_same_arrays(joined, clip.with_(tracks=None), 0.0)
 
 
 def test_drift_measures_color_and_camera_mismatches_between_overlapping_windows():

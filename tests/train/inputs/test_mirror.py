@@ -6,8 +6,8 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
-from worldreel.annotate.datasets.synthetic import raycast, rooms
-from worldreel.shared.clip import Points, Tracks
+from tests.support.every_array import WIDTH, assert_same_arrays, render, room
+from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.train.config import Augmentations, Reading
 from worldreel.train.config.recipes import PAPER
 from worldreel.train.data import prompts, reader
@@ -15,43 +15,12 @@ from worldreel.train.data.clips import Selection
 from worldreel.train.data.stream import Stream
 from worldreel.train.inputs.mirror import Mirror
 
-HEIGHT, WIDTH = 24, 36
 FLIP = np.diag([-1.0, 1, 1, 1])
-
-
-def labeled(world):
-    """Renders a world as a clip with every kind of label, and derives the extra ones so that they are asymmetric."""
-    hits = [raycast.cast(world, t, raycast.centers(HEIGHT, WIDTH)) for t in range(5)]
-    z = np.stack([hit.z for hit in hits]).astype(np.float32)
-    rgb = np.stack([hit.body * 20 for hit in hits]).astype(np.uint8)[..., None].repeat(3, -1)
-    clip = raycast.build_annotated_clip(world, hits, rgb, "room", "rooms://0", "")
-    fx, fy, cx, cy = world.intrinsics
-    u, v = raycast.centers(HEIGHT, WIDTH)
-    p_cam = (np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), -1) * z[..., None]).astype(np.float32)
-    centers = (np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_body)[..., :3, 3].swapaxes(0, 1)
-    all_true = np.ones(centers.shape[:2], bool)
-    return clip.with_(
-        overlay=z > 6,
-        known_intrinsics=np.array(world.intrinsics),
-        depth=replace(clip.depth, confidence=1 / z, valid=z < 7),
-        flow=replace(clip.flow, uncertainty=z[:-1]),
-        motion=replace(clip.motion, sky=z > 6.5, unknown=z < 3),
-        points=Points(p_cam=p_cam, valid=z < 7, metric=True, source="rooms"),
-        tracks=Tracks(p_world=centers.astype(np.float32), visible=all_true, valid=all_true, source="rooms"),
-    )
-
-
-def arrays(value, path=""):
-    if isinstance(value, np.ndarray):
-        return {path: value}
-    parts = vars(value).items() if hasattr(value, "__dataclass_fields__") else ()
-    return {key: array for name, part in parts for key, array in arrays(part, f"{path}.{name}").items()}
 
 
 @pytest.mark.parametrize("number", [0, 2])
 def test_mirroring_a_clip_gives_the_same_labels_as_rendering_the_mirrored_scene(number):
-    world = rooms.build(number, frames=5, height=HEIGHT, width=WIDTH, path=0)[0]
-    world = replace(world, intrinsics=(30.0, 31.0, 16.25, 13.0))
+    world = room(number, frames=5)
     mirrored = replace(
         world,
         low=np.array([-world.high[0], *world.low[1:]]),
@@ -61,12 +30,7 @@ def test_mirroring_a_clip_gives_the_same_labels_as_rendering_the_mirrored_scene(
         intrinsics=(30.0, 31.0, WIDTH - 16.25, 13.0),
     )
 
-    actual = arrays(Mirror()(labeled(world), 0))
-    expected = arrays(labeled(mirrored))
-
-    assert actual.keys() == expected.keys()
-    for name, array in expected.items():
-        np.testing.assert_allclose(actual[name], array, atol=1e-4, err_msg=name)
+    assert_same_arrays(Mirror()(render(world), 0), render(mirrored))
 
 
 @pytest.mark.parametrize(
