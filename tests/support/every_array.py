@@ -56,7 +56,7 @@ def render(world: raycast.World) -> AnnotatedClip:
     clip = raycast.build_annotated_clip(world, hits, rgb, "room", "rooms://0", "")
 
     pattern = z / z.max(axis=(1, 2), keepdims=True)
-    valid, sky, unknown = pattern < 0.95, pattern > 0.97, pattern < 0.45
+    valid, sky, unknown = pattern < 0.85, pattern > 0.87, pattern < 0.45
     steps, key_steps = pattern[:-1], pattern[:-4:4]
     fx, fy, cx, cy = world.intrinsics
     p_cam = np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), -1) * z[..., None]
