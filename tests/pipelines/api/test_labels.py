@@ -115,6 +115,11 @@ def test_an_item_has_only_the_tracks_that_its_crop_shows(out: Path) -> None:
         assert not items["bare"]["tracks_valid"].any()
 
 
+def test_item_has_every_label_that_can_be_asked_for(out: Path) -> None:
+    item = worldreel.ClipDataset(out, size=SIZE, labels=list(LABELS))[0]
+    assert LABELS.keys() - item.keys() == {"cameras"}  # they are `world_from_cam` and `intrinsics`
+
+
 @both_loaders
 @pytest.mark.parametrize("weights", [False, True])
 def test_clips_with_and_without_a_label_are_batched_together(make: Callable, weights: bool, out: Path) -> None:

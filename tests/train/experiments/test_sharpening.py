@@ -50,6 +50,12 @@ def upscale(room: int, video: AnnotatedClip, *, follow_flow: bool = False) -> An
     return inbetween.annotate(video, keys, geometry, 0.005, follow_flow=follow_flow)
 
 
+def test_enlarging_the_geometry_enlarges_every_map_of_the_decoder():
+    enlarged = detail.enlarge_geometry(examples.truth(examples.batch("orbit")), 2)
+    sizes = {value.shape[2:4] for name, value in enlarged.tensors().items() if name != "camera"}
+    assert sizes == {(2 * examples.HEIGHT, 2 * examples.WIDTH)}
+
+
 def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:
     return metrics.psnr(clip.rgb[1:], true.rgb[1:])
 
