@@ -15,9 +15,11 @@ HEIGHT, WIDTH = 24, 36
 
 
 def room(number: int = 0, frames: int = 13) -> raycast.World:
-    """Returns a room with moving objects and a moving camera, whose principal point is off center."""
+    """Returns a room with moving objects and a camera that moves and turns, and whose principal point is off center."""
     world = rooms.build(number, frames=frames, height=HEIGHT, width=WIDTH, path=0)[0]
-    return replace(world, intrinsics=(30.0, 31.0, 16.25, 13.0))
+    still, angles = np.zeros(frames), np.arange(frames) * 0.7
+    turns = raycast.poses(still, still, still, yaw_deg=angles, pitch_deg=-angles / 2, roll_deg=angles)
+    return replace(world, stage_from_cam=world.stage_from_cam @ turns, intrinsics=(30.0, 31.0, 16.25, 13.0))
 
 
 def frames_of(world: raycast.World, first: int, last: int) -> raycast.World:
