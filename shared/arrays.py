@@ -57,6 +57,8 @@ class ArraySpec:
     """Whether ground truth is quantized more finely than an estimate."""
     added_to: str | None = None
     """If the array was added to a label that earlier releases already stored: the array that it is always read with."""
+    checked: bool = True
+    """Whether a clip refuses another shape. If not, a plug-in may give, for example, one mask for all frames."""
 
     @cached_property
     def label(self) -> str:
@@ -120,12 +122,12 @@ _ROWS = (
     # These exist only while a clip is being labeled.
     ArraySpec("raw_depth.z", "T H W", Kind.LENGTH),
     ArraySpec("raw_depth.valid", "T H W", Kind.MASK),
-    ArraySpec("raw_depth.confidence", "T H W", Kind.NUMBER),
-    ArraySpec("raw_depth.sky", "T H W", Kind.MASK),
-    ArraySpec("raw_depth.sigma", "T H W", Kind.NUMBER),
+    ArraySpec("raw_depth.confidence", "T H W", Kind.NUMBER, checked=False),
+    ArraySpec("raw_depth.sky", "T H W", Kind.MASK, checked=False),
+    ArraySpec("raw_depth.sigma", "T H W", Kind.NUMBER, checked=False),
     ArraySpec("instances.ids", "T H W", Kind.NUMBER),
-    ArraySpec("instances.sky", "T H W", Kind.MASK),
-    ArraySpec("instances.unknown", "T H W", Kind.MASK),
+    ArraySpec("instances.sky", "T H W", Kind.MASK, checked=False),
+    ArraySpec("instances.unknown", "T H W", Kind.MASK, checked=False),
 )
 
 ARRAYS = {spec.name: spec for spec in _ROWS}

@@ -447,7 +447,7 @@ class AnnotatedClip(Clip):
         """Raises ValueError if an array with a time axis does not fit the number or the size of the frames."""
         clip_shape = self.shape
         for spec, array in arrays_of(self):
-            if spec.time_axis is None:
+            if spec.time_axis is None or not spec.checked:
                 continue
             required = _required_shape(spec.axes, clip_shape, array.shape)
             if array.shape != required:

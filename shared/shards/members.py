@@ -47,8 +47,10 @@ _CODECS: dict[Codec, tuple[Callable[..., bytes], Callable[..., np.ndarray]]] = {
 _COMPACT = {name: _CODECS[spec.codec] for name, spec in ARRAYS.items() if spec.codec in _CODECS}
 """The encoder and decoder of each array that is stored as a `.wrz` file, or as an `.npy` file if that is asked for."""
 
-_ORDER = ("json", "cameras", *(name for name, spec in ARRAYS.items() if spec.codec))
-"""The order of a clip's files in the tar."""
+_STEMS = ("json", "cameras", *(name for name, spec in ARRAYS.items() if spec.codec))
+"""The files that a clip can have, without their extensions."""
+_ORDER = tuple(stem for stem in _STEMS if stem != "input_image")
+"""The order of a clip's files in the tar. The input image follows them, sorted with the files of a publication."""
 
 _ADDED = {name: spec.added_to for name, spec in ARRAYS.items() if spec.added_to}
 """Maps each array that was added to the format later to the array that it is always read with.
@@ -404,7 +406,7 @@ def _decode_fields(clip_id: str, suffix: str, data: bytes, frames: range | None)
         array = decode_member(suffix, data, frames)
     except ValueError as error:
         raise InputError(f"clip {clip_id}: {suffix}: {error}") from None
-    if array is None or stem not in _ORDER:
+    if array is None or stem not in _STEMS:
         raise InputError(
             f"clip {clip_id}: this version of worldreel cannot read the member {suffix}. Update worldreel."
         )
@@ -446,11 +448,8 @@ def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:
         for f in fields(STORED_LABELS[label_name])
         if f"{label_name}.{f.name}" not in _ADDED
     }
-    return {
-        name: value
-        for name, value in values.items()
-        if not isinstance(value, np.ndarray) and name not in ("origin", "_meters_from")
-    }
+    arrays = {name for name, value in values.items() if f"{label_name}.{name}" in ARRAYS and value is not None}
+    return {name: value for name, value in values.items() if name not in (*arrays, "origin", "_meters_from")}
 
 
 def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[str, Any]) -> Any:

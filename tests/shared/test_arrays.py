@@ -10,10 +10,13 @@ from jaxtyping import AbstractArray
 
 from tests.support.every_array import assert_same_arrays, enlarged, find_arrays, frames_of, render, room
 from worldreel.shared.arrays import ARRAYS, Kind
-from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.clip import AnnotatedClip, RawDepth
 from worldreel.shared.labels import similarity
 from worldreel.shared.shards import Store, members
 from worldreel.shared.shards.kept import start_at_origin
+
+UNCHECKED = ("rgb", "raw_depth.confidence", "raw_depth.sky", "raw_depth.sigma", "instances.sky", "instances.unknown")
+"""The frames decide the other shapes, and plug-ins have some freedom with the optional arrays that are not stored."""
 
 
 def find_array_fields(cls: type, path: str = "") -> dict[str, type]:
@@ -56,7 +59,7 @@ def test_rendered_clip_has_every_array():
     assert find_arrays(full_clip()).keys() == ARRAYS.keys()
 
 
-@pytest.mark.parametrize("name", [name for name, spec in ARRAYS.items() if spec.time_axis and name != "rgb"])
+@pytest.mark.parametrize("name", [name for name, spec in ARRAYS.items() if spec.time_axis and name not in UNCHECKED])
 def test_array_that_lacks_an_entry_in_time_is_refused_by_name(name):
     clip = render(room(frames=5))
     owner = getattr(clip, ARRAYS[name].label, clip)
@@ -64,6 +67,14 @@ def test_array_that_lacks_an_entry_in_time_is_refused_by_name(name):
 
     with pytest.raises(ValueError, match=rf"room: clip\.{name} is \(.*\), but the frames require"):
         clip.with_()
+
+
+def test_depth_plugin_may_give_one_sky_mask_and_the_confidence_of_only_its_frames():
+    z = full_clip().raw_depth.z[::4]
+    raw_depth = RawDepth.of_frames(z, [0, 4, 8, 12], 13, metric=True, source="mine")
+    vars(raw_depth).update(confidence=z * 0, sky=z[0] < 0)  # past the suite's checks of types
+
+    assert full_clip().with_(raw_depth=raw_depth).raw_depth is raw_depth
 
 
 @pytest.mark.parametrize(("first", "last"), [(0, 4), (4, 12), (4, 10), (8, 8), (1, 9), (6, 7)])
@@ -107,3 +118,26 @@ def test_member_of_a_later_release_asks_for_an_update():
 
     with pytest.raises(ValueError, match=r"cannot read the member glow\.npy\. Update worldreel"):
         members.decode("room", stored)
+
+
+def test_transform_does_not_allocate_the_scene_flow_of_a_clip_that_was_read_without_it():
+    stored = members.encode(full_clip(), Store())
+    wanted = {suffix: data for suffix, data in stored.items() if members.is_requested(suffix, ["motion.dynamic"])}
+
+    moved = similarity.transform(members.decode("room", wanted), full_clip().cameras.world_from_cam[-1], 2.0)
+
+    assert moved.motion.scene_flow.strides == (0, 0, 0, 0)
+
+
+def test_input_image_follows_the_facts_of_a_publication_as_in_earlier_releases():
+    """A publication's shard is named after its content, so its bytes must not change."""
+    suffixes = ["rgb.mp4", "tracks.valid.wrz", "facts.json", "input_image.png"]
+    assert members.sort_members(reversed(suffixes)) == suffixes
+
+
+def test_array_in_a_field_without_a_row_is_not_silently_left_out():
+    clip = render(room(frames=5))
+    vars(clip.motion)["classes"] = np.array(["ball", "box"])  # past the suite's checks of types
+
+    with pytest.raises(TypeError, match="not JSON serializable"):
+        members.encode(clip, Store())

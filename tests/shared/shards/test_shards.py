@@ -513,3 +513,4 @@ def test_estimated_flow_is_quantized_more_coarsely_than_imported_or_ground_truth
     room = room.with_(provenance={"flow": {"labels": ["flow", "key_flow"]}} if is_estimated else {})
     stored = shards.decode(room.id, shards.encode(room, shards.Store(), truth=truth))
     assert np.abs(stored.flow.forward - room.flow.forward).max() == pytest.approx(error_px, rel=0.1)
+    assert np.abs(stored.flow.backward - room.flow.backward).max() == pytest.approx(error_px, rel=0.1)
