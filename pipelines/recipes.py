@@ -443,7 +443,8 @@ def _check_recipe_of_run(run_folder: str, saved: TrainRecipe, name: str, overrid
             ):
                 return
 
-    own_recipe = f"the recipe `{started_with}`" if started_with in (*TRAIN, FINETUNE) else "another recipe"
+    is_built_in = started_with == FINETUNE or started_with in TRAIN
+    own_recipe = f"the recipe `{started_with}`" if is_built_in else "another recipe"
     raise InputError(
         f"{run_folder}: this run was started with {own_recipe}, and the command asks for `{name}`. To train with "
         f"`{name}`, use a new run folder. To continue this run, leave out --recipe."

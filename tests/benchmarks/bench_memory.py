@@ -18,6 +18,7 @@ import torch
 from tests.support.training import corpus
 from worldreel.train import loop
 from worldreel.train.config import (
+    Generator,
     Logging,
     Parallel,
     Phase,
@@ -27,7 +28,6 @@ from worldreel.train.config import (
     TrainRecipe,
 )
 from worldreel.train.run.monitoring.log import read
-from worldreel.train.stages import Generator
 
 
 def main() -> None:

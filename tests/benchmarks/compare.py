@@ -21,7 +21,7 @@ decide how videos are labeled.
 * `forecast` compares the text of `train --dry-run` for small and large runs, except for the free disk space.
 * `generation` compares the stored arrays, scores, provenance and ID of generated clips. They come from the included
   model, a model like the paper's and a model with a renderer, each in one window and in several. It also covers
-  `--match-objects`, `--no-render` and `worldreel.generate`.
+  `--camera`, `--match-objects`, `--no-render` and `worldreel.generate`.
 * `signatures` compares the arguments and defaults of the documented Python names, their public methods and the stream's
   methods, and the names of their attributes. It also compares the arguments and options of all commands, with their
   defaults, types, choices and ranges, and every option of the built-in recipes.
@@ -31,7 +31,7 @@ Nothing else is compared. In particular, it does not see:
 * input checks, other messages, help texts and type annotations;
 * the options of methods that no built-in recipe uses;
 * what commands other than `annotate`, `curate`, `train` and `generate` write;
-* published base models, checkpoints, camera paths, and the forecast of the data loader's speed;
+* published base models, checkpoints, and the forecast of the data loader's speed;
 * the readers with other arguments, after previews, with damaged clips, or under Accelerate and Lightning.
 
 Both versions read and train on the same synthetic clips, which the commit labels, and generate with the same models,

@@ -3,7 +3,7 @@
 The rest of the trainer goes by these declarations, and does not ask for a stage's type.
 """
 
-from typing import TYPE_CHECKING, ClassVar, Self
+from typing import TYPE_CHECKING, ClassVar
 
 from ...shared.config import Config
 from ..loss import GEOMETRY, LATENT, MOTION, Term
@@ -67,7 +67,7 @@ class StageOptions(Config):
         input_labels = self.decoder_input if model.decoder_config.reads == "geometry" else ()
         return tuple(sorted({*self.terms[loss].labels, *input_labels}))
 
-    def without_plugins(self) -> Self:
+    def without_plugins(self) -> "StageOptions":
         """Returns the stage with the losses of plug-ins switched off."""
         groups = {
             name: group.model_copy(update={loss: None for loss, term in group if callable(term)})

@@ -163,7 +163,7 @@ def encoder_behind_cache(config: ModelConfig) -> text_encoders.T5 | None:
 
 
 def load(folder: Path) -> Models:
-    """Loads a model that `Models.save` wrote. Raises InputError if one of its files is missing or damaged."""
+    """Loads a model that `saving.save` wrote. Raises InputError if one of its files is missing or damaged."""
     integrity.check(folder)
     config = load_model_config(folder / "model.yaml")
     models = _build(config, folder, (folder, config))

@@ -7,6 +7,8 @@ import shutil
 import sys
 from pathlib import Path
 
+import numpy as np
+
 import worldreel
 from tests.benchmarks.comparison import record
 from tests.benchmarks.comparison.record import Record
@@ -18,6 +20,7 @@ PROMPT = "a red ball rolls to the left, a blue box slides away, the camera pans 
 PROMPT_OF_RESTING_OBJECT = "a blue box slides away"
 """With it, the included model predicts a moving object without scene flow, which is what `--match-objects` changes."""
 OUT = Path("generated")
+CAMERA_PATH = Path("camera.npz")
 
 
 def list_commands(models: str) -> dict[str, list[object]]:
@@ -31,11 +34,19 @@ def list_commands(models: str) -> dict[str, list[object]]:
         "included model, --no-render": unsharpened,
         "included model, --match-objects": [*unsharpened, "--match-objects"],
         "included model, long": [OUT, "--frames=45", "--then=the camera pans left"],
+        "included model, short, with a camera path": [OUT, "--frames=9", f"--camera={CAMERA_PATH}"],
         "plain model": plain,
         "plain model, long": [*plain, "--frames=17"],
         "model with a renderer": renderer,
         "model with a renderer, long": [*renderer, "--frames=21", "--overlap=9"],
     }
+
+
+def write_camera_path() -> None:
+    """Writes nine frames of a camera that moves to the right."""
+    poses = np.tile(np.eye(4), (9, 1, 1))
+    poses[:, 0, 3] = np.linspace(0, 0.05, 9)
+    np.savez(CAMERA_PATH, poses=poses, intrinsics=np.tile([[160.0, 0, 96], [0, 160, 64], [0, 0, 1]], (9, 1, 1)))
 
 
 def observe_clip(name: str, clip: AnnotatedClip) -> Record:
@@ -52,6 +63,7 @@ def observe_clip(name: str, clip: AnnotatedClip) -> Record:
 
 
 def observe(models: str) -> Record:
+    write_camera_path()
     seen = {}
     for name, arguments in list_commands(models).items():
         prepare("generate", f"--image={IMAGE}", f"--prompt={PROMPT}", *arguments)

@@ -177,3 +177,19 @@ def test_long_generation_conditions_each_window_on_its_part_of_the_camera_path()
         windowing.start(models, image, [""], size, sampler, num_windows=2, overlap=1, conditions={"camera": path})
 
     np.testing.assert_allclose(translations, [[0, 0, 0], [0, 0.05, 0.1]], atol=1e-6)
+
+
+def test_clip_that_is_shorter_than_a_window_keeps_its_last_camera_until_the_window_ends():
+    poses = np.tile(np.eye(4), (5, 1, 1))
+    poses[:, 0, 3] = np.linspace(0, 0.1, 5)
+    path = np.concatenate((poses.reshape(5, 16), np.tile((1, 2, 0.5, 0.5), (5, 1))), axis=1)
+    models = examples.built(conditions=Conditions(camera={}))
+    size = Size(frames=9, height=16, width=32)
+    image = np.zeros((16, 32, 3), np.uint8)
+
+    with patch.object(Camera, "maps", autospec=True, side_effect=Camera.maps) as maps:
+        windowing.start(
+            models, image, [""], size, Sampler(steps=1), num_windows=1, overlap=1, conditions={"camera": path}
+        )
+
+    np.testing.assert_allclose(maps.call_args.args[1][0, :, 3], [0, 0.1, 0.1], atol=1e-6)

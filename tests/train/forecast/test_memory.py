@@ -5,8 +5,9 @@ import torch
 
 from tests.benchmarks import bench_memory_forecast
 from tests.support.training import ranks
-from worldreel.train.config import ModelConfig, Parallel, Size
+from worldreel.train.config import Decoder, Decoding, ModelConfig, Parallel, Size
 from worldreel.train.forecast import activations, memory
+from worldreel.train.loss import Term
 from worldreel.train.saved import loading
 from worldreel.train.step.parallel import World
 
@@ -47,3 +48,20 @@ def test_memory_forecast_with_activation_checkpointing_includes_the_recomputed_b
 
     one_block = (stored.stored - recomputed.stored) / models.dit.config.num_layers
     assert 0 < one_block < recomputed.in_last_block < stored.in_last_block
+
+
+def test_memory_forecast_of_the_decoder_does_not_call_the_loss_of_a_plugin():
+    """A plug-in may read the values of tensors, which the forecast does not have."""
+
+    class Unusable(Term):
+        def __call__(self, predicted, batch):
+            raise AssertionError("the plug-in was called")
+
+    models = loading.build(ranks.BASE.model)
+    workload = activations.Workload(Size(frames=9, height=32, width=48), 1, Parallel(), CPU)
+    with_plugin = Decoder().model_copy(update={"decoding": Decoding().model_copy(update={"sky": Unusable()})})
+    without_sky = Decoder(decoding=Decoding(sky=None))
+
+    assert activations.of_decoder(models, with_plugin, workload) == activations.of_decoder(
+        models, without_sky, workload
+    )

@@ -14,6 +14,7 @@ from tests.support.training import ranks
 from tests.support.training.runs import assert_equal, only_steps, saved_steps, train, weights
 from worldreel.pipelines.train.run import cache_text
 from worldreel.shared.errors import InputError
+from worldreel.train.config import Phase, Rendering
 from worldreel.train.data.clips import Selection
 from worldreel.train.run import cached_prompts
 from worldreel.train.run.preflight import dry_run
@@ -74,6 +75,9 @@ def test_missing_prompts_of_clips_are_refused_only_if_the_remaining_steps_encode
 
     with pytest.raises(InputError, match="of the clips, such as 'to the right"):
         cached_prompts.check_samples(Selection("out"), mirrored)
+    rendering = mirrored.changed(phases=(Phase(stage=Rendering(), steps=1),))  # it runs the frozen transformer
+    with pytest.raises(InputError, match="of the clips, such as 'to the right"):
+        cached_prompts.check_samples(Selection("out"), rendering)
     cached_prompts.check_samples(Selection("out"), mirrored, step=1)  # only the decoder's phase is left
     cached_prompts.check_samples(Selection("out"), mirrored.changed(splits=("test",)))
     cached_prompts.check_samples(Selection("out"), cached(live()))

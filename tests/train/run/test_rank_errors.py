@@ -99,7 +99,7 @@ def run_out_of_memory_alone(rank: int, folder: Path, function: str) -> None:
         loop.train(recipe, str(folder / "data"), str(folder / "run"))
 
 
-@pytest.mark.parametrize("function", ["step.stages.loss", "run.callbacks.previews.generate"])
+@pytest.mark.parametrize("function", ["stages.loss", "run.callbacks.previews.generate"])
 def test_a_rank_that_fails_alone_ends_with_its_own_error(tmp_path: Path, function: str) -> None:
     corpus.write(tmp_path / "data", height=16, width=16)
 
