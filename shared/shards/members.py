@@ -79,6 +79,7 @@ def encode(
     if store.pointmaps == "dense" and clip.points is None and clip.cameras is not None and clip.depth is not None:
         clip = clip.with_(points=_unproject_depth(clip.depth, clip.cameras))
     labels = {label_name: label for label_name in STORED_LABELS if (label := getattr(clip, label_name)) is not None}
+    _check_rows(clip.id, labels)
     arrays = _compact_arrays(clip)
 
     members = {
@@ -370,6 +371,17 @@ def _member_name(name: str) -> str:
     return "depth" if name == "depth.z" else name
 
 
+def _check_rows(clip_id: str, labels: Mapping[str, Any]) -> None:
+    """Raises InputError if a label holds an array that `ARRAYS` does not describe, which the shard would lose."""
+    for label_name, label in labels.items():
+        for name, value in vars(label).items():
+            if isinstance(value, np.ndarray) and value.ndim and f"{label_name}.{name}" not in ARRAYS:
+                raise InputError(
+                    f"{clip_id}: {label_name}.{name} is an array, but shards have no member for it. Leave it out, or "
+                    "give it the type that its field declares."
+                )
+
+
 def _compact_arrays(clip: AnnotatedClip) -> dict[str, np.ndarray]:
     """Returns the clip's arrays that have a compact codec, as they are stored, by names such as `flow.forward`."""
     arrays = {spec.name: array for spec, array in arrays_of(clip) if spec.name in _COMPACT}
@@ -448,8 +460,11 @@ def _scalar_fields(label_name: str, label: Any) -> dict[str, Any]:
         for f in fields(STORED_LABELS[label_name])
         if f"{label_name}.{f.name}" not in _ADDED
     }
-    arrays = {name for name, value in values.items() if f"{label_name}.{name}" in ARRAYS and value is not None}
-    return {name: value for name, value in values.items() if name not in (*arrays, "origin", "_meters_from")}
+    return {
+        name: value
+        for name, value in values.items()
+        if not isinstance(value, np.ndarray) and name not in ("origin", "_meters_from")
+    }
 
 
 def _build_label(label_name: str, arrays: dict[str, np.ndarray], metadata: dict[str, Any]) -> Any:

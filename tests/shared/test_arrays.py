@@ -11,6 +11,7 @@ from jaxtyping import AbstractArray
 from tests.support.every_array import assert_same_arrays, enlarged, find_arrays, frames_of, render, room
 from worldreel.shared.arrays import ARRAYS, Kind
 from worldreel.shared.clip import AnnotatedClip, RawDepth
+from worldreel.shared.errors import InputError
 from worldreel.shared.labels import similarity
 from worldreel.shared.shards import Store, members
 from worldreel.shared.shards.kept import start_at_origin
@@ -135,9 +136,10 @@ def test_input_image_follows_the_facts_of_a_publication_as_in_earlier_releases()
     assert members.sort_members(reversed(suffixes)) == suffixes
 
 
-def test_array_in_a_field_without_a_row_is_not_silently_left_out():
+@pytest.mark.parametrize("name", ["classes", "field_of_a_subclass"])
+def test_array_in_a_field_without_a_row_is_not_silently_left_out(name):
     clip = render(room(frames=5))
-    vars(clip.motion)["classes"] = np.array(["ball", "box"])  # past the suite's checks of types
+    vars(clip.motion)[name] = np.array(["ball", "box"])  # past the suite's checks of types
 
-    with pytest.raises(TypeError, match="not JSON serializable"):
+    with pytest.raises(InputError, match=f"room: motion.{name} is an array, but shards have no member for it"):
         members.encode(clip, Store())

@@ -8,7 +8,7 @@ from tests.benchmarks.comparison import record
 from tests.benchmarks.comparison.planting import find, list_names, run_compare
 from worldreel.shared.version import COMMIT_FILE
 
-pytestmark = [pytest.mark.slow, pytest.mark.release]
+pytestmark = [pytest.mark.slow, pytest.mark.release, pytest.mark.timeout(3600)]  # the first test compares for all
 
 FAULTS = {
     COMMIT_FILE: ("$Format:%ct %H$", f"1800000000 {40 * 'a'}"),  # another version, which is no difference
