@@ -443,7 +443,7 @@ def _check_recipe_of_run(run_folder: str, saved: TrainRecipe, name: str, overrid
             ):
                 return
 
-    is_built_in = started_with == FINETUNE or started_with in TRAIN
+    is_built_in = started_with == FINETUNE or (isinstance(started_with, str) and started_with in TRAIN)
     own_recipe = f"the recipe `{started_with}`" if is_built_in else "another recipe"
     raise InputError(
         f"{run_folder}: this run was started with {own_recipe}, and the command asks for `{name}`. To train with "
