@@ -9,9 +9,9 @@ from tests.support.observing import list_fields
 FAULTS = {
     "train/inputs/mirror.py": """
 import dataclasses
-_mirror = Mirror.__call__
+_call = Mirror.__call__
 def _forget_one_array(self, clip, variant):
-    mirrored = _mirror(self, clip, variant)
+    mirrored = _call(self, clip, variant)
     motion = dataclasses.replace(mirrored.motion, scene_flow_confidence=clip.motion.scene_flow_confidence)
     return mirrored.with_(motion=motion)
 Mirror.__call__ = _forget_one_array

@@ -79,6 +79,7 @@ def test_aws_cluster_config_launches_head_and_worker_nodes_in_a_mocked_account(t
     monkeypatch.setattr("time.sleep", lambda _: None)
 
     with mock_aws(config={"iam": {"load_aws_managed_policies": True}}):
+        monkeypatch.delenv("AWS_ENDPOINT_URL")  # moto answers in this process, but only for the usual endpoints
         cluster = bootstrap_aws(aws_cluster())
         instructions = (PIPELINES / "cluster.yaml").read_text().replace("#", "")
         role, policy = re.findall(r"--role-name (\S+) .*?--policy-document '(.*?)'", instructions, re.S)[0]

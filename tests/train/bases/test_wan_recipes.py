@@ -34,6 +34,7 @@ def test_wan_recipe_trains_common_clip_sizes_with_all_frames_and_nearly_full_res
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("at_full_size", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_wan_recipe_trains_every_phase_resumes_and_generates(tmp_path, name, at_full_size):
     """The clip has the length and aspect ratio of the recipe `open`. At full size, it is enlarged to 480 rows."""
