@@ -43,7 +43,7 @@ def test_commands_of_the_training_guide_run_at_a_tiny_size(
         worldreel(*words, *(ONE_STEP if words[0] == "train" else ()), code=int(is_refused))
 
     trained_runs = {path.parent.name for path in tmp_path.glob("*/model")}
-    assert trained_runs == {"run", "large", "lean", "tuned", "fitted", "mixed"}
+    assert trained_runs == {"run", "large", "lean", "tuned", "mixed"}
 
 
 @pytest.mark.parametrize("row", re.findall(r"^\| (`[\w.]+=.*?) \|", PAGE.read_text(), re.MULTILINE))
