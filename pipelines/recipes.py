@@ -408,8 +408,7 @@ def recipe_of_run(run_folder: str, name_or_file: str | None, overrides: Sequence
     resumed run starts from its saved options, which a YAML file and `overrides` can change. Raises InputError for a
     built-in recipe that is not the run's.
     """
-    is_built_in = name_or_file in (None, FINETUNE) or (not config.is_file_name(name_or_file) and name_or_file in TRAIN)
-    if is_built_in and (saved_path := saved_options.find_recipe(run_folder)):
+    if (name_or_file is None or _is_built_in(name_or_file)) and (saved_path := saved_options.find_recipe(run_folder)):
         base = precedence.as_defaults(load_train_recipe(saved_path))
         if name_or_file is not None:
             _check_recipe_of_run(run_folder, base, name_or_file, overrides)
@@ -424,6 +423,11 @@ def recipe_of_run(run_folder: str, name_or_file: str | None, overrides: Sequence
 
     previous_recipe = saved_options.read_recipe(run_folder)
     return recipe if previous_recipe is None else path_options.with_saved_path_spelling(previous_recipe, recipe)
+
+
+def _is_built_in(name: object) -> bool:
+    """Checks whether this is the name of a built-in training recipe. A file's name does not import the experiments."""
+    return isinstance(name, str) and not config.is_file_name(name) and (name == FINETUNE or name in TRAIN)
 
 
 def _check_recipe_of_run(run_folder: str, saved: TrainRecipe, name: str, overrides: Sequence[str]) -> None:
@@ -443,8 +447,7 @@ def _check_recipe_of_run(run_folder: str, saved: TrainRecipe, name: str, overrid
             ):
                 return
 
-    is_built_in = started_with == FINETUNE or (isinstance(started_with, str) and started_with in TRAIN)
-    own_recipe = f"the recipe `{started_with}`" if is_built_in else "another recipe"
+    own_recipe = f"the recipe `{started_with}`" if _is_built_in(started_with) else "another recipe"
     raise InputError(
         f"{run_folder}: this run was started with {own_recipe}, and the command asks for `{name}`. To train with "
         f"`{name}`, use a new run folder. To continue this run, leave out --recipe."

@@ -3,6 +3,7 @@
 The rest of the trainer goes by these declarations, and does not ask for a stage's type.
 """
 
+from abc import abstractmethod
 from typing import TYPE_CHECKING, ClassVar
 
 from ...shared.config import Config
@@ -27,9 +28,9 @@ class StageOptions(Config):
     """The labels that each loss outside `terms` needs. A loss that is not listed needs none."""
 
     @property
+    @abstractmethod
     def networks(self) -> frozenset[str]:
         """The networks that the stage trains wholly or in part: `dit`, `dpt`, `vae` or `renderer`."""
-        raise NotImplementedError
 
     @property
     def trains_transformer(self) -> bool:
