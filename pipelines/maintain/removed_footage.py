@@ -51,7 +51,7 @@ class RemovedFootage:
 
     def _with_sketch(self, row: IndexRow) -> IndexRow:
         """Computes the sketch that an earlier release did not store. A damaged clip must still be removed."""
-        if row["sketch"] is None and any(part["name"].startswith("rgb") for part in row["parts"]):
+        if not sketch.has_signature(row["sketch"]) and any(part["name"].startswith("rgb") for part in row["parts"]):
             with contextlib.suppress(InputError):
                 return with_columns(row, sketch.columns(shards.read_clip(self._stored.folder, row, ["rgb"])))
         return row

@@ -1,4 +1,4 @@
-"""Aligns two sequences of thumbnails in time by their motion.
+"""Aligns two clips in time by their motion, from their thumbnails or their motion signatures.
 
 The static scene is ignored, because different takes from one camera share it.
 """
@@ -6,12 +6,18 @@ The static scene is ignored, because different takes from one camera share it.
 from typing import NamedTuple
 
 import numpy as np
-from jaxtyping import Float, Int64
+from jaxtyping import Float, Float32, Int64
+
+from ....shared.shards.motion_signature import Signature
 
 MIN_FRAMES = 4
 """The shortest overlap that is recognized."""
 _NOISE = 0.05
 """The variance of a cell, in squared gray levels, that is no evidence of motion."""
+_CHANGE_SECONDS = 0.3
+"""The time over which the change of a signature is taken. It then says both where an object is, and how fast."""
+_CHANGE_NOISE = 50.0
+_SUBFRAMES = 4
 
 
 class Alignment(NamedTuple):
@@ -31,7 +37,7 @@ def match_frames(count: int, other_count: int, step: float) -> Int64[np.ndarray,
     Each row has the other clip's frame index for each of `count` frames, or -1. `step` is the ratio of the frame rates.
     """
     positions = np.arange(count) * step
-    shifts = np.arange(-np.ceil(positions[-1]), other_count, 0.5)
+    shifts = np.arange(-np.ceil(positions.max(initial=0)), other_count, 0.5)
     shifts = shifts[np.argsort(np.abs(shifts), kind="stable")]
     matched = np.floor(positions + shifts[:, None] + 0.5).astype(np.int64)
     return np.where((matched >= 0) & (matched < other_count), matched, -1)
@@ -77,3 +83,49 @@ def align_motion(
     similarity = product / np.sqrt((energy + noise) * (other_energy + noise))
     best = fitting[similarity[fitting].argmax()]
     return Alignment(np.flatnonzero(is_used[best]), matched[best, is_used[best]], float(mismatch[best]))
+
+
+def compare_signatures(signature: Signature, fps: float, other: Signature, other_fps: float) -> float:
+    """Returns how much two motion signatures differ, from 0 to about 1, at the time shift that fits best.
+
+    That shift may lie between two frames. An overlap with less of the motion must fit better in proportion.
+    """
+    if fps > other_fps:
+        return compare_signatures(other, other_fps, signature, fps)
+
+    step = other_fps / fps * _SUBFRAMES
+    changes = describe_changes(signature, fps)
+    other_changes = _normalize_changes(_interpolate(other), round(_choose_lag(fps) * step), round(step))
+    matched = match_frames(len(changes), len(other_changes), step)
+    matched = matched[(matched >= 0).sum(1) >= MIN_FRAMES]
+    if not len(matched):
+        return np.nan
+
+    is_used = matched >= 0
+    product = (is_used * (changes @ other_changes.T)[np.arange(len(changes)), matched]).sum(1)
+    energy = (is_used * ((changes**2).sum(1) + (other_changes**2).sum(1)[matched])).sum(1) / 2 + 1e-3
+    return float(((1 - product / energy) * energy.max() / energy).min())
+
+
+def describe_changes(signature: Signature, fps: float) -> Float32[np.ndarray, "N 32"]:
+    """Describes how a signature changes at each frame, by a vector of length 1, or a shorter one if little moves.
+
+    All frames thus count alike, and a subtitle that appears spoils only a few.
+    """
+    return _normalize_changes(signature, _choose_lag(fps), 1)
+
+
+def _choose_lag(fps: float) -> int:
+    return max(round(_CHANGE_SECONDS * fps), 1)
+
+
+def _normalize_changes(signature: Signature, lag: int, smoothing: int) -> Float32[np.ndarray, "N 32"]:
+    smooth = (signature[smoothing:] + signature[:-smoothing]) / 2  # so that the exact moments matter less
+    changes = (smooth[lag:] - smooth[:-lag]).view(np.float32)
+    return changes / np.sqrt((changes**2).sum(1, keepdims=True) + _CHANGE_NOISE**2)
+
+
+def _interpolate(signature: Signature) -> Signature:
+    shares = np.arange(_SUBFRAMES, dtype=np.float32)[:, None] / _SUBFRAMES
+    between = signature[:-1, None] + shares * np.diff(signature, axis=0)[:, None]
+    return np.concatenate([between.reshape(-1, signature.shape[1]), signature[-1:]])

@@ -12,13 +12,15 @@ from jaxtyping import Bool, Float64, Int64
 
 from ..similar import Embeddings
 from . import proposals
+from .evidence import Evidence
 from .hashes import follow_to_roots, group_alike
-from .proposals import Pairs
+from .proposals import Pairs, SketchIndex
 from .stored import COMPARISON, StoredClips
 
 Indices = Int64[np.ndarray, " _"]
 
 _MAX_ROUNDS = 8
+_PAIRS_PER_CLIP = 4
 _EMBEDDING_CANDIDATES = 3
 """How many of the best clips with a similar embedding a clip is compared with. There may be thousands of them."""
 _ENLARGED_DETAIL = 0.98
@@ -59,7 +61,8 @@ class DuplicateFinder:
         """Finds the duplicates `among` these clips that have similar perceptual hashes or sketches."""
         clips = self._list_remaining(among & self._stored.has_phash)
         groups = group_alike(self._stored.phash[clips], max_distance_bits)
-        self._examine(clips[proposals.pair_with_group_leaders(groups, 1)])
+        pairs = clips[proposals.pair_with_group_leaders(groups, 1)]
+        self._examine(pairs[[self._stored.weigh(*pair) > Evidence.OTHER_EVENT for pair in pairs.tolist()]])
         self._search_sketches(among & self._stored.has_sketch & self._stored.has_frames)
 
     def search_embeddings(self, embeddings: Embeddings, positions: np.ndarray, min_similarity: float) -> None:
@@ -88,7 +91,7 @@ class DuplicateFinder:
         return self._ranked[(among & (self.original < 0) & ~self._is_excluded)[self._ranked]]
 
     def _search_sketches(self, among: np.ndarray) -> None:
-        """Finds duplicate clips in two steps: tiny thumbnails (sketches) suggest pairs, whose frames are then compared.
+        """Finds duplicate clips in two steps: their sketches suggest pairs, whose frames are then compared.
 
         Each round pairs a clip with only a few others. So it repeats while new duplicates turn up, for at most
         `_MAX_ROUNDS` rounds.
@@ -97,7 +100,8 @@ class DuplicateFinder:
         for _ in range(_MAX_ROUNDS):
             if len(np.unique(self._source[clips])) < 2:
                 return
-            self._examine(self._propose(clips))
+            for aspect in (proposals.MOTION, proposals.WHOLE_IMAGE):
+                self._examine(self._propose(clips, aspect))
             remaining = self._list_remaining(among)
             if np.isin(clips, remaining).all():
                 return
@@ -132,11 +136,18 @@ class DuplicateFinder:
             np.minimum.at(effective_pixels, self.overlaps[is_enlarged], pixels[:, ::-1][is_enlarged] - 1)
             self._set_ranks(effective_pixels)
 
-    def _propose(self, clips: Indices) -> Pairs:
-        def sketch_of(index: int) -> np.ndarray:
-            return self._stored.sketch_of(int(clips[index]))
-
-        return clips[proposals.propose_by_sketches(sketch_of, self._stored.fps[clips], self._source[clips])]
+    def _propose(self, clips: Indices, aspect: proposals.Aspect) -> Pairs:
+        """Pairs each clip with those of its nearest look-alikes whose frames are worth comparing."""
+        index = SketchIndex(aspect, clips, self._stored.sketch_of, self._stored.fps)
+        pairs = []
+        for clip in clips.tolist():
+            found = index.find_look_alikes(clip, proposals.NUM_LOOK_ALIKES)
+            others = [other for other in found if self._source[other.clip] != self._source[clip]]
+            for rank, other in enumerate(others[:_PAIRS_PER_CLIP]):
+                is_same_image = rank == 0 and other.distance <= proposals.SAME_IMAGE_DISTANCE
+                if self._stored.weigh(clip, other.clip) >= (Evidence.NONE if is_same_image else Evidence.LIKELY):
+                    pairs.append((clip, other.clip))
+        return np.array(pairs, np.int64).reshape(-1, 2)
 
     def _mark_duplicates(self) -> None:
         """Decides which clips to drop as duplicates: those of which over half is also in higher-ranked clips that stay.

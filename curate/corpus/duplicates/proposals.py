@@ -1,33 +1,131 @@
-"""Proposes the pairs of clips whose frames are worth comparing: a few for each clip, however many look alike.
+"""Proposes the clips that may be copies of a clip: a few for each, however many look alike.
 
 If two clips overlap, the first or the last frame of one lies within the other. So a k-d tree holds only a few frames of
-each clip, its probes, and all frames look for the nearest ones.
+each clip, its probes, and all frames look for the nearest ones. There is one tree for each way to describe a frame, so
+that clips which resemble a copy in one way cannot crowd it out.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import numpy as np
 from jaxtyping import Float32, Int64
 
-from ....shared.process import limits
+from ....shared.shards import motion_signature
 from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
-from .alignment import align_motion
+from .alignment import describe_changes
+from .evidence import has_small_event
+from .views import UNEDITED, VIEWS, View, describe_images
 
 Pairs = Int64[np.ndarray, "_ 2"]
+Descriptors = Float32[np.ndarray, "_ _"]
 
-PROBES = 5
-_NEIGHBORS = PROBES + 7
-"""The number of probes that a frame finds, among which are those of its own clip."""
-_CLIPS_PER_PROBE = 3
-_PAIRS_PER_CLIP = 4
-_MAX_DISTANCE = 0.3
-"""The largest distance between the descriptors of frames that may show the same moment. Unrelated frames are about
-1.4 apart."""
-_STILL_DISTANCE = 0.05
-"""Within this distance, a clip is compared with its nearest neighbor even if they show no common motion."""
-_MAX_MISMATCH = 0.4
-_CHUNK = 256
-_HIT = np.dtype([("probe", np.int64), ("clip", np.int32), ("distance", np.float32)])
+SAME_IMAGE_DISTANCE = 0.05
+"""Within this distance, a clip is compared with its nearest look-alike even if they show no common motion."""
+NUM_LOOK_ALIKES = 8
+"""The number of a clip's look-alikes that are examined at first, in each aspect."""
+_SAME_PLACE_DISTANCE = 0.1
+_PROBES = 5
+_MIN_CHANGE = 0.7
+"""A frame whose change is described by a shorter vector shows little but noise."""
+
+
+class Aspect(NamedTuple):
+    """A way to describe frames, by which a clip finds its look-alikes."""
+
+    describe: Callable[[Sketch, float, Sequence[View]], list[Descriptors]]
+    """Takes a clip's sketch and frame rate, and predicts the descriptors of its copy in each view."""
+    views: Sequence[View]
+    max_distance: float
+    """The largest distance between frames that may show the same moment. Unrelated ones are about 1.4 apart."""
+    query_step: float = 0.0
+    """A frame is searched for only if its descriptor has traveled this far since the last frame that was."""
+
+
+def _describe_whole(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
+    return [describe_images(sketch.thumbnails, (HEIGHT, WIDTH), (4, 5))]
+
+
+def _describe_center(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
+    return [view.describe(sketch.thumbnails) for view in views]
+
+
+def _describe_motion(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
+    """Describes only small events. Anything larger shows in the thumbnails."""
+    if sketch.signature is None or not has_small_event(sketch):
+        return []
+    edited = (motion_signature.edit(sketch.signature, view.scale, is_mirrored=view.is_mirrored) for view in views)
+    changes = [describe_changes(signature, fps) for signature in edited]
+    moves = np.linalg.norm(changes[0], axis=1) > _MIN_CHANGE
+    return [of_view[moves] for of_view in changes] if moves.any() else []
+
+
+WHOLE_IMAGE = Aspect(_describe_whole, [UNEDITED], max_distance=0.3)
+MOTION = Aspect(_describe_motion, [UNEDITED], max_distance=0.8)
+EDITED_IMAGE = Aspect(_describe_center, VIEWS, max_distance=0.3, query_step=0.1)
+EDITED_MOTION = MOTION._replace(views=[view for view in VIEWS if view.is_central])
+
+
+class LookAlike(NamedTuple):
+    """A clip that has a frame like one of the clip that was searched for."""
+
+    clip: int
+    view: View
+    """The part of the searched clip that this one seems to show."""
+    distance: float
+
+
+class SketchIndex:
+    """The probes of some clips in one aspect, among which other clips look for their copies."""
+
+    def __init__(
+        self, aspect: Aspect, clips: Int64[np.ndarray, " N"], sketch_of: Callable[[int], Sketch], fps: np.ndarray
+    ) -> None:
+        from scipy.spatial import KDTree
+
+        self._aspect = aspect
+        self._sketch_of = sketch_of
+        self._fps = fps
+        probes = {}
+        for clip in clips.tolist():
+            for frames in aspect.describe(sketch_of(clip), float(fps[clip]), [UNEDITED]):
+                probes[clip] = frames[np.arange(_PROBES) * (len(frames) - 1) // (_PROBES - 1)]
+        self._clips = np.array(list(probes), np.int64)
+        self._tree = KDTree(np.concatenate(list(probes.values())), leafsize=32) if probes else None
+
+    def find_look_alikes(self, clip: int, num_neighbors: int) -> list[LookAlike]:
+        """Returns the clips that are among the nearest neighbors of a frame in any view, the most similar first."""
+        aspect = self._aspect
+        described = self._tree and aspect.describe(self._sketch_of(clip), float(self._fps[clip]), aspect.views)
+        if not self._tree or not described:
+            return []
+        queries = np.stack(described)
+        if aspect.query_step:
+            traveled = np.r_[0, np.linalg.norm(np.diff(queries[0], axis=0), axis=1).cumsum()]
+            queries = queries[:, np.unique(traveled // aspect.query_step, return_index=True)[1]]
+
+        # An approximate search (`eps`) visits few leaves, so its time hardly grows with the tree.
+        found = self._tree.query(queries, num_neighbors + _PROBES, eps=3, distance_upper_bound=aspect.max_distance)
+        distances, probes = map(np.asarray, found)
+        is_hit = np.isfinite(distances)
+        order = np.argsort(distances[is_hit], kind="stable")
+        views, distances = np.nonzero(is_hit)[0][order], distances[is_hit][order]
+        clips = self._clips[probes[is_hit][order] // _PROBES]
+        nearest = np.sort(np.unique(clips, return_index=True)[1])
+        return [LookAlike(int(clips[hit]), aspect.views[views[hit]], float(distances[hit])) for hit in nearest]
+
+
+def list_takes(
+    clips: Int64[np.ndarray, " N"], sketch_of: Callable[[int], Sketch], fps: np.ndarray, video: np.ndarray
+) -> list[int]:
+    """Returns those of these clips that only a signature can tell from a clip of another video."""
+    fixed = clips[[has_small_event(sketch_of(clip)) for clip in clips.tolist()]]
+    index = SketchIndex(WHOLE_IMAGE._replace(max_distance=_SAME_PLACE_DISTANCE), fixed, sketch_of, fps)
+    return [
+        clip
+        for clip in fixed.tolist()
+        if any(video[other.clip] != video[clip] for other in index.find_look_alikes(clip, NUM_LOOK_ALIKES))
+    ]
 
 
 def pair_with_group_leaders(group: np.ndarray, count: int) -> Pairs:
@@ -42,76 +140,3 @@ def pair_with_group_leaders(group: np.ndarray, count: int) -> Pairs:
         later = np.flatnonzero(np.arange(len(order)) > first + rank)
         pairs.append(np.c_[order[later], order[first[later] + rank]])
     return np.concatenate(pairs)
-
-
-def propose_by_sketches(sketch_of: Callable[[int], Sketch], fps: np.ndarray, source: np.ndarray) -> Pairs:
-    """Proposes pairs of clips that may be duplicates, judging by tiny thumbnails (sketches).
-
-    A pair needs a nearly identical frame, or similar frames and the same motion. `sketch_of` returns the thumbnails of
-    the clip with an index. Clips with the same value in `source`, which usually identifies the video, are not paired.
-    """
-    hits = _find_similar_frames(sketch_of, source)
-    pairs = np.c_[hits["probe"] // PROBES, hits["clip"]]
-    nearest = find_lowest_per_key(pairs[:, 0], hits["distance"], 1)
-    nearly_identical = pairs[nearest[hits["distance"][nearest] <= _STILL_DISTANCE]]
-
-    def mismatch(pair: list[int]) -> float:
-        slow, fast = sorted(pair, key=lambda clip: fps[clip])
-        step = float(fps[fast] / fps[slow])
-        alignment = align_motion(sketch_of(slow).astype(float), sketch_of(fast).astype(float), step, _MAX_MISMATCH)
-        return np.inf if alignment is None else alignment.mismatch
-
-    pairs = np.unique(np.sort(pairs), axis=0)
-    mismatches = np.array([mismatch(pair.tolist()) for pair in pairs])
-    best = find_lowest_per_key(pairs.ravel(), mismatches.repeat(2), _PAIRS_PER_CLIP) // 2
-    return np.concatenate([nearly_identical, pairs[best[np.isfinite(mismatches[best])]]])
-
-
-def _find_similar_frames(sketch_of: Callable[[int], Sketch], source: np.ndarray) -> np.ndarray:
-    """Finds candidates for duplicate clips, by a nearest-neighbor search over thumbnails of their frames.
-
-    A few query frames of each clip are compared with the frames of other videos. Returns a structured array of the best
-    matches: the query frame's index (`probe`), the matching `clip` and their `distance`.
-    """
-    from scipy.spatial import KDTree
-
-    chunks = np.array_split(np.arange(len(source)), len(source) // _CHUNK + 1)
-    probes = (np.concatenate([choose_probes(sketch_of(clip)) for clip in clips.tolist()]) for clips in chunks)
-    tree = KDTree(np.concatenate([_compute_descriptors(frames) for frames in probes]), leafsize=32)
-
-    chunk_hits = []
-    for clips in chunks:
-        sketches = [sketch_of(clip) for clip in clips.tolist()]
-        frames = _compute_descriptors(np.concatenate(sketches))
-        # An approximate search (`eps`) visits few leaves, so its time hardly grows with the tree.
-        near = tree.query(frames, _NEIGHBORS, eps=5, distance_upper_bound=_MAX_DISTANCE, workers=limits.num_cores())
-        hits = np.zeros((len(frames), _NEIGHBORS), _HIT)
-        hits["distance"], hits["probe"] = near
-        hits["clip"] = clips.repeat([len(sketch) for sketch in sketches])[:, None]
-
-        # Keep only the nearest frame for each probe and clip of another video.
-        hits = hits[np.isfinite(hits["distance"])]
-        hits = hits[source[hits["probe"] // PROBES] != source[hits["clip"]]]
-        chunk_hits.append(hits[find_lowest_per_key(hits["probe"] * len(source) + hits["clip"], hits["distance"], 1)])
-
-    hits = np.concatenate(chunk_hits)
-    return hits[find_lowest_per_key(hits["probe"], hits["distance"], _CLIPS_PER_PROBE)]
-
-
-def choose_probes(sketch: Sketch) -> Sketch:
-    return sketch[np.arange(PROBES) * (len(sketch) - 1) // (PROBES - 1)]
-
-
-def _compute_descriptors(frames: Sketch) -> Float32[np.ndarray, "N D"]:
-    """Describes each frame by its lowest DCT frequencies, normalized to ignore brightness and contrast."""
-    from scipy.fft import dctn
-
-    spectrum = np.asarray(dctn(frames.reshape(-1, HEIGHT, WIDTH).astype(np.float32), axes=(1, 2), norm="ortho"))
-    low = spectrum[:, :4, :5].reshape(len(frames), -1)[:, 1:]
-    return low / np.maximum(np.linalg.norm(low, axis=1, keepdims=True), 1)
-
-
-def find_lowest_per_key(key: np.ndarray, value: np.ndarray, count: int) -> Int64[np.ndarray, " M"]:
-    """Groups the values by key, and returns the indices of the `count` lowest in each group."""
-    order = np.lexsort((value, key))
-    return order[np.arange(len(order)) - np.searchsorted(key[order], key[order]) < count]

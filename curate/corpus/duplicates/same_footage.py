@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt8
 
-from .alignment import align_motion, match_frames
+from .alignment import MIN_FRAMES, align_motion, match_frames
 
 SIZE = (96, 64)
 """Width and height at which frames are compared, whatever their shape."""
@@ -32,6 +32,11 @@ _OTHER_MOMENTS = 0.1
 _MIN_DETAIL_CORRELATION = 0.7
 """The lowest correlation between the moving details of two clips that show the same recording. Real duplicates with
 a logo or subtitles exceed 0.8. Different takes reach it only if a machine repeats its motion."""
+_MIN_BRIEF_CORRELATION = 0.95
+"""The same for the shortest overlap. The next frames of a smooth camera path reach 0.85 there. The threshold falls to
+the one above at twice that length."""
+_BLANK_LEVELS = 4.0
+"""Nothing can be seen in frames whose luma has at most this standard deviation."""
 _DETAIL_NOISE = 0.05
 """The variance of details, in squared gray levels, that is no evidence of motion."""
 _ENCODING_LAPLACIAN = 12.0
@@ -117,7 +122,7 @@ def find_overlap(clip: Footage, other: Footage, *, may_be_cropped: bool = False)
     if not may_be_cropped or (transform := _find_transform(clip.middle, other.middle)) is None:
         return None
     warped, inside = _warp(frames, transform)
-    return _align_and_compare(warped, other_frames, step, inside) if inside.mean() > _MIN_AREA else None
+    return _compare_warped(warped, other_frames, step, inside) if inside.mean() > _MIN_AREA else None
 
 
 def have_same_motion(clip: Footage, other: Footage) -> bool:
@@ -142,7 +147,7 @@ def is_edited_copy(clip: Footage, copy: Footage, clip_from_copy: Float64[np.ndar
     if inside.mean() > _MIN_AREA:
         if any(_move_alike(warped, copy_frames, step, mask) for mask in (inside, inside & _ABOVE_SUBTITLES)):
             return True
-        if _align_and_compare(warped, copy_frames, step, inside):
+        if _compare_warped(warped, copy_frames, step, inside):
             return True
     return have_same_motion(clip, copy) or find_overlap(clip, copy, may_be_cropped=True) is not None
 
@@ -193,7 +198,8 @@ def _move_alike(frames: Frames, other: OtherFrames, step: float, inside: Mask) -
     details = _moving_details(frames[alignment.own])[:, inside]
     other_details = _moving_details(other[alignment.matched])[:, inside]
     deviations = np.sqrt((details.var() + _DETAIL_NOISE) * (other_details.var() + _DETAIL_NOISE))
-    return bool((details * other_details).mean() > _MIN_DETAIL_CORRELATION * deviations)
+    least = np.interp(len(details), (MIN_FRAMES, 2 * MIN_FRAMES), (_MIN_BRIEF_CORRELATION, _MIN_DETAIL_CORRELATION))
+    return bool((details * other_details).mean() > least * deviations)
 
 
 def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
@@ -204,6 +210,12 @@ def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
     blurred = (cv2.GaussianBlur(luma, (0, 0), _BLUR_SIGMA) for luma in frames[..., 0])
     details = np.stack([luma - cv2.blur(luma, (7, 7)) for luma in blurred])
     return details - details.mean(0)
+
+
+def _compare_warped(warped: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
+    """Works like `_align_and_compare`, but wants half of a clip. A fitted warp makes any view of a place briefly fit."""
+    overlap = _align_and_compare(warped, other, step, inside)
+    return overlap if overlap and max(end - start for start, end in overlap) > 0.5 else None
 
 
 def _align_and_compare(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
@@ -220,6 +232,8 @@ def _align_and_compare(frames: Frames, other: OtherFrames, step: float, inside: 
         return [_span(alignment.own, len(frames)), _span(alignment.matched, len(other))]
 
     # If aligning the motion fails, as in a still scene, align the pixel values.
+    if frames[..., 0][:, inside].std() <= _BLANK_LEVELS:
+        return None
     indices, matched = _align_in_time(frames, other, step, inside)
     covers_motion = _holds_motion(frames, indices) and _holds_motion(other, matched)
     if covers_motion and _frames_match(frames[indices], other[matched], inside):

@@ -21,8 +21,10 @@ from ....shared.shards.duplicate_search_cache import Answer, DuplicateSearchCach
 from ....shared.shards.fingerprints import FINGERPRINTS
 from ....shared.shards.row_types import IndexRow
 from ..sorted_rows import Hashes, hash_texts
-from .proposals import Pairs
+from .evidence import Evidence, SketchPair
+from .proposals import Pairs, list_takes
 from .same_footage import Footage, find_overlap, have_same_motion, is_edited_copy
+from .views import UNEDITED, View
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +41,7 @@ _FACTS = np.dtype(
         ("frames", np.int32),
         ("pixels", np.int32),  # of a frame of its source, or -1
         ("sketch", np.int64),  # the offset in the temporary file, or -1
+        ("sketch_size", np.int32),
         ("video", np.uint64),
         ("first", np.int32),  # frame numbers in the video
         ("last", np.int32),
@@ -66,9 +69,9 @@ class StoredClips:
     def __init__(self, cache_folder: str, *, may_write: bool) -> None:
         """Prepares to compare clips. Results that this dataset folder caches are reused; `may_write` adds more."""
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
-        self._known_sketches = DuplicateSearchCache(cache_folder, "sketches-1", may_write=may_write)
-        self._known_overlaps = DuplicateSearchCache(cache_folder, "overlaps-4", may_write=may_write)
-        self._known_edits = DuplicateSearchCache(cache_folder, "edits-1", may_write=may_write)
+        self._known_sketches = DuplicateSearchCache(cache_folder, "sketches-2", may_write=may_write)
+        self._known_overlaps = DuplicateSearchCache(cache_folder, "overlaps-5", may_write=may_write)
+        self._known_edits = DuplicateSearchCache(cache_folder, "edits-2", may_write=may_write)
         self._folder_numbers: dict[str, int] = {}
         self._added_ids: list[pa.Array] = []
         self._added_rows: list[pa.Table] = []
@@ -96,7 +99,7 @@ class StoredClips:
         fallback = table["clip_id" if dataset_folder is None else "source"]
         facts["video"] = hash_texts(pc.coalesce(table["source_sha256"], fallback))  # pyright: ignore[reportAttributeAccessIssue]
         for clip in np.flatnonzero(table["sketch"].is_valid().to_numpy() & (facts["fps"] > 0)).tolist():
-            facts["sketch"][clip] = self._store_sketch(table["sketch"][clip].as_py(), int(facts["frames"][clip]))
+            self._store_sketch(facts[clip], table["sketch"][clip].as_py())
 
         if dataset_folder is not None:
             parts = _video_parts(table["parts"].combine_chunks())
@@ -121,13 +124,18 @@ class StoredClips:
 
     def add_missing_sketches(self, wanted: Bool[np.ndarray, " N"]) -> None:
         """Computes and caches the sketches of the `wanted` clips that earlier releases stored without one."""
-        lacking = np.flatnonzero(wanted & self.has_frames & ~self.has_sketch).tolist()
+        is_lacking = ~self.has_sketch
+        is_old = self._facts["sketch_size"] == self._facts["frames"] * sketch.CELLS
+        if (wanted & self.has_frames & is_old).any():
+            takes = list_takes(np.flatnonzero(wanted & self.has_sketch), self.sketch_of, self.fps, self.video)
+            is_lacking[takes] = is_old[takes]
+        lacking = np.flatnonzero(wanted & self.has_frames & is_lacking).tolist()
         lacking = [clip for clip in lacking if clip not in self._errors]
         if len(lacking) >= _ANNOUNCED_FROM:
             log.info(f"Decoding {len(lacking):,} clips to search for duplicates. Later runs reuse the result.")
         clips_by_key = {self._key(clip): clip for clip in lacking}
         for clip, columns in self._known_sketches.answer(clips_by_key, self._make_sketch):
-            self._facts["sketch"][clip] = self._store_sketch(columns["sketch"], int(self._facts["frames"][clip]))
+            self._store_sketch(self._facts[clip], columns["sketch"])
             self._facts["pixels"][clip] = columns["source_pixels"]
         self._sketches.flush()
 
@@ -177,8 +185,15 @@ class StoredClips:
 
     def sketch_of(self, clip: int) -> sketch.Sketch:
         facts = self._facts[clip]
-        cells = system.read_at(self._sketches.fileno(), int(facts["frames"]) * sketch.CELLS, int(facts["sketch"]))
-        return np.frombuffer(cells, np.uint8).reshape(-1, sketch.CELLS)
+        content = system.read_at(self._sketches.fileno(), int(facts["sketch_size"]), int(facts["sketch"]))
+        return sketch.from_bytes(content, int(facts["frames"]))
+
+    def weigh(self, clip: int, copy: int, view: View = UNEDITED) -> Evidence:
+        """Returns what the sketches of two clips say about whether `copy` shows this view of `clip`."""
+        if (self._facts["sketch"][[clip, copy]] < 0).any():
+            return Evidence.NONE
+        fps, copy_fps = self.fps[[clip, copy]].tolist()
+        return SketchPair(self.sketch_of(clip), fps, self.sketch_of(copy), copy_fps, view).weigh()
 
     def compare(self, pairs: Pairs, *, may_be_cropped: bool) -> np.ndarray:
         """Checks which pairs of clips show the same footage, and finds the time span that they share.
@@ -243,14 +258,11 @@ class StoredClips:
             is_shared[index] = answer["is_shared"]
         return is_shared
 
-    def _store_sketch(self, text: str | None, num_frames: int) -> int:
-        """Decodes a clip's thumbnails into the temporary file, and returns their offset, or -1 if `text` has none."""
-        cells = sketch.parse(text, num_frames)
-        if cells is None or not num_frames:
-            return -1
-        offset = self._sketches.tell()
-        self._sketches.write(cells.tobytes())
-        return offset
+    def _store_sketch(self, facts: np.void, text: str | None) -> None:
+        """Writes a clip's sketch to the temporary file, and notes its place in the clip's `facts`."""
+        if content := sketch.to_bytes(text, int(facts["frames"])):
+            facts["sketch"], facts["sketch_size"] = self._sketches.tell(), len(content)
+            self._sketches.write(content)
 
     def _row(self, clip: int) -> IndexRow:
         return self._rows.slice(self._facts["row"][clip], 1).to_pylist()[0]

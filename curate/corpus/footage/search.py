@@ -2,25 +2,35 @@
 
 Clips of one video share footage if their frame numbers overlap. Clips of different videos are proposed by their
 sketches or perceptual hashes, and compared frame by frame. If frames are lacking, the sketches decide, and without
-sketches the hashes do.
+sketches the hashes do. A clip that is barred is compared again only for a more important reason.
 """
+
+from typing import NamedTuple
 
 import numpy as np
 from jaxtyping import Int64, UInt8
 
+from ..duplicates import proposals
+from ..duplicates.evidence import Evidence
 from ..duplicates.hashes import group_alike
-from ..duplicates.proposals import Pairs, pair_with_group_leaders
+from ..duplicates.proposals import NUM_LOOK_ALIKES, Aspect, Pairs, SketchIndex, pair_with_group_leaders
 from ..duplicates.stored import StoredClips
+from ..duplicates.views import UNEDITED, View
 from ..lookup import label_components
-from .sketches import SketchIndex, SketchPair
-from .views import UNEDITED
 
 Masks = UInt8[np.ndarray, " N"]
 Clips = Int64[np.ndarray, " _"]
 
 NO_PAIRS = np.zeros((0, 2), np.int64)
-_FIRST_LOOK_ALIKES = 8
-"""The number of look-alikes of a clip that are examined at first. It grows for as long as copies turn up."""
+
+
+class _Candidate(NamedTuple):
+    """Two clips whose frames are worth comparing, of which the second may show this view of the first."""
+
+    clip: int
+    copy: int
+    view: View = UNEDITED
+    evidence: Evidence = Evidence.CONVINCING
 
 
 class FootageSearch:
@@ -30,11 +40,13 @@ class FootageSearch:
         """Prepares a search among the `stored` clips, for each of which both arrays have a bit mask.
 
         `withheld` says why a clip's footage is withheld, such as being in the test split. A clip must not show the
-        footage of a clip that has one of its bits in `barred_by`.
+        footage of a clip that has one of its bits in `barred_by`. Lower bits are the more important reasons.
         """
         self._stored = stored
         self._withheld = withheld
         self._barred_by = barred_by & np.bitwise_or.reduce(withheld)
+        """The reasons that are still searched for each clip."""
+        self._examined = set[tuple[int, int, View]]()
         self._first, self._last = stored.place_on_timeline()
         self._pairs = NO_PAIRS
 
@@ -52,15 +64,16 @@ class FootageSearch:
         for bit in bits:
             self._record(self._find_overlapping_ranges(bit))
 
-        self._stored.add_missing_sketches((self._withheld | self._barred_by) > 0)
-        self._search_sketches()
-        self._search_hashes(bits, max_distance_bits)
-
         # A copy of a copy may have been compared with that one alone.
         linked = self._list_clips(np.isin(np.arange(len(self._stored)), overlaps))
         groups = label_components(linked, overlaps)
         for bit in bits:
             self._verify(self._pair_within_groups(linked, groups, bit))
+
+        self._stored.add_missing_sketches((self._withheld | self._barred_by) > 0)
+        for aspect in (proposals.EDITED_MOTION, proposals.WHOLE_IMAGE, proposals.EDITED_IMAGE):
+            self._search_sketches(aspect)
+        self._search_hashes(bits, max_distance_bits)
         return self._pairs
 
     def _list_clips(self, mask: np.ndarray) -> Clips:
@@ -71,7 +84,10 @@ class FootageSearch:
     def _record(self, shared: Pairs) -> None:
         """Notes which of these pairs of clips with common footage bar one of their clips."""
         pairs = np.concatenate([shared, shared[:, ::-1]])
-        self._pairs = np.concatenate([self._pairs, pairs[self._bars(pairs[:, 1], pairs[:, 0])]])
+        pairs = pairs[self._bars(pairs[:, 1], pairs[:, 0])]
+        self._pairs = np.concatenate([self._pairs, pairs])
+        reasons = self._withheld[pairs[:, 1]] & self._barred_by[pairs[:, 0]]
+        np.bitwise_and.at(self._barred_by, pairs[:, 0], (reasons & -reasons) - 1)  # the bits below the lowest
 
     def _bars(self, withheld: Clips | int, clips: Clips | int) -> np.ndarray:
         return np.asarray(self._withheld[withheld] & self._barred_by[clips] > 0)
@@ -88,51 +104,70 @@ class FootageSearch:
         others = withheld[following]
         return np.c_[clips, others][(first[clips] < last[others]) & (first[others] < last[clips])]
 
-    def _search_sketches(self) -> None:
-        """Searches for each clip of the smaller side, withheld or not, among the clips of the other side."""
+    def _search_sketches(self, aspect: Aspect) -> None:
+        """Searches for each clip of the smaller side, withheld or not, among the clips of the other side.
+
+        The number of look-alikes that are examined for a clip grows for as long as copies turn up.
+        """
+        stored = self._stored
         is_withheld = self._withheld & np.bitwise_or.reduce(self._barred_by) > 0
-        sides = (self._list_clips(side & self._stored.has_sketch) for side in (is_withheld, self._barred_by > 0))
+        sides = (self._list_clips(side & stored.has_sketch) for side in (is_withheld, self._barred_by > 0))
         queries, indexed = sorted(sides, key=len)
         if not len(queries):
             return
 
-        index = SketchIndex(indexed, map(self._stored.sketch_of, indexed.tolist()))
-        examined = set[tuple[int, int]]()
-        count = _FIRST_LOOK_ALIKES
+        index = SketchIndex(aspect, indexed, stored.sketch_of, stored.fps)
+        count = NUM_LOOK_ALIKES
         while len(queries):
-            proposed = {
-                (clip, pair.look_alike.clip): (pair.look_alike.view, pair.is_convincing())
-                for clip in queries.tolist()
-                for pair in self._propose(index, clip, count, examined)
-            }
-            pairs = np.array(list(proposed), np.int64).reshape(-1, 2)
-            transforms = [view.frame_from_copy() for view, _ in proposed.values()]
-            by_sketches = np.array([is_convincing for _, is_convincing in proposed.values()], bool)
-
-            shared = pairs[self._stored.compare_edited(pairs, transforms, by_sketches)]
-            self._record(shared)
+            shared = self._compare([found for clip in queries.tolist() for found in self._propose(index, clip, count)])
             queries = np.unique(shared[:, 0])
             count *= 4
 
-    def _propose(self, index: SketchIndex, clip: int, count: int, examined: set[tuple[int, int]]) -> list[SketchPair]:
-        """Returns those of a clip's `count` most similar clips that may be its copies, unless they were `examined`."""
-        stored = self._stored
-        sketch = stored.sketch_of(clip)
-        look_alikes = index.find_look_alikes(sketch, count)
-        others = np.array([look_alike.clip for look_alike in look_alikes], np.int64)
-        matters = (self._bars(clip, others) | self._bars(others, clip)) & (stored.video[others] != stored.video[clip])
+    def _propose(self, index: SketchIndex, clip: int, count: int) -> list[_Candidate]:
+        """Returns those of a clip's `count` most similar clips that may be its copies, and were not examined yet."""
+        look_alikes = index.find_look_alikes(clip, count)
+        pairs = np.array([(clip, look_alike.clip) for look_alike in look_alikes], np.int64).reshape(-1, 2)
+        is_apart = self._stored.video[pairs[:, 1]] != self._stored.video[clip]
+        positions = np.flatnonzero(self._matters(pairs) & is_apart)
 
+        # Unless it is one of many takes, the nearest look-alike may share too little for the sketches to show it.
+        least_of_nearest = Evidence.OTHER_EVENT if len(positions) < NUM_LOOK_ALIKES else Evidence.NONE
         proposed = []
-        for rank, position in enumerate(np.flatnonzero(matters)[:count].tolist()):
-            other = look_alikes[position].clip
-            if (clip, other) in examined:
-                continue
-            step = float(stored.fps[other] / stored.fps[clip])
-            pair = SketchPair(sketch, stored.sketch_of(other), look_alikes[position], step)
-            if pair.is_worth_reading(is_nearest=rank < count // _FIRST_LOOK_ALIKES):
-                examined.add((clip, other))
-                proposed.append(pair)
+        for rank, position in enumerate(positions[:count].tolist()):
+            other, view, distance = look_alikes[position]
+            is_nearest = rank < count // NUM_LOOK_ALIKES and distance <= proposals.SAME_IMAGE_DISTANCE
+            if (clip, other, view) not in self._examined:
+                evidence = self._stored.weigh(clip, other, view)
+                if evidence >= (least_of_nearest if is_nearest else Evidence.LIKELY):
+                    proposed.append(_Candidate(clip, other, view, evidence))
         return proposed
+
+    def _matters(self, pairs: Pairs) -> np.ndarray:
+        """Marks the pairs in which one clip could still bar the other."""
+        return self._bars(pairs[:, 0], pairs[:, 1]) | self._bars(pairs[:, 1], pairs[:, 0])
+
+    def _compare(self, candidates: list[_Candidate]) -> Pairs:
+        """Records and returns the candidates that show the same footage, by their frames or else their evidence.
+
+        Each round compares a clip with only its most likely original, so that a true one ends its search.
+        """
+        candidates = sorted(candidates, key=lambda candidate: -candidate.evidence)
+        pairs = np.array([candidate[:2] for candidate in candidates], np.int64).reshape(-1, 2)
+        is_shared = np.zeros(len(pairs), bool)
+        waiting = np.arange(len(pairs))
+        while len(waiting := waiting[self._matters(pairs[waiting])]):
+            clips, copies = pairs[waiting].T
+            at_stake = np.where(self._bars(clips, copies), copies, clips)
+            turn = np.sort(waiting[np.unique(at_stake, return_index=True)[1]])
+            chosen = [candidates[position] for position in turn]
+
+            transforms = [candidate.view.frame_from_copy() for candidate in chosen]
+            by_sketches = np.array([candidate.evidence == Evidence.CONVINCING for candidate in chosen])
+            is_shared[turn] = self._stored.compare_edited(pairs[turn], transforms, by_sketches)
+            self._record(pairs[turn[is_shared[turn]]])
+            self._examined.update(candidate[:3] for candidate in chosen)
+            waiting = np.setdiff1d(waiting, turn)
+        return pairs[is_shared]
 
     def _search_hashes(self, bits: list[int], max_distance_bits: int) -> None:
         """Compares clips that have similar perceptual hashes, if either of them has no sketch."""
@@ -153,9 +188,8 @@ class FootageSearch:
         pairs = clips[order][pair_with_group_leaders(groups[order], 1)]
         may_bar = self._barred_by[pairs[:, 0]] & self._withheld[pairs[:, 1]] & bit > 0
         is_apart = self._stored.video[pairs[:, 0]] != self._stored.video[pairs[:, 1]]
-        return pairs[may_bar & is_apart & ~np.isin(pairs[:, 0], self._pairs[:, 0])]
+        return pairs[may_bar & is_apart]
 
     def _verify(self, pairs: Pairs) -> None:
         """Records the pairs whose frames show the same footage, and those whose frames cannot be compared."""
-        transforms = [UNEDITED.frame_from_copy()] * len(pairs)
-        self._record(pairs[self._stored.compare_edited(pairs, transforms, np.ones(len(pairs), bool))])
+        self._compare([_Candidate(*pair) for pair in pairs.tolist()])

@@ -1,4 +1,4 @@
-"""The ways in which a copy may be cropped and mirrored, and what each of them does to a sketch."""
+"""The ways in which a copy may be cropped and mirrored, and what each of them does to a thumbnail."""
 
 from functools import cache
 from typing import NamedTuple
@@ -6,7 +6,7 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Float32, Float64
 
-from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
+from ....shared.shards.sketch import HEIGHT, WIDTH, Thumbnails
 
 SAMPLES = (4, 6)
 """The rows and columns of samples by which a frame is compared with a copy."""
@@ -34,9 +34,17 @@ class View(NamedTuple):
         scale_x = -self.scale if self.is_mirrored else self.scale
         return np.array([[scale_x, 0, 0.5 * (1 - scale_x)], [0, self.scale, self.fixed_row * (1 - self.scale)]])
 
-    def sample(self, sketch: Sketch) -> Float32[np.ndarray, "T D"]:
-        """Predicts from a clip's sketch what `UNEDITED.sample` gives for its copy."""
-        return sketch @ _sampling_matrix(self)
+    def sample(self, thumbnails: Thumbnails) -> Float32[np.ndarray, "T D"]:
+        """Predicts from a clip's thumbnails what `UNEDITED.sample` gives for its copy."""
+        return thumbnails @ _sampling_matrix(self)
+
+    def describe(self, thumbnails: Thumbnails) -> Float32[np.ndarray, "T D"]:
+        """Predicts likewise a descriptor of each frame of the copy. Those of unrelated frames are about 1.4 apart."""
+        return describe_images(self.sample(thumbnails), SAMPLES, (3, 5))
+
+    @property
+    def is_central(self) -> bool:
+        return self.fixed_row == 0.5
 
 
 UNEDITED = View()
@@ -47,6 +55,22 @@ VIEWS = tuple(
     for is_mirrored in (False, True)
 )
 """The views that are searched. Either clip of a pair may be the crop."""
+
+
+def describe_images(
+    images: np.ndarray, shape: tuple[int, int], frequencies: tuple[int, int]
+) -> Float32[np.ndarray, "T D"]:
+    """Describes flattened images by their lowest DCT frequencies, ignoring brightness and contrast."""
+    spectra = images @ _cosine_matrix(shape, frequencies)
+    return spectra / np.maximum(np.linalg.norm(spectra, axis=1, keepdims=True), 1)
+
+
+@cache
+def _cosine_matrix(shape: tuple[int, int], frequencies: tuple[int, int]) -> Float32[np.ndarray, "C D"]:
+    from scipy.fft import dct
+
+    rows, columns = (np.asarray(dct(np.eye(side), norm="ortho"))[:, :count] for side, count in zip(shape, frequencies))
+    return np.kron(rows, columns)[:, 1:].astype(np.float32)
 
 
 @cache

@@ -1,0 +1,170 @@
+"""Weighs what two sketches say about whether their clips show the same event.
+
+The thumbnails tell whether it is the same place, and the motion signatures whether the same happens there. Sketches of
+earlier releases have no signature, and are judged by the motion in their thumbnails.
+"""
+
+from enum import IntEnum
+from typing import NamedTuple
+
+import numpy as np
+
+from ....shared.shards import motion_signature
+from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch, Thumbnails
+from .alignment import align_motion, compare_signatures
+from .views import UNEDITED, View
+
+_BLANK_LEVELS = 1.5
+"""Nothing can be seen in a still clip whose cells have at most this standard deviation, in gray levels."""
+_STILL_SPREAD = 100.0
+"""Nothing moves in a clip whose signature varies by at most this. Strong sensor noise gives 60, and a person of
+8x22 pixels in a frame of 640x360 about 900."""
+_STILL_LEVELS = 0.5
+"""Without a signature, a clip is still if its cells have at most this standard deviation over time."""
+_EVENT_LEVELS = 1.0
+"""Such clips show different events if that deviation differs by more in any cell."""
+_SMALL_EVENT_CELLS = 5
+"""An event before a fixed camera is small if at most this many cells of a typical frame differ from their median."""
+_CELL_NOISE = 3.0
+_TAKE_MISMATCH = 0.025
+"""The largest mismatch of the signatures of a small event. In other takes, a person may walk nearly the same path."""
+_COMPRESSION_SPREAD = 300.0
+"""What strong compression adds to a signature. It raises that threshold for faint events."""
+_UNRELATED_MISMATCH = 0.7
+_SCALE_ERRORS = (0.975, 1.0, 1.025)
+"""A crop lies between the scales of the views."""
+
+
+class Evidence(IntEnum):
+    """How much speaks for a copy."""
+
+    OTHER_EVENT = 0
+    NONE = 1
+    LIKELY = 2
+    """The frames are worth reading."""
+    CONVINCING = 3
+    """This counts as a copy if either clip's frames cannot be read."""
+
+
+class _Tolerance(NamedTuple):
+    """How much two sketches may differ. Mismatches range from 0 for the same motion to 1 for an unrelated one."""
+
+    signature_mismatch: float
+    mismatch: float
+    """The threshold for the motion in the thumbnails."""
+    cropped_mismatch: float
+    brief_mismatch: float
+    """The threshold if less than half of the shorter clip overlaps, because a few frames easily agree by chance."""
+    distance: float
+    """The threshold for the mean distance of corresponding frames. Unrelated real clips that move alike have 0.44."""
+    still_distance: float
+    """The threshold for the distance of two clips in which nothing moves."""
+
+
+_TO_READ_FRAMES = _Tolerance(0.5, 0.4, cropped_mismatch=0.4, brief_mismatch=0.1, distance=0.4, still_distance=0.2)
+_WITHOUT_FRAMES = _Tolerance(0.3, 0.05, cropped_mismatch=0.2, brief_mismatch=0.02, distance=0.32, still_distance=0.03)
+
+
+class SketchPair(NamedTuple):
+    """The sketches and frame rates of a clip and of a look-alike that may be its copy."""
+
+    sketch: Sketch
+    fps: float
+    copy: Sketch
+    copy_fps: float
+    view: View = UNEDITED
+    """The part of the clip that the copy seems to show."""
+
+    def weigh(self) -> Evidence:
+        if _is_still(self.sketch) and _is_still(self.copy):
+            return self._weigh_stills()
+        if (take := self._weigh_takes()) is not None:
+            return take
+
+        mismatch = self._compare_signatures(self.view)  # NaN if unknown, so every comparison is False
+        distance = self._measure_distance()
+        if mismatch <= _WITHOUT_FRAMES.signature_mismatch and distance <= _WITHOUT_FRAMES.distance:
+            return Evidence.CONVINCING
+        if self._has_same_motion(_TO_READ_FRAMES):
+            is_convincing = not mismatch > _UNRELATED_MISMATCH and self._has_same_motion(_WITHOUT_FRAMES)
+            return Evidence.CONVINCING if is_convincing else Evidence.LIKELY
+        if mismatch <= _TO_READ_FRAMES.signature_mismatch and distance <= _TO_READ_FRAMES.distance:
+            return Evidence.LIKELY
+        return Evidence.OTHER_EVENT if mismatch > _UNRELATED_MISMATCH else Evidence.NONE
+
+    def _weigh_stills(self) -> Evidence:
+        """Judges two clips in which nothing moves by their image, unless that is blank."""
+        thumbnails, copy = self.sketch.thumbnails, self.copy.thumbnails
+        distance = self._measure_distance()
+        if distance > _TO_READ_FRAMES.still_distance or thumbnails.std() <= _BLANK_LEVELS:
+            return Evidence.NONE
+        changes = _mirror(thumbnails, self.view.is_mirrored).std(axis=0) - copy.std(axis=0)
+        if np.abs(changes).max() > _EVENT_LEVELS:
+            return Evidence.NONE
+        return Evidence.CONVINCING if distance <= _WITHOUT_FRAMES.still_distance else Evidence.LIKELY
+
+    def _weigh_takes(self) -> Evidence | None:
+        """Judges small events before the same fixed camera by their signatures. Returns None for any other pair."""
+        if self.sketch.signature is None or not (has_small_event(self.sketch) and has_small_event(self.copy)):
+            return None
+        for is_mirrored in (self.view.is_mirrored, not self.view.is_mirrored):
+            if _is_same_place(_mirror(self.sketch.thumbnails, is_mirrored), self.copy.thumbnails):
+                mismatch = self._compare_signatures(View(is_mirrored=is_mirrored))
+                noise = (_COMPRESSION_SPREAD / (motion_signature.measure_spread(self.sketch.signature) + 1)) ** 2
+                if mismatch <= min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch):
+                    return Evidence.CONVINCING
+                return None if np.isnan(mismatch) else Evidence.OTHER_EVENT
+        return None
+
+    def _compare_signatures(self, view: View) -> float:
+        """Returns their mismatch, or NaN if a clip has none, is too short for it, or is not cropped at the center."""
+        signature, copy = self.sketch.signature, self.copy.signature
+        if signature is None or copy is None or not view.is_central:
+            return np.nan
+        scales = [view.scale * error for error in _SCALE_ERRORS] if view.scale != 1 else [1.0]
+        edited = (motion_signature.edit(signature, scale, is_mirrored=view.is_mirrored) for scale in scales)
+        return min(compare_signatures(own, self.fps, copy, self.copy_fps) for own in edited)
+
+    def _measure_distance(self) -> float:
+        """Returns the distance between the descriptors of the clips' most similar frames."""
+        own, other = self.view.describe(self.sketch.thumbnails), UNEDITED.describe(self.copy.thumbnails)
+        return float(np.linalg.norm(own[:, None] - other, axis=2).min())
+
+    def _has_same_motion(self, tolerance: _Tolerance) -> bool:
+        """Whether the thumbnails move alike at some shift in time, and their corresponding frames look alike."""
+        view, thumbnails, copy = self.view, self.sketch.thumbnails, self.copy.thumbnails
+        step = self.copy_fps / self.fps
+        max_mismatch = tolerance.mismatch if view.scale == 1 else tolerance.cropped_mismatch
+        alignment = align_motion(view.sample(thumbnails), UNEDITED.sample(copy), step, max_mismatch)
+        if alignment is None and view == UNEDITED:  # all motion may lie outside the sampled part
+            alignment = align_motion(thumbnails.astype(np.float32), copy.astype(np.float32), step, max_mismatch)
+        if alignment is None:
+            return False
+
+        is_brief = 2 * len(alignment.own) < min(len(thumbnails), len(copy) / step)
+        if is_brief and alignment.mismatch > tolerance.brief_mismatch:
+            return False
+        differences = view.describe(thumbnails[alignment.own]) - UNEDITED.describe(copy[alignment.matched])
+        return bool(np.linalg.norm(differences, axis=1).mean() <= tolerance.distance)
+
+
+def has_small_event(sketch: Sketch) -> bool:
+    """Whether the camera is fixed, and what moves before it covers at most a few cells."""
+    differs = np.abs(sketch.thumbnails - np.median(sketch.thumbnails, axis=0)) > _CELL_NOISE
+    return bool(differs.sum(axis=1).mean() <= _SMALL_EVENT_CELLS)
+
+
+def _is_still(sketch: Sketch) -> bool:
+    if sketch.signature is None:
+        return bool(np.sqrt(sketch.thumbnails.var(axis=0).mean()) <= _STILL_LEVELS)
+    return motion_signature.measure_spread(sketch.signature) <= _STILL_SPREAD
+
+
+def _is_same_place(thumbnails: Thumbnails, other: Thumbnails) -> bool:
+    """Whether each cell is equal in both clips at some time, apart from a few in which somebody may stand."""
+    gaps = np.maximum(thumbnails.min(0).astype(int) - other.max(0), other.min(0).astype(int) - thumbnails.max(0))
+    return bool((gaps > _CELL_NOISE).sum() < _SMALL_EVENT_CELLS)
+
+
+def _mirror(thumbnails: Thumbnails, is_mirrored: bool) -> Thumbnails:
+    return thumbnails.reshape(-1, HEIGHT, WIDTH)[..., ::-1].reshape(thumbnails.shape) if is_mirrored else thumbnails
