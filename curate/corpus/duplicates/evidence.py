@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from ....shared.shards import motion_signature
-from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch, Thumbnails
+from ....shared.shards.sketch import CELLS, HEIGHT, WIDTH, Sketch, Thumbnails
 from .alignment import align_motion, compare_signatures
 from .views import UNEDITED, View
 
@@ -22,14 +22,15 @@ _STILL_SPREAD = 100.0
 _STILL_LEVELS = 0.5
 """Without a signature, a clip is still if its cells have at most this standard deviation over time."""
 _EVENT_LEVELS = 1.0
-"""Such clips show different events if that deviation differs by more in any cell."""
+"""A larger change of a cell is an event, such as a distant person."""
 _SMALL_EVENT_CELLS = 5
 """An event before a fixed camera is small if at most this many cells of a typical frame differ from their median."""
-_CELL_NOISE = 3.0
-_TAKE_MISMATCH = 0.025
+_PLACE_LEVELS = 3.0
+"""A cell shows the same place in two frames if it differs by at most this."""
+_TAKE_MISMATCH = 0.012
 """The largest mismatch of the signatures of a small event. In other takes, a person may walk nearly the same path."""
-_COMPRESSION_SPREAD = 300.0
-"""What strong compression adds to a signature. It raises that threshold for faint events."""
+_FAINT_SPREAD = 400.0
+"""Strong compression can spoil a signature that varies this little. The threshold rises steeply toward it."""
 _UNRELATED_MISMATCH = 0.7
 _SCALE_ERRORS = (0.975, 1.0, 1.025)
 """A crop lies between the scales of the views."""
@@ -105,12 +106,12 @@ class SketchPair(NamedTuple):
 
     def _weigh_takes(self) -> Evidence | None:
         """Judges small events before the same fixed camera by their signatures. Returns None for any other pair."""
-        if self.sketch.signature is None or not (has_small_event(self.sketch) and has_small_event(self.copy)):
+        if self.sketch.signature is None or not (_has_small_event(self.sketch) and _has_small_event(self.copy)):
             return None
         for is_mirrored in (self.view.is_mirrored, not self.view.is_mirrored):
             if _is_same_place(_mirror(self.sketch.thumbnails, is_mirrored), self.copy.thumbnails):
                 mismatch = self._compare_signatures(View(is_mirrored=is_mirrored))
-                noise = (_COMPRESSION_SPREAD / (motion_signature.measure_spread(self.sketch.signature) + 1)) ** 2
+                noise = (_FAINT_SPREAD / (motion_signature.measure_spread(self.sketch.signature) + 1)) ** 3
                 if mismatch <= min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch):
                     return Evidence.CONVINCING
                 return None if np.isnan(mismatch) else Evidence.OTHER_EVENT
@@ -148,10 +149,19 @@ class SketchPair(NamedTuple):
         return bool(np.linalg.norm(differences, axis=1).mean() <= tolerance.distance)
 
 
-def has_small_event(sketch: Sketch) -> bool:
-    """Whether the camera is fixed, and what moves before it covers at most a few cells."""
-    differs = np.abs(sketch.thumbnails - np.median(sketch.thumbnails, axis=0)) > _CELL_NOISE
-    return bool(differs.sum(axis=1).mean() <= _SMALL_EVENT_CELLS)
+def has_fixed_camera(sketch: Sketch) -> bool:
+    return _count_changed_cells(sketch, _PLACE_LEVELS) < CELLS / 2
+
+
+def _has_small_event(sketch: Sketch) -> bool:
+    return _count_changed_cells(sketch, _EVENT_LEVELS) <= _SMALL_EVENT_CELLS
+
+
+def _count_changed_cells(sketch: Sketch, levels: float) -> float:
+    """Returns how many cells of a typical frame differ from their median by more than this, apart from flicker."""
+    deviations = sketch.thumbnails - np.median(sketch.thumbnails, axis=0)
+    deviations -= np.median(deviations, axis=1, keepdims=True)
+    return float((np.abs(deviations) > levels).sum(axis=1).mean())
 
 
 def _is_still(sketch: Sketch) -> bool:
@@ -163,7 +173,7 @@ def _is_still(sketch: Sketch) -> bool:
 def _is_same_place(thumbnails: Thumbnails, other: Thumbnails) -> bool:
     """Whether each cell is equal in both clips at some time, apart from a few in which somebody may stand."""
     gaps = np.maximum(thumbnails.min(0).astype(int) - other.max(0), other.min(0).astype(int) - thumbnails.max(0))
-    return bool((gaps > _CELL_NOISE).sum() < _SMALL_EVENT_CELLS)
+    return bool((gaps > _PLACE_LEVELS).sum() < _SMALL_EVENT_CELLS)
 
 
 def _mirror(thumbnails: Thumbnails, is_mirrored: bool) -> Thumbnails:

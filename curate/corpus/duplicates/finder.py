@@ -143,9 +143,8 @@ class DuplicateFinder:
         for clip in clips.tolist():
             found = index.find_look_alikes(clip, proposals.NUM_LOOK_ALIKES)
             others = [other for other in found if self._source[other.clip] != self._source[clip]]
-            for rank, other in enumerate(others[:_PAIRS_PER_CLIP]):
-                is_same_image = rank == 0 and other.distance <= proposals.SAME_IMAGE_DISTANCE
-                if self._stored.weigh(clip, other.clip) >= (Evidence.NONE if is_same_image else Evidence.LIKELY):
+            for other, least in zip(others[:_PAIRS_PER_CLIP], proposals.list_least_evidence(others)):
+                if self._stored.weigh(clip, other.clip) >= least:
                     pairs.append((clip, other.clip))
         return np.array(pairs, np.int64).reshape(-1, 2)
 

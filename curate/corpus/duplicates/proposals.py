@@ -14,16 +14,15 @@ from jaxtyping import Float32, Int64
 from ....shared.shards import motion_signature
 from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
 from .alignment import describe_changes
-from .evidence import has_small_event
+from .evidence import Evidence, has_fixed_camera
 from .views import UNEDITED, VIEWS, View, describe_images
 
 Pairs = Int64[np.ndarray, "_ 2"]
 Descriptors = Float32[np.ndarray, "_ _"]
 
-SAME_IMAGE_DISTANCE = 0.05
-"""Within this distance, a clip is compared with its nearest look-alike even if they show no common motion."""
 NUM_LOOK_ALIKES = 8
 """The number of a clip's look-alikes that are examined at first, in each aspect."""
+_SAME_IMAGE_DISTANCE = 0.05
 _SAME_PLACE_DISTANCE = 0.1
 _PROBES = 5
 _MIN_CHANGE = 0.7
@@ -51,8 +50,8 @@ def _describe_center(sketch: Sketch, fps: float, views: Sequence[View]) -> list[
 
 
 def _describe_motion(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
-    """Describes only small events. Anything larger shows in the thumbnails."""
-    if sketch.signature is None or not has_small_event(sketch):
+    """Describes only the clips of fixed cameras. Others differ in their thumbnails."""
+    if sketch.signature is None or not has_fixed_camera(sketch):
         return []
     edited = (motion_signature.edit(sketch.signature, view.scale, is_mirrored=view.is_mirrored) for view in views)
     changes = [describe_changes(signature, fps) for signature in edited]
@@ -115,11 +114,24 @@ class SketchIndex:
         return [LookAlike(int(clips[hit]), aspect.views[views[hit]], float(distances[hit])) for hit in nearest]
 
 
+def list_least_evidence(look_alikes: Sequence[LookAlike], num_nearest: int = 1) -> list[Evidence]:
+    """Returns for each of a clip's look-alikes the evidence from which their frames are compared.
+
+    A copy may share too little for the sketches to show it, so the nearest ones need no more than the same image. Only
+    among many takes does a signature that speaks against them save that work.
+    """
+    of_nearest = Evidence.OTHER_EVENT if len(look_alikes) < NUM_LOOK_ALIKES else Evidence.NONE
+    return [
+        of_nearest if rank < num_nearest and look_alike.distance <= _SAME_IMAGE_DISTANCE else Evidence.LIKELY
+        for rank, look_alike in enumerate(look_alikes)
+    ]
+
+
 def list_takes(
     clips: Int64[np.ndarray, " N"], sketch_of: Callable[[int], Sketch], fps: np.ndarray, video: np.ndarray
 ) -> list[int]:
     """Returns those of these clips that only a signature can tell from a clip of another video."""
-    fixed = clips[[has_small_event(sketch_of(clip)) for clip in clips.tolist()]]
+    fixed = clips[[has_fixed_camera(sketch_of(clip)) for clip in clips.tolist()]]
     index = SketchIndex(WHOLE_IMAGE._replace(max_distance=_SAME_PLACE_DISTANCE), fixed, sketch_of, fps)
     return [
         clip

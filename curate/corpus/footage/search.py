@@ -5,6 +5,7 @@ sketches or perceptual hashes, and compared frame by frame. If frames are lackin
 sketches the hashes do. A clip that is barred is compared again only for a more important reason.
 """
 
+import itertools
 from typing import NamedTuple
 
 import numpy as np
@@ -128,18 +129,13 @@ class FootageSearch:
         look_alikes = index.find_look_alikes(clip, count)
         pairs = np.array([(clip, look_alike.clip) for look_alike in look_alikes], np.int64).reshape(-1, 2)
         is_apart = self._stored.video[pairs[:, 1]] != self._stored.video[clip]
-        positions = np.flatnonzero(self._matters(pairs) & is_apart)
+        others = list(itertools.compress(look_alikes, self._matters(pairs) & is_apart))
 
-        # Unless it is one of many takes, the nearest look-alike may share too little for the sketches to show it.
-        least_of_nearest = Evidence.OTHER_EVENT if len(positions) < NUM_LOOK_ALIKES else Evidence.NONE
         proposed = []
-        for rank, position in enumerate(positions[:count].tolist()):
-            other, view, distance = look_alikes[position]
-            is_nearest = rank < count // NUM_LOOK_ALIKES and distance <= proposals.SAME_IMAGE_DISTANCE
-            if (clip, other, view) not in self._examined:
-                evidence = self._stored.weigh(clip, other, view)
-                if evidence >= (least_of_nearest if is_nearest else Evidence.LIKELY):
-                    proposed.append(_Candidate(clip, other, view, evidence))
+        least_evidence = proposals.list_least_evidence(others, count // NUM_LOOK_ALIKES)
+        for (other, view, _), least in zip(others[:count], least_evidence):
+            if (clip, other, view) not in self._examined and (found := self._stored.weigh(clip, other, view)) >= least:
+                proposed.append(_Candidate(clip, other, view, found))
         return proposed
 
     def _matters(self, pairs: Pairs) -> np.ndarray:
