@@ -8,6 +8,14 @@ from worldreel.shared.shards import codecs
 _SUBPIXEL_BITS = 4
 
 
+def make_background(seed: int, height: int = 96, width: int = 144) -> np.ndarray:
+    """As in real images, the coarse structure has more contrast than the details."""
+    random = np.random.default_rng(seed)
+    layers = (random.normal(0, 80 / rows, (rows, 3 * rows // 2, 3)) for rows in (3, 6, 16))
+    image = 150 + sum(cv2.resize(layer, (width, height), interpolation=cv2.INTER_CUBIC) for layer in layers)
+    return image.clip(0, 255).astype(np.uint8)
+
+
 def draw_take(
     background: np.ndarray, random: np.random.Generator, num_frames: int, size: tuple[int, int], top: float
 ) -> np.ndarray:

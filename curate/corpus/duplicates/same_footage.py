@@ -213,7 +213,7 @@ def _moving_details(frames: Frames) -> Float32[np.ndarray, "T h w"]:
 
 
 def _compare_warped(warped: Frames, other: OtherFrames, step: float, inside: Mask) -> Overlap | None:
-    """Works like `_align_and_compare`, but wants half of a clip. A fitted warp makes any view of a place briefly fit."""
+    """Works like `_align_and_compare`, but needs half of a clip: after a fitted warp, nearby views fit briefly."""
     overlap = _align_and_compare(warped, other, step, inside)
     return overlap if overlap and max(end - start for start, end in overlap) > 0.5 else None
 

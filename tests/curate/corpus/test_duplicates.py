@@ -9,7 +9,6 @@ from pyarrow import parquet
 
 from tests.support.curation import ALL, row, selected
 from worldreel.curate import select
-from worldreel.curate.corpus.duplicates import proposals
 from worldreel.curate.corpus.duplicates.same_footage import Footage, find_overlap
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
@@ -209,18 +208,6 @@ def test_duplicate_search_rebuilds_a_damaged_cache_and_then_reads_no_frames(tmp_
     for tar in tmp_path.glob("shards/*.tar"):
         tar.write_bytes(bytes(tar.stat().st_size))
     assert set(curate_and_list_dropped(str(tmp_path))) == {"copy-0"}
-
-
-@pytest.mark.slow
-def test_thumbnail_search_proposes_all_true_duplicates_among_few_candidate_pairs() -> None:
-    random = np.random.default_rng(0)
-    takes = random.uniform(50, 200, 48) + random.normal(0, 1, (200, 18, 48)).cumsum(1)
-    sketches = np.concatenate([takes[:, :12], takes[:20, 6:] * 0.9 + 10]).round().astype(np.uint8)
-
-    pairs = proposals.propose_by_sketches(lambda clip: sketches[clip], np.full(220, 8.0), np.arange(220))
-
-    assert {(number, 200 + number) for number in range(20)} <= set(map(tuple, np.sort(pairs).tolist()))
-    assert len(pairs) < 2 * len(sketches)
 
 
 def test_removing_a_clip_deletes_it_from_the_duplicate_search_cache(tmp_path: Path) -> None:

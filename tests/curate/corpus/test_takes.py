@@ -1,0 +1,137 @@
+"""Takes of one scene are no copies of each other, and however many there are, they hide no true copy."""
+
+from collections import Counter
+from functools import cache
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.curate.corpus.test_withheld import curate_and_list_kept
+from tests.support.curation import row, write
+from tests.support.takes import EDITS, draw_take, make_background, reencoded
+from worldreel.curate.corpus.duplicates import stored
+from worldreel.curate.corpus.duplicates.same_footage import Footage, find_overlap, is_edited_copy
+from worldreel.curate.corpus.duplicates.views import UNEDITED
+from worldreel.curate.corpus.footage.datasets import find_copies, find_withheld
+from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.shards import sketch
+from worldreel.shared.shards.fingerprints import read_fingerprints
+
+FRAMES = 12
+WALKERS = {"low": ((6, 18), 0.7), "faint": ((2, 5), 0.1)}
+
+
+@cache
+def take(number: int, walker: str = "faint") -> np.ndarray:
+    return draw_take(make_background(0), np.random.default_rng(number), FRAMES, *WALKERS[walker])
+
+
+def make_clip(name: str, rgb: np.ndarray) -> AnnotatedClip:
+    return AnnotatedClip(id=name, rgb=np.ascontiguousarray(rgb), fps=8, source=name, frames=np.arange(len(rgb)))
+
+
+def make_row(name: str, rgb: np.ndarray, *, is_old: bool = False, **columns: object) -> dict:
+    """All takes have one perceptual hash. An old sketch has only thumbnails."""
+    text = sketch.columns(make_clip(name, rgb))["sketch"]
+    text = text.partition(".")[0] if is_old else text
+    return row(name, source=name, num_frames=len(rgb), phash=1, sketch=text, source_pixels=1, **columns)
+
+
+def write_with_frames(out: Path, clips: dict[str, np.ndarray], *, is_old: bool = False, test: tuple = ()) -> str:
+    items = [
+        (
+            name,
+            shards.encode(make_clip(name, rgb), shards.Store()),
+            make_row(name, rgb, is_old=is_old, split="test" if name in test else "train"),
+        )
+        for name, rgb in clips.items()
+    ]
+    shards.write_shard(str(out / "shards"), "clips", items)
+    return str(out)
+
+
+def find_without_frames(folder: Path, originals: dict, others: dict, *, is_old: bool = False) -> dict[str, str]:
+    old = write(folder / "old", [make_row(name, rgb, is_old=is_old) for name, rgb in originals.items()])
+    new = write(folder / "new", [make_row(name, rgb) for name, rgb in others.items()])
+    return find_copies(new, list(others), read_fingerprints(old, originals))
+
+
+@pytest.fixture
+def comparisons(monkeypatch: pytest.MonkeyPatch) -> Counter:
+    calls = Counter()
+
+    def count(function):
+        return lambda *arguments, **options: calls.update([function]) or function(*arguments, **options)
+
+    for name in ("find_overlap", "is_edited_copy"):
+        monkeypatch.setattr(stored, name, count(getattr(stored, name)))
+    return calls
+
+
+@pytest.mark.parametrize("walker", WALKERS)
+def test_fingerprints_find_the_copies_among_many_takes_and_bar_no_other(walker: str, tmp_path: Path) -> None:
+    random = np.random.default_rng(0)
+    kinds = ("plain", "mirrored", "plain", "cropped")
+    originals = {f"take{number}": take(number, walker) for number in range(len(kinds))}
+    copies = {f"copy{n}": reencoded(EDITS[kind](take(n, walker), random)) for n, kind in enumerate(kinds)}
+    others = {f"other{number}": take(number, walker) for number in range(10, 50)}
+
+    found = find_without_frames(tmp_path, originals, others | copies)
+
+    assert found == dict(zip(copies, originals))
+
+
+def test_the_same_walk_in_another_place_is_no_copy(tmp_path: Path) -> None:
+    elsewhere = draw_take(make_background(1), np.random.default_rng(0), FRAMES, *WALKERS["low"])
+    assert find_without_frames(tmp_path, {"take": take(0, "low")}, {"elsewhere": elsewhere}) == {}
+
+
+def test_a_fingerprint_of_an_earlier_release_still_bars_its_footage(tmp_path: Path) -> None:
+    others = {f"other{number}": take(number, "low") for number in range(10, 40)}
+    found = find_without_frames(tmp_path, {"take": take(0, "low")}, others | {"copy": take(0, "low")}, is_old=True)
+    assert found["copy"] == "take"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_old", [False, True])
+def test_few_takes_are_compared_by_their_frames(is_old: bool, tmp_path: Path, comparisons: Counter) -> None:
+    takes = {f"take{number}": take(number) for number in range(30)}
+    copies = {"held out": reencoded(take(0)), "mirrored": take(0)[:, :, ::-1], "duplicate": take(7)}
+
+    kept = curate_and_list_kept(write_with_frames(tmp_path, takes | copies, is_old=is_old, test=("take0",)))
+
+    assert len(kept & {"take7", "duplicate"}) == 1
+    assert kept - {"take7", "duplicate"} == takes.keys() - {"take7"}
+    assert comparisons.total() <= 0.3 * len(takes)
+
+
+@pytest.mark.slow
+def test_a_barred_clip_is_not_compared_again(tmp_path: Path, comparisons: Counter) -> None:
+    """Eight uploads of one take are held out, and each of the others matches them all."""
+    uploads = {f"upload{number}": take(0, "low") for number in range(24)}
+    old = write_with_frames(tmp_path / "old", dict(list(uploads.items())[:8]), test=tuple(uploads))
+    new = write_with_frames(tmp_path / "new", dict(list(uploads.items())[8:]))
+
+    assert len(find_withheld(new, list(uploads)[8:], old)) == 16
+    assert comparisons.total() == 16
+
+
+@pytest.mark.parametrize("level", [0, 255])
+def test_clips_in_which_nothing_can_be_seen_are_no_copies(level: int, tmp_path: Path) -> None:
+    blank = np.full_like(take(0), level)
+    footage = Footage.from_frames(blank, 8)
+    assert find_overlap(footage, footage) is None
+    assert not is_edited_copy(footage, footage, UNEDITED.frame_from_copy())
+    assert find_without_frames(tmp_path, {"blank": blank}, {"other": blank}) == {}
+
+
+def test_the_next_seconds_of_a_smooth_camera_path_are_no_copy() -> None:
+    """A warp makes a few frames of them fit the last ones of the first clip."""
+    far, near = make_background(0, 64, 400)[:32], make_background(1, 64, 400)[32:]
+    video = np.stack([np.r_[far[:, 2 * t : 2 * t + 96], near[:, 3 * t : 3 * t + 96]] for t in range(34)])
+    first, overlapping, following = (Footage.from_frames(video[start : start + 17], 8) for start in (0, 11, 17))
+
+    assert is_edited_copy(first, overlapping, UNEDITED.frame_from_copy())
+    assert not is_edited_copy(first, following, UNEDITED.frame_from_copy())
