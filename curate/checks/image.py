@@ -77,6 +77,15 @@ def is_listed_score(gate: str) -> bool:
     return check == "image" and score not in ("", *Image.model_fields)
 
 
+def is_about_footage(gate: str) -> bool:
+    """Returns whether a score judges what a clip shows, as `nsfw` does. Its filter then drops all copies too.
+
+    Only the user's custom scores do. Those that worldreel knows describe one file or one caption, and a copy may be
+    better. These are the fields of the checks, and the scores that come with Panda-70M and SpatialVID.
+    """
+    return is_listed_score(gate) and not gate.startswith(("image.panda_matching", "image.spatialvid_"))
+
+
 def is_supplied_score(gate: str) -> bool:
     """Returns whether only the user can supply a score: a custom one, or one that worldreel never measures."""
     return is_listed_score(gate) or gate in ("image.text_area", "image.aesthetic", "image.clip_score")

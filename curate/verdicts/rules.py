@@ -36,7 +36,7 @@ from ..check import (
     thresholds_of,
 )
 from ..checks import Checks
-from ..checks.image import is_supplied_score
+from ..checks.image import is_about_footage, is_supplied_score
 from ..checks.motion import DERIVED_MASKS, MIN_DETECTED, MIN_MASK
 from ..config import CurateRecipe, checks_for
 from . import licences, motion_filters
@@ -87,7 +87,7 @@ class JudgedTable:
         """False for the clips that a filter or a person drops. A clip that merely fails a check stays allowed."""
         self.is_unwanted = np.zeros(len(table), bool)
         """True for the clips whose footage a person rejects, wherever it appears: by a review, in `drop_list`, or by a
-        threshold on a score that they supplied. Other filters, such as the licence, say nothing about a duplicate."""
+        threshold on a score such as `nsfw`. Other filters, such as the licence, say nothing about a duplicate."""
         self.is_marked_keep = np.zeros(len(table), bool)
         """True for the clips that a review marks `keep`, which overrules the checks, but no filter."""
         self.regions = defaultdict[Exclusion, np.ndarray](lambda: np.zeros(len(table), bool))
@@ -118,7 +118,7 @@ class JudgedTable:
                 for threshold in filters:
                     beyond = rows[self._is_beyond(score, threshold)[rows]]
                     self.is_allowed[beyond] = False
-                    self.is_unwanted[beyond] |= is_supplied_score(gate)
+                    self.is_unwanted[beyond] |= is_about_footage(gate)
 
     def list_rejecting(self, thresholds: Thresholds) -> list[Threshold]:
         """Lists the thresholds that no kept clip may cross. With `keep=pass`, these are all of them."""

@@ -54,3 +54,20 @@ def test_footage_is_unwanted_only_if_a_person_rejected_its_content(tmp_path: Pat
 
     assert not judged.is_allowed.any()
     assert set(index["clip_id"].filter(judged.is_unwanted).to_pylist()) == {"unsafe", "reviewed"}
+
+
+@pytest.mark.parametrize(
+    ("score", "keeps_original"),
+    [
+        *((score, False) for score in ("nsfw", "violence")),
+        *((score, True) for score in ("text_area", "aesthetic", "clip_score", "spatialvid_ocr", "panda_matching")),
+    ],
+)
+def test_only_a_score_of_the_content_also_drops_the_copies(score: str, keeps_original: bool, tmp_path: Path) -> None:
+    original = row("original", phash=1, **{f"score_{score}": 0.0})
+    out = write(tmp_path, [original, row("copy", phash=1, height=480, **{f"score_{score}": 0.9})])
+
+    select.curate(out, curate_recipe(ALL, [f"checks.image.{score}.fail_above=0.5"]))
+
+    assert not find_selected(out, "copy")["allowed"]
+    assert find_selected(out, "original")["keep"] == keeps_original
