@@ -63,6 +63,11 @@ def replace_recipe(previous: CurateRecipe, new: CurateRecipe) -> CurateRecipe:
     return build_recipe(lasting | list_choices(new))
 
 
+def without_reviews_file(recipe: CurateRecipe) -> CurateRecipe:
+    """Returns the options that last from run to run. A file of reviews is applied once, and may change afterwards."""
+    return build_recipe({path: value for path, value in list_choices(recipe).items() if path != ("reviews",)})
+
+
 def save(recipe: CurateRecipe) -> bytes:
     """Returns the content of selection.yaml: a recipe file with only the user's choices."""
     options = _put({_EXTENDS: "default"}, list_choices(recipe))

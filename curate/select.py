@@ -175,18 +175,12 @@ def _select(
             # Reviews and options are written first: if the command is killed in between, the next one applies them.
             reviews.store(target, replace(marks, not_copies=frozenset(denied.pairs)))
             clip_lists.store(target, lists)
-            files.write_whole(files.join(target, OPTIONS), choices.save(_without_reviews_file(recipe)))
+            files.write_whole(files.join(target, OPTIONS), choices.save(choices.without_reviews_file(recipe)))
             metadata = recipe.pixels.metadata() | selection.mixture_metadata(recipe.mixture)
             metadata |= selection.licence_metadata(commercial_ok=recipe.licences.commercial_ok)
             write_selection(target, decided, CURATED.with_metadata(metadata), row_group=ROW_GROUP)
     summary.sample = sample.rows
     return summary
-
-
-def _without_reviews_file(recipe: CurateRecipe) -> CurateRecipe:
-    """Returns the options for later runs. A file of reviews is applied once, because it may change afterwards."""
-    chosen = choices.list_choices(recipe)
-    return choices.build_recipe({path: value for path, value in chosen.items() if path != ("reviews",)})
 
 
 def _read_and_judge(

@@ -1,4 +1,4 @@
-"""Converts what earlier releases stored when they curated a dataset: their recipes and their reviews."""
+"""Converts the recipes with which earlier releases curated a dataset."""
 
 import re
 from copy import deepcopy
@@ -6,7 +6,6 @@ from typing import Any
 
 from ..shared.config import look_up
 from ..shared.config.old_options import OldOptions, replace_old, warn_of_old_options
-from ..shared.shards.selection import has_selection, iter_selection
 from .check import RegionThresholds, Thresholds, thresholds_of
 from .checks import Checks
 from .config import CurateRecipe
@@ -138,24 +137,6 @@ def find_release_defaults(text: str, options: Options) -> Options | None:
         for group, values in _CHANGED_DEFAULTS[later].items():
             defaults = _merge(defaults, _nest(group, values))
     return defaults
-
-
-def recover_reviews(dataset_folder: str) -> dict[str, list[str]]:
-    """Recovers the verdicts of human reviewers, by clip ID, from a dataset that an earlier release curated.
-
-    Those releases saved a verdict only as a rejection reason in selection.parquet, so `keep` verdicts are lost.
-    """
-    if not has_selection(dataset_folder):
-        return {}
-
-    prefix = "review: a person said "
-    marks: dict[str, list[str]] = {}
-    for rows in iter_selection(dataset_folder, ["clip_id", "reasons"]):
-        for row in rows:
-            for reason in row["reasons"]:
-                if reason.startswith(prefix):
-                    marks.setdefault(row["clip_id"], []).append(reason.removeprefix(prefix))
-    return marks
 
 
 def _convert_flags_of_0aa322a(options: Options) -> Options:

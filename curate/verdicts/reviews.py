@@ -3,7 +3,7 @@
 A file that a person wrote maps clip IDs to marks. A file that a page saved lists changes instead: new marks, each with
 an ID of its own, and the IDs of the marks that were withdrawn. The dataset remembers all these IDs. So a change acts
 once, however often and in whatever order files are applied, and a page cannot withdraw a mark that it never showed.
-A written file acts once too, until its content changes.
+A written review has no ID, so the dataset remembers the review itself, and each one acts once too.
 
 The mark `keep` approves the labels that the reviewer saw, and lapses when the clip gets other labels.
 """
@@ -44,8 +44,9 @@ MAX_NAMED_CLIPS = 20
 
 MarksByClip = Mapping[str, tuple[str, ...]]
 """The marks of each reviewed clip, by its ID, in the order of `MARKS`."""
-Written = Mapping[str, str | Sequence[str]]
-"""Reviews as a person writes them. A single wrong label adds to a clip's others; anything else replaces its marks."""
+Review = str | tuple[str, ...]
+"""A review as a person writes it. A single wrong label adds to a clip's others; anything else replaces its marks."""
+Written = Mapping[str, Review]
 
 
 class Mark(NamedTuple):
@@ -73,8 +74,10 @@ class Reviews:
     """The IDs that were withdrawn by then. A browser may still have that withdrawal, so they are not used again."""
     not_copies: frozenset[tuple[str, str]] = frozenset()
     """The pairs of a clip and its supposed original that the user has told apart with `--not-a-copy`."""
-    applied: Mapping[str, str] = field(default_factory=dict)
-    """What each applied file said last, by its URI. Both are digests. A file that a page saved has an empty text."""
+    applied: frozenset[tuple[str, Review]] = frozenset()
+    """The pairs of a clip and a review that it has had, from whatever file or page."""
+    by_file: Mapping[str, MarksByClip] = field(default_factory=dict)
+    """For the digest of each applied file's URI, the marks that its clips had when the file last agreed with them."""
 
     @cached_property
     def by_clip(self) -> MarksByClip:
@@ -86,6 +89,10 @@ class Reviews:
     @cached_property
     def ids(self) -> frozenset[str]:
         return frozenset(given.id for given in self.marks)
+
+    @property
+    def as_written(self) -> Written:
+        return {clip: marks[0] if len(marks) == 1 else marks for clip, marks in self.by_clip.items()}
 
     def with_marks(self, wanted: Mapping[str, Collection[str]]) -> "Reviews":
         """Returns reviews with exactly the `wanted` marks. Existing ones keep their IDs, and others are withdrawn."""
@@ -116,15 +123,13 @@ class Reviews:
                 wanted[clip] = (review,)
         return self.with_marks(wanted)
 
-    def with_file(self, uri: str, written: Written | None = None) -> "Reviews":
-        """Records that a file was applied, and what a person had `written` in it."""
-        content = "" if written is None else digest(sorted(written.items()))
-        return replace(self, applied={**self.applied, digest(files.absolute(uri)): content})
+    def of_file(self, uri: str) -> MarksByClip | None:
+        """Returns a file's entry in `by_file`, or None if it was never applied."""
+        return self.by_file.get(digest(files.absolute(uri)))
 
-    def has_applied(self, uri: str, written: Written | None = None) -> bool:
-        """Returns whether a file was applied. If `written` is given, that must be what it said last."""
-        content = self.applied.get(digest(files.absolute(uri)))
-        return content is not None and (written is None or content == digest(sorted(written.items())))
+    def with_file(self, uri: str, marks: MarksByClip | None = None) -> "Reviews":
+        """Records that a file was applied, and which marks it agrees with."""
+        return replace(self, by_file={**self.by_file, digest(files.absolute(uri)): marks or {}})
 
     def with_changes(self, changes: "Reviews") -> tuple["Reviews", list[Mark]]:
         """Applies those changes of a page that are new. Also returns the marks that it refuses.
@@ -150,12 +155,6 @@ class Reviews:
         while mark_id in self.retired:
             mark_id = digest(mark_id, size=8)
         return mark_id
-
-    def drop_old(self, changes: "Reviews") -> "Reviews":
-        """Returns a page's changes without those that the dataset has applied before it forgot its reviews."""
-        old = self.forgotten | self.retired
-        marks = tuple(given for given in changes.marks if given.id not in old)
-        return Reviews(changes.dataset, marks, changes.withdrawn - self.retired)
 
 
 _REVIEWS = pydantic.TypeAdapter(Reviews)
@@ -206,7 +205,7 @@ def _parse_changes(content: Mapping[str, Any], uri: str) -> Reviews:
     return changes
 
 
-def _parse_review(review: Any, clip: str, uri: str) -> str | tuple[str, ...]:
+def _parse_review(review: Any, clip: str, uri: str) -> Review:
     """Parses what a person wrote about one clip: a mark, or a list of all its marks."""
     marks = set()
     for text in review if isinstance(review, list) else [review]:
@@ -216,7 +215,8 @@ def _parse_review(review: Any, clip: str, uri: str) -> str | tuple[str, ...]:
         marks.add(mark)
     if len(marks) > 1 and (alone := marks & {"keep", REVOKED}):
         raise InputError(f"{uri}: combines {min(alone)!r} with another mark for {clip}. Remove one of them.")
-    return _in_order(marks) if isinstance(review, list) or REVOKED in marks else marks.pop()
+    is_single = len(marks) == 1 and not (isinstance(review, list) and marks <= WRONG_LABELS)
+    return marks.pop() if is_single and REVOKED not in marks else _in_order(marks)
 
 
 def read_stored(dataset_folder: str) -> Reviews:
@@ -229,7 +229,8 @@ def read_stored(dataset_folder: str) -> Reviews:
     stored = read(marks_uri)
     if isinstance(stored, Reviews):
         raise InputError(f"{marks_uri}: was saved by the report. Move it elsewhere, and apply it with `--reviews`.")
-    return read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
+    reviews = read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
+    return replace(reviews, applied=reviews.applied.union(stored.items()))
 
 
 def read_record(dataset_folder: str) -> Reviews:
@@ -251,10 +252,10 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     # The marks come first. If a change were recorded as applied before it is, a kill in between would lose it.
     uri = files.join(dataset_folder, STORED)
     if reviews.marks or files.exists(uri):
-        written = {clip: marks[0] if len(marks) == 1 else marks for clip, marks in reviews.by_clip.items()}
-        files.write_whole(uri, json.dumps(written, indent=1, sort_keys=True).encode())
+        files.write_whole(uri, json.dumps(reviews.as_written, indent=1, sort_keys=True).encode())
     record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten), "retired": sorted(reviews.retired)}
-    record |= {"not_copies": sorted(reviews.not_copies), "applied": reviews.applied}
+    applied = sorted(reviews.applied.union(reviews.as_written.items()), key=str)
+    record |= {"not_copies": sorted(reviews.not_copies), "applied": applied, "by_file": reviews.by_file}
     files.write_whole(files.join(dataset_folder, RECORD), json.dumps(record).encode())
 
 
@@ -319,31 +320,11 @@ def withdraw_lapsed(dataset_folder: str, reviews: Reviews) -> Reviews:
     return replace(reviews, marks=tuple(marks), withdrawn=reviews.withdrawn | {given.id for given in lapsed})
 
 
-def apply_file(reviews: Reviews, uri: str, *, restores: bool = False, is_given: bool = False) -> Reviews:
-    """Applies a file of reviews, and warns where it contradicts a decision.
-
-    It also warns if the file brings back forgotten reviews, unless the user asked for that, as `restores` says.
-    A written file that was applied before changes nothing, except that its drops hold if it `is_given` by name.
-    Raises InputError if the file is invalid, or was saved for another dataset.
-    """
+def apply_file(reviews: Reviews, uri: str) -> Reviews:
+    """Applies the new reviews of a file. Raises InputError if it is invalid, or was saved for another dataset."""
     content = read(uri)
     if not isinstance(content, Reviews):
-        updated = reviews.with_written(content)
-        if not reviews.has_applied(uri, content):
-            _warn_of_replaced_marks(uri, reviews, updated)
-            return updated.with_file(uri, content)
-        if is_given:
-            drops = {clip: updated.by_clip[clip] for clip in content if "drop" in updated.by_clip.get(clip, ())}
-            dropped = reviews.with_written(drops)
-            _warn_of_replaced_marks(uri, reviews, dropped)
-            reviews = dropped
-        if clips := find_changed(reviews.by_clip, updated.by_clip):
-            _warn(
-                f"{uri}: has not changed since it was applied, so these clips keep their later marks. "
-                "To give these marks again, write them into a file with another name.",
-                [f"{clip}: stays {_quote(reviews.by_clip.get(clip, [REVOKED]))}" for clip in clips],
-            )
-        return reviews
+        return _apply_written(reviews, uri, content)
 
     if content.dataset != reviews.dataset:
         raise InputError(
@@ -351,42 +332,49 @@ def apply_file(reviews: Reviews, uri: str, *, restores: bool = False, is_given: 
             f"other's {STORED} to take over its reviews. If your recipe names the file, delete `reviews` there."
         )
     updated, refused = reviews.with_changes(content)
-    with_new, _ = reviews.with_changes(reviews.drop_old(content))
-    if not restores and (clips := find_changed(with_new.by_clip, updated.by_clip)):
-        _warn(
-            f"{uri}: brings back changes from before the dataset forgot its reviews.",
-            _list_changes(clips, reviews.by_clip, updated.by_clip),
-        )
     if refused:
         _warn(
             f"{uri}: contradicts reviews that its page did not show, and these stay. To change them, reload the "
             "report, and mark the clips again.",
-            [f"{clip}: stays {_quote(updated.by_clip[clip])}, not {_quote([mark])}" for _, clip, mark, _ in refused],
+            [f"{given.clip}: stays {_quote(updated.by_clip, given.clip)}, not `{given.mark}`" for given in refused],
         )
     return updated.with_file(uri)
 
 
-def _warn_of_replaced_marks(uri: str, reviews: Reviews, updated: Reviews) -> None:
-    """Names the decisions that a written file replaces, because nothing says whether the file is older than they."""
-    before, after = reviews.by_clip, updated.by_clip
-    overruled = {clip for clip, marks in before.items() if not {*marks} <= {*after.get(clip, ())}}
-    new = (given for given in updated.marks if given.id not in reviews.ids)
-    taken_back = {clip for _, clip, mark, _ in new if _derive_id(clip, mark, reviews.retired) in reviews.withdrawn}
-    if clips := sorted(overruled | taken_back):
-        text = f"{uri}: replaces your earlier reviews of {terminal.number(len(clips), 'clip')}."
-        _warn(text, _list_changes(clips, before, after))
+def _apply_written(reviews: Reviews, uri: str, written: Written) -> Reviews:
+    """Applies what a person wrote, except for the reviews that were applied before and have been overruled since.
+
+    If the file agreed with a clip's present marks and now says otherwise, it was edited, and so it may go back.
+    Raises InputError if an overruled review rejects something, because to ignore it could let unwanted footage through.
+    """
+    agreed = reviews.of_file(uri) or {}
+    before, wanted = reviews.by_clip, reviews.with_written(written).by_clip
+    repeated = (clip for clip in find_changed(before, wanted) if (clip, written[clip]) in reviews.applied)
+    overruled = {clip for clip in repeated if agreed.get(clip) != before.get(clip, ())}
+
+    advice = f"To go back to such a review, mark the clip in the report, or edit the dataset's {STORED}."
+    if rejected := [clip for clip in overruled if set(wanted.get(clip, ())) - {"keep", *before.get(clip, ())}]:
+        clip = min(rejected)
+        raise InputError(
+            f"{uri}: repeats reviews of {terminal.number(len(rejected), 'clip')} that you have changed since. For "
+            f"example, it marks {clip} {_quote(wanted, clip)}, which is now {_quote(before, clip)}. "
+            f"Delete these from the file. {advice}"
+        )
+    if overruled:
+        _warn(
+            f"{uri}: repeats reviews that no longer hold, and these are not applied again. {advice}",
+            [f"{clip}: stays {_quote(before, clip)}" for clip in sorted(overruled)],
+        )
+
+    updated = reviews.with_written({clip: review for clip, review in written.items() if clip not in overruled})
+    agreed = {**agreed, **{clip: updated.by_clip.get(clip, ()) for clip in written}}
+    updated = updated.with_file(uri, {clip: marks for clip, marks in agreed.items() if clip not in overruled})
+    return replace(updated, applied=updated.applied.union(written.items()))
 
 
 def find_changed(before: MarksByClip, after: MarksByClip) -> list[str]:
     """Returns the clips whose reviews differ."""
     return sorted(clip for clip in {*before, *after} if before.get(clip) != after.get(clip))
-
-
-def _list_changes(clips: Iterable[str], before: MarksByClip, after: MarksByClip) -> list[str]:
-    return [
-        f"{clip}: was {_quote(before.get(clip, [REVOKED]))}, is now {_quote(after.get(clip, [REVOKED]))}"
-        for clip in clips
-    ]
 
 
 def warn_of_overruled_keeps(dataset_folder: str, decided: Iterable[pa.Table], marks: MarksByClip) -> Iterator[pa.Table]:
@@ -412,8 +400,8 @@ def _warn(text: str, lines: Sequence[str]) -> None:
     messages.warning(text, *lines[:MAX_NAMED_CLIPS], *more)
 
 
-def _quote(marks: Iterable[str]) -> str:
-    return " and ".join(f"`{mark}`" for mark in marks)
+def _quote(marks: MarksByClip, clip: str) -> str:
+    return " and ".join(f"`{mark}`" for mark in marks.get(clip, [REVOKED]))
 
 
 def check_new(dataset_folder: str, marks: MarksByClip, uri: str | None) -> None:

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...curate import choices, upgrade
+from ...curate import choices
 from ...curate.config import CurateRecipe
-from ...curate.verdicts import clip_lists, reviews
+from ...curate.verdicts import clip_lists, reviews, upgrade
 from ...shared import files
 from ...shared.config import differences, load
 from ...shared.errors import InputError
@@ -71,21 +71,12 @@ def resolve(
     is_set = any(override.startswith("reviews=") for override in overrides)
     forgets = fresh or (is_set and recipe.reviews is None)
     earlier = reviews.read_record(dataset_folder).forget() if forgets else _read_previous_reviews(dataset_folder, saved)
-    if saved is not None and saved.reviews and not forgets:  # earlier releases applied this file in every run
-        earlier = earlier if earlier.has_applied(saved.reviews) else earlier.with_file(saved.reviews)
-        notes.append(
-            f"The dataset keeps your reviews, and no longer reads {saved.reviews} on its own. "
-            "If you have changed that file or change it later, pass it to `--reviews`."
-        )
 
     file = files.absolute(reviews_file) if reviews_file else recipe.reviews
-    is_given = bool(reviews_file or is_set)
-    if file and not is_given:
-        is_gone = recipe_name is not None and earlier.has_applied(file) and _is_outdated(file, earlier)
-        if recipe_name is None or is_gone:  # the dataset has stored its marks
-            file = None
-    marks = reviews.apply_file(earlier, file, restores=forgets, is_given=is_given) if file else earlier
-    if reviews_file and isinstance(reviews.read(reviews_file), reviews.Reviews):
+    if file and not (reviews_file or is_set) and earlier.of_file(file) is not None and not files.exists(file):
+        file = None  # a recipe still names it, but the dataset has its marks
+    marks = reviews.apply_file(earlier, file) if file else earlier
+    if reviews_file:
         notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):
         clips = number(num_reused, "clip")
@@ -96,7 +87,7 @@ def resolve(
 
 
 def _describe_changes(file: str, before: reviews.MarksByClip, after: reviews.MarksByClip) -> str:
-    """Says what a file that a page saved has changed, because it may be an old download under the usual name."""
+    """Says what a file of reviews has changed, because it may be an old download under the usual name."""
     if num_changed := len(reviews.find_changed(before, after)):
         return f"{file} changes the reviews of {number(num_changed, 'clip')}."
     return (
@@ -162,14 +153,6 @@ def _check_list_urls(recipe: CurateRecipe) -> None:
             )
 
 
-def _is_outdated(reviews_file: str, stored: reviews.Reviews) -> bool:
-    """Returns whether an applied file of reviews is gone, or another dataset's download has taken its name."""
-    if _is_unavailable(reviews_file):
-        return True
-    content = reviews.read(reviews_file)
-    return isinstance(content, reviews.Reviews) and content.dataset != stored.dataset
-
-
 def _is_unavailable(file: str) -> bool:
     """Returns whether a file is missing, or is a web URL that cannot be read, for example for lack of a token."""
     try:
@@ -196,7 +179,7 @@ def read_options(dataset_folder: str) -> CurateRecipe | None:
         return None
 
     try:
-        return _with_absolute_files(choices.read_recipe(uri, advise=True))
+        return _with_absolute_files(choices.without_reviews_file(choices.read_recipe(uri, advise=True)))
     except InputError as error:
         cause = str(error).removeprefix(f"{uri}: ")
         raise InputError(
@@ -205,26 +188,12 @@ def read_options(dataset_folder: str) -> CurateRecipe | None:
 
 
 def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> reviews.Reviews:
-    """Reads the manual reviews of the previous `curate` run.
-
-    Earlier releases stored only the path of the reviews file. If that file is missing, only the rejections can be
-    recovered from the selection, and a warning says so.
-    """
-    stored = reviews.read_stored(dataset_folder)
-    if saved is None or files.exists(files.join(dataset_folder, reviews.STORED)):
-        return stored
-    record = reviews.read_record(dataset_folder)
-    if record.marks or not saved.reviews:  # at most the file of marks is lost
-        return record
-
-    marks = stored.with_written(upgrade.recover_reviews(dataset_folder))
-    if files.exists(saved.reviews):
-        return marks if _is_outdated(saved.reviews, marks) else reviews.apply_file(marks, saved.reviews)
-    messages.warning(
-        f"The reviews file {saved.reviews} is missing. The clips that you rejected in it stay rejected, but any `keep` "
-        "marks must be given again."
-    )
-    return marks
+    """Reads the manual reviews of the previous `curate` run. They outlast the loss of their file of marks alone."""
+    if saved is None:
+        return reviews.read_stored(dataset_folder)
+    has_marks = files.exists(files.join(dataset_folder, reviews.STORED))
+    stored = reviews.read_stored(dataset_folder) if has_marks else reviews.read_record(dataset_folder)
+    return upgrade.convert_reviews(dataset_folder, stored)
 
 
 def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[Any, Any]]:

@@ -135,11 +135,10 @@ def _read_marks(dataset_folder: str, file: str) -> reviews.MarksByClip:
     if isinstance(content, reviews.Reviews):  # a page saves only changes to the reviews that the dataset has
         return reviews.withdraw_lapsed(dataset_folder, reviews.apply_file(stored, file)).by_clip
 
-    written = reviews.Reviews().with_written(content)
-    if not stored.has_applied(file, content):
-        return reviews.withdraw_lapsed(dataset_folder, written).by_clip
-    current = reviews.withdraw_lapsed(dataset_folder, stored).by_clip  # only these know which labels were reviewed
-    return {clip: marks for clip, marks in written.by_clip.items() if "keep" not in marks or marks == current.get(clip)}
+    written = reviews.Reviews().with_written(content).by_clip
+    new_keeps = {clip: "keep" for clip in written if "keep" in written[clip] and (clip, "keep") not in stored.applied}
+    current = reviews.withdraw_lapsed(dataset_folder, stored.with_written(new_keeps)).by_clip
+    return {clip: marks for clip, marks in written.items() if "keep" not in marks or marks == current.get(clip)}
 
 
 def _judge(dataset_folder: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:

@@ -55,9 +55,12 @@ def curate(out: Path, file: Path | None = None, *, fresh: bool = False) -> dict[
 
 
 def by_hand(out: Path, **marks: str | list[str]) -> dict[str, set[str]]:
-    file = out.parent / f"by-hand-{len(list(out.parent.iterdir()))}.json"  # an unchanged file would not act again
-    file.write_text(json.dumps(marks))
-    return curate(out, file)
+    file = out.parent / "by-hand.json"
+    stored = reviews.read_stored(str(out)).by_clip
+    for content in ({clip: stored.get(clip, []) for clip in marks}, marks):  # only an edited file repeats a review
+        file.write_text(json.dumps(content))
+        result = curate(out, file)
+    return result
 
 
 def write_page(out: Path, name: str = "index", clips: tuple[str, ...] = CLIPS) -> str:
@@ -206,9 +209,7 @@ def test_forgotten_reviews_come_back_only_with_their_files(browser: Browser, tmp
     assert curate(out, first) == {"a": {"drop"}, "c": {"wrong mask"}}
 
 
-def test_a_tab_from_before_the_forgetting_loses_no_new_mark_and_what_it_revives_is_named(
-    browser: Browser, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_tab_from_before_the_forgetting_loses_no_new_mark(browser: Browser, tmp_path: Path) -> None:
     out = make_dataset(tmp_path / "out")
     browser.open(write_page(out))
     browser.key("x")
@@ -219,15 +220,12 @@ def test_a_tab_from_before_the_forgetting_loses_no_new_mark_and_what_it_revives_
 
     browser.open(write_page(out))
     assert pressed(browser) == {"b": {"drop"}}
-    assert "brings back" not in caplog.text
     assert curate(out, stale) == {"a": {"drop"}, "b": {"drop"}}
-    assert "a: was `none`, is now `drop`" in caplog.text
-    assert "b: was" not in caplog.text
 
 
 @pytest.mark.parametrize("is_written", [False, True])
 def test_an_open_tab_can_take_back_a_mark_that_was_forgotten_and_restored(
-    browser: Browser, tmp_path: Path, caplog: pytest.LogCaptureFixture, is_written: bool
+    browser: Browser, tmp_path: Path, is_written: bool
 ) -> None:
     out = make_dataset(tmp_path / "out")
     first = tmp_path / "first.json"
@@ -244,7 +242,6 @@ def test_an_open_tab_can_take_back_a_mark_that_was_forgotten_and_restored(
     browser.key("x")
     browser.open(write_page(out))
     assert curate(out, save(browser, tmp_path / "second.json")) == {}
-    assert "brings back" not in caplog.text
 
 
 def test_a_forgotten_withdrawal_does_not_hit_the_same_mark_when_it_is_written_again(
@@ -260,19 +257,6 @@ def test_a_forgotten_withdrawal_does_not_hit_the_same_mark_when_it_is_written_ag
     by_hand(out, a="drop")
     browser.open(write_page(out))
     assert pressed(browser) == curate(out, withdrawal) == {"a": {"drop"}}
-
-
-def test_a_written_file_that_gives_a_mark_again_after_it_was_taken_back_is_reported(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    out = make_dataset(tmp_path / "out")
-    by_hand(out, a="drop")
-    by_hand(out, a="none")
-    caplog.clear()
-
-    assert by_hand(out, a="drop", b="drop") == {"a": {"drop"}, "b": {"drop"}}
-    assert "a: was `none`, is now `drop`" in caplog.text
-    assert "b: was" not in caplog.text
 
 
 def test_a_lost_file_of_marks_costs_no_review_after_another_recipe(tmp_path: Path) -> None:

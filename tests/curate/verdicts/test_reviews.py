@@ -82,9 +82,9 @@ def test_threshold_calibration_recovers_the_cutoff_behind_noisy_manual_reviews()
     assert "at least 20 clips" in report.format_report(judged, few, CurateRecipe(), "x")
 
 
-def apply(out: str, content: object) -> reviews.MarksByClip:
+def apply(out: str, content: object, name: str = "new") -> reviews.MarksByClip:
     """Curates with a file of reviews that has this content, and returns the marks that the dataset then stores."""
-    file = Path(out) / "new.json"
+    file = Path(out) / f"{name}.json"
     file.write_text(json.dumps(content))
     select.curate(out, CurateRecipe(reviews=str(file)))
     return reviews.read_stored(out).by_clip
@@ -96,9 +96,7 @@ def as_saved(out: str, *marks: tuple[str, ...]) -> dict[str, object]:
     return {"dataset": reviews.read_stored(out).dataset, "marks": listed, "withdrawn": []}
 
 
-def test_wrong_labels_add_up_until_a_list_or_another_mark_replaces_them(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_wrong_labels_add_up_until_a_list_or_another_mark_replaces_them(tmp_path: Path) -> None:
     annotators = dict.fromkeys(("flow", "cameras", "depth", "motion"), "test")
     out = write(tmp_path, [row("a", annotators=annotators, score_mask_detected=1.0), row("b")])
 
@@ -110,14 +108,11 @@ def test_wrong_labels_add_up_until_a_list_or_another_mark_replaces_them(
     assert usable_after("wrong depth") == {"dynamic"}
     assert usable_after("wrong mask") == set()
     assert json.loads((tmp_path / reviews.STORED).read_text()) == {"a": ["wrong depth", "wrong mask"]}
-    assert "replaces" not in caplog.text
 
     assert usable_after(["wrong mask"]) == {"depth"}
-    assert "a: was `wrong depth` and `wrong mask`, is now `wrong mask`" in caplog.text
     assert apply(out, {"a": "drop"}) == {"a": ("drop",)}
     assert usable_after("wrong depth") == {"dynamic"}
     assert usable_after("none") == {"depth", "dynamic"}
-    assert "a: was `wrong depth`, is now `none`" in caplog.text
 
 
 def test_keep_on_a_duplicate_is_reported_and_its_advice_works(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -192,7 +187,7 @@ def test_keep_lapses_when_the_labels_change(given: str, tmp_path: Path, caplog: 
     assert "`keep` of 1 clip has lapsed" in caplog.text
     assert not selected(out)["a"]["keep"]
 
-    apply(out, {"a": "keep"})
+    apply(out, as_saved(out, ("again", "a", "keep")))
     assert selected(out)["a"]["keep"]
 
 
@@ -213,9 +208,47 @@ def test_the_same_file_renews_no_lapsed_keep(is_saved: bool, tmp_path: Path) -> 
         assert "Of 2 clips" in calibrate()
         assert apply(out, content) == {"b": ("keep",), "c": ("drop",)}
 
-    (tmp_path / "new.json").rename(tmp_path / "again.json")
-    select.curate(out, CurateRecipe(reviews=f"{out}/again.json"))
-    assert ("a" in reviews.read_stored(out).by_clip) != is_saved
+    assert "a" not in apply(out, content, "moved")
+
+
+@pytest.mark.parametrize("name", ["new", "moved"])
+@pytest.mark.parametrize("first", ["keep", ["Keep"], "none", "by a page", "by an earlier release"])
+def test_a_changed_or_moved_file_undoes_no_later_drop(first: object, name: str, tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a"), row("b")])
+    apply(out, {})
+    if first == "by an earlier release":
+        (tmp_path / reviews.STORED).write_text('{"a": "keep"}')
+    else:
+        apply(out, as_saved(out, ("1", "a", "keep")) if first == "by a page" else {"a": first})
+    apply(out, {"a": "drop"}, "later")
+
+    changed = {"a": "none" if first == "none" else "keep", "b": "drop"}
+    for _ in range(2):
+        assert apply(out, changed, name) == {"a": ("drop",), "b": ("drop",)}
+
+
+@pytest.mark.parametrize("between", ["keep", "none", "wrong depth"])
+def test_editing_the_file_of_a_review_goes_back_and_forth(between: str, tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a"), row("b")])
+    for mark in ("drop", between, "drop", between):
+        assert apply(out, {"a": mark}).get("a", ("none",)) == (mark,)
+        apply(out, {"b": "keep"})
+
+
+@pytest.mark.parametrize("name", ["new", "moved"])
+@pytest.mark.parametrize("mark", ["drop", "wrong depth"])
+def test_an_overruled_rejection_is_refused_and_the_advice_works(mark: str, name: str, tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a")])
+    apply(out, {"a": mark})
+    assert apply(out, {"a": mark}, name) == {"a": (mark,)}
+    apply(out, {"a": "keep"}, "later")
+
+    with pytest.raises(InputError, match=f"marks a `{mark}`, which is now `keep`.*edit the dataset's {reviews.STORED}"):
+        apply(out, {"a": mark}, name)
+    assert selected(out)["a"]["keep"]
+
+    (tmp_path / reviews.STORED).write_text(json.dumps({"a": mark}))
+    assert apply(out, {"a": mark}, name) == apply(out, {"a": "keep"}, "later") == {"a": (mark,)}
 
 
 def test_a_kill_before_the_ids_are_recorded_loses_no_mark(tmp_path: Path) -> None:

@@ -105,12 +105,12 @@ def test_the_reviews_file_of_a_recipe_undoes_no_later_drop_and_may_be_deleted(ou
 def test_a_recipe_applies_the_changed_file_that_an_earlier_release_remembered(out: str) -> None:
     curate_and_list_kept(out, review(a="drop"))
     remember_reviews_file(out)
-    assert "no longer reads" in " ".join(decisions.resolve(out, None, [], None).notes)
+    assert "no longer reads" in terminal_output("curate", out, "--dry-run")
 
     review(a="drop", b="drop")
     Path("mine.yaml").write_text("reviews: reviews.json")
     assert curate_and_list_kept(out, "--recipe=mine.yaml") == {"private"}
-    assert "no longer reads" not in " ".join(decisions.resolve(out, None, [], None).notes)
+    assert "no longer reads" not in terminal_output("curate", out, "--dry-run")
 
 
 def test_not_a_copy_lasts_until_the_reviews_are_forgotten(tmp_path: Path) -> None:
@@ -197,11 +197,3 @@ def test_drop_list_may_name_clips_that_were_since_removed_from_the_dataset(
     assert curate_and_list_kept(str(folder)) == before
     drop_list.write_text("misspelled.mp4")
     assert "misspelled.mp4" in refusal("curate", folder)
-
-
-def test_a_drop_holds_whenever_the_user_passes_its_file(out: str) -> None:
-    Path("undo.json").write_text('{"a": "none"}')
-
-    assert "a" not in curate_and_list_kept(out, review(a="drop"))
-    assert "a" in curate_and_list_kept(out, "--reviews=undo.json")
-    assert "a" not in curate_and_list_kept(out, review(a="drop"))
