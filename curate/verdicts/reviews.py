@@ -26,6 +26,7 @@ from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.process import messages, terminal
 from ...shared.shards import absent, fingerprints, removals, replaced, selection
+from ...shared.shards.row_types import IndexRow
 from ..check import DEPTH, GEOMETRY, MASKS, WHOLE_CLIP
 from . import not_copies
 
@@ -41,6 +42,7 @@ STORED = "selection.reviews.json"
 RECORD = ".worldreel/reviews.json"
 """The file in the dataset folder that holds the IDs of the dataset and its marks, in the format that a page saves."""
 MAX_NAMED_CLIPS = 20
+_NOT_REVIEWED = ("caption", "embedding")
 
 MarksByClip = Mapping[str, tuple[str, ...]]
 """The marks of each reviewed clip, by its ID, in the order of `MARKS`."""
@@ -57,6 +59,8 @@ class Mark(NamedTuple):
     mark: str
     labels: str | None = None
     """The `work_key` of the labels that the reviewer saw; None if a written file or an earlier release did not say."""
+    stages: str | None = None
+    """For a `keep` that was applied, what `_hash_stages` returned for these labels."""
 
 
 @dataclass(frozen=True)
@@ -297,27 +301,47 @@ def withdraw_lapsed(dataset_folder: str, reviews: Reviews) -> Reviews:
     if not keeps:
         return reviews
 
-    present = defaultdict[str, set[str]](set)  # a merged folder may store a clip twice
-    for table in fingerprints.iter_rows(dataset_folder, {given.clip for given in keeps}, ["clip_id", "work_key"]):
+    present = defaultdict[str, list[IndexRow]](list)  # a merged folder may store a clip twice
+    columns = ["clip_id", "work_key", "shard", "parts"]
+    for table in fingerprints.iter_rows(dataset_folder, {given.clip for given in keeps}, columns):
         for row in table.to_pylist():
-            present[row["clip_id"]].add(row["work_key"] or "")
+            present[row["clip_id"]].append(row)
     shown = _read_shown_labels(dataset_folder, {given.clip for given in keeps if given.labels is None})
+    shards_folder = shards.folder_of(dataset_folder)
 
     marks, lapsed = [], []
     for given in reviews.marks:
         if given.mark != "keep" or given.clip not in present:
             marks.append(given)
             continue
-        labels = shown.get(given.clip, min(present[given.clip])) if given.labels is None else given.labels
-        (marks if present[given.clip] == {labels} else lapsed).append(given._replace(labels=labels))
+        row = present[given.clip][0]
+        key, *other_keys = {row["work_key"] or "" for row in present[given.clip]}
+        is_seen = key == (shown.get(given.clip, key) if given.labels is None else given.labels)
+        stages = given.stages if is_seen and given.stages is not None else _hash_stages(shards_folder, row)
+        holds = not other_keys and (is_seen or (stages and stages == given.stages))
+        (marks if holds else lapsed).append(given._replace(labels=key, stages=stages))
 
     if clips := sorted({given.clip for given in lapsed}.difference(given.clip for given in marks)):
         _warn(
             f"The mark `keep` of {terminal.number(len(clips), 'clip')} has lapsed, because the labels have changed "
-            "since the review. If the new labels are good too, give the mark again.",
+            f"since the review. If the new labels are good too, give the mark again in the report or in {STORED}.",
             clips,
         )
     return replace(reviews, marks=tuple(marks), withdrawn=reviews.withdrawn | {given.id for given in lapsed})
+
+
+def _hash_stages(shards_folder: str, row: IndexRow) -> str:
+    """Identifies a clip's labels by the keys of the stages that made them, or returns "" if the clip records none.
+
+    These keys cover the frames too. Unlike `work_key`, the result ignores the codec, the caption and the embedding,
+    which no check judges, and which a `keep` therefore does not approve.
+    """
+    try:
+        provenance = json.loads(shards.read_members(shards_folder, row, ())["json"]).get("provenance") or {}
+    except InputError, ValueError:  # the clip is damaged or has no labels
+        return ""
+    keys = [stage["key"] for name, stage in provenance.items() if "key" in stage and name not in _NOT_REVIEWED]
+    return digest(sorted(keys)) if keys else ""
 
 
 def apply_file(reviews: Reviews, uri: str) -> Reviews:

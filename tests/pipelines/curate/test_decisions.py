@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command import refusal, terminal_output, worldreel
+from tests.support import living
+from tests.support.command import KNOWN_FOCAL, TINY, refusal, terminal_output, worldreel
 from tests.support.curation import row, selected, write
+from tests.support.networks.text_models import chat_server
 from tests.support.servers.http_handler import Handler
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.curate import decisions
@@ -197,3 +199,25 @@ def test_drop_list_may_name_clips_that_were_since_removed_from_the_dataset(
     assert curate_and_list_kept(str(folder)) == before
     drop_list.write_text("misspelled.mp4")
     assert "misspelled.mp4" in refusal("curate", folder)
+
+
+def test_keep_outlasts_another_codec_and_caption_but_not_other_labels(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def keeps_mark(*options: str) -> bool:
+        before = shards.read_index("out")["work_key"]
+        worldreel("annotate", "videos", "out", "--inline", "--redo", *(f"--set={option}" for option in options))
+        assert shards.read_index("out")["work_key"] != before
+        living.curate("out")
+        return bool(reviews.read_stored("out").marks)
+
+    monkeypatch.chdir(tmp_path)
+    living.put("videos", a=0)
+    worldreel("annotate", "videos", "out", "--inline", "--recipe=embedded", *TINY, "--set=cut.fps=8", KNOWN_FOCAL)
+    review(**dict.fromkeys(shards.read_index("out")["clip_id"].to_pylist(), "keep"))
+    living.curate("out", reviews="reviews.json")
+
+    with chat_server() as server:
+        assert keeps_mark(*server.options)
+        assert keeps_mark("store.codec=plain")
+        assert not keeps_mark("motion.max_speed_ratio=3")
