@@ -26,7 +26,7 @@ from ..config import CurateRecipe
 
 OPTIONS = ("keep_list", "drop_list")
 RECORD = ".worldreel/lists.json"
-"""The file in the dataset folder that holds what the entries of the lists mean."""
+"""The file in the dataset folder that holds what the entries of each list mean, beginning with the last used."""
 _NAMING = ("clipid", "video", "source", "path", "file", "filename", "uri", "url")
 """The columns that name a clip or its video, in order of preference."""
 _DECIDING = ("keep", "drop", "weight", "partialweight")
@@ -48,13 +48,14 @@ class _Video(NamedTuple):
 class _Meaning(NamedTuple):
     """What the entries of a list mean. Its URI and its paths are kept as digests, because a URL may hold a secret."""
 
-    file: str = ""
+    option: str
+    file: str
     clips: frozenset[str] = frozenset()
     """The entries that are clip IDs."""
     videos: Mapping[str, _Video] = {}
 
 
-_RECORD = pydantic.TypeAdapter(dict[str, _Meaning])
+_RECORD = pydantic.TypeAdapter(list[_Meaning])
 
 
 class ClipList(NamedTuple):
@@ -75,36 +76,46 @@ class ClipList(NamedTuple):
 
 def read(dataset_folder: str, recipe: CurateRecipe) -> list[ClipList]:
     """Reads the recipe's `keep_list` and `drop_list`. Raises InputError if one of them cannot be used."""
-    uris = {option: uri for option in OPTIONS if (uri := getattr(recipe, option))}
-    record = _read_record(dataset_folder) if uris else {}
-    return [_read_list(dataset_folder, option, uri, record.get(option, _Meaning())) for option, uri in uris.items()]
+    return [_read_list(dataset_folder, option, uri) for option in OPTIONS if (uri := getattr(recipe, option))]
 
 
 def store(dataset_folder: str, lists: Sequence[ClipList]) -> None:
-    """Records what the entries of these lists mean, and forgets all other entries."""
-    uri = files.join(dataset_folder, RECORD)
-    if lists:
-        record = {listed.option: listed.meaning for listed in lists}
-        files.write_whole(uri, json.dumps(record, default=sorted, sort_keys=True).encode())
-    elif files.exists(uri):
-        files.remove(uri)
+    """Records what the entries of these lists mean. Other lists keep their records, in case they are used again."""
+    if used := {(listed.option, listed.meaning.file): listed.meaning for listed in lists}:
+        others = (meaning for meaning in _read_record(dataset_folder) if (meaning.option, meaning.file) not in used)
+        record = json.dumps([*used.values(), *others], default=sorted, sort_keys=True)
+        files.write_whole(files.join(dataset_folder, RECORD), record.encode())
 
 
-def _read_record(dataset_folder: str) -> dict[str, _Meaning]:
+def _recall(dataset_folder: str, option: str, uri: str) -> _Meaning:
+    """Returns what a list meant when it was last used.
+
+    The paths of a new list may mean other videos, but a drop that it repeats from the last `drop_list` still holds.
+    """
+    file = digest(files.absolute(uri))
+    earlier = {meaning.file: meaning for meaning in _read_record(dataset_folder) if meaning.option == option}
+    if file in earlier:
+        return earlier[file]
+    last = next(iter(earlier.values()), _Meaning(option, file))
+    videos = {key: video._replace(num_lines=0) for key, video in last.videos.items() if option == "drop_list"}
+    return last._replace(file=file, videos=videos)
+
+
+def _read_record(dataset_folder: str) -> list[_Meaning]:
     uri = files.join(dataset_folder, RECORD)
     try:
-        return _RECORD.validate_json(files.read_bytes(uri)) if files.exists(uri) else {}
+        return _RECORD.validate_json(files.read_bytes(uri)) if files.exists(uri) else []
     except pydantic.ValidationError:
         raise InputError(
             f"{uri}: is damaged. Restore it, or delete it and write the videos' present paths into your lists."
         ) from None
 
 
-def _read_list(dataset_folder: str, option: str, uri: str, recorded: _Meaning) -> ClipList:
+def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
     """Reads the user's file of clips or videos to keep or drop, and resolves its entries to clip IDs.
 
     `option` is `keep_list` or `drop_list`. Raises InputError if the file is missing, malformed or ambiguous, is
-    `selection.parquet` itself, or has an entry that is not `recorded` and fits nothing in a complete dataset.
+    `selection.parquet` itself, or has an entry that is not recorded and fits nothing in a complete dataset.
     """
     if not files.exists(uri):
         raise InputError(
@@ -116,13 +127,10 @@ def _read_list(dataset_folder: str, option: str, uri: str, recorded: _Meaning) -
         )
 
     names = Counter(_read_names(uri, option))
+    recorded = _recall(dataset_folder, option, uri)
     clips = _find_clip_ids(dataset_folder, names.keys()) | (recorded.clips & names.keys())
-    file = digest(files.absolute(uri))
-    known = recorded.videos
-    if file != recorded.file:  # its paths may mean other videos, but a drop that it repeats still holds
-        known = {key: video._replace(num_lines=0) for key, video in known.items() if option == "drop_list"}
     paths = {name: num_lines for name, num_lines in names.items() if name not in clips}
-    videos = _resolve_paths(dataset_folder, uri, paths, known) if paths else {}
+    videos = _resolve_paths(dataset_folder, uri, paths, recorded.videos) if paths else {}
 
     unknown = paths.keys() - videos.keys()
     unknown -= _find_videos(removals.videos(dataset_folder), uri, unknown).keys()
@@ -145,7 +153,8 @@ def _read_list(dataset_folder: str, option: str, uri: str, recorded: _Meaning) -
         messages.warning(f"{problem}. They may be in its missing shards.")
     if not names:
         messages.warning(f"{uri}: drops no clip, because it lists none.")
-    return ClipList(option, ids, _Meaning(file, clips, {digest(name): video for name, video in videos.items()}))
+    meaning = recorded._replace(clips=clips, videos={digest(name): video for name, video in videos.items()})
+    return ClipList(option, ids, meaning)
 
 
 def _find_clip_ids(dataset_folder: str, names: Collection[str]) -> frozenset[str]:

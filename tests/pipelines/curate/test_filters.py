@@ -156,6 +156,21 @@ def test_a_path_keeps_meaning_its_video_until_its_line_is_deleted(
     assert find_listed("one.mp4", a="three", c="one") == {"c"}
 
 
+@pytest.mark.parametrize(("option", "left"), [("drop_list", "b"), ("keep_list", "a")])
+@pytest.mark.parametrize("meanwhile", ["null", "other.txt"])
+def test_a_list_keeps_its_meaning_while_it_is_not_in_use(
+    option: str, left: str, meanwhile: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("list.txt").write_text("one.mp4")
+    Path("other.txt").write_text("b")
+    curate(write(tmp_path, [row("a", source="/one.mp4"), row("b")]), f"{option}=list.txt")
+    curate(write(tmp_path, [row("a", source="/moved.mp4"), row("b")]), f"{option}={meanwhile}")
+
+    curate(str(tmp_path), f"{option}=list.txt")
+    assert read_used_clip_ids(str(tmp_path)) == {left}
+
+
 def test_a_path_does_not_come_to_mean_a_copy_of_its_file(tmp_path: Path) -> None:
     (tmp_path / "list.txt").write_text("listed.mp4")
     for clip in ("a", "a", "cut anew"):
