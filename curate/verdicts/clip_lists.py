@@ -8,6 +8,7 @@ import json
 import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ from ...shared.process import messages, terminal
 from ...shared.shards import absent, removals, replaced, undecided
 from ...shared.shards.selection import selection_uri
 from ..config import CurateRecipe
+from .clip_ids import find_absent
 
 OPTIONS = ("keep_list", "drop_list")
 RECORD = ".worldreel/lists.json"
@@ -117,10 +119,7 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
     `option` is `keep_list` or `drop_list`. Raises InputError if the file is missing, malformed or ambiguous, is
     `selection.parquet` itself, or has an entry that is not recorded and fits nothing in a complete dataset.
     """
-    if not files.exists(uri):
-        raise InputError(
-            f"{uri}: this list of clips does not exist. Restore it, or stop using it with `--set {option}=null`."
-        )
+    _check_exists(uri, option)
     if files.absolute(uri) == files.absolute(selection_uri(dataset_folder)):
         raise InputError(
             f"{uri}: curate overwrites this file, so it cannot be the {option}. Copy it, and give the copy instead."
@@ -128,8 +127,10 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
 
     names = Counter(_read_names(uri, option))
     recorded = _recall(dataset_folder, option, uri)
-    clips = _find_clip_ids(dataset_folder, names.keys()) | (recorded.clips & names.keys())
-    paths = {name: num_lines for name, num_lines in names.items() if name not in clips}
+    others = find_absent(dataset_folder, names.keys() - recorded.clips - removals.clip_ids(dataset_folder))
+    others -= replaced.find_ids(dataset_folder, others)
+    clips = frozenset(names.keys() - others)
+    paths = {name: names[name] for name in sorted(others)}
     videos = _resolve_paths(dataset_folder, uri, paths, recorded.videos) if paths else {}
 
     unknown = paths.keys() - videos.keys()
@@ -157,12 +158,15 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
     return ClipList(option, ids, meaning)
 
 
-def _find_clip_ids(dataset_folder: str, names: Collection[str]) -> frozenset[str]:
-    """Returns those of these names that are IDs of present, replaced or removed clips."""
-    unknown = set(names) - removals.clip_ids(dataset_folder)
-    for table in shards.iter_index(dataset_folder, ["clip_id"]):
-        unknown.difference_update(table["clip_id"].to_pylist())
-    return frozenset(names) - (unknown - replaced.find_ids(dataset_folder, unknown))
+def _check_exists(uri: str, option: str) -> None:
+    """Raises InputError if a list is missing, or is a web URL that cannot be read, for example for lack of a token."""
+    problem = "does not exist. Restore it"
+    if files.is_web(uri):
+        problem = f"cannot be downloaded. Signatures are never stored, so pass a signed URL with `--set {option}=URL`"
+    with suppress(InputError, files.StorageError) if files.is_web(uri) else nullcontext():
+        if files.exists(uri):
+            return
+    raise InputError(f"{uri}: this list of clips {problem}, or stop using it with `--set {option}=null`.")
 
 
 def _resolve_paths(

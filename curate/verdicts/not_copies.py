@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterable
 
 from ...shared.errors import InputError
 from ...shared.process import messages
-from ...shared.shards import fingerprints
 from ...shared.shards.selection import DUPLICATE_OF, DUPLICATE_OF_REMOVED
+from .clip_ids import find_absent
 
 COPY_OF_DROPPED = "dropped: shows footage of "
 DENIABLE = (DUPLICATE_OF, DUPLICATE_OF_REMOVED, COPY_OF_DROPPED)
@@ -32,8 +32,7 @@ class NotCopies:
 
     def check_new(self, dataset_folder: str) -> None:
         """Raises InputError if the dataset lacks one of the clips that the user has just named."""
-        tables = fingerprints.iter_rows(dataset_folder, self._new_ids, ["clip_id"]) if self._new_ids else ()
-        if unknown := self._new_ids.difference(*(table["clip_id"].to_pylist() for table in tables)):
+        if unknown := find_absent(dataset_folder, self._new_ids):
             raise InputError(
                 f"--not-a-copy {min(unknown)[:80]}: is no clip of {dataset_folder}. "
                 f"Give a whole ID, as {messages.command('clips', dataset_folder)} prints it."

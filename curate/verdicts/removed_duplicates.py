@@ -7,9 +7,9 @@ clip that the selection knows as a duplicate of a removed clip stays one.
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ...shared import shards
 from ...shared.shards import removals, replaced
 from ...shared.shards.selection import DUPLICATE_OF, DUPLICATE_OF_REMOVED, has_selection, iter_row_groups
+from .clip_ids import find_absent
 
 
 def read(dataset_folder: str) -> dict[str, str]:
@@ -31,10 +31,7 @@ def read(dataset_folder: str) -> dict[str, str]:
         duplicates = rows["clip_id"].take(rows["reasons"].value_parent_indices().filter(is_duplicate))
         for duplicate, reason in zip(duplicates.to_pylist(), reasons.filter(is_duplicate).to_pylist()):
             originals[duplicate] = reason.removeprefix(DUPLICATE_OF_REMOVED).removeprefix(DUPLICATE_OF)
-    if not originals:
-        return {}
 
-    absent = set(originals.values()) - replaced.find_ids(dataset_folder, originals.values())
-    for table in shards.iter_index(dataset_folder, ["clip_id"]):
-        absent.difference_update(table["clip_id"].to_pylist())
+    absent = find_absent(dataset_folder, originals.values())
+    absent -= replaced.find_ids(dataset_folder, absent)
     return {duplicate: original for duplicate, original in originals.items() if original in absent}

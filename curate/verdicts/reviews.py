@@ -29,6 +29,7 @@ from ...shared.shards import absent, fingerprints, removals, replaced, selection
 from ...shared.shards.row_types import IndexRow
 from ..check import DEPTH, GEOMETRY, MASKS, WHOLE_CLIP
 from . import not_copies
+from .clip_ids import find_absent
 
 EXCLUDED_BY_MARK = {"drop": WHOLE_CLIP, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""
@@ -78,7 +79,7 @@ class Reviews:
     """The IDs that were withdrawn by then. A browser may still have that withdrawal, so they are not used again."""
     not_copies: frozenset[tuple[str, str]] = frozenset()
     """The pairs of a clip and its supposed original that the user has told apart with `--not-a-copy`."""
-    applied: frozenset[tuple[str, Review]] = frozenset()
+    history: frozenset[tuple[str, Review]] = frozenset()
     """The pairs of a clip and a review that it has had, from whatever file or page."""
     by_file: Mapping[str, MarksByClip] = field(default_factory=dict)
     """For the digest of each applied file's URI, the marks that its clips had when the file last agreed with them."""
@@ -234,7 +235,7 @@ def read_stored(dataset_folder: str) -> Reviews:
     if isinstance(stored, Reviews):
         raise InputError(f"{marks_uri}: was saved by the report. Move it elsewhere, and apply it with `--reviews`.")
     reviews = read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
-    return replace(reviews, applied=reviews.applied.union(stored.items()))
+    return replace(reviews, history=reviews.history.union(stored.items()))
 
 
 def read_record(dataset_folder: str) -> Reviews:
@@ -258,8 +259,8 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     if reviews.marks or files.exists(uri):
         files.write_whole(uri, json.dumps(reviews.as_written, indent=1, sort_keys=True).encode())
     record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten), "retired": sorted(reviews.retired)}
-    applied = sorted(reviews.applied.union(reviews.as_written.items()), key=str)
-    record |= {"not_copies": sorted(reviews.not_copies), "applied": applied, "by_file": reviews.by_file}
+    history = sorted(reviews.history.union(reviews.as_written.items()), key=str)
+    record |= {"not_copies": sorted(reviews.not_copies), "history": history, "by_file": reviews.by_file}
     files.write_whole(files.join(dataset_folder, RECORD), json.dumps(record).encode())
 
 
@@ -373,7 +374,7 @@ def _apply_written(reviews: Reviews, uri: str, written: Written) -> Reviews:
     """
     agreed = reviews.of_file(uri) or {}
     before, wanted = reviews.by_clip, reviews.with_written(written).by_clip
-    repeated = (clip for clip in find_changed(before, wanted) if (clip, written[clip]) in reviews.applied)
+    repeated = (clip for clip in find_changed(before, wanted) if (clip, written[clip]) in reviews.history)
     overruled = {clip for clip in repeated if agreed.get(clip) != before.get(clip, ())}
 
     advice = f"To go back to such a review, mark the clip in the report, or edit the dataset's {STORED}."
@@ -393,7 +394,7 @@ def _apply_written(reviews: Reviews, uri: str, written: Written) -> Reviews:
     updated = reviews.with_written({clip: review for clip, review in written.items() if clip not in overruled})
     agreed = {**agreed, **{clip: updated.by_clip.get(clip, ()) for clip in written}}
     updated = updated.with_file(uri, {clip: marks for clip, marks in agreed.items() if clip not in overruled})
-    return replace(updated, applied=updated.applied.union(written.items()))
+    return replace(updated, history=updated.history.union(written.items()))
 
 
 def find_changed(before: MarksByClip, after: MarksByClip) -> list[str]:
@@ -434,12 +435,10 @@ def check_new(dataset_folder: str, marks: MarksByClip, uri: str | None) -> None:
     `marks` holds both the stored and the imported reviews. Unknown clip IDs cause a warning. In a complete
     dataset, InputError is raised if all IDs in `marks` are unknown, or if a `drop` would have no effect.
     """
-    if not uri or not (unknown := marks.keys() - read_stored(dataset_folder).by_clip.keys()):
+    if not uri:
         return
-
-    unknown -= removals.clip_ids(dataset_folder)
-    for table in shards.iter_index(dataset_folder, ["clip_id"]):
-        unknown.difference_update(table["clip_id"].to_pylist())
+    new = marks.keys() - read_stored(dataset_folder).by_clip.keys()
+    unknown = find_absent(dataset_folder, new - removals.clip_ids(dataset_folder))
     unknown -= replaced.find_ids(dataset_folder, [clip_id for clip_id in unknown if "drop" in marks[clip_id]])
     if not unknown:
         return

@@ -66,7 +66,6 @@ def resolve(
     recipe = _with_absolute_files(_combine_options(saved, recipe_name, overrides))
     if saved is not None:
         notes += _describe_previous_options(saved, recipe, is_replaced=recipe_name is not None)
-    _check_list_urls(recipe)
 
     is_set = any(override.startswith("reviews=") for override in overrides)
     forgets = fresh or (is_set and recipe.reviews is None)
@@ -139,28 +138,6 @@ def _describe_previous_options(saved: CurateRecipe, recipe: CurateRecipe, *, is_
             "To return to the defaults, except for your filters and splits, add `--recipe default`. "
             "To revoke a filter, set it to its default, which for most is `null`."
         )
-
-
-def _check_list_urls(recipe: CurateRecipe) -> None:
-    """Raises InputError if the recipe's `keep_list` or `drop_list` is a URL that cannot be downloaded."""
-    for option in clip_lists.OPTIONS:
-        uri = getattr(recipe, option)
-        if uri and files.is_web(uri) and _is_unavailable(uri):
-            raise InputError(
-                f"{uri}: this list of clips cannot be downloaded. If the URL was signed, pass it again with "
-                f"`--set {option}=URL`, because signatures are never stored. "
-                f"To stop using the list, add `--set {option}=null`."
-            )
-
-
-def _is_unavailable(file: str) -> bool:
-    """Returns whether a file is missing, or is a web URL that cannot be read, for example for lack of a token."""
-    try:
-        return not files.exists(file)
-    except InputError, files.StorageError:
-        if not files.is_web(file):
-            raise
-        return True
 
 
 def _with_absolute_files(recipe: CurateRecipe) -> CurateRecipe:

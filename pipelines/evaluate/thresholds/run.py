@@ -136,7 +136,7 @@ def _read_marks(dataset_folder: str, file: str) -> reviews.MarksByClip:
         return reviews.withdraw_lapsed(dataset_folder, reviews.apply_file(stored, file)).by_clip
 
     written = reviews.Reviews().with_written(content).by_clip
-    new_keeps = {clip: "keep" for clip in written if "keep" in written[clip] and (clip, "keep") not in stored.applied}
+    new_keeps = {clip: "keep" for clip in written if "keep" in written[clip] and (clip, "keep") not in stored.history}
     current = reviews.withdraw_lapsed(dataset_folder, stored.with_written(new_keeps)).by_clip
     return {clip: marks for clip, marks in written.items() if "keep" not in marks or marks == current.get(clip)}
 
