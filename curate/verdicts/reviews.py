@@ -369,13 +369,16 @@ def apply_file(reviews: Reviews, uri: str) -> Reviews:
 def _apply_written(reviews: Reviews, uri: str, written: Written) -> Reviews:
     """Applies what a person wrote, except for the reviews that were applied before and have been overruled since.
 
-    If the file agreed with a clip's present marks and now says otherwise, it was edited, and so it may go back.
+    If the file agreed with a clip's present marks and now says otherwise, it was edited, and so it may go back. It may
+    not lift a `drop` in this way, because an old copy that takes the file's place looks just like an edit.
+
     Raises InputError if an overruled review rejects something, because to ignore it could let unwanted footage through.
     """
     agreed = reviews.of_file(uri) or {}
     before, wanted = reviews.by_clip, reviews.with_written(written).by_clip
     repeated = (clip for clip in find_changed(before, wanted) if (clip, written[clip]) in reviews.history)
-    overruled = {clip for clip in repeated if agreed.get(clip) != before.get(clip, ())}
+    may_go_back = {clip for clip, marks in agreed.items() if marks == before.get(clip, ()) and "drop" not in marks}
+    overruled = set(repeated) - may_go_back
 
     advice = f"To go back to such a review, mark the clip in the report, or edit the dataset's {STORED}."
     if rejected := [clip for clip in overruled if set(wanted.get(clip, ())) - {"keep", *before.get(clip, ())}]:

@@ -55,12 +55,10 @@ def curate(out: Path, file: Path | None = None, *, fresh: bool = False) -> dict[
 
 
 def by_hand(out: Path, **marks: str | list[str]) -> dict[str, set[str]]:
-    file = out.parent / "by-hand.json"
-    stored = reviews.read_stored(str(out)).by_clip
-    for content in ({clip: stored.get(clip, []) for clip in marks}, marks):  # only an edited file repeats a review
-        file.write_text(json.dumps(content))
-        result = curate(out, file)
-    return result
+    """Edits the dataset's own file of marks, where a review may be repeated, and curates."""
+    edited = reviews.read_stored(str(out)).with_written(marks)
+    (out / reviews.STORED).write_text(json.dumps(edited.as_written))
+    return curate(out)
 
 
 def write_page(out: Path, name: str = "index", clips: tuple[str, ...] = CLIPS) -> str:

@@ -111,7 +111,7 @@ def test_wrong_labels_add_up_until_a_list_or_another_mark_replaces_them(tmp_path
 
     assert usable_after(["wrong mask"]) == {"depth"}
     assert apply(out, {"a": "drop"}) == {"a": ("drop",)}
-    assert usable_after("wrong depth") == {"dynamic"}
+    assert usable_after(["wrong depth"]) == {"dynamic"}
     assert usable_after("none") == {"depth", "dynamic"}
 
 
@@ -211,8 +211,13 @@ def test_the_same_file_renews_no_lapsed_keep(is_saved: bool, tmp_path: Path) -> 
     assert "a" not in apply(out, content, "moved")
 
 
-@pytest.mark.parametrize("name", ["new", "moved"])
-@pytest.mark.parametrize("first", ["keep", ["Keep"], "none", "by a page", "by an earlier release"])
+@pytest.mark.parametrize(
+    ("first", "name"),
+    [
+        *(("keep", name) for name in ("new", "moved", "later")),
+        *((first, "moved") for first in (["Keep"], "none", "by a page", "by an earlier release")),
+    ],
+)
 def test_a_changed_or_moved_file_undoes_no_later_drop(first: object, name: str, tmp_path: Path) -> None:
     out = write(tmp_path, [row("a"), row("b")])
     apply(out, {})
@@ -228,9 +233,9 @@ def test_a_changed_or_moved_file_undoes_no_later_drop(first: object, name: str, 
 
 
 @pytest.mark.parametrize("between", ["keep", "none", "wrong depth"])
-def test_editing_the_file_of_a_review_goes_back_and_forth(between: str, tmp_path: Path) -> None:
+def test_editing_the_file_of_a_review_goes_back_to_a_drop(between: str, tmp_path: Path) -> None:
     out = write(tmp_path, [row("a"), row("b")])
-    for mark in ("drop", between, "drop", between):
+    for mark in ("drop", between, "drop"):
         assert apply(out, {"a": mark}).get("a", ("none",)) == (mark,)
         apply(out, {"b": "keep"})
 
