@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.command import refusal, terminal_output, worldreel
+from tests.support import living
+from tests.support.command import KNOWN_FOCAL, TINY, refusal, terminal_output, worldreel
 from tests.support.curation import row, selected, write
+from tests.support.networks.text_models import chat_server
 from tests.support.servers.http_handler import Handler
 from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.curate import decisions
@@ -105,12 +107,12 @@ def test_the_reviews_file_of_a_recipe_undoes_no_later_drop_and_may_be_deleted(ou
 def test_a_recipe_applies_the_changed_file_that_an_earlier_release_remembered(out: str) -> None:
     curate_and_list_kept(out, review(a="drop"))
     remember_reviews_file(out)
-    assert "no longer reads" in " ".join(decisions.resolve(out, None, [], None).notes)
+    assert "no longer reads" in terminal_output("curate", out, "--dry-run")
 
     review(a="drop", b="drop")
     Path("mine.yaml").write_text("reviews: reviews.json")
     assert curate_and_list_kept(out, "--recipe=mine.yaml") == {"private"}
-    assert "no longer reads" not in " ".join(decisions.resolve(out, None, [], None).notes)
+    assert "no longer reads" not in terminal_output("curate", out, "--dry-run")
 
 
 def test_not_a_copy_lasts_until_the_reviews_are_forgotten(tmp_path: Path) -> None:
@@ -199,9 +201,23 @@ def test_drop_list_may_name_clips_that_were_since_removed_from_the_dataset(
     assert "misspelled.mp4" in refusal("curate", folder)
 
 
-def test_a_drop_holds_whenever_the_user_passes_its_file(out: str) -> None:
-    Path("undo.json").write_text('{"a": "none"}')
+def test_keep_outlasts_another_codec_and_caption_but_not_other_labels(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def keeps_mark(*options: str) -> bool:
+        before = shards.read_index("out")["work_key"]
+        worldreel("annotate", "videos", "out", "--inline", "--redo", *(f"--set={option}" for option in options))
+        assert shards.read_index("out")["work_key"] != before
+        living.curate("out")
+        return bool(reviews.read_stored("out").marks)
 
-    assert "a" not in curate_and_list_kept(out, review(a="drop"))
-    assert "a" in curate_and_list_kept(out, "--reviews=undo.json")
-    assert "a" not in curate_and_list_kept(out, review(a="drop"))
+    monkeypatch.chdir(tmp_path)
+    living.put("videos", a=0)
+    worldreel("annotate", "videos", "out", "--inline", "--recipe=embedded", *TINY, "--set=cut.fps=8", KNOWN_FOCAL)
+    review(**dict.fromkeys(shards.read_index("out")["clip_id"].to_pylist(), "keep"))
+    living.curate("out", reviews="reviews.json")
+
+    with chat_server() as server:
+        assert keeps_mark(*server.options)
+        assert keeps_mark("store.codec=plain")
+        assert not keeps_mark("motion.max_speed_ratio=3")
