@@ -7,7 +7,6 @@ import posixpath
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -42,10 +41,8 @@ from .mapped_table import MappedTable
 log = logging.getLogger(__name__)
 
 TOO_SHORT_REMEDY = "Add a shorter size to `sizes` or, if time jumps in the clips, curate with `split_at_jumps=false`."
-MAX_ROWS_IN_MEMORY = 100_000
-"""A selection with more rows stays in its Parquet file, unless it is shared."""
 MIN_SHARED_ROWS = 5_000
-"""A smaller selection is not worth sharing, so each process has its own copy."""
+"""A smaller selection is not worth a temporary file, so each process has its own copy."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """The columns that determine the training samples, and that are therefore hashed into `Clips.hash`."""
 _ALWAYS_HASHED_FILTERS = ("edge_px", "residual_px", "cycle_px", "uncertainty")
@@ -93,39 +90,22 @@ class Selection:
             selection: A dataset folder, a Parquet file, or a table.
             shards_elsewhere: Whether to allow shards outside the dataset folder. Otherwise they raise InputError.
             absent: The shards that are missing. Their clips keep their row numbers, but are never sampled.
-            is_shared: Whether to copy a large selection into one temporary file that all ranks and workers of a
-                machine map. Training needs that, because looking up one row in a Parquet file reads thousands. Call
-                `unlink_shared_file` once all ranks have opened the selection.
+            is_shared: Whether the other ranks of this machine should find the temporary file of a large selection.
+                Call `unlink_shared_file` once all ranks have opened the selection.
         """
         self._folders: list[DatasetFolder] = []
         self._withheld: tuple[Withheld, ...] = ()
-        self.uri = ""
-        self._file = None
         self._elsewhere = shards_elsewhere
-        self._own_table: pa.Table | None = None
-        self._shared_table: MappedTable | None = None
         self._cached_rows: dict[int, SelectionRow] = {}
 
-        if isinstance(selection, pa.Table):
-            table: Any = selection
-            self._own_table = table
-            self._schema = table.schema
-            self.metadata = table.schema.metadata
-            self.num_rows: int = len(table)
-            return
-
-        self.uri = find(str(selection))
-        self._identity = files.identity(self.uri)
-        schema = self._parquet().schema_arrow
-        self.metadata: Mapping[bytes, bytes] | None = schema.metadata
-        self._schema = stored_schema(schema, self.uri)
-        self.num_rows = self._parquet().metadata.num_rows
-        self._folders = self._open_folders(absent)
-
-        if is_shared and self.num_rows >= MIN_SHARED_ROWS:
-            self._shared_table = self._map_shared_copy()
-        if self._shared_table is None and self.num_rows <= MAX_ROWS_IN_MEMORY:
-            self._own_table = self._parquet().read(self._schema.names).cast(self._schema)
+        self.uri = "" if isinstance(selection, pa.Table) else find(str(selection))
+        self._stored = selection if isinstance(selection, pa.Table) else _load(self.uri)
+        if not is_shared:
+            self.unlink_shared_file()
+        self.metadata: Mapping[bytes, bytes] | None = self._table.schema.metadata
+        self.num_rows: int = len(self._table)
+        if self.uri:
+            self._folders = self._open_folders(absent)
 
     def _open_folders(self, absent: Collection[str]) -> list[DatasetFolder]:
         """Opens the folders whose removals apply: that of the selection, and those of its shards on a disk.
@@ -135,7 +115,7 @@ class Selection:
         own_path = posixpath.dirname(files.absolute(self.uri))
         paths = set[str]()
         if self._elsewhere:
-            tars = self._parquet().read(["shard"])["shard"].unique().drop_null().to_pylist()
+            tars = self._table["shard"].unique().drop_null().to_pylist()
             shard_folders = {posixpath.dirname(files.join(own_path, tar)) for tar in tars}
             paths = {current.locate(folder)[0] for folder in shard_folders if folder.startswith(("/", "file://"))}
         folders = [DatasetFolder(own_path, absent), *map(DatasetFolder, sorted(paths - {own_path}))]
@@ -150,35 +130,12 @@ class Selection:
 
     def unlink_shared_file(self) -> None:
         """Makes sure that no temporary file remains, however the run ends. The selection stays readable."""
-        if self._shared_table is not None:
-            self._shared_table.unlink()
+        if isinstance(self._stored, MappedTable):
+            self._stored.unlink()
 
     @property
-    def _table(self) -> pa.Table | None:
-        return self._own_table if self._shared_table is None else self._shared_table.table
-
-    def _map_shared_copy(self) -> MappedTable | None:
-        """Memory-maps a temporary copy of the clip table, which all processes of this machine share.
-
-        Warns and returns None if the copy cannot be written.
-        """
-
-        def read_batches() -> Iterator[pa.RecordBatch]:
-            for batch in self._parquet().iter_batches(columns=self._schema.names):
-                yield from pa.Table.from_batches([batch]).cast(self._schema).to_batches()
-
-        key = repr((files.absolute(self.uri), self._identity, stamps.read(self.uri), self._schema.names))
-        try:
-            return MappedTable(key, self._schema, read_batches)
-        except (OSError, InputError, StorageError) as error:
-            log.warning(
-                f"{self.uri}: could not be copied to the temporary folder, so loading samples may be slow. "
-                f"Set TMPDIR to a local disk with free space. The error was: {error}"
-            )
-            return None
-
-    def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"_file": None, "_cached_rows": {}}
+    def _table(self) -> pa.Table:
+        return self._stored.table if isinstance(self._stored, MappedTable) else self._stored
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
         """Yields all rows of the clip table as Arrow batches, with `columns` and those that `choose` needs.
@@ -186,13 +143,8 @@ class Selection:
         Columns that the table lacks are left out. A clip that no request may get keeps its row number, but has the
         sampling weight 0. A shard path outside the dataset folder raises InputError, unless `shards_elsewhere` is set.
         """
-        columns = [name for name in dict.fromkeys((*columns, *COLUMNS)) if name in self._schema.names]
-        if self._table is not None:
-            batches = iter(self._table.select(columns).to_batches())
-        else:
-            batches = self._parquet().iter_batches(columns=columns)
-
-        for batch in batches:
+        columns = [name for name in dict.fromkeys((*columns, *COLUMNS)) if name in self._table.column_names]
+        for batch in self._table.select(columns).to_batches():
             if self.uri and not self._elsewhere:
                 check_paths(pa.Table.from_batches([batch]), self.uri)
             choice = choose(batch, Request(curation="ignored", withheld=self._withheld), self._folders)
@@ -200,10 +152,9 @@ class Selection:
 
     def has(self, column: str, partial_clips: bool = False) -> bool:
         """Returns whether any clip with a sampling weight, in any split, has a non-empty value in `column`."""
-        return column in self._schema.names and any(
-            any(batch[column].filter(choose(batch, Request(partial_clips=partial_clips)).is_chosen).to_pylist())
-            for batch in self.batches([column])
-        )
+        request = Request(partial_clips=partial_clips)
+        batches = (batch for batch in self.batches([column]) if column in batch.schema.names)
+        return any(any(batch[column].filter(choose(batch, request).is_chosen).to_pylist()) for batch in batches)
 
     def rescale_to_mixture(
         self, rows: Int32[np.ndarray, " n"], weights: Float32[np.ndarray, " n"]
@@ -213,42 +164,39 @@ class Selection:
         The stored weights give those shares only if all clips are sampled, including the partly usable and the short
         ones. The sum of the weights stays the same.
         """
-        mixture = selections.mixture_of(self._schema.with_metadata(self.metadata or {}))
+        mixture = selections.mixture_of(self._table.schema)
         if not mixture or not len(rows):
             return weights
 
-        datasets = pa.chunked_array([batch["dataset"] for batch in self.batches(["dataset"])]).take(rows)
-        return selections.rescale_to_mixture(weights, datasets, mixture)
+        return selections.rescale_to_mixture(weights, self._table["dataset"].take(rows), mixture)
 
     def row(self, number: int) -> SelectionRow:
         if number not in self._cached_rows:
             if len(self._cached_rows) >= MAX_CACHED_ROWS:
                 self._cached_rows.clear()
-            self._cached_rows[number] = self._read_row(number)
+            self._cached_rows[number] = self._table.slice(number, 1).to_pylist()[0]
         return self._cached_rows[number]
 
-    def _read_row(self, number: int) -> SelectionRow:
-        """Reads one clip's row from the table in memory, or else from its row group in the Parquet file."""
-        if self._table is not None:
-            return self._table.slice(number, 1).to_pylist()[0]
 
-        file = self._parquet()
-        group = 0
-        while number >= file.metadata.row_group(group).num_rows:
-            number -= file.metadata.row_group(group).num_rows
-            group += 1
-        return file.read_row_group(group, self._schema.names).slice(number, 1).cast(self._schema).to_pylist()[0]
+def _load(uri: str) -> pa.Table | MappedTable:
+    """Reads a small selection into memory, and maps a temporary copy of a large one, so that any row is at hand."""
+    version = files.identity(uri), stamps.read(uri)
+    # Arrow's own reader of buckets does not wait for one that is busy
+    file = pq.ParquetFile(files.split(uri)[1] if files.has_path(uri) else files.open_input(uri))
+    schema = stored_schema(file.schema_arrow, uri).with_metadata(file.schema_arrow.metadata or {})
 
-    def _parquet(self) -> pq.ParquetFile:
-        """Opens the Parquet file once per process. Raises InputError if it has changed since it was first opened."""
-        if self._file is None:
-            if files.identity(self.uri) != self._identity:
-                raise InputError(f"{self.uri} has changed during training: run the same command again")
-            # Arrow's own reader of buckets does not wait for one that is busy
-            self._file = pq.ParquetFile(
-                files.split(self.uri)[1] if files.has_path(self.uri) else files.open_input(self.uri)
+    def read_batches() -> Iterator[pa.RecordBatch]:
+        return (batch.cast(schema) for batch in file.iter_batches(columns=schema.names))
+
+    if file.metadata.num_rows >= MIN_SHARED_ROWS:
+        try:
+            return MappedTable(repr((files.absolute(uri), version, schema.names)), schema, read_batches)
+        except (OSError, InputError, StorageError) as error:
+            log.warning(
+                f"{uri}: could not be copied to the temporary folder, so each process keeps it in memory. "
+                f"Set TMPDIR to a local disk with free space. The error was: {error}"
             )
-        return self._file
+    return file.read(schema.names).cast(schema)
 
 
 def _without_weight(batch: pa.RecordBatch, rows: Bool[np.ndarray, " n"]) -> pa.RecordBatch:

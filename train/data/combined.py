@@ -73,9 +73,6 @@ class CombinedSelection(Selection):
                     batch = batch.drop_columns("dataset").append_column("dataset", pa.repeat(name, len(batch)))
                 yield batch
 
-    def has(self, column: str, partial_clips: bool = False) -> bool:
-        return any(selection.has(column, partial_clips) for selection in self._selections)
-
     def rescale_to_mixture(
         self, rows: Int32[np.ndarray, " n"], weights: Float32[np.ndarray, " n"]
     ) -> Float32[np.ndarray, " n"]:

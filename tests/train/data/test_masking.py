@@ -32,7 +32,7 @@ from worldreel.train.config import (
     Rendering,
     SelfSupervised,
 )
-from worldreel.train.data import clips, reader, sample, targets
+from worldreel.train.data import reader, sample, targets
 from worldreel.train.data.noise import Noise
 from worldreel.train.data.stream import Stream
 from worldreel.train.losses import supervised
@@ -235,12 +235,8 @@ def test_latent_cache_preserves_overlay_masking_and_keys_entries_by_excluded_lab
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rows_in_memory", [100, 0])
-def test_partly_usable_clips_are_sampled_by_their_weight_only_if_partial_clips_is_set(
-    rows_in_memory, tmp_path, monkeypatch
-):
+def test_partly_usable_clips_are_sampled_by_their_weight_only_if_partial_clips_is_set(tmp_path):
     """A partly usable clip is one of which `curate` excluded some labels."""
-    monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", rows_in_memory)
     rejected = _partly_usable_row() | {"partial_weight": 0.0, "trusted": []}
     root = _write_dataset(
         tmp_path / "new",

@@ -15,9 +15,8 @@ from worldreel.train.run.preflight import checks
 
 @pytest.fixture
 def dataset(small, tmp_path, monkeypatch):
-    """Returns a dataset of six clips, with the thresholds lowered so that its selection counts as large."""
+    """Returns a dataset of six clips, with the threshold lowered so that its selection counts as large."""
     monkeypatch.setattr(clips, "MIN_SHARED_ROWS", 0)
-    monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", 0)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     return shutil.copytree(small, tmp_path / "out")
 
@@ -54,8 +53,9 @@ def test_cleanup_keeps_another_machines_copy_of_the_clip_table_in_a_common_tmpdi
     assert first_copy.exists()
 
 
-def test_training_leaves_no_temporary_file(dataset, tmp_path):
+def test_neither_training_nor_another_reader_leaves_a_temporary_file(dataset, tmp_path):
     checks.open_selection(ranks.BASE, [str(dataset)])
+    clips.Selection(dataset)
 
     assert [path.name for path in tmp_path.glob("worldreel-tables-*/*")] == ["lock"]
 

@@ -241,24 +241,19 @@ def test_invalid_training_size_is_rejected_with_the_nearest_valid_one(wrong):
 
 @pytest.mark.parametrize("in_memory", [0, 100])
 def test_stream_from_a_parquet_file_equals_the_stream_from_the_same_table_in_memory(tmp_path, monkeypatch, in_memory):
-    """A small file is loaded whole, and a large one is read row by row."""
-    monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", in_memory)
+    """A small file is loaded whole, and a large one is mapped from a temporary copy."""
+    monkeypatch.setattr(clips, "MIN_SHARED_ROWS", in_memory)
     table = selection({"a": 40, "b": 20}, keep=lambda i: i % 3 > 0)
     pq.write_table(table, tmp_path / "selection.parquet", row_group_size=7)
     stream = Stream(tmp_path, sizes=[SMALL])
     from_table = Stream(table, sizes=[SMALL])
 
     assert stream.hash == from_table.hash
+    pq.write_table(table.slice(1), tmp_path / "selection.parquet")  # `curate` may run during training
     unpickled = pickle.loads(pickle.dumps(stream))
     for position in range(50):
         assert stream[position] == unpickled[position] == from_table[position]
         assert unpickled.row(stream[position]) == from_table.row(from_table[position])
-
-    # A file that is read row by row must not change during training.
-    pq.write_table(table.slice(1), tmp_path / "selection.parquet")
-    if not in_memory:
-        with pytest.raises(InputError, match="has changed during training"):
-            pickle.loads(pickle.dumps(stream))[0]
 
 
 @pytest.mark.parametrize("shard", ["/etc/passwd", "../other/shards/x.tar", "s3://elsewhere/x.tar"])
