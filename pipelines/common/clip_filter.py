@@ -10,7 +10,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -93,11 +93,13 @@ class ClipFilter:
         if kept is None and selection.is_current(folder.path, warn=False):
             own_rows = (rows.filter(pc.field("clip_id") == clip_id) for rows in folder.iter_selection(COLUMNS))
             kept = any(choose(rows, Request(), [folder]).is_chosen.any() for rows in own_rows)
-        if kept:
-            return cls(kept=True, commercial=commercial)
+        return replace(cls(kept=True) if kept else cls.without_dropped(folder.path, clip_id), commercial=commercial)
 
-        dropped_ids = {other for other, is_allowed in folder.read_allowed().items() if not is_allowed}
-        return cls(withheld=dict.fromkeys(dropped_ids - {clip_id}, NOT_ALLOWED), commercial=commercial)
+    @classmethod
+    def without_dropped(cls, dataset_folder: str, spared_id: str = "") -> "ClipFilter":
+        """Returns a filter that leaves out the clips which `curate` has dropped, even if it is out of date."""
+        allowed = DatasetFolder(locate(dataset_folder)).read_allowed()
+        return cls(withheld={other: NOT_ALLOWED for other in allowed if not allowed[other] and other != spared_id})
 
     def rows(self, dataset_folder: str, left_out: Counter[str], clip_id: str | None = None) -> Iterator[IndexRow]:
         """Iterates over the index rows of the clips that pass the filters. `left_out` counts the others by reason.

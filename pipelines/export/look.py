@@ -3,6 +3,7 @@
 import functools
 import io
 import logging
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -30,6 +31,7 @@ from ...shared.shards.row_types import IndexRow
 from ...shared.shards.selection import check_current, find_selected, in_shards, is_current, read_selection
 from ..annotate import status
 from ..annotate.summary import find_long_videos
+from ..common.clip_filter import ClipFilter
 from ..common.viewer import MAIN_PAGE, render_page, write_pages
 from ..dataset.batch import find_waiting
 from . import shots
@@ -260,17 +262,10 @@ def _choose_default_clip(dataset_folder: str) -> str:
             warnings = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
             return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
 
-    folder = DatasetFolder(locate(dataset_folder))
-    allowed = folder.read_allowed()
-    for table in shards.iter_index(dataset_folder, ["clip_id", "status"]):
-        for row in table.to_pylist():
-            if (
-                row["status"] == "annotated"
-                and allowed.get(row["clip_id"], True)
-                and row["clip_id"] not in folder.undecided_ids
-            ):
-                return row["clip_id"]
-    if allowed:
+    not_dropped = ClipFilter.without_dropped(dataset_folder)
+    if row := next(not_dropped.rows(dataset_folder, Counter()), None):
+        return row["clip_id"]
+    if not_dropped.withheld:
         raise InputError(
             f"{dataset_folder}: `curate` has dropped every clip. To get one anyway, name a clip by its ID."
         )

@@ -53,7 +53,7 @@ def choose_groups(dataset_folder: str, filters: ClipFilter, left_out: Counter[st
 
 def group_video(dataset_folder: str, clip_row: IndexRow) -> list[ClipGroup]:
     """Returns a clip and those of its video that `curate` has not dropped, in groups of consecutive ones."""
-    dropped_ids = ClipFilter.for_clip(dataset_folder, clip_row["clip_id"], kept=False).withheld
+    dropped_ids = ClipFilter.without_dropped(dataset_folder, clip_row["clip_id"]).withheld
     path_rows = (row for row in ClipFilter().rows(dataset_folder, Counter()) if row["source"] == clip_row["source"])
     video_rows = next((rows for rows in _group_by_video(path_rows) if has_clip(rows, clip_row["clip_id"])), [])
     chosen_by_id = {row["clip_id"]: row for row in video_rows if row["clip_id"] not in dropped_ids}
