@@ -6,9 +6,10 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from ...shared import config, files, shards
+from ...shared import config, files, output, shards
 from ...shared.dataset.folder import DatasetFolder, locate
 from ...shared.errors import InputError
+from ...shared.output import kinds
 from ...shared.shards import absent, current, lone_tars, removals
 from ...shared.shards.members import unseal
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
@@ -72,6 +73,22 @@ class SourceDataset(DatasetFolder):
     def fingerprint(self, rows: Iterable[IndexRow], *options: Any) -> str:
         """Hashes the options, these index rows, and the content of the tars that hold their labels."""
         return config.digest([options, [with_columns(row, {"shard": self._tar_sha256(row["shard"])}) for row in rows]])
+
+    def fingerprint_clips(self, rows: Iterable[IndexRow], *options: Any) -> str:
+        """Works like `fingerprint`, but gives the same result after other clips were removed from those tars."""
+        return config.digest([options, list(map(self._without_location, rows))])
+
+    def _without_location(self, row: IndexRow) -> ColumnValues:
+        first_hash = self._first_hashes.get(row["shard"]) or self._tar_sha256(row["shard"])[:16]
+        sizes = {part["name"]: part["size"] for part in row["parts"]}
+        # An index has the column of a score only as long as one of its clips has that score.
+        return {name: value for name, value in row.items() if value is not None} | {"shard": first_hash, "parts": sizes}
+
+    @functools.cached_property
+    def _first_hashes(self) -> dict[str, str]:
+        """The beginning of the SHA-256 that each tar had when `annotate` wrote it, which the folder's record keeps."""
+        present = current.list_current(self.shards) if output.kind_of(self.folder) is kinds.ANNOTATION else {}
+        return {f"{name}.tar": shard.version.partition(current.CORRECTED)[0] for name, shard in present.items()}
 
     def hash_labels(self, row: IndexRow) -> str:
         """Returns a hash of a clip's frames and labels. It does not depend on the clip's caption, licence or shard."""

@@ -93,14 +93,15 @@ def publish(
             upgrade.check_card(target, hub.CARD)
             target.check_names([hub.CARD, READER, hub.PREVIEWS])
             previous = existing.PublishedClips(target, origin, dest, redo=redo)
-            placement = layout.Layout(origin.out, existing.read_stems(target, repository))
-            groups = placement.group_rows(itertools.chain(first_rows, rows), published)
-            planned = _plan_shards(target, origin, groups, published)
+            shard_names = existing.read_shard_names(target, repository)
+            stored_clips = list(layout.read_stored_clips(origin.out)) if target.results or shard_names else []
+            groups = layout.Layout(stored_clips, shard_names).group_rows(itertools.chain(first_rows, rows), published)
+            planned = _plan_shards(target, origin, groups, set(shard_names.values()), published)
             if not redo:
                 previous.find_deleted(published)  # this refuses most losses before the long work
                 if not repository:  # an upload is prepared inside the dataset's own folder
                     existing.check_same_labels(target, origin)
-                existing.check_inputs(target, origin)
+                existing.check_inputs(target, stored_clips)
             journal.record(files.absolute(dataset_folder), "published", to=files.absolute(dest))
 
             shard_keys = write_shards(target, origin, planned, published, workers=workers, address=address)
@@ -168,10 +169,14 @@ def _check_failed_clips(target: Output, previous: existing.PublishedClips, publi
 
 
 def _plan_shards(
-    target: Output, origin: SourceDataset, groups: Iterable[layout.RowGroup], published: PublicationSummary
+    target: Output,
+    origin: SourceDataset,
+    groups: Iterable[layout.RowGroup],
+    published_names: set[str],
+    published: PublicationSummary,
 ) -> list[plan.PlannedShard]:
     """Prepares the jobs that write each group of clips as a published shard. Large datasets get a progress bar."""
-    plan_shard = functools.partial(plan.plan_shard, target, origin, published.codec)
+    plan_shard = functools.partial(plan.plan_shard, target, origin, published.codec, published_names)
     planned = []
     with messages.ProgressBar() as bar:
         for shard in map_ahead(plan_shard, groups, origin.shards, depth=4):

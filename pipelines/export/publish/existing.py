@@ -19,6 +19,7 @@ from ..deletion import Evidence, VideoHashes
 from ..origin import SourceDataset, has_index
 from ..report import REDO_ADVICE
 from .data_card import PublicationSummary
+from .layout import StoredClip
 
 
 class PublishedClips:
@@ -110,16 +111,17 @@ def check_same_labels(target: Output, origin: SourceDataset) -> None:
 
     columns = ["clip_id", "work_key"]
     published_keys = set(identify_labels(_read_published_rows(target, columns)))
-    has_same_labels = published_keys.issubset(identify_labels(_read_rows(origin.out, columns)))
+    stored_rows = (row for table in shards.iter_index(origin.out, columns) for row in table.to_pylist())
+    has_same_labels = published_keys.issubset(identify_labels(stored_rows))
     _raise_if_refused(target, Offered(has_other_origin=not has_same_labels))
 
 
-def check_inputs(target: Output, origin: SourceDataset) -> None:
+def check_inputs(target: Output, stored_clips: Iterable[StoredClip]) -> None:
     """Raises InputError if the dataset has lost a published clip's index, with its corrected caption and licence."""
     columns = ["clip_id", "annotator_licences"]
-    if published_ids := {row["clip_id"] for row in _read_published_rows(target, columns) if has_index(row)}:
-        rows = (row for row in _read_rows(origin.out, columns) if row["clip_id"] in published_ids)
-        _raise_if_refused(target, Offered(lacks_shard=not all(map(has_index, rows))))
+    if unindexed_ids := {clip.id for clip in stored_clips if not clip.has_index}:
+        published_ids = {row["clip_id"] for row in _read_published_rows(target, columns) if has_index(row)}
+        _raise_if_refused(target, Offered(lacks_shard=bool(unindexed_ids & published_ids)))
 
 
 def _raise_if_refused(target: Output, clip: Offered) -> None:
@@ -134,8 +136,8 @@ def find_tars_of_clips(target: Output) -> dict[str, str]:
     return {row["clip_id"]: target.uri("shards", row["shard"]) for row in rows}
 
 
-def read_stems(target: Output, repository: str | None) -> dict[str, str]:
-    """Returns the stem of the shard that each published clip belongs in, such as `clips-000003`, by the clip's ID.
+def read_shard_names(target: Output, repository: str | None) -> dict[str, str]:
+    """Returns the name of the shard that each published clip belongs in, by the clip's ID.
 
     The Hub is asked only if the folder from which it was uploaded is empty, as it is after a removal.
     """
@@ -152,17 +154,12 @@ def read_stems(target: Output, repository: str | None) -> dict[str, str]:
 
     names = {clip_id: name for name, result in results.items() for clip_id in result.facts.get("failed", ())}
     names |= {row["clip_id"]: row["shard"] for rows in map_ahead(read_rows, indexes, target.folder) for row in rows}
-    return {clip_id: name.partition(".")[0] for clip_id, name in names.items()}
+    return {clip_id: name.removesuffix(".tar") for clip_id, name in names.items()}
 
 
 def _read_publisher(target: Output) -> list[str] | None:
     """Returns the identity of the dataset that was last published here. Earlier releases did not record it."""
     return target.results.get("card", RecordEntry()).facts.get("dataset")
-
-
-def _read_rows(shards_uri: str, columns: list[str]) -> Iterator[IndexRow]:
-    for table in shards.iter_index(shards_uri, columns):
-        yield from table.to_pylist()
 
 
 def _read_published_rows(target: Output, columns: Collection[str], *, only_current: bool = False) -> Iterator[IndexRow]:

@@ -3,9 +3,11 @@
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from ....shared import shards
 from ....shared.shards.row_types import IndexRow
+from ..origin import has_index
 from .data_card import PublicationSummary, labels_of
 
 CLIPS_PER_SHARD = 256
@@ -15,15 +17,33 @@ RowGroup = tuple[str, list[IndexRow]]
 """The stem of a shard, such as `clips-validation-000003`, and the index rows of its clips."""
 
 
+class StoredClip(NamedTuple):
+    """What an update of a publication must know of each labeled clip of the dataset before it plans the first shard."""
+
+    id: str
+    tar: str
+    labels: tuple[str, ...]
+    has_index: bool
+
+
+def read_stored_clips(dataset_folder: str) -> Iterator[StoredClip]:
+    shared_labels = {}  # few clips differ in their labels, so this saves most of the memory
+    for table in shards.iter_index(dataset_folder, ["clip_id", "shard", "parts", "annotator_licences"]):
+        for row in table.to_pylist():
+            if row["parts"]:
+                labels = labels_of(row)
+                yield StoredClip(row["clip_id"], row["shard"], shared_labels.setdefault(labels, labels), has_index(row))
+
+
 class Layout:
     """Places the clips of one dataset in shards.
 
     A clip that is new, or whose split or kinds of labels have changed, goes into the last shard of its table and split.
     """
 
-    def __init__(self, dataset_folder: str, published_stems: Mapping[str, str]) -> None:
-        """`published_stems` has the stem of each published clip's shard, by the clip's ID."""
-        self._published_stems = published_stems
+    def __init__(self, stored_clips: Iterable[StoredClip], shard_names: Mapping[str, str]) -> None:
+        """`shard_names` has the name of each published clip's shard, by the clip's ID."""
+        self._published_stems = {clip_id: name.partition(".")[0] for clip_id, name in shard_names.items()}
         self._sizes = Counter[str]()
         """The most clips that each shard can get, by its stem."""
         self._last_tars: dict[str, str] = {}
@@ -32,13 +52,13 @@ class Layout:
         """The number of the last shard of each table and split, by the prefix of its stem."""
 
         table_sizes = Counter[tuple[tuple[str, ...], str]]()
-        for row in _read_rows(dataset_folder) if published_stems else ():
-            stem = published_stems.get(row["clip_id"], "")
-            if row["parts"] and (match := _STEM.fullmatch(stem)):
+        for clip in stored_clips:
+            stem = self._published_stems.get(clip.id, "")
+            if match := _STEM.fullmatch(stem):
                 self._sizes[stem] += 1
-                self._last_tars[stem] = row["shard"]
+                self._last_tars[stem] = clip.tar
                 self._last_numbers[match["prefix"]] = max(self._last_numbers[match["prefix"]], int(match["number"]))
-                table_sizes[labels_of(row), match["table"]] += 1
+                table_sizes[clip.labels, match["table"]] += 1
 
         # If the clips of a table now differ in their labels, the largest group keeps the table's name.
         self._tables: dict[tuple[str, ...], str] = {}
@@ -78,8 +98,3 @@ class Layout:
 
     def _last_stem(self, prefix: str) -> str:
         return f"{prefix}-{self._last_numbers[prefix]:06d}"
-
-
-def _read_rows(dataset_folder: str) -> Iterator[IndexRow]:
-    for table in shards.iter_index(dataset_folder, ["clip_id", "shard", "parts"]):
-        yield from table.to_pylist()

@@ -1,6 +1,6 @@
 """Chooses the clips of a publication, and finds the shards that must be written."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import cast
 
@@ -51,14 +51,20 @@ def choose_rows(origin: SourceDataset, which: ClipFilter, published: Publication
         raise NoClipPasses.of(origin.out, "published", published.left_out)
 
 
-def plan_shard(target: Output, origin: SourceDataset, codec: Codec, group: RowGroup) -> PlannedShard:
+def plan_shard(
+    target: Output, origin: SourceDataset, codec: Codec, published_names: Collection[str], group: RowGroup
+) -> PlannedShard:
     """Prepares the job of writing one shard of a published dataset: lists its clips and estimates its size.
 
     The clips' metadata is saved in a temporary file for the workers. If an earlier run has already written the same
-    shard, the returned job has no clips.
+    shard, the returned job has no clips. `published_names` are the names of the shards that are published now.
     """
     stem, rows = group
-    fingerprint = origin.fingerprint(rows, codec, _VERSION)
+    fingerprint = origin.fingerprint_clips(rows, codec, _VERSION)
+    if published_names and shard_name(stem, fingerprint) not in published_names:
+        # A shard that 0.4.0 or an earlier release has published keeps its name for as long as it is up to date.
+        earlier = origin.fingerprint(rows, codec, _VERSION)
+        fingerprint = earlier if shard_name(stem, earlier) in published_names else fingerprint
     if is_written(target, stem, fingerprint):
         return PlannedShard(stem=stem, fingerprint=fingerprint)
 

@@ -3,6 +3,7 @@
 import functools
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,10 +13,13 @@ from tests.support import living, scene
 from tests.support.command import refusal, worldreel
 from tests.support.curation import row, write
 from worldreel.curate.config import Splits
+from worldreel.pipelines.export.origin import SourceDataset
 from worldreel.pipelines.export.publish import layout
 from worldreel.pipelines.export.publish.data_card import PublicationSummary
-from worldreel.shared import shards
+from worldreel.pipelines.maintain.rewriting import ShardChange, ShardRewriter
+from worldreel.shared import output, shards
 from worldreel.shared.errors import InputError
+from worldreel.shared.output import kinds
 
 
 @pytest.fixture(autouse=True)
@@ -76,6 +80,45 @@ def test_an_update_writes_only_the_shards_whose_clips_have_changed() -> None:
     assert publish("flat", "c0") == third
 
 
+def test_a_removal_rewrites_only_the_shard_that_held_the_clip() -> None:
+    with output.write("out", kinds.ANNOTATION) as target:
+        items = [encode(f"c{number}") for number in range(6)]
+        items[0] = (*items[0][:2], items[0][2] | {"score.only_here": 1.0})
+        result = shards.add_shard(target, "m-0", items, "")
+        target.commit({"shards/m-0": replace(result, fingerprint=shards.tar_sha256("out/shards", "m-0")[:16])})
+    first = publish()
+
+    with output.write("out", kinds.ANNOTATION) as target:
+        change = ShardChange("shards/m-0", target.results["shards/m-0"], {"c0"}, {})
+        target.commit(ShardRewriter(target, is_resumable=False).rewrite([change]))
+    Path("out/removed.jsonl").write_text(json.dumps({"video": "c0.mp4", "clip": "c0"}))
+
+    assert list_written(first, publish()) == [["c1"]]
+
+
+def test_other_labels_with_the_same_index_rows_are_published_again() -> None:
+    clip = scene.tiny("orbit", frames=9).with_(id="c0", source="c0.mp4")
+    tars = []
+    for factor in (1, 2):
+        scaled = clip.with_(depth=replace(clip.depth, z=clip.depth.z * factor))
+        members = shards.encode(scaled, shards.Store(codec="plain"))
+        members["json"] = members["json"].ljust(10_000)  # the lengths of its checksums vary
+        shards.write_shard("out/shards", "m-0", [("c0", members, shards.index_row(clip))])
+        tars.append(publish().keys())
+
+    assert tars[0] != tars[1]
+
+
+def test_shards_with_the_fingerprint_of_earlier_releases_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+    add("m-0", "c0", "c1", "c2", "c3")
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(SourceDataset, "fingerprint_clips", SourceDataset.fingerprint)
+        first = publish()
+
+    assert publish() == first
+    assert list_written(first, publish("c0")) == [["c1"]]
+
+
 def test_a_clip_moves_with_its_split_and_finished_shards_are_not_held_back() -> None:
     write(Path("out"), [row("a"), row("b")], [row("c"), row("d")], [row("e")])
     stems = {"a": "clips-000000", "b": "clips-000000", "c": "clips-000001", "d": "clips-000001", "e": "clips-000002"}
@@ -83,7 +126,7 @@ def test_a_clip_moves_with_its_split_and_finished_shards_are_not_held_back() -> 
     rows[1]["split"] = "test"
     summary = PublicationSummary(dest="to", codec="compact")
 
-    groups = layout.Layout("out", stems).group_rows(rows, summary)
+    groups = layout.Layout(layout.read_stored_clips("out"), stems).group_rows(rows, summary)
 
     assert [(stem, [clip["clip_id"] for clip in group], summary.clips) for stem, group in groups] == [
         ("clips-000000", ["a"], 3),
