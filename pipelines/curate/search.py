@@ -4,7 +4,7 @@ import itertools
 import json
 import logging
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -20,13 +20,15 @@ from ...shared.dataset.verdicts import INDEX_COLUMNS, Verdicts
 from ...shared.errors import InputError
 from ...shared.process import messages, terminal
 from ...shared.shards import current
-from ...shared.shards.selection import USABILITY, iter_selection
+from ...shared.shards.selection import USABILITY
 
 log = logging.getLogger(__name__)
 
+_MAX_ORDERED = 1000
+"""A longer list is printed without frame ranges, because reading all indexes would take several times as long."""
 _FRAME_RANGE = ("first_frame", "last_frame")
 _VERDICT = ("outcome", "reasons", "work_key", *USABILITY.names)
-_NOT_IN_JSON = ("work_key", *_FRAME_RANGE)
+_NOT_IN_JSON = {"shard", "keep", "work_key", *_FRAME_RANGE}
 """The columns that are read only to print a clip's line."""
 
 
@@ -36,7 +38,7 @@ def show(dataset_folder: str, *, kept: bool = False, reason: str | None = None, 
     Raises InputError if only `kept` clips are wanted and the dataset has not been curated since its labels last
     changed.
     """
-    for clip in list_clips(dataset_folder, kept=kept, reason=reason):
+    for clip in list_clips(dataset_folder, kept=kept, reason=reason, with_frames=not as_json):
         if as_json:
             print(json.dumps({key: clip[key] for key in clip if key not in _NOT_IN_JSON}, ensure_ascii=False))
         elif sys.stdout.isatty():
@@ -149,54 +151,75 @@ def _how_to_embed(dataset_folder: str) -> str:
     return f"to compute embeddings, run {messages.command('tools', 'embed', dataset_folder)}"
 
 
-def list_clips(dataset_folder: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
+def list_clips(
+    dataset_folder: str, *, kept: bool = False, reason: str | None = None, with_frames: bool = False
+) -> Iterator[dict[str, Any]]:
     """Streams a dataset's clips, each as a dict with its ID, source video, verdict (such as "kept") and reasons.
 
     The verdicts come from `curate` if its results are up to date. They come from labeling otherwise, and for the clips
-    that it has not seen.
+    that it has not seen. An index is read only if the selection does not tell enough about its shard.
 
     Args:
         kept: Yields only clips that were kept, wholly or in part. This needs up-to-date results of `curate`.
         reason: Yields only clips that were flagged, rejected or had a label excluded for a reason with this text.
+        with_frames: Reads the indexes of a short list all the same, to get its frame ranges and their order.
     """
     folder = DatasetFolder(locate(dataset_folder))
     if kept:
         folder.check_current()
     has_verdicts = kept or (folder.has_selection and not folder.is_outdated)
-    verdicts = Verdicts(folder, _VERDICT) if has_verdicts else None
-    tars = _find_tars(folder, reason) if has_verdicts and reason is not None else None
+    verdicts = Verdicts(folder, ("source", *_VERDICT)) if has_verdicts else None
 
-    columns = [*INDEX_COLUMNS, "status", "source", "reason", *_FRAME_RANGE]
-    tables = shards.iter_index(dataset_folder, columns, tars=tars)
-    for index in itertools.chain.from_iterable(table.to_batches() for table in tables):
-        judged = verdicts.look_up(index) if verdicts else None
-        clips = map(_describe, index.to_pylist(), itertools.repeat(None) if judged is None else judged.to_pylist())
+    def keep_wanted(clips: Iterable[dict[str, Any]], judged: pa.RecordBatch | None) -> Iterable[dict[str, Any]]:
         if kept and judged is not None:
             clips = itertools.compress(clips, choose(judged, Request(), [folder]).is_chosen)
-        yield from (clip for clip in clips if reason is None or _has_reason(list_reasons(clip), reason))
+        return clips if reason is None else (clip for clip in clips if _has_reason(list_reasons(clip), reason))
+
+    tars = None
+    if verdicts and not dataset_folder.endswith(".tar"):
+        judged_tars, tars = _divide_tars(folder, verdicts)
+        rows = verdicts.rows.filter([tar in judged_tars for tar in verdicts.tars])
+        batches = (rows.slice(first, _MAX_ORDERED) for first in range(0, len(rows), _MAX_ORDERED))
+        clips = (clip for batch in batches for clip in keep_wanted(_describe_judged(batch), batch))
+        first_clips = list(itertools.islice(clips, _MAX_ORDERED + 1))
+        if with_frames and len(first_clips) <= _MAX_ORDERED:
+            tars |= {clip["shard"].rpartition("/")[2] for clip in first_clips}
+        else:
+            yield from itertools.chain(first_clips, clips)
+        if judged_tars and not tars:
+            return
+
+    tables = shards.iter_index(dataset_folder, [*INDEX_COLUMNS, "status", "source", "reason", *_FRAME_RANGE], tars=tars)
+    for index in itertools.chain.from_iterable(table.to_batches() for table in tables):
+        judged = verdicts.look_up(index) if verdicts else None
+        entries = itertools.repeat(None) if judged is None else _describe_judged(judged)
+        yield from keep_wanted(map(_describe_stored, index.to_pylist(), entries), judged)
 
 
-def _describe(row: dict[str, Any], selected: dict[str, Any] | None) -> dict[str, Any]:
-    """Builds a clip's entry from its index row, and from its row of the selection if `curate` has judged it."""
+def _describe_judged(rows: pa.RecordBatch) -> Iterator[dict[str, Any]]:
+    """Builds the entries of clips from their rows of the selection."""
+    for row in rows.select(["clip_id", "source", "shard", "keep", *_VERDICT]).to_pylist():
+        # Scripts find all kept clips by the verdict "kept", and tell the flagged ones by `outcome`.
+        yield {"verdict": KEPT if row["keep"] else verdict_of(row)} | row
+
+
+def _describe_stored(row: dict[str, Any], judged: dict[str, Any] | None) -> dict[str, Any]:
+    """Builds a clip's entry from its index row, and from its entry of the selection if `curate` has judged it."""
     entry = {name: row[name] for name in ("clip_id", "source", *_FRAME_RANGE)}
-    if selected is None or selected["clip_id"] is None:
+    if judged is None or judged["clip_id"] is None:
         return {"verdict": row["status"], **entry, "reasons": [row["reason"]] if row["reason"] else []}
-
-    # Scripts find all kept clips by the verdict "kept", and tell the flagged ones by `outcome`.
-    verdict = KEPT if selected["keep"] else verdict_of(selected)
-    return {"verdict": verdict, **entry, **{name: selected[name] for name in _VERDICT}}
+    return judged | entry
 
 
-def _find_tars(folder: DatasetFolder, reason: str) -> set[str]:
-    """Returns the tars that may hold a clip with this reason, so that the indexes of the others need not be read."""
-    judged_tars, matching_tars = set[str](), set[str]()
-    for row in itertools.chain.from_iterable(iter_selection(folder.path, ["shard", *_VERDICT])):
-        tar = (row["shard"] or "").rpartition("/")[2]
-        judged_tars.add(tar)
-        if tar not in matching_tars and _has_reason(list_reasons(row), reason):
-            matching_tars.add(tar)
-    all_tars = {f"{name}.tar" for name in current.list_current(current.folder_of(folder.path))}
-    return matching_tars | (all_tars - judged_tars)
+def _divide_tars(folder: DatasetFolder, verdicts: Verdicts) -> tuple[set[str], set[str]]:
+    """Returns the tars whose clips the selection lists as they are now, and the other tars of the folder."""
+    tars = {f"{name}.tar" for name in current.list_current(current.folder_of(folder.path))}
+    other_tars = tars.difference(verdicts.tars)
+    if other_tars:  # they may hold a second attempt, which has taken the failed row out of its index
+        for tar, reasons in zip(verdicts.tars, verdicts.rows["reasons"].to_pylist()):
+            if tar in tars and any(reason.startswith("failed") for reason in reasons or ()):
+                other_tars.add(tar)
+    return tars - other_tars, other_tars
 
 
 def _has_reason(reasons: list[str], text: str) -> bool:

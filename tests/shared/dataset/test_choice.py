@@ -10,18 +10,20 @@ import pyarrow as pa
 import pytest
 
 from tests.support import curation
+from worldreel.curate import select
 from worldreel.pipelines.api.items import ItemReader
 from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.curate.search import list_clips
 from worldreel.shared import shards
 from worldreel.shared.dataset import choice
 from worldreel.shared.labels.exclusions import LABELS
-from worldreel.shared.shards import kept, selection, undecided
+from worldreel.shared.shards import kept, reading, selection, undecided
 from worldreel.train.data.clips import Selection, load_clips
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning")]
 
 SPLITS = ("train", "validation", "test")
+PASSED = {"keep": True, "allowed": True, "weight": 2.0, "outcome": "pass", "reasons": [], "trusted": sorted(LABELS)}
 FAILED = {"keep": False, "weight": 0.0, "partial_weight": 0.0, "kept_frames": []}
 VERDICTS = {
     "kept": {},
@@ -49,9 +51,8 @@ def write_history(out: Path, seed: int) -> list[dict[str, Any]]:
     groups = list_ids("nothing", "removed", "undecided"), list_ids("lost"), list_ids("labeled later")
     curation.write(out, *([curation.row(clip_id) for clip_id in group] for group in groups))
     stored = {row["clip_id"]: row | {"shard": f"shards/{row['shard']}"} for row in shards.read_index(out).to_pylist()}
-    passed = {"keep": True, "allowed": True, "weight": 2.0, "outcome": "pass", "reasons": [], "trusted": sorted(LABELS)}
     rows = [
-        stored[clip["id"]] | passed | VERDICTS[clip["verdict"]] | {"split": clip["split"]}
+        stored[clip["id"]] | PASSED | VERDICTS[clip["verdict"]] | {"split": clip["split"]}
         for clip in clips
         if clip["event"] != "labeled later"
     ]
@@ -127,6 +128,43 @@ def test_the_list_of_clips_has_every_stored_clip_and_keeps_what_the_others_get(t
     assert list_verdicts(reason="odd") == {"broken": "failed"}
     exported = ClipFilter.of(str(tmp_path)).rows(str(tmp_path), Counter())
     assert list(list_verdicts(kept=True)) == [row["clip_id"] for row in exported]
+
+
+def test_the_list_of_clips_reads_only_the_indexes_that_the_selection_does_not_cover(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failed = curation.row("retried", status="failed", reason="odd", work_key=None)
+    out = curation.write(tmp_path, [curation.row("a")], [curation.row("b"), failed])
+    select.curate(out, curation.ALL)
+    read_names = []
+    read_rows = reading._read_rows
+    monkeypatch.setattr(reading, "_read_rows", lambda name, *more: read_names.append(name) or read_rows(name, *more))
+
+    assert sorted(clip["clip_id"] for clip in list_clips(out)) == ["a", "b", "retried"]
+    assert not read_names
+
+    curation.write(tmp_path, [curation.row("a")], [curation.row("b")], [curation.row("retried")])
+    verdicts = [(clip["clip_id"], clip["verdict"]) for clip in list_clips(out)]
+    assert verdicts == [("a", "kept"), ("b", "kept"), ("retried", "annotated")]
+    assert sorted(read_names) == ["x-000001", "x-000002"]
+
+
+@pytest.mark.parametrize("best", [0, 1])
+@pytest.mark.parametrize(
+    ("better", "worse", "only_kept"),
+    [({}, FAILED, True), (FAILED, VERDICTS["dropped"], False), (FAILED, FAILED | {"work_key": None}, False)],
+)
+def test_a_merged_clip_comes_from_the_shard_with_its_most_useful_row(
+    better: dict[str, Any], worse: dict[str, Any], only_kept: bool, best: int, tmp_path: Path
+) -> None:
+    out = curation.write(tmp_path, [curation.row("common")], [curation.row("common")])
+    rows = [
+        row | {"shard": f"shards/{row['shard']}"} | PASSED | (better if number == best else worse)
+        for number, row in enumerate(shards.read_index(out).to_pylist())
+    ]
+    selection.write_selection(out, [pa.Table.from_pylist(rows, selection.CURATED)], selection.CURATED)
+
+    assert [row["shard"] for row in ClipFilter.of(out, kept=only_kept).rows(out, Counter())] == [f"x-{best:06}.tar"]
 
 
 def test_a_run_of_an_earlier_release_finds_its_rows_and_its_hash(tmp_path: Path) -> None:
