@@ -32,6 +32,8 @@ NEXT_STEP = "frames_to_next_clip"
 """The number of source frames from a clip's last frame to the clip that continues it, unless that is its own stride."""
 FAST_MOTION, SHORT_SHOT = "is_fps_raised_for_motion", "is_fps_raised_for_length"
 """The scores that say why a clip has a higher frame rate than the lowest that its video allows."""
+GUESSED_RATE = "is_fps_guessed"
+"""The score of a clip whose frame rate neither its files, their makers nor the user have stated."""
 
 _SAME_RATE = 0.02
 """Frame rates that differ by less than this share count as equal, such as 23.976 and 24."""

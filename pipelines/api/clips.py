@@ -149,8 +149,8 @@ def label(
 
     * `source` is a video file, a folder of frames, or a uint8 RGB array of the shape (frames, height, width, 3). A
       video or folder is cut into clips as by `worldreel annotate`, whereas an array becomes one clip.
-    * `fps` is the frame rate of a folder of frames, which requires it, of an array, where the default is 24, or of a
-      raw stream such as a `.h264` file.
+    * `fps` is the frame rate of a folder of frames, which requires it, of a raw stream such as a `.h264` file, or of
+      an array. Without it, an array gets 24 fps and the score `is_fps_guessed`.
     * `recipe` chooses the labeling methods, like the option `--recipe` of `worldreel annotate`.
     * `options` lists changes to the recipe, such as `["cut.frames=25"]`, like the option `--set`.
 
@@ -167,7 +167,7 @@ def label(
     if fps is not None and not fps > 0:
         raise InputError(f"fps is {fps}, expected a frame rate above 0")
     limits.check_number("fps", "folder_fps", fps or 0)
-    array_clips = [_clip_from_array(source, float(fps or video.FOLDER_FPS))] if isinstance(source, np.ndarray) else []
+    array_clips = [_clip_from_array(source, fps)] if isinstance(source, np.ndarray) else []
 
     threads = cv2.getNumThreads()
     try:
@@ -205,8 +205,10 @@ def _load_labeler(recipe_json: str) -> "Labeler":
     return Labeler(recipe, torch.get_num_threads())
 
 
-def _clip_from_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
+def _clip_from_array(rgb: np.ndarray, fps: float | None) -> AnnotatedClip:
     """Validates an array of RGB frames, and copies it into an unlabeled clip whose ID is a hash of the pixels."""
+    from ...annotate.ingest.sampling import GUESSED_RATE
+
     is_rgb = rgb.dtype == np.uint8 and rgb.ndim == 4 and rgb.shape[3] == 3
     if not is_rgb or len(rgb) < MIN_FRAMES or min(rgb.shape[1:3]) < MIN_SIDE_PX:
         raise InputError(
@@ -216,7 +218,8 @@ def _clip_from_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
 
     rgb = np.array(rgb, order="C")
     clip_id = hashlib.blake2b(rgb.data, digest_size=16).hexdigest()
-    return AnnotatedClip(id=clip_id, rgb=rgb, fps=fps, source="array", frames=np.arange(len(rgb)))
+    rate, scores = (float(fps), {}) if fps else (video.FOLDER_FPS, {GUESSED_RATE: 1.0})
+    return AnnotatedClip(id=clip_id, rgb=rgb, fps=rate, source="array", frames=np.arange(len(rgb)), scores=scores)
 
 
 def _cut_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterator[AnnotatedClip]:

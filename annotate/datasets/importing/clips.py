@@ -50,6 +50,8 @@ def cut_scene(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str
 
     if scene.facts.is_scale_guessed:
         scores = {**scores, "is_scale_guessed": 1.0}
+    if facts.fps is None:
+        scores = {**scores, sampling.GUESSED_RATE: 1.0}
     return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in clip_spans]
 
 

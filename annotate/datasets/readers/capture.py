@@ -42,8 +42,8 @@ class Capture(Choice):
         brings="cameras; depth if the capture has it",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate of the images, in fps. With null, an export of worldreel keeps its recorded rate, and other
-    captures are assumed to have the rate `cut.fps`."""
+    """Frame rate of the images, in fps. With null, an export of worldreel keeps its recorded rate. Of other
+    captures, every image is used at the rate `cut.fps`, and the clips get the score `is_fps_guessed`."""
     metric: bool | None = None
     """Whether the camera poses were measured in meters. If true, the cameras and the depth are checked like ground
     truth. With null, the unit is assumed to be arbitrary, unless worldreel exported the capture in meters."""

@@ -38,8 +38,8 @@ class Spring(Choice):
         brings="metric depth, cameras, flow, scene flow, motion masks",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame
-    rate."""
+    """Frame rate of the images, which the dataset does not document. With null, every frame is used at the rate
+    `cut.fps`, and the clips get the score `is_fps_guessed`."""
     max_range_m: Annotated[float, Option(gt=0)] = 1000.0
     """Depth beyond this distance in meters is marked invalid."""
     disparity_step_px: Annotated[float, Option(ge=0)] = 0.0

@@ -33,8 +33,8 @@ class TartanAir(Choice):
         brings="metric depth, cameras, flow; static scenes",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame
-    rate."""
+    """Frame rate of the images. Its makers state that the dataset has none (github.com/castacks/tartanair_tools,
+    issue 1). With null, every frame is used at the rate `cut.fps`, and the clips get the score `is_fps_guessed`."""
     exclude: tuple[Exclusion, ...] = (Exclusion(scenes=("amusement",), why="the depth of its sky is corrupt"),)
 
     def scenes(self, root: str) -> Iterator[str]:

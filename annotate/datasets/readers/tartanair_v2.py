@@ -33,9 +33,9 @@ class TartanAirV2(Choice):
         "flow_lcam_front/000000_000001_flow.{png,npz}",
         brings="metric depth, cameras, flow; static scenes",
     )
-    fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame
-    rate."""
+    fps: Annotated[float, Option(gt=0)] | None = 10.0
+    """Frame rate of the images, as tartanair.org/modalities.html states it. With null, every frame is used at the rate
+    `cut.fps`, and the clips get the score `is_fps_guessed`."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return reading.scenes_below(root, lambda names: "pose_lcam_front.txt" in names)

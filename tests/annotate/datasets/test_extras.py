@@ -150,7 +150,10 @@ def test_tartanair_excludes_the_amusement_scene_for_its_corrupt_sky(tmp_path: Pa
 def test_tartanair_v2_import_matches_the_ground_truth_with_png_or_npz_flow(tmp_path: Path, npz: bool) -> None:
     truth = extras.tartanair_v2(tmp_path, npz=npz)
     clip = imported.clip(TartanAirV2(), tmp_path, 8.0, height=48, width=48)
+    unstated = imported.clip(TartanAirV2(fps=None), tmp_path, 8.0, height=48, width=48)
 
+    assert (clip.fps, clip.scores.get("is_fps_guessed")) == (10, None)
+    assert (unstated.fps, unstated.scores.get("is_fps_guessed")) == (8, 1)
     assert imported.point_error_mm(clip, truth) < 0.01
     assert imported.pose_error(clip, truth) < 1e-5
     assert imported.flow_error_px(clip, truth) < 0.0112, "half of 1/64 px, in u and v"

@@ -97,6 +97,7 @@ def test_label_function_labels_a_uint8_array_as_one_clip_and_rejects_floats() ->
     (clip,) = worldreel.label(truth.rgb, fps=8.0, recipe="embedded")
 
     assert (clip.shape, clip.fps) == (truth.shape, 8.0)
+    assert "is_fps_guessed" not in clip.scores
     assert labeling.rotation_deg(clip.cameras.world_from_cam, truth.cameras.world_from_cam).max() < 1
     with pytest.raises(InputError, match="is float64 of shape"):
         worldreel.label(truth.rgb / 255)
