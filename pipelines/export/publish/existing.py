@@ -119,9 +119,9 @@ def check_same_labels(target: Output, origin: SourceDataset) -> None:
 def check_inputs(target: Output, stored_clips: Iterable[StoredClip]) -> None:
     """Raises InputError if the dataset has lost a published clip's index, with its corrected caption and licence."""
     columns = ["clip_id", "annotator_licences"]
-    if unindexed_ids := {clip.id for clip in stored_clips if not clip.has_index}:
-        published_ids = {row["clip_id"] for row in _read_published_rows(target, columns) if has_index(row)}
-        _raise_if_refused(target, Offered(lacks_shard=bool(unindexed_ids & published_ids)))
+    published_ids = {row["clip_id"] for row in _read_published_rows(target, columns) if has_index(row)}
+    lacks_index = any(clip.id in published_ids for clip in stored_clips if not clip.has_index)
+    _raise_if_refused(target, Offered(lacks_shard=lacks_index))
 
 
 def _raise_if_refused(target: Output, clip: Offered) -> None:

@@ -1,5 +1,6 @@
 """Divides the clips of a publication into shards. A clip stays in its shard, so an update writes few files."""
 
+import functools
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
@@ -27,12 +28,11 @@ class StoredClip(NamedTuple):
 
 
 def read_stored_clips(dataset_folder: str) -> Iterator[StoredClip]:
-    shared_labels = {}  # few clips differ in their labels, so this saves most of the memory
+    share = functools.cache(lambda value: value)  # many clips have equal tars and labels, so this saves memory
     for table in shards.iter_index(dataset_folder, ["clip_id", "shard", "parts", "annotator_licences"]):
         for row in table.to_pylist():
             if row["parts"]:
-                labels = labels_of(row)
-                yield StoredClip(row["clip_id"], row["shard"], shared_labels.setdefault(labels, labels), has_index(row))
+                yield StoredClip(row["clip_id"], share(row["shard"]), share(labels_of(row)), has_index(row))
 
 
 class Layout:
@@ -43,7 +43,7 @@ class Layout:
 
     def __init__(self, stored_clips: Iterable[StoredClip], shard_names: Mapping[str, str]) -> None:
         """`shard_names` has the name of each published clip's shard, by the clip's ID."""
-        self._published_stems = {clip_id: name.partition(".")[0] for clip_id, name in shard_names.items()}
+        self._shard_names = shard_names
         self._sizes = Counter[str]()
         """The most clips that each shard can get, by its stem."""
         self._last_tars: dict[str, str] = {}
@@ -53,7 +53,7 @@ class Layout:
 
         table_sizes = Counter[tuple[tuple[str, ...], str]]()
         for clip in stored_clips:
-            stem = self._published_stems.get(clip.id, "")
+            stem = shard_names.get(clip.id, "").partition(".")[0]
             if match := _STEM.fullmatch(stem):
                 self._sizes[stem] += 1
                 self._last_tars[stem] = clip.tar
@@ -83,7 +83,7 @@ class Layout:
 
     def _place(self, clip_id: str, prefix: str) -> str:
         """Returns the stem of the shard that gets a clip. `prefix` names the clip's table and split."""
-        stem = self._published_stems.get(clip_id, "")
+        stem = self._shard_names.get(clip_id, "").partition(".")[0]
         if stem in self._last_tars and stem.rpartition("-")[0] == prefix:
             return stem
 
