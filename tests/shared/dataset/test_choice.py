@@ -149,22 +149,21 @@ def test_the_list_of_clips_reads_only_the_indexes_that_the_selection_does_not_co
     assert sorted(read_names) == ["x-000001", "x-000002"]
 
 
-@pytest.mark.parametrize("best", [0, 1])
 @pytest.mark.parametrize(
     ("better", "worse", "only_kept"),
     [({}, FAILED, True), (FAILED, VERDICTS["dropped"], False), (FAILED, FAILED | {"work_key": None}, False)],
 )
 def test_a_merged_clip_comes_from_the_shard_with_its_most_useful_row(
-    better: dict[str, Any], worse: dict[str, Any], only_kept: bool, best: int, tmp_path: Path
+    better: dict[str, Any], worse: dict[str, Any], only_kept: bool, tmp_path: Path
 ) -> None:
-    out = curation.write(tmp_path, [curation.row("common")], [curation.row("common")])
+    out = curation.write(tmp_path, *[[curation.row("common")]] * 3)
     rows = [
-        row | {"shard": f"shards/{row['shard']}"} | PASSED | (better if number == best else worse)
+        row | {"shard": f"shards/{row['shard']}"} | PASSED | (better if number == 1 else worse)
         for number, row in enumerate(shards.read_index(out).to_pylist())
     ]
     selection.write_selection(out, [pa.Table.from_pylist(rows, selection.CURATED)], selection.CURATED)
 
-    assert [row["shard"] for row in ClipFilter.of(out, kept=only_kept).rows(out, Counter())] == [f"x-{best:06}.tar"]
+    assert [row["shard"] for row in ClipFilter.of(out, kept=only_kept).rows(out, Counter())] == ["x-000001.tar"]
 
 
 def test_a_run_of_an_earlier_release_finds_its_rows_and_its_hash(tmp_path: Path) -> None:
