@@ -33,8 +33,8 @@ class TartanAir(Choice):
         brings="metric depth, cameras, flow; static scenes",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Frame rate of the images. Its makers state that the dataset has none (github.com/castacks/tartanair_tools,
-    issue 1). With null, every frame is used at the rate `cut.fps`, and the clips get the score `is_fps_guessed`."""
+    """Frame rate of the images. The dataset has none, as github.com/castacks/tartanair_tools/issues/1 explains.
+    With null, every frame is used at the rate `cut.fps`, and the clips get the score `is_fps_guessed`."""
     exclude: tuple[Exclusion, ...] = (Exclusion(scenes=("amusement",), why="the depth of its sky is corrupt"),)
 
     def scenes(self, root: str) -> Iterator[str]:
