@@ -1,11 +1,14 @@
 """Divides the clips of a publication into shards. A clip stays in its shard, so an update writes few files."""
 
+import functools
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from ....shared import shards
 from ....shared.shards.row_types import IndexRow
+from ..origin import has_index
 from .data_card import PublicationSummary, labels_of
 
 CLIPS_PER_SHARD = 256
@@ -15,15 +18,32 @@ RowGroup = tuple[str, list[IndexRow]]
 """The stem of a shard, such as `clips-validation-000003`, and the index rows of its clips."""
 
 
+class StoredClip(NamedTuple):
+    """What an update of a publication must know of each labeled clip of the dataset before it plans the first shard."""
+
+    id: str
+    tar: str
+    labels: tuple[str, ...]
+    has_index: bool
+
+
+def read_stored_clips(dataset_folder: str) -> Iterator[StoredClip]:
+    share = functools.cache(lambda value: value)  # many clips have equal tars and labels, so this saves memory
+    for table in shards.iter_index(dataset_folder, ["clip_id", "shard", "parts", "annotator_licences"]):
+        for row in table.to_pylist():
+            if row["parts"]:
+                yield StoredClip(row["clip_id"], share(row["shard"]), share(labels_of(row)), has_index(row))
+
+
 class Layout:
     """Places the clips of one dataset in shards.
 
     A clip that is new, or whose split or kinds of labels have changed, goes into the last shard of its table and split.
     """
 
-    def __init__(self, dataset_folder: str, published_stems: Mapping[str, str]) -> None:
-        """`published_stems` has the stem of each published clip's shard, by the clip's ID."""
-        self._published_stems = published_stems
+    def __init__(self, stored_clips: Iterable[StoredClip], shard_names: Mapping[str, str]) -> None:
+        """`shard_names` has the name of each published clip's shard, by the clip's ID."""
+        self._shard_names = shard_names
         self._sizes = Counter[str]()
         """The most clips that each shard can get, by its stem."""
         self._last_tars: dict[str, str] = {}
@@ -32,13 +52,13 @@ class Layout:
         """The number of the last shard of each table and split, by the prefix of its stem."""
 
         table_sizes = Counter[tuple[tuple[str, ...], str]]()
-        for row in _read_rows(dataset_folder) if published_stems else ():
-            stem = published_stems.get(row["clip_id"], "")
-            if row["parts"] and (match := _STEM.fullmatch(stem)):
+        for clip in stored_clips:
+            stem = shard_names.get(clip.id, "").partition(".")[0]
+            if match := _STEM.fullmatch(stem):
                 self._sizes[stem] += 1
-                self._last_tars[stem] = row["shard"]
+                self._last_tars[stem] = clip.tar
                 self._last_numbers[match["prefix"]] = max(self._last_numbers[match["prefix"]], int(match["number"]))
-                table_sizes[labels_of(row), match["table"]] += 1
+                table_sizes[clip.labels, match["table"]] += 1
 
         # If the clips of a table now differ in their labels, the largest group keeps the table's name.
         self._tables: dict[tuple[str, ...], str] = {}
@@ -63,7 +83,7 @@ class Layout:
 
     def _place(self, clip_id: str, prefix: str) -> str:
         """Returns the stem of the shard that gets a clip. `prefix` names the clip's table and split."""
-        stem = self._published_stems.get(clip_id, "")
+        stem = self._shard_names.get(clip_id, "").partition(".")[0]
         if stem in self._last_tars and stem.rpartition("-")[0] == prefix:
             return stem
 
@@ -78,8 +98,3 @@ class Layout:
 
     def _last_stem(self, prefix: str) -> str:
         return f"{prefix}-{self._last_numbers[prefix]:06d}"
-
-
-def _read_rows(dataset_folder: str) -> Iterator[IndexRow]:
-    for table in shards.iter_index(dataset_folder, ["clip_id", "shard", "parts"]):
-        yield from table.to_pylist()
