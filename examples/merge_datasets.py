@@ -43,6 +43,9 @@ for number, folder in enumerate(folders):
             assert row.get("source_sha256") not in removed_hashes, f"Remove {row['source']} from {folder} too."
     for replaced in folder.glob(".worldreel/replaced"):  # reviews and lists may name the former IDs of clips
         shutil.copytree(replaced, "merged/.worldreel/replaced", dirs_exist_ok=True)
+    for file in folder.glob(".worldreel/searched/*.parquet"):  # which clips `remove` found to be copies, and which not
+        Path("merged/.worldreel/searched").mkdir(parents=True, exist_ok=True)
+        shutil.copy(file, f"merged/.worldreel/searched/{number}-{file.name}")
     for file in folder.glob("selection.reviews.json"):
         for clip, mark in json.loads(file.read_text()).items():
             assert reviews.setdefault(clip, mark) == mark, f"The reviews of {clip} disagree."

@@ -15,6 +15,7 @@ from ...shared.shards import fingerprints, undecided
 from ...shared.shards.index import distinct_texts
 from ...shared.shards.kept import NAMED_CLIPS
 from ...shared.shards.selection import DUPLICATE_OF
+from ...shared.shards.stored_frames import MapBatches
 from ..check import OUTCOMES
 from ..config import Best, CurateRecipe, Duplicates
 from ..verdicts import not_copies
@@ -25,7 +26,8 @@ from .duplicates.finder import DuplicateFinder
 from .duplicates.proposals import Pairs
 from .duplicates.stored import COLUMNS, StoredClips
 from .duplicates.videos import find_duplicate_videos
-from .footage.search import NO_PAIRS, FootageSearch, Masks
+from .footage.datasets import find_barred
+from .footage.search import NO_PAIRS, Masks
 from .lookup import search_sorted_hashes
 from .ranking import Columns, rank_rows
 from .rejections import Rejections
@@ -46,11 +48,17 @@ class Corpus:
     """
 
     def __init__(
-        self, dataset_folder: str, recipe: CurateRecipe, denied: NotCopies, *, may_write: bool = False
+        self,
+        dataset_folder: str,
+        recipe: CurateRecipe,
+        denied: NotCopies,
+        *,
+        may_write: bool = False,
+        map_batches: MapBatches | None = None,
     ) -> None:
-        """Prepares to curate a dataset. `may_write` caches frame comparisons in its folder."""
+        """Prepares to curate a dataset. `may_write` caches frame comparisons in its folder; `map_batches` runs them."""
         self._dataset_folder = dataset_folder
-        self._stored = StoredClips(dataset_folder, may_write=may_write)
+        self._stored = StoredClips(dataset_folder, may_write=may_write, map_batches=map_batches)
         self._recipe = recipe
         self._denied = denied
         self._undecided_ids = undecided.clip_ids(dataset_folder)
@@ -219,7 +227,7 @@ class Corpus:
         The search may stop at a clip's first match. It is therefore repeated without each denied original, which could
         otherwise hide a true one.
         """
-        pairs = FootageSearch(self._stored, why_withheld, barred_by).run(self._max_distance_bits, overlaps)
+        pairs = find_barred(self._stored, why_withheld, barred_by, self._max_distance_bits, overlaps)
 
         def find_denied(matches: Pairs) -> Pairs:
             deniable = matches[why_withheld[matches[:, 1]] & (withheld.REMOVED | withheld.DROPPED) > 0]
@@ -231,7 +239,7 @@ class Corpus:
             matches = pairs[pairs[:, 0] == row]
             while len(denied := find_denied(matches)):
                 remaining[denied[:, 1]] = 0
-                matches = FootageSearch(self._stored, remaining, of_clip).run(self._max_distance_bits, overlaps)
+                matches = find_barred(self._stored, remaining, of_clip, self._max_distance_bits, overlaps)
             pairs = np.concatenate([pairs[pairs[:, 0] != row], matches])
         return pairs
 

@@ -1,13 +1,12 @@
 """The argument `out` of the readers, which names one dataset folder or several."""
 
-import functools
 import os
 import warnings
 from collections.abc import Callable, Sequence
 
 from ...curate.corpus.footage import datasets
 from ...shared import files
-from ...shared.dataset.folder import HELD_OUT, locate
+from ...shared.dataset.folder import locate
 from ...shared.errors import InputError
 from ...shared.process.terminal import number
 from ..common.clip_filter import read_splits
@@ -27,7 +26,8 @@ def list_folders(out: Folders) -> list[str]:
 
 def find_withheld(folders: Sequence[str], split: Split) -> list[dict[str, str]]:
     """Returns for each folder the clips of `split` that another one withholds, with the reasons, and warns of them."""
-    withheld = [explain_withheld(folder, folders, lambda _, own: split in ("all", own)) for folder in folders]
+    found = zip(folders, _search(folders))
+    withheld = [_filter(folder, reasons, lambda _, own: split in ("all", own)) for folder, reasons in found]
     for folder, reasons in zip(folders, withheld):
         if reasons:
             example = f"For example, {min(reasons)} {reasons[min(reasons)]}."
@@ -41,11 +41,13 @@ def explain_withheld(folder: str, folders: Sequence[str], is_wanted: Callable[[s
     Such a clip shows footage that was dropped or removed in another folder, or is a training clip and shows footage
     that another folder holds out.
     """
-    if len(folders) == 1:
-        return {}
+    return _filter(folder, _search(folders)[folders.index(folder)], is_wanted)
 
-    folder = locate(folder)
-    splits = {clip_id: split for clip_id, split in read_splits(folder).items() if is_wanted(clip_id, split)}
-    held_out_ids = {clip_id for clip_id, split in splits.items() if split in HELD_OUT}
-    find = functools.partial(datasets.find_withheld_in_mixture, folder, mixed_folders=sorted(set(map(locate, folders))))
-    return find(splits.keys() - held_out_ids, held_out=HELD_OUT) | find(held_out_ids, held_out=())
+
+def _search(folders: Sequence[str]) -> list[dict[str, str]]:
+    return datasets.find_withheld_in_mixture(list(map(locate, folders))) if len(folders) > 1 else [{}]
+
+
+def _filter(folder: str, reasons: dict[str, str], is_wanted: Callable[[str, str], bool]) -> dict[str, str]:
+    splits = read_splits(locate(folder)) if reasons else {}
+    return {clip: reason for clip, reason in reasons.items() if clip in splits and is_wanted(clip, splits[clip])}

@@ -342,6 +342,7 @@ def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Match
         }
         removals.append(replace(removal, spared=tuple(sorted(overlapping - {row["clip_id"]}))))
     fingerprints = footage.read_fingerprints()
+    footage.record_search()
     removed.add(stored.out, (removal.with_fingerprints(fingerprints) for removal in removals))
 
 

@@ -10,7 +10,7 @@ from ...curate.corpus.duplicates.stored import COLUMNS
 from ...curate.corpus.footage.datasets import find_copies_within
 from ...shared import files, shards
 from ...shared.errors import InputError
-from ...shared.shards import sketch
+from ...shared.shards import removal_searches, sketch
 from ...shared.shards.index import INDEX
 from ...shared.shards.row_types import ColumnValues, IndexRow, with_columns
 from .stored import DatasetContents
@@ -24,6 +24,7 @@ class RemovedFootage:
         self._stored = stored
         self._waiting: list[IndexRow] = []
         self._packed: list[IndexRow] = []
+        self._search: removal_searches.Search | None = None
 
         ids_by_shard = defaultdict[str, set[str]](set)
         for row in rows:
@@ -43,7 +44,13 @@ class RemovedFootage:
         if not self._packed:
             return {}
         originals = pa.Table.from_pylist(self._packed, pa.schema(map(INDEX.field, COLUMNS)))
-        return find_copies_within(self._stored.out, originals)
+        copies, self._search = find_copies_within(self._stored.out, originals)
+        return copies
+
+    def record_search(self) -> None:
+        """Saves what `find_copies` has found, so that no fingerprint overrules it once the frames are gone."""
+        if self._search is not None:
+            removal_searches.add(self._stored.out, self._search)
 
     def read_fingerprints(self) -> dict[str, IndexRow]:
         """Returns the index rows by clip ID, each with a sketch if its frames can be read."""

@@ -1,15 +1,12 @@
 """Caches the results of the duplicate search in the dataset folder. A lost or damaged cache file only costs time."""
 
-import itertools
-from collections.abc import Callable, Collection, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any
 
 import pyarrow as pa
 
 from .. import config, files
 from ..output import record
-from ..process import limits
 
 Answer = dict[str, Any]
 
@@ -25,35 +22,35 @@ class DuplicateSearchCache:
     be deleted. `name` identifies the computation, and includes a version that must change whenever the results would.
     """
 
-    def __init__(self, dataset_folder: str, name: str, *, may_write: bool) -> None:
-        self._folder = files.join(dataset_folder, _FOLDER, name)
+    def __init__(self, dataset_folders: Sequence[str], name: str, *, may_write: bool) -> None:
+        """Reads the caches of all these folders. With `may_write`, new results are saved in the first one."""
+        self._folders = [files.join(folder, _FOLDER, name) for folder in dict.fromkeys(dataset_folders)]
         self._may_write = may_write
 
     def answer(
-        self, arguments_by_key: Mapping[str, int], compute: Callable[[int], Answer | None]
-    ) -> Iterator[tuple[int, Answer]]:
-        """Maps `compute` over the arguments, memoized on disk under their keys, and yields (argument, result) pairs.
-
-        Cached results come first. The others are computed in threads, and saved unless the cache is read-only. Results
-        that are None are left out.
-        """
-        if not arguments_by_key:
-            return
-
-        uncached = dict(arguments_by_key)
-        for name in files.sizes(self._folder):
-            for stored in _read(files.join(self._folder, name)):
+        self, keys: Collection[str], compute: Callable[[list[str]], Iterable[tuple[str, Answer]]]
+    ) -> Iterator[tuple[str, Answer]]:
+        """Yields the keys with their results. `compute` gets those that are not cached, and may leave some out."""
+        uncached = dict.fromkeys(keys)
+        for folder in self._folders if uncached else ():
+            for stored in (stored for name in files.sizes(folder) for stored in _read(files.join(folder, name))):
                 if stored["key"] in uncached:
-                    yield uncached.pop(stored["key"]), stored
+                    del uncached[stored["key"]]
+                    yield stored["key"], stored
 
-        keys = iter(uncached)
-        with ThreadPoolExecutor(limits.num_cores()) as threads:
-            while batch := list(itertools.islice(keys, _ANSWERS_PER_FILE)):
-                computed = threads.map(compute, [uncached[key] for key in batch])
-                answers = [answer | {"key": key} for key, answer in zip(batch, computed) if answer is not None]
-                if answers and self._may_write:
-                    _write(files.join(self._folder, config.digest([answer["key"] for answer in answers])), answers)
-                yield from ((uncached[answer["key"]], answer) for answer in answers)
+        unsaved = {}
+        for key, answer in compute(list(uncached)) if uncached else ():
+            yield key, answer
+            unsaved[key] = answer | {"key": key}
+            if len(unsaved) == _ANSWERS_PER_FILE:
+                self._save(unsaved)
+                unsaved = {}
+        self._save(unsaved)
+
+    def _save(self, answers: dict[str, Answer]) -> None:
+        if answers and self._may_write:
+            keys = sorted(answers)
+            _write(files.join(self._folders[0], config.digest(keys)), [answers[key] for key in keys])
 
 
 def forget(dataset_folder: str, clip_ids: Collection[str]) -> None:

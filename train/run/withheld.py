@@ -17,7 +17,7 @@ from ..extensions import Slot
 from .checkpoint import seen, trained_on
 from .checkpoint.record import TrainingHistory
 
-FIND_WITHHELD = Slot[Callable[..., dict[str, str]]]("the search for footage that another dataset withholds")
+FIND_WITHHELD = Slot[Callable[..., list[dict[str, str]]]]("the search for footage that another dataset withholds")
 """See `curate.corpus.footage.datasets.find_withheld_in_mixture`."""
 _VALIDATION = ("validation",)
 
@@ -50,14 +50,19 @@ class Withheld:
 
 def find_across_folders(recipe: TrainRecipe, dataset_folders: Sequence[str]) -> Withheld:
     """Finds the clips of each dataset folder that show footage which another one withholds. One process calls it."""
+    if len(dataset_folders) < 2:
+        return Withheld()
+
     held_out = [split for split in ("validation", "test") if split not in recipe.splits]
     withheld = Withheld()
-    for folder in dataset_folders if len(dataset_folders) > 1 else ():
-        find = FIND_WITHHELD.get()
-        withheld |= Withheld(
-            from_training=find(folder, _list_training_clips(recipe, folder), dataset_folders, held_out=held_out),
-            from_validation=find(folder, _list_validation_clips(recipe, folder), dataset_folders, held_out=()),
-        )
+    for folder, reasons in zip(dataset_folders, FIND_WITHHELD.get()(dataset_folders, held_out)):
+        if reasons:
+            withheld |= Withheld(
+                from_training={clip: reasons[clip] for clip in _list_training_clips(recipe, folder) if clip in reasons},
+                from_validation={
+                    clip: reasons[clip] for clip in _list_validation_clips(recipe, folder) if clip in reasons
+                },
+            )
     return withheld
 
 

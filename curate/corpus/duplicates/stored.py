@@ -3,39 +3,32 @@
 import logging
 import tempfile
 from collections.abc import Sequence
-from functools import lru_cache
+from contextlib import suppress
+from functools import cached_property
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Int64
 
-from ....shared import shards
 from ....shared.clip import AnnotatedClip
-from ....shared.config import digest
-from ....shared.errors import InputError
-from ....shared.process import limits, system
+from ....shared.errors import StorageError
+from ....shared.process import system
 from ....shared.process.terminal import number
-from ....shared.shards import sketch
-from ....shared.shards.duplicate_search_cache import Answer, DuplicateSearchCache
-from ....shared.shards.fingerprints import FINGERPRINTS
-from ....shared.shards.row_types import IndexRow
+from ....shared.shards import removal_searches, sketch
+from ....shared.shards.duplicate_search_cache import Answer
+from ....shared.shards.stored_frames import COLUMNS as COLUMNS
+from ....shared.shards.stored_frames import Computation, MapBatches, StoredFrames
 from ..sorted_rows import Hashes, hash_texts
 from .proposals import Pairs
 from .same_footage import Footage, find_overlap, have_same_motion, is_edited_copy
 
 log = logging.getLogger(__name__)
 
-COLUMNS = (*FINGERPRINTS.names, "source", "shard", "parts", "source_pixels")
-"""The columns of the index that `StoredClips.add` reads."""
-_CACHED_CLIPS = 64
-"""The least number of clips whose downscaled frames stay in memory, about 1 MB each."""
-_ANNOUNCED_FROM = 100
-"""The number of clips or pairs from which a message explains what takes the time."""
 _FACTS = np.dtype(
     [
         ("row", np.int32),  # among the clips that have frames, or -1
-        ("folder", np.int16),  # the number of the folder with its frames
+        ("content", np.uint64),  # a hash of its video's content and its frame range, or else of its ID
         ("frames", np.int32),
         ("pixels", np.int32),  # of a frame of its source, or -1
         ("sketch", np.int64),  # the offset in the temporary file, or -1
@@ -63,26 +56,22 @@ class StoredClips:
     file that holds their thumbnails.
     """
 
-    def __init__(self, cache_folder: str, *, may_write: bool) -> None:
-        """Prepares to compare clips. Results that this dataset folder caches are reused; `may_write` adds more."""
+    def __init__(self, *dataset_folders: str, may_write: bool, map_batches: MapBatches | None = None) -> None:
+        """Prepares to compare clips, and to reuse what these folders have cached or recorded. See `StoredFrames`."""
+        self._dataset_folders = dataset_folders
+        self._frames = StoredFrames(dataset_folders, may_write=may_write, map_batches=map_batches)
         self._sketches = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
-        self._known_sketches = DuplicateSearchCache(cache_folder, "sketches-1", may_write=may_write)
-        self._known_overlaps = DuplicateSearchCache(cache_folder, "overlaps-4", may_write=may_write)
-        self._known_edits = DuplicateSearchCache(cache_folder, "edits-1", may_write=may_write)
-        self._folder_numbers: dict[str, int] = {}
         self._added_ids: list[pa.Array] = []
-        self._added_rows: list[pa.Table] = []
-        self._added_facts: list[np.ndarray] = []
-        self._num_with_frames = 0
-        self._footage = lru_cache(_CACHED_CLIPS + 2 * limits.num_cores())(self._read_footage)
-        self._errors: dict[int, InputError] = {}
-        """Why each clip that was needed could not be read."""
+        self._added_facts = [np.zeros(0, _FACTS)]
+        self.groups: np.ndarray | None = None
+        """If it is set, two clips with the same value are not compared, and count as different footage."""
 
     def __len__(self) -> int:
         return len(self._facts)
 
     def close(self) -> None:
-        self._sketches.close()
+        with suppress(OSError):  # it would repeat a write that has failed
+            self._sketches.close()
 
     def add(self, table: pa.Table, dataset_folder: str | None) -> None:
         """Registers index rows of a dataset folder, which need the `COLUMNS`, or fingerprints without a folder."""
@@ -95,48 +84,45 @@ class StoredClips:
         facts["has_phash"] = table["phash"].is_valid().to_numpy()
         fallback = table["clip_id" if dataset_folder is None else "source"]
         facts["video"] = hash_texts(pc.coalesce(table["source_sha256"], fallback))  # pyright: ignore[reportAttributeAccessIssue]
+        place = [table[name].cast(pa.string()) for name in ("source_sha256", "first_frame", "last_frame")]
+        facts["content"] = hash_texts(pc.coalesce(pc.binary_join_element_wise(*place, " "), table["clip_id"]))  # pyright: ignore[reportAttributeAccessIssue]
         for clip in np.flatnonzero(table["sketch"].is_valid().to_numpy() & (facts["fps"] > 0)).tolist():
             facts["sketch"][clip] = self._store_sketch(table["sketch"][clip].as_py(), int(facts["frames"][clip]))
 
         if dataset_folder is not None:
-            parts = _video_parts(table["parts"].combine_chunks())
-            with_frames = np.flatnonzero(parts.value_lengths().to_numpy() > 1)
-            facts["row"][with_frames] = self._num_with_frames + np.arange(len(with_frames))
-            facts["folder"] = self._folder_numbers.setdefault(dataset_folder, len(self._folder_numbers))
+            facts["row"] = self._frames.add(table, dataset_folder)
             facts["pixels"] = table["source_pixels"].fill_null(-1).to_numpy()
-            self._num_with_frames += len(with_frames)
-            self._added_rows.append(table.select(["clip_id", "shard"]).append_column("parts", parts).take(with_frames))
 
         self._added_facts.append(facts)
         self._added_ids += table["clip_id"].chunks
 
     def finish(self) -> None:
         """Makes the clips ready for a search. Call it once, after the last `add`."""
-        self._folders = [shards.folder_of(dataset_folder) for dataset_folder in self._folder_numbers]
         self._ids = pa.chunked_array(self._added_ids, pa.string())
-        self._rows = pa.concat_tables(self._added_rows or [pa.table({})])
         self._facts = np.concatenate(self._added_facts)
         self._added_facts.clear()
-        self._sketches.flush()
 
     def add_missing_sketches(self, wanted: Bool[np.ndarray, " N"]) -> None:
         """Computes and caches the sketches of the `wanted` clips that earlier releases stored without one."""
-        lacking = np.flatnonzero(wanted & self.has_frames & ~self.has_sketch).tolist()
-        lacking = [clip for clip in lacking if clip not in self._errors]
-        if len(lacking) >= _ANNOUNCED_FROM:
-            log.info(f"Decoding {len(lacking):,} clips to search for duplicates. Later runs reuse the result.")
-        clips_by_key = {self._key(clip): clip for clip in lacking}
-        for clip, columns in self._known_sketches.answer(clips_by_key, self._make_sketch):
+        lacking = np.flatnonzero(wanted & self.is_readable & ~self.has_sketch)
+        rows = self._facts["row"][lacking, None].tolist()
+        for position, columns in self._frames.compute(_SKETCHES, rows, [()] * len(rows)):
+            clip = lacking[position]
             self._facts["sketch"][clip] = self._store_sketch(columns["sketch"], int(self._facts["frames"][clip]))
             self._facts["pixels"][clip] = columns["source_pixels"]
-        self._sketches.flush()
+
+    def describe_unreadable_clips(self) -> str:
+        """Returns a warning about the clips that were needed but could not be read, or "" if there are none."""
+        if not (errors := self._frames.errors):
+            return ""
+        return (
+            f"Could not check {number(len(errors), 'unreadable clip')} for duplicates, so duplicates may "
+            f"remain. The first error was: {errors[min(errors)]}"
+        )
 
     def warn_of_unreadable_clips(self) -> None:
-        if self._errors:
-            log.warning(
-                f"Could not check {number(len(self._errors), 'unreadable clip')} for duplicates, so duplicates may "
-                f"remain. The first error was: {self._errors[min(self._errors)]}"
-            )
+        if warning := self.describe_unreadable_clips():
+            log.warning(warning)
 
     def ids_of(self, clips: Int64[np.ndarray, " M"]) -> list[str]:
         return self._ids.take(clips).to_pylist()
@@ -163,6 +149,15 @@ class StoredClips:
         return self._facts["row"] >= 0
 
     @property
+    def is_readable(self) -> np.ndarray:
+        """Marks the clips that have frames, unless reading them has failed."""
+        return self.has_frames & ~np.isin(self._facts["row"], list(self._frames.errors))
+
+    @property
+    def content(self) -> Hashes:
+        return self._facts["content"]
+
+    @property
     def has_sketch(self) -> np.ndarray:
         return self._facts["sketch"] >= 0
 
@@ -186,34 +181,21 @@ class StoredClips:
         Returns a structured array with one entry per pair, and caches the results. A pair with an unreadable clip is no
         duplicate. If a clip was stored without frames, its pairs cannot be verified and count as duplicates.
         """
-        is_comparable = self.has_frames[pairs[:, 0]] & self.has_frames[pairs[:, 1]]
+        is_open = ~self._is_ruled_out(pairs)
+        is_comparable = self.has_frames[pairs].all(axis=1)
         results = np.zeros(len(pairs), COMPARISON)
-        results["is_shared"] = ~is_comparable
-        results["spans"][~is_comparable] = 0, 1
+        results["is_shared"] = is_open & ~is_comparable
+        results["spans"][results["is_shared"]] = 0, 1
 
         # The order within a pair depends on the thresholds, and must not change the cache key.
-        ordered = {
-            index: sorted(pairs[index].tolist(), key=self._key) for index in np.flatnonzero(is_comparable).tolist()
-        }
-        pairs_by_key = {f"{self._key(a)} {self._key(b)} {may_be_cropped}": index for index, (a, b) in ordered.items()}
-        if len(pairs_by_key) >= _ANNOUNCED_FROM:
-            log.info(f"Checking {len(pairs_by_key):,} pairs of similar clips for duplicates.")
-
-        def compare_pair(index: int) -> Answer | None:
-            """Returns whether and where two clips share footage, or None if one of them cannot be read."""
-            footage, other = map(self._footage, ordered[index])
-            if footage is None or other is None:
-                return None
-            overlap = find_overlap(footage, other, may_be_cropped=may_be_cropped)
-            if overlap is None:
-                return {"is_shared": have_same_motion(footage, other), "stretches": None, "details": None}
-            details = [footage.detail_in(overlap[0]), other.detail_in(overlap[1])]
-            return {"is_shared": True, "stretches": overlap, "details": details}
-
-        for index, answer in self._known_overlaps.answer(pairs_by_key, compare_pair):
+        compared = np.flatnonzero(is_open & is_comparable)
+        rows = self._facts["row"][pairs[compared]].tolist()
+        ordered = [sorted(pair, key=self._frames.key) for pair in rows]
+        for position, answer in self._frames.compute(_OVERLAPS, ordered, [(may_be_cropped,)] * len(rows)):
+            index = compared[position]
             results["is_shared"][index] = answer["is_shared"]
             if answer["stretches"]:
-                step = 1 if ordered[index][0] == pairs[index, 0] else -1
+                step = 1 if ordered[position] == rows[position] else -1
                 results["spans"][index] = answer["stretches"][::step]
                 results["details"][index] = answer["details"][::step]
         return results
@@ -226,22 +208,33 @@ class StoredClips:
         `transforms` has a guess for each pair of how its second clip was cropped from the first; see `is_edited_copy`.
         `without_frames` has the results for the pairs whose frames are not stored or cannot be read.
         """
-        comparable = np.flatnonzero(self.has_frames[pairs].all(axis=1)).tolist()
-        keys = {index: " ".join(map(self._key, pairs[index].tolist())) for index in comparable}
-        pairs_by_key = {f"{key} {digest(transforms[index].tolist())}": index for index, key in keys.items()}
-        if len(pairs_by_key) >= _ANNOUNCED_FROM:
-            log.info(f"Checking {len(pairs_by_key):,} clips for held-out, dropped or removed footage.")
-
-        def compare_pair(index: int) -> Answer | None:
-            footage, copy = map(self._footage, pairs[index].tolist())
-            if footage is None or copy is None:
-                return None
-            return {"is_shared": is_edited_copy(footage, copy, transforms[index])}
-
-        is_shared = without_frames.copy()
-        for index, answer in self._known_edits.answer(pairs_by_key, compare_pair):
-            is_shared[index] = answer["is_shared"]
+        is_open = ~self._is_ruled_out(pairs)
+        is_shared = without_frames & is_open
+        compared = np.flatnonzero(is_open & self.has_frames[pairs].all(axis=1))
+        rows = self._facts["row"][pairs[compared]].tolist()
+        for position, answer in self._frames.compute(_EDITS, rows, [(transforms[index],) for index in compared]):
+            is_shared[compared[position]] = answer["is_shared"]
         return is_shared
+
+    @cached_property
+    def recorded_copies(self) -> Pairs:
+        """The pairs of a clip and a removed clip of which `remove` has found it to be a copy."""
+        gone = np.flatnonzero(~self.has_frames)
+        return self._findings.find_copies(self.content, dict(zip(gone.tolist(), self.ids_of(gone))))
+
+    @cached_property
+    def _findings(self) -> removal_searches.Findings:
+        return removal_searches.Findings(self._dataset_folders)
+
+    def _is_ruled_out(self, pairs: Pairs) -> Bool[np.ndarray, " P"]:
+        """Marks the pairs within one group, and those that `remove` told apart while both clips had frames."""
+        groups = pairs if self.groups is None else self.groups[pairs]
+        is_ruled_out = groups[:, 0] == groups[:, 1]
+        for clips, originals in (pairs.T, pairs.T[::-1]):
+            gone = np.flatnonzero(~self.has_frames[originals])
+            for index, original_id in zip(gone, self.ids_of(originals[gone].astype(np.int64))):
+                is_ruled_out[index] |= self._findings.rules_out(self.content[clips[index]], original_id)
+        return is_ruled_out
 
     def _store_sketch(self, text: str | None, num_frames: int) -> int:
         """Decodes a clip's thumbnails into the temporary file, and returns their offset, or -1 if `text` has none."""
@@ -249,36 +242,34 @@ class StoredClips:
         if cells is None or not num_frames:
             return -1
         offset = self._sketches.tell()
-        self._sketches.write(cells.tobytes())
+        try:
+            self._sketches.write(cells.tobytes())
+            self._sketches.flush()
+        except OSError as error:
+            problem = f"cannot write a temporary file there: {error.strerror}"
+            raise StorageError(f"{tempfile.gettempdir()}: {problem}. Set TMPDIR to a folder with more room.") from None
         return offset
 
-    def _row(self, clip: int) -> IndexRow:
-        return self._rows.slice(self._facts["row"][clip], 1).to_pylist()[0]
 
-    def _key(self, clip: int) -> str:
-        """Returns a clip's cache key: its ID and the size of its stored frames. New labels do not change it."""
-        row = self._row(clip)
-        return f"{row['clip_id']}:{sum(part['size'] for part in row['parts'] if part['name'] != 'json')}"
-
-    def _read(self, clip: int) -> AnnotatedClip | None:
-        try:
-            return shards.read_clip(self._folders[self._facts["folder"][clip]], self._row(clip), ["rgb"])
-        except InputError as error:
-            self._errors[clip] = error
-            return None
-
-    def _make_sketch(self, clip: int) -> Answer | None:
-        stored = self._read(clip)
-        return None if stored is None else sketch.columns(stored)
-
-    def _read_footage(self, clip: int) -> Footage | None:
-        stored = self._read(clip)
-        return None if stored is None else Footage.from_frames(stored.rgb, stored.fps)
+def _downscale(clip: AnnotatedClip) -> Footage:
+    return Footage.from_frames(clip.rgb, clip.fps)
 
 
-def _video_parts(parts: pa.ListArray) -> pa.ListArray:
-    """Reduces each clip's list of stored files to its metadata and its RGB frames."""
-    flat = parts.flatten()
-    is_needed = pc.match_substring_regex(flat.field("name"), r"^(json|rgb)(\.|$)")  # pyright: ignore[reportAttributeAccessIssue]
-    counts = np.bincount(parts.value_parent_indices().filter(is_needed).to_numpy(), minlength=len(parts))
-    return pa.ListArray.from_arrays(pa.array(np.r_[0, counts.cumsum()], pa.int32()), flat.filter(is_needed))
+def _compare(footage: Footage, other: Footage, may_be_cropped: bool) -> Answer:
+    """Returns whether and where two clips share footage."""
+    overlap = find_overlap(footage, other, may_be_cropped=may_be_cropped)
+    if overlap is None:
+        return {"is_shared": have_same_motion(footage, other), "stretches": None, "details": None}
+    details = [footage.detail_in(overlap[0]), other.detail_in(overlap[1])]
+    return {"is_shared": True, "stretches": overlap, "details": details}
+
+
+def _compare_edited(footage: Footage, copy: Footage, transform: np.ndarray) -> Answer:
+    return {"is_shared": is_edited_copy(footage, copy, transform)}
+
+
+_SKETCHES = Computation("sketches-1", "Decoding clips to search for duplicates", sketch.columns, dict)
+_OVERLAPS = Computation("overlaps-4", "Comparing similar clips", _downscale, _compare)
+_EDITS = Computation(
+    "edits-1", "Comparing clips with held-out, dropped or removed footage", _downscale, _compare_edited
+)

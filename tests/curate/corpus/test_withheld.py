@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 from pathlib import Path
 
 import cv2
@@ -12,11 +13,19 @@ import pytest
 from tests.curate.corpus.test_duplicates import ROOM, fixed_camera_take, panning_video, resized, with_logo
 from tests.support.curation import ALL, curate_recipe, row, selected, write
 from worldreel.curate import select
-from worldreel.curate.corpus.footage.datasets import find_copies, find_withheld
+from worldreel.curate.corpus.duplicates.stored import COLUMNS
+from worldreel.curate.corpus.footage.datasets import (
+    find_copies,
+    find_copies_of_removed,
+    find_copies_within,
+    find_withheld,
+    find_withheld_in_mixture,
+)
 from worldreel.curate.verdicts import reviews
+from worldreel.pipelines.maintain import removed
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.shards import replaced, sketch
+from worldreel.shared.shards import removal_searches, replaced, sketch
 from worldreel.shared.shards.fingerprints import read_fingerprints
 from worldreel.shared.shards.selection import CURATED, drop_clips, read_selection, write_selection
 
@@ -264,6 +273,60 @@ def test_fingerprints_tell_apart_small_events_before_a_fixed_camera(tmp_path: Pa
     found = find_copies(str(tmp_path), ["left again-0", "mirrored-0", "right-0", "still again-0"], fingerprints)
 
     assert found == {"left again-0": "left-0", "mirrored-0": "left-0", "still again-0": "still-0"}
+
+
+def write_misleading_clip(out: Path, name: str, frames: np.ndarray, sketched: np.ndarray, split: str = "train") -> None:
+    """Writes a clip whose sketch is that of other frames, so that frames and fingerprints disagree about it."""
+    clip = AnnotatedClip(id=name, rgb=frames, fps=8, source=name, frames=np.arange(12))
+    columns = row(name, num_frames=12, last_frame=11, phash=1, split=split, source_sha256=name.split("-")[0])
+    columns |= sketch.columns(clip.with_(rgb=sketched))
+    shards.write_shard(str(out / "shards"), name, [(name, shards.encode(clip, shards.Store()), columns)])
+
+
+def delete_clip(out: Path, name: str) -> None:
+    for path in out.glob(f"shards/{name}.*"):
+        path.unlink()
+
+
+@pytest.mark.slow
+def test_what_remove_found_with_frames_holds_and_fingerprints_judge_later_clips(tmp_path: Path) -> None:
+    out, gone, other = tmp_path / "out", panning_video(0, 12), panning_video(1, 12)
+    for name, frames in {"gone": gone, "copy": gone, "alike": other, "damaged": other}.items():
+        write_misleading_clip(out, name, frames, gone)
+    (out / "shards/damaged.tar").write_bytes(bytes((out / "shards/damaged.tar").stat().st_size))
+
+    originals = shards.read_stored_index(out / "shards/gone.tar", COLUMNS)
+    copies, search = find_copies_within(str(out), originals)
+    assert copies == {"copy": "gone", "damaged": "gone"}
+    removal_searches.add(str(out), search)
+    removed.add(
+        str(out), [removed.Removal(video="v", clip="gone").with_fingerprints({"gone": originals.to_pylist()[0]})]
+    )
+    delete_clip(out, "gone")
+
+    # New IDs change nothing, nor does a sketch that no longer finds the copy.
+    for name, frames, sketched in ("copy", gone, other), ("alike", other, gone):
+        delete_clip(out, name)
+        write_misleading_clip(out, f"{name}-new", frames, sketched)
+        write_misleading_clip(tmp_path / "mixed", f"{name}-mixed", frames, sketched)
+    write_misleading_clip(out, "later", other, gone)
+
+    assert set(find_copies_of_removed(str(out))) == {"copy-new", "damaged", "later"}
+    assert set(find_withheld_in_mixture([str(out), str(tmp_path / "mixed")])[1]) == {"copy-mixed"}
+    assert curate_and_list_kept(out, "duplicates=null") == {"alike-new"}
+
+
+@pytest.mark.slow
+def test_frames_of_the_originals_decide_while_they_are_stored(tmp_path: Path) -> None:
+    old, new, seen = tmp_path / "old", tmp_path / "new", panning_video(0, 12)
+    write_misleading_clip(old, "seen", seen, seen)
+    write_misleading_clip(new, "copy", seen, seen)
+    write_misleading_clip(new, "alike", panning_video(1, 12), seen)
+    arguments = str(new), ["copy", "alike"], read_fingerprints(str(old), ["seen"]), [f"{old}/shards"]
+
+    assert set(find_copies(*arguments)) == {"copy"}
+    shutil.rmtree(old)
+    assert set(find_copies(*arguments)) == {"copy", "alike"}
 
 
 def test_another_folder_withholds_what_it_holds_out_drops_and_removes(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from tests.pipelines.api.test_windows import both_loaders
 from tests.support.curation import ALL, curate_recipe
 from worldreel.curate import select
 from worldreel.curate.checks import Checks
+from worldreel.curate.corpus.footage import datasets
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
@@ -66,6 +67,48 @@ def test_a_folder_that_is_not_curated_holds_out_the_splits_that_came_with_its_vi
     assert [clip.id for clip in worldreel.read_clips(folders, split="train", labels=[])] == ["both", "both-train"]
     with pytest.raises(InputError, match="shows footage of held, which is in the split test"):
         worldreel.read_clip(folders, "held-train")
+
+
+def list_read(folders: list[Path]) -> list[str]:
+    return [clip.id for clip in worldreel.read_clips(folders, split="train", labels=[])]
+
+
+def test_a_mixture_is_searched_again_only_after_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    searches = []
+    search = datasets._search
+    monkeypatch.setattr(datasets, "_search", lambda *arguments: searches.append(1) or search(*arguments))
+    first = write(tmp_path / "a", {"held": "test", "x": "train"})
+    second = write(tmp_path / "b", {"held-b": "train", "x-b": "train", "y-b": "train", "z-b": "train"})
+    folders = [first, second, write(tmp_path / "c", {"own": "train"})]
+
+    assert list_read(folders) == list_read(folders[::-1]) == ["x", "x-b", "y-b", "z-b", "own"]
+    assert len(worldreel.ClipDataset(folders, labels=["cameras"])) == 5
+    assert len(searches) == 1
+
+    write(first, {}, x="drop")
+    assert list_read(folders) == ["y-b", "z-b", "own"]
+    (first / "removed.jsonl").write_text('{"video": "v.mp4", "sha256": "y", "clips": ["y"]}')
+    assert list_read(folders) == ["z-b", "own"]
+
+    (stored,) = tmp_path.glob("cache/worldreel/searches/*")
+    stored.write_text(stored.read_text().replace("y-b", "z-b"))
+    assert list_read(folders) == ["z-b", "own"]
+    monkeypatch.setenv("XDG_CACHE_HOME", str(stored))  # no folder can be made there
+    assert list_read(folders) == ["z-b", "own"]
+
+
+def test_a_stored_search_follows_the_index_of_a_folder_that_is_not_curated(tmp_path: Path) -> None:
+    folders = [write_shards(tmp_path / "a", {"held": "test"}), write_shards(tmp_path / "b", {"x-b": "train"})]
+    assert list_read(folders) == ["x-b"]
+    write_shards(folders[0], {"x": "test", "y": "train"})
+    assert list_read(folders) == ["y"]
+
+
+def test_a_mixture_keeps_the_verdicts_within_a_folder_and_looks_past_them(tmp_path: Path) -> None:
+    """`duplicates=null` lets the training clips pass, although their own folder holds out their footage."""
+    first = write(tmp_path / "a", {"x": "test", "x-train": "train", "y": "test", "y-train": "train"})
+    assert list_read([first, write(tmp_path / "b", {"y-b": "test"})]) == ["x-train"]
 
 
 def test_each_folder_keeps_its_pixel_filter_and_its_place_in_any_list(folders: list[Path]) -> None:

@@ -17,8 +17,8 @@ from worldreel.curate.verdicts import reviews
 from worldreel.pipelines.common.clip_filter import ClipFilter
 from worldreel.pipelines.export.publish.clips import publish
 from worldreel.shared import shards
-from worldreel.shared.shards import codecs, removals
-from worldreel.shared.shards.selection import read_selection
+from worldreel.shared.shards import codecs, removal_searches, removals
+from worldreel.shared.shards.selection import DUPLICATE_OF, read_selection
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("with_cached_work")]
 
@@ -89,6 +89,22 @@ def test_remove_spares_only_the_clip_that_is_not_a_copy(source: Path, tmp_path: 
     assert "also in 1 other clip," in terminal_output("remove", out, source / "takedown.mp4", "--dry-run")
 
 
+def test_clearing_a_video_away_keeps_its_duplicate(source: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    (source / "copy.mp4").write_bytes((source / "takedown.mp4").read_bytes()[:-1] + b"x")
+    run_annotate(source, out)
+    living.curate(out)
+    rows = read_selection(out, ["source", "reasons"]).to_pylist()
+    duplicate = next(Path(row["source"]).stem for row in rows if DUPLICATE_OF in str(row["reasons"]))
+    (original,) = {"copy", "takedown"} - {duplicate}
+
+    worldreel("remove", out, source / f"{original}.mp4", "--copies=keep")
+
+    living.curate(out)
+    assert {Path(clip.source).stem for clip in read_clips(out, labels=[], kept=False)} == {duplicate, "other"}
+    assert DUPLICATE_OF not in str(read_selection(out, ["reasons"]).to_pylist())
+
+
 def test_other_takes_of_a_fixed_camera_are_read_from_a_publication(tmp_path: Path) -> None:
     source, out = tmp_path / "in", tmp_path / "out"
     source.mkdir()
@@ -96,6 +112,7 @@ def test_other_takes_of_a_fixed_camera_are_read_from_a_publication(tmp_path: Pat
         (source / f"take{angle}.mp4").write_bytes(codecs.encode_rgb(fixed_camera_take(angle, 5), 8.0))
     run_annotate(source, out)
     worldreel("remove", out, source / "take0.mp4")
+    assert removal_searches.list_files(str(out))
 
     publish(str(out), str(tmp_path / "published"), workers=1)
 

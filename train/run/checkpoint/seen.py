@@ -21,7 +21,7 @@ from . import lineage, trained_on
 from .record import LicensedClips, TrainingHistory
 
 FOLDER = "trained-on"
-FIND_COPIES = Slot[Callable[[str, Collection[str], pa.Table], dict[str, str]]]("the search for copies of footage")
+FIND_COPIES = Slot[Callable[..., dict[str, str]]]("the search for copies of footage")
 """See `curate.corpus.footage.datasets.find_copies`."""
 
 
@@ -43,10 +43,14 @@ class SeenFootage:
         return self._gather(self._clips.filter(~trained_on.is_among(self._except_for)))
 
     def find(self, dataset_folder: str, clip_ids: Collection[str]) -> set[str]:
-        """Returns those of a dataset's clips that show footage which the model has seen."""
+        """Returns those of a dataset's clips that show footage which the model has seen.
+
+        Frames decide if the training clips are still stored where they were, or in this dataset, which may have moved.
+        """
         if not clip_ids or not len(self._fingerprints):
             return set()
-        return set(FIND_COPIES.get()(dataset_folder, clip_ids, self._fingerprints))
+        stored_in = [*self._clips["shards"].unique().to_pylist(), dataset_folder]
+        return set(FIND_COPIES.get()(dataset_folder, clip_ids, self._fingerprints, stored_in))
 
     def describe_unlisted(self, dataset_folder: str) -> str:
         """Explains why any clip of this dataset may have been seen, or returns "" if `find` can be relied on.
