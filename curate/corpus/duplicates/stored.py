@@ -210,7 +210,7 @@ class StoredClips:
         """
         is_open = ~self._is_ruled_out(pairs)
         is_shared = without_frames & is_open
-        compared = np.flatnonzero(is_open & self.has_frames[pairs].all(axis=1))
+        compared = np.flatnonzero(is_open & self.has_frames[pairs].all(axis=1)).tolist()
         rows = self._facts["row"][pairs[compared]].tolist()
         for position, answer in self._frames.compute(_EDITS, rows, [(transforms[index],) for index in compared]):
             is_shared[compared[position]] = answer["is_shared"]
@@ -233,7 +233,7 @@ class StoredClips:
         for clips, originals in (pairs.T, pairs.T[::-1]):
             gone = np.flatnonzero(~self.has_frames[originals])
             for index, original_id in zip(gone, self.ids_of(originals[gone].astype(np.int64))):
-                is_ruled_out[index] |= self._findings.rules_out(self.content[clips[index]], original_id)
+                is_ruled_out[index] |= self._findings.rules_out(np.uint64(self.content[clips[index]]), original_id)
         return is_ruled_out
 
     def _store_sketch(self, text: str | None, num_frames: int) -> int:

@@ -19,7 +19,7 @@ from worldreel.pipelines.curate import decisions
 from worldreel.pipelines.export import shots
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
-from worldreel.shared.shards import selection
+from worldreel.shared.shards import removal_searches, selection
 
 pytestmark = pytest.mark.slow
 PAGE = manual.ROOT / "docs/maintain.md"
@@ -98,6 +98,8 @@ def test_clip_that_was_removed_from_one_dataset_is_left_out(pixel_sums: dict[str
     worldreel("remove", "second", clip_id)
     assert "still stores removed clips" in merge()
     assert read_kept_ids("merged") == pixel_sums.keys() - {clip_id}
+    (record,) = map(Path, removal_searches.list_files("merged"))
+    assert record.read_bytes() == Path(*removal_searches.list_files("second")).read_bytes()
 
 
 def test_later_removal_leaves_no_frames_in_the_merged_folder(pixel_sums: dict[str, int], caplog) -> None:
