@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from ...shared.process import messages
-from .common import Out, SetCurate, app
+from .common import Address, Out, SetCurate, Workers, app
 
 
 @app.command(example="curate out --set min_quality=0.5")
@@ -43,6 +43,8 @@ def curate(
     fresh: Annotated[
         bool, typer.Option("--fresh", help="Forget all options, filters and reviews of previous runs.")
     ] = False,
+    workers: Workers = None,
+    address: Address = None,
 ) -> None:
     """Check the labels, and select the clips to train on.
 
@@ -60,6 +62,8 @@ def curate(
         dry_run=dry_run,
         explain=explain,
         notes=settings.notes,
+        workers=workers,
+        address=address,
     )
 
     if summary and dry_run:

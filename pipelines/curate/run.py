@@ -17,6 +17,7 @@ from ...shared.output import Output
 from ...shared.process import messages, terminal
 from ...shared.shards import selection
 from .. import recipes
+from . import comparisons
 
 
 def curate(
@@ -28,12 +29,15 @@ def curate(
     dry_run: bool = False,
     explain: str | None = None,
     notes: Sequence[str] = (),
+    workers: int | None = None,
+    address: str | None = None,
 ) -> Summary | None:
     """Runs `worldreel curate`: selects the clips to train on, writes the report, and prints and returns the summary.
 
     `marks` are manual reviews by clip ID, `not_copies` are the values of `--not-a-copy`, and `notes` are printed first.
     A `dry_run` writes nothing. With `explain`, it only prints why the clip with this ID is kept or not, and returns
-    None. If no frame is kept, it raises InputError after writing the report.
+    None. If no frame is kept, it raises InputError after writing the report. If many frames must be compared, that is
+    done by `workers` processes, on the Ray cluster at `address` if there is one.
     """
     with messages.warnings_last():
         for note in notes:
@@ -42,7 +46,10 @@ def curate(
             messages.result(*explain_clip(out, explain, recipe, verbose=messages.is_verbose()).split("\n"))
             return None
 
-        summary = select.curate(out, recipe, dry_run=dry_run, marks=marks, not_copies=not_copies)
+        with comparisons.on_workers(out, workers, address) as map_batches:
+            summary = select.curate(
+                out, recipe, dry_run=dry_run, marks=marks, not_copies=not_copies, map_batches=map_batches
+            )
         terminal_summary.show(summary, out)
         if dry_run:
             return summary

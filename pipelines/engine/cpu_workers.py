@@ -46,7 +46,7 @@ class CpuWorkers:
         factory: Callable[..., TaskRunner],
         arguments: dict[str, Any],
         *,
-        activity: str,
+        activity: str | None,
         unit: str = "clip",
         total_clips: int | None = None,
         workers: int | None = None,
@@ -60,7 +60,7 @@ class CpuWorkers:
         Args:
             factory: A class that each worker imports and instantiates once. The instance is called with each task.
             arguments: The keyword arguments of `factory`. Paths must be absolute.
-            activity: The first word of the progress line, such as "Exporting".
+            activity: The first word of the progress line, such as "Exporting". None shows no progress.
             unit: What the progress line counts, if not clips.
             total_clips: The number of clips at which the progress bar is full, if it is known.
             workers: The number of workers. The default is one per core, as far as memory allows. With 1 and no
@@ -122,6 +122,8 @@ class CpuWorkers:
     def advance(self, num_clips: int) -> None:
         """Advances the progress bar by `num_clips`, for example for skipped clips. Finished tasks do so themselves."""
         self._num_done += num_clips
+        if self._activity is None:
+            return
         if self._total_clips is None:
             count = number(self._num_done, self._unit)
         else:
