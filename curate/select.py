@@ -22,16 +22,16 @@ from ..shared import files, scale, shards
 from ..shared.clip import KEY_STRIDE
 from ..shared.errors import InputError
 from ..shared.labels.exclusions import ACROSS, Exclusion, other_frames
-from ..shared.shards import exclusion_columns, recordings, selection
+from ..shared.shards import exclusion_columns, recordings, selection, stored_frames
 from ..shared.shards.index import INDEX, SCORE, VERSION
 from ..shared.shards.kept import breaks_at
 from ..shared.shards.selection import CURATED, OPTIONS, write_selection
+from ..shared.shards.stored_frames import MapBatches
 from . import choices, frame_ranges
 from .check import OUTCOMES
 from .config import Best, CurateRecipe
 from .corpus import facets, successors
 from .corpus.decisions import Corpus
-from .corpus.duplicates import stored
 from .corpus.ranking import rank_copies
 from .corpus.sorted_rows import Hashes, SortedRows, hash_texts
 from .corpus.splits import Splitter
@@ -78,6 +78,7 @@ def curate(
     to: str | None = None,
     marks: reviews.Reviews | reviews.Written | None = None,
     not_copies: Collection[str] = (),
+    map_batches: MapBatches | None = None,
 ) -> Summary:
     """Selects the clips to train on, writes the selection with its options and reviews, and returns its statistics.
 
@@ -89,6 +90,7 @@ def curate(
         marks: All manual reviews, such as `keep` or `drop`, by clip ID. By default, those stored with the dataset
             are combined with the recipe's file of reviews.
         not_copies: The IDs of clips that are not copies of the duplicate, dropped or removed clips that they match.
+        map_batches: Runs large numbers of frame comparisons on workers. By default, this process does.
 
     Raises:
         InputError: If there is no annotated clip, or if a list, the reviews or an option does not fit the dataset.
@@ -102,11 +104,26 @@ def curate(
         reviews.check_new(out_uri, marks.by_clip, recipe.reviews)
         denied = NotCopies(marks.not_copies, not_copies)
         denied.check_new(out_uri)
-        return _select(out_uri, recipe, reviews.withdraw_lapsed(out_uri, marks), denied, to or out_uri, dry_run=dry_run)
+        return _select(
+            out_uri,
+            recipe,
+            reviews.withdraw_lapsed(out_uri, marks),
+            denied,
+            to or out_uri,
+            map_batches,
+            dry_run=dry_run,
+        )
 
 
 def _select(
-    dataset_folder: str, recipe: CurateRecipe, marks: reviews.Reviews, denied: NotCopies, target: str, *, dry_run: bool
+    dataset_folder: str,
+    recipe: CurateRecipe,
+    marks: reviews.Reviews,
+    denied: NotCopies,
+    target: str,
+    map_batches: MapBatches | None,
+    *,
+    dry_run: bool,
 ) -> Summary:
     """Curates a dataset: filters and deduplicates its clips, and assigns sampling weights and train/test splits.
 
@@ -124,7 +141,7 @@ def _select(
 
     with (
         closing(SortedRows()) as rows,
-        closing(Corpus(dataset_folder, recipe, denied, may_write=may_write_cache)) as corpus,
+        closing(Corpus(dataset_folder, recipe, denied, may_write=may_write_cache, map_batches=map_batches)) as corpus,
     ):
         for judged in _read_and_judge(dataset_folder, recipe, marks.by_clip, lists, denied):
             clip_hashes = hash_texts(judged.table["clip_id"])
@@ -196,7 +213,7 @@ def _read_and_judge(
         "unused",
         "caption_source",
         *facets.COLUMNS,
-        *stored.COLUMNS,
+        *stored_frames.COLUMNS,
         *recordings.COLUMNS,
         SCORE + "bitrate",
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),

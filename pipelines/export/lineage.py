@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from ...shared import config, files
 from ...shared.errors import InputError
 from ...shared.output import kinds
-from ...shared.shards import removals
+from ...shared.shards import removal_searches, removals
 from ..maintain import removed
 
 
@@ -52,6 +52,8 @@ def inherit_removals(derived_folder: str, parent_folder: str) -> None:
     entries = removed.Blocklist(parent_folder).all
     if kinds.recorded_kind(derived_folder) is kinds.PUBLICATION:
         entries = [removal.for_publication() for removal in entries]
+    else:
+        removal_searches.inherit(derived_folder, parent_folder)
 
     uri = removals.inherited_uri(derived_folder)
     if entries or files.exists(uri):

@@ -128,7 +128,7 @@ class FootageSearch:
         """Returns those of a clip's `count` most similar clips that may be its copies, and were not examined yet."""
         look_alikes = index.find_look_alikes(clip, count)
         pairs = np.array([(clip, look_alike.clip) for look_alike in look_alikes], np.int64).reshape(-1, 2)
-        is_apart = self._stored.video[pairs[:, 1]] != self._stored.video[clip]
+        is_apart = (self._stored.video[pairs[:, 1]] != self._stored.video[clip]) & ~self._stored.is_ruled_out(pairs)
         others = list(itertools.compress(look_alikes, self._matters(pairs) & is_apart))
 
         proposed = []
