@@ -74,13 +74,12 @@ def cut_options(options: Mapping[str, Any]) -> dict[str, Any]:
     return {name: saved.get(name, False) for name in names} | {"folder_fps": saved.get("folder_fps", FOLDER_FPS)}
 
 
-def assumes_npz_rate(saved_recipe: Mapping[str, Any]) -> bool:
-    """Tells whether an earlier release began to import npz files, which goes on at `cut.fps` if they state no rate.
+def find_assumed_npz_rate(options: Mapping[str, Any]) -> float | None:
+    """Returns the rate at which an earlier release imported the npz files that state none, or None for later imports.
 
-    Those releases always saved a rate for folders of frames, which this source has no use for.
+    Those releases took `cut.fps`. They always saved a rate for folders of frames, which this source has no use for.
     """
-    is_npz = (saved_recipe.get("source") or {}).get("kind") == "npz"
-    return is_npz and cut_options(saved_recipe)["folder_fps"] is not None
+    return options["cut"]["fps"] if cut_options(options)["folder_fps"] else None
 
 
 def start_time(dataset_folder: str) -> float:

@@ -12,17 +12,15 @@ from dataclasses import dataclass, field
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from ...shared import shards
-from ...shared.dataset.folder import HELD_OUT
 from ...shared.process import messages
 from ...shared.process.terminal import number
 from ...shared.shards import replaced
 from ...shared.shards.row_types import IndexRow
 from ..verdicts.clip_lists import ClipList
 from ..verdicts.not_copies import NotCopies
-from ..verdicts.reviews import MARKS, MarksByClip
+from ..verdicts.reviews import MarksByClip
 from .footage.datasets import find_copies, list_clip_ids
 
 log = logging.getLogger(__name__)
@@ -43,7 +41,7 @@ class _Successors:
 
 
 def inherit_marks(dataset_folder: str, marks: MarksByClip, denied: NotCopies) -> MarksByClip:
-    """Returns the reviews with `drop` for each successor of a dropped clip, and with the faults of twins."""
+    """Returns the reviews with `drop` for each successor of a dropped clip."""
     successors = _find_with_copies(dataset_folder, [clip_id for clip_id in marks if "drop" in marks[clip_id]], denied)
     heirs = {new: old for new, old in successors.predecessors.items() if "drop" not in marks.get(new, ())}
     if heirs:
@@ -51,39 +49,7 @@ def inherit_marks(dataset_folder: str, marks: MarksByClip, denied: NotCopies) ->
             f"Your reviews drop {_describe(heirs)}. "
             "To take that back, give the replaced clip the mark `none` in a file of reviews."
         )
-    return {**marks, **_add_faults_of_twins(dataset_folder, marks), **dict.fromkeys(heirs, ("drop",))}
-
-
-def _add_faults_of_twins(dataset_folder: str, marks: MarksByClip) -> MarksByClip:
-    """Returns the marks of each held-out clip that has the frames and annotators of a clip with wrong labels.
-
-    `annotate` labels an identical file again if the user copies it into a held-out split. Such a clip also gets the
-    faults of its original, unless it is marked `keep`.
-    """
-    faults = {clip_id: given for clip_id, given in marks.items() if {"keep", "drop"}.isdisjoint(given)}
-    if not faults:
-        return {}
-
-    faults_by_content = defaultdict[tuple[object, ...], set[str]](set)
-    held_out = {}
-    is_relevant = pc.field("clip_id").isin(list(faults)) | pc.field("split").isin(HELD_OUT)
-    for table in shards.iter_index(dataset_folder, [*_COLUMNS, "annotators", "split"]):
-        for row in table.filter(is_relevant & pc.field("source_sha256").is_valid()).to_pylist():
-            content = row["source_sha256"], row["first_frame"], row["last_frame"], repr(row["annotators"])
-            faults_by_content[content].update(faults.get(row["clip_id"], ()))
-            if row["split"] in HELD_OUT and "keep" not in marks.get(row["clip_id"], ()):
-                held_out[row["clip_id"]] = content
-
-    twins = {}
-    for clip_id, content in held_out.items():
-        if inherited := faults_by_content[content].difference(marks.get(clip_id, ())):
-            twins[clip_id] = tuple(mark for mark in MARKS if mark in inherited or mark in marks.get(clip_id, ()))
-    if twins:
-        messages.note(
-            f"Your reviews of wrong labels also apply to {number(len(twins), 'held-out clip')} from identical files, "
-            f"such as {min(twins)}. If the labels of such a clip are right, mark it `keep`."
-        )
-    return twins
+    return {**marks, **dict.fromkeys(heirs, ("drop",))}
 
 
 def inherit_list(dataset_folder: str, clip_list: ClipList, denied: NotCopies) -> ClipList:

@@ -21,7 +21,7 @@ from ...shared.errors import UnreadInput
 from ...shared.process.terminal import number
 from ..recipes import AnnotateRecipe
 from ..sources import Entry
-from .worker import assumed_fps
+from ..sources.unstated import find_rate
 
 _CUT_VIDEOS = 8
 """Videos are really cut, which takes some seconds each, until so many of them have given a clip."""
@@ -113,7 +113,7 @@ def _count_in_scene(dataset: Dataset, entry: Entry, cut: Cut) -> ClipCount:
 
 def _open_footage(entry: Entry, recipe: AnnotateRecipe) -> _Footage:
     """Finds the frames of a video that clips may use. Raises InputError if it is unreadable or has no such frame."""
-    probed = video.probe(entry.uri, folder_fps=assumed_fps(entry, recipe), raw_fps=entry.fps)
+    probed = video.probe(entry.uri, folder_fps=find_rate(entry, recipe.source, recipe.cut), raw_fps=entry.fps)
     wanted = video_options.frames_between(probed, *entry.time_range(probed))
     frames = np.arange(wanted.start, wanted.stop)
     if not entry.label_file:

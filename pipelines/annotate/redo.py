@@ -12,7 +12,9 @@ from ...annotate.provenance import ReadEarlier
 from ...shared import shards
 from ...shared.clip import AnnotatedClip
 from ...shared.config import RECORDED, differences, digest
+from .. import upgrade
 from ..maintain.options import label_options, stored_options
+from ..sources.imports.options import NpzFolder
 
 if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
@@ -27,12 +29,16 @@ def find_conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str,
     annotators = {key: section for key, section in recipe if isinstance(section, Annotator)}
     tuning_options = {f"{key}.{name}" for key, section in annotators.items() for name in section.defaults_of(RECORDED)}
     time_limits = {f"{key}.timeout_s" for key in annotators}
+    saved = stored_options(saved)
+    rates = {"cut.folder_fps"}
+    if isinstance(recipe.source, NpzFolder) and upgrade.find_assumed_npz_rate(saved) in (None, recipe.source.fps):
+        rates.add("source.fps")
     return {
         path: values
-        for path, values in differences(stored_options(saved), label_options(recipe)).items()
+        for path, values in differences(saved, label_options(recipe)).items()
         if path not in tuning_options | time_limits
         and not (path.endswith(".gpus") and all(values))  # another share of a GPU
-        and not (path == "cut.folder_fps" and values[0] is None)  # no clip can depend on a rate that was not given
+        and not (path in rates and values[0] is None)  # no clip can depend on a rate that was not given
     }
 
 

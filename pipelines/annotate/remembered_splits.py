@@ -3,9 +3,9 @@
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from pathlib import PurePosixPath
 
 from ...shared import files, tables
+from ...shared.dataset.folder import HELD_OUT
 from ...shared.process import messages
 from ...shared.shards.index import SPLIT_NAMES
 from ..dataset import manifest
@@ -40,32 +40,30 @@ class RememberedSplits:
     def apply(self, entries: Iterator[Entry], find_stored: FindStored) -> Iterator[Entry]:
         """Yields the entries. A remembered split ranks below metadata and subfolders, and above other folder names."""
         for entry in entries:
-            split = self._find_split(entry) if self._split_by_source else ""
-            if split in ("", entry.split):
-                yield entry
-            else:
+            earlier = max(self._find_sources(entry.uri), key=self._order.__getitem__, default=None)
+            split = self._find_split(entry, earlier) if earlier else ""
+            if earlier and split not in ("", entry.split):
                 split = ((stored := find_stored(entry)) and stored.split) or split  # so that it counts as unchanged
-                yield replace(entry, split=split, origins={**entry.origins, "split": origins.REMEMBERED})
+                with_origin = {**entry.origins, "split": origins.REMEMBERED}
+                entry = replace(entry, split=split, split_source=_path_of(earlier), origins=with_origin)
+            yield entry
 
-    def _find_split(self, entry: Entry) -> str:
+    def _find_split(self, entry: Entry, earlier: str) -> str:
+        """Returns the split that the remembered source `earlier` gives to one of its videos, or ""."""
         if entry.split and entry.origins.get("split") != origins.FOLDER:
             return ""
-        earlier = max(self._find_sources(entry.uri), key=self._order.__getitem__, default=None)
-        if earlier is None:
-            return ""
-
         folder = self._folder if earlier == self._source else self._places[earlier]
         if entry.split and entry.split == splits.read_subfolders(folder, entry.uri, SPLIT_NAMES):
             return ""
         split = self._split_by_source[earlier]
-        return split if split in splits.HELD_OUT or self._places[earlier] == self._place else ""
+        return split if split in HELD_OUT or self._places[earlier] == self._place else ""
 
     def _find_sources(self, uri: str) -> Iterator[str]:
         """Yields the remembered sources that include this video."""
         if self._source in self._split_by_source:
             yield self._source
-        yield from (earlier for path, earlier in self._by_pattern.items() if PurePosixPath(uri).full_match(path))
-        while uri:
+        yield from (earlier for path, earlier in self._by_pattern.items() if splits.lies_in(uri, path))
+        while uri and self._by_path:
             if uri in self._by_path:
                 yield self._by_path[uri]
             uri = uri.rpartition("/")[0]
@@ -78,7 +76,7 @@ def record(dataset_folder: str, listing: Listing, moves: Mapping[tuple[str, str]
     """
     saved = _read(dataset_folder)
     split_by_source = {
-        (_follow(dataset_folder, source, moves) if split in splits.HELD_OUT else source): split
+        (_follow(dataset_folder, source, moves) if split in HELD_OUT else source): split
         for source, split in saved.items()
     }
     has_followed = split_by_source.keys() != saved.keys()

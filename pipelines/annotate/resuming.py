@@ -12,7 +12,7 @@ from .. import sources, upgrade
 from ..dataset import manifest
 from ..dataset.manifest import LabelingSetup
 from ..dataset.tars import Tars
-from ..maintain import changes, replacement
+from ..maintain import changes, replacement, sync
 from ..maintain.options import label_options, stored_options
 from ..maintain.stored import DatasetContents
 from ..recipes import AnnotateRecipe
@@ -68,9 +68,7 @@ def begin_run(
             f"{target.uri('recipe.yaml')}: is missing, and the clips were labeled with other options; {advice}"
         )
 
-    source_changes = changes.sync_with_source(
-        listing, target, changed, import_labels=recipe.cut.import_labels is not False
-    )
+    source_changes = sync.sync_with_source(listing, target, changed)
     if replaces_labels:
         replacement.refuse_losing_clips(target, setup, replaces_changed=changed == "replace")
     replacement.begin_run(target, setup)

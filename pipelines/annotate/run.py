@@ -124,7 +124,8 @@ def annotate(
             progress = DatasetContents(target).count_again()
         elif question := undecided.describe(dataset_folder):
             problems.append(question)
-        summary = _summarize(target, progress, listing, recipe, out, can_redo=not source_changes.missing)
+        can_redo = not source_changes.found[changes.Finding.MISSING]
+        summary = _summarize(target, progress, listing, recipe, out, can_redo=can_redo)
         if summary.failed and source_changes.gone_keys:
             summary = replace(summary, gone_failures=source_changes.count_gone_failures(DatasetContents(target)))
         if limit is None:  # the videos after a trial may give clips

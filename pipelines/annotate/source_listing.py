@@ -4,7 +4,7 @@ import functools
 from collections.abc import Iterator, Mapping
 
 from ...shared import files
-from .. import upgrade
+from ...shared.dataset.folder import HELD_OUT
 from ..dataset import manifest
 from ..recipes import AnnotateRecipe
 from ..sources import Entry, Listing, splits, unstated
@@ -34,13 +34,11 @@ def open_listing(
 
     @functools.cache
     def has_held_out() -> bool:
-        return any(stored.split in splits.HELD_OUT for stored in read_stored().values())
+        return any(stored.split in HELD_OUT for stored in read_stored().values())
 
     def complete(entries: Iterator[Entry], left_out: LeftOut) -> Iterator[Entry]:
         entries = remembered.apply(entries, find_stored)
         entries = unstated.refuse_unstated_splits(entries, source, video_folder, left_out, find_stored, has_held_out)
-        if upgrade.assumes_npz_rate(manifest.saved_recipe(dataset_folder)):
-            return entries
         return unstated.refuse_unstated_rates(entries, recipe.source, recipe.cut, find_stored)
 
     return Listing(

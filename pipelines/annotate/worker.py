@@ -35,9 +35,9 @@ from ..engine.workers import calls
 from ..maintain.label_changes import HASH_SEPARATOR
 from ..maintain.removed import Blocklist
 from ..recipes import AnnotateRecipe
-from ..sources import Entry, datasets
+from ..sources import Entry, datasets, unstated
 from ..sources.imports.frame_times import ExportedTimes
-from ..sources.imports.options import ImportOptions, NpzFolder
+from ..sources.imports.options import ImportOptions
 from . import gpu_memory, redo
 from .importer import LabelImporter, MatchedLabels
 
@@ -49,17 +49,6 @@ _TESTED_CLIPS = 8
 """The most clips of a video on which its imported poses are tested before any clip is labeled."""
 
 IsWanted = Callable[[cutting.Span], bool]
-
-
-def assumed_fps(entry: Entry, recipe: AnnotateRecipe) -> float:
-    """Returns the frame rate that the user gave for a folder of frames or an npz file.
-
-    The listing refuses such footage without one. `cut.fps` serves only an import of npz files that an earlier release
-    began, and a folder that is too short for a clip at any rate.
-    """
-    if isinstance(recipe.source, NpzFolder):
-        return recipe.source.fps or recipe.cut.fps
-    return entry.fps or recipe.cut.folder_fps or recipe.cut.fps
 
 
 class VideoClips:
@@ -98,9 +87,8 @@ class VideoClips:
             scores = note.scores
             recording = note.recording
         metadata = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as, "raw_fps": entry.fps}
-        source_video = (cache or VideoCache(entry)).probe(
-            decoder=self._cut.decoder, folder_fps=assumed_fps(entry, self._recipe), **metadata
-        )
+        folder_fps = unstated.find_rate(entry, self._recipe.source, self._cut)
+        source_video = (cache or VideoCache(entry)).probe(decoder=self._cut.decoder, folder_fps=folder_fps, **metadata)
         camera = self._find_calibration(entry)
         matched = None
         if entry.label_file:

@@ -23,15 +23,10 @@ def is_earlier(entry: Entry) -> bool:
     return undecided.path_of(entry.uri) != entry.uri
 
 
-def list_clip_ids(stored: DatasetContents, video: StoredVideo) -> list[str]:
-    """Returns the IDs of a video's finished clips."""
-    return [row["clip_id"] for row in stored.clips(video) if stored.is_current(row)]
-
-
 def set_aside(stored: DatasetContents, edit: DatasetEdit, video: StoredVideo, path: str) -> str:
     """Gives the earlier footage of the video that is now at `path` a name of its own, and returns that name."""
     entry = video.entry
-    name = undecided.name_version(path, digest([stored.sha256(video), list_clip_ids(stored, video)]))
+    name = undecided.name_version(path, digest([stored.sha256(video), stored.list_finished_ids(video)]))
     renamed = replace(entry, uri=name, known_as=entry.known_as or entry.uri, signed="")
     if entry.label_file == entry.uri:
         renamed = replace(renamed, label_file=name, signed_label_file="")
@@ -64,7 +59,7 @@ def list_undecided(target: Output, names: Collection[str]) -> None:
             if (name := video.entry.uri) in names:
                 # A shard that has lost a file does not tell which clips it holds.
                 unseen = listed.get(name, []) if stored.find_incomplete(video.batch) else []
-                ids_by_name[name] = [*{*ids_by_name.get(name, ()), *unseen, *list_clip_ids(stored, video)}]
+                ids_by_name[name] = [*{*ids_by_name.get(name, ()), *unseen, *stored.list_finished_ids(video)}]
     undecided.write(target.folder, ids_by_name)
 
 
@@ -97,7 +92,7 @@ def delete_replaced(target: Output) -> list[str]:
             continue
         present_tags = {video.entry.tag for video in present[path]}
         for video in videos:
-            num_deleted += len(list_clip_ids(stored, video))
+            num_deleted += len(stored.list_finished_ids(video))
             edit.drop_video(video, "changed" if video.entry.tag in present_tags else "range")
 
     if num_deleted:

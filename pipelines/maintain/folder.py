@@ -16,7 +16,7 @@ from ..sources import left_out
 from . import rewriting, upgrade
 
 _WORKING = (
-    *("recipe.yaml", "manifest", "artifacts", "failures", "removed.jsonl", "missing.txt", left_out.FILE_NAME),
+    *("recipe.yaml", "manifest", "artifacts", "failures", "removed.jsonl", left_out.FILE_NAME),
     *("journal.jsonl", "journal", "progress.json", "metrics.prom", undecided.FILE_NAME),
 )
 

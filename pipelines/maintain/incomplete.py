@@ -5,8 +5,9 @@ has succeeded. Otherwise nothing changes, because the missing file may return.
 """
 
 import contextlib
+import itertools
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 
 from ...shared import files, shards
 from ...shared.errors import InputError
@@ -17,6 +18,8 @@ from ...shared.shards.row_types import IndexRow
 from ..dataset.tars import batch_key
 from ..sources import stamping
 from .edit import DatasetEdit, with_replaced
+from .hashes import VideoHashCache
+from .moves import Pairs
 from .stored import EVERY_ROW, DatasetContents, StoredRow, StoredVideo
 
 log = logging.getLogger(__name__)
@@ -34,16 +37,41 @@ def find_unreadable(stored: DatasetContents) -> dict[int, list[StoredVideo]]:
     if not unreadable_by_batch:
         return {}
 
-    videos = [
-        video for video in stored.videos() if video.batch in unreadable_by_batch and video.entry.is_change_tracked
-    ]
-    uris = [video.entry.signed or video.entry.uri for video in videos]
-    all_label_stamps = stamping.Stamper().read_labels([video.entry for video in videos])
-    for video, stamp, label_stamps in zip(videos, stamps.Reader().read(uris), all_label_stamps):
-        lost_label_file = stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps)
-        if lost_label_file or stamp in (stamps.ABSENT, stamps.UNREACHABLE):
-            unreadable_by_batch[video.batch].append(video)
+    videos = (video for video in stored.videos() if video.batch in unreadable_by_batch)
+    for video, _ in find_unreadable_inputs(video for video in videos if video.entry.is_change_tracked):
+        unreadable_by_batch[video.batch].append(video)
     return unreadable_by_batch
+
+
+def find_unreadable_inputs(videos: Iterable[StoredVideo]) -> Iterator[tuple[StoredVideo, str]]:
+    """Yields each video whose file or imported label file can no longer be read, with the URI of that file."""
+    reader = stamps.Reader()
+    label_stamper = stamping.Stamper()
+    for group in itertools.batched(videos, 1000, strict=False):
+        entries = [video.entry for video in group]
+        video_stamps = reader.read([entry.signed or entry.uri for entry in entries])
+        for video, stamp, label_stamps in zip(group, video_stamps, label_stamper.read_labels(entries)):
+            if stamp in (stamps.ABSENT, stamps.UNREACHABLE):
+                yield video, video.entry.uri
+            elif lost_file := stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps):
+                yield video, lost_file
+
+
+def refuse_overwriting(stored: DatasetContents, others: Pairs, changed: Pairs, hashes: VideoHashCache) -> None:
+    """Raises InputError if an incomplete shard would be rebuilt from a video that has changed since.
+
+    `changed` are the videos that are known to have other bytes. Of the `others`, only such a shard may tell.
+    """
+    for video, entry in (others | changed).items():
+        if entry.stamp == video.entry.stamp or not stored.find_incomplete(video.batch):
+            continue
+        labeled_hashes = _read_source_hashes(stored, video)
+        if (labeled_hashes and hashes.read(entry) not in labeled_hashes) or (video in changed and stored.clips(video)):
+            raise InputError(
+                f"{stored.find_missing_file(video.batch)}: is missing, and cannot be made again because "
+                f"{files.printable(entry.uri)} has changed. Restore either file, or give up the earlier clips of "
+                "all changed videos with `--changed replace`."
+            )
 
 
 def schedule_relabeling(stored: DatasetContents, edit: DatasetEdit, located: Collection[str]) -> list[int]:
@@ -115,14 +143,19 @@ def drop_videos(stored: DatasetContents, edit: DatasetEdit, videos: Collection[S
     return dropped
 
 
-def read_source_hashes(stored: DatasetContents, video: StoredVideo) -> set[str]:
+def _read_source_hashes(stored: DatasetContents, video: StoredVideo) -> set[str]:
     """Returns the hashes that a video had when its clips in incomplete shards were labeled, if they are known."""
-    rows = []
-    for key in stored.find_incomplete(video.batch):
-        with contextlib.suppress(InputError):  # a damaged file holds nothing to keep
-            rows += _read_remaining_rows(*map(stored.target.uri, stored.target.results[key].files))
-    clips = (row for row in rows if row["status"] == "annotated" and row["source"] == files.printable(video.entry.uri))
-    return {sha256 for row in clips if (sha256 := row.get("source_sha256"))}
+    clips = (row for key in stored.find_incomplete(video.batch) for row in _read_remaining_clips(stored, key))
+    source = files.printable(video.entry.uri)
+    return {sha256 for row in clips if row["source"] == source and (sha256 := row.get("source_sha256"))}
+
+
+def _read_remaining_clips(stored: DatasetContents, key: str) -> list[IndexRow]:
+    try:
+        rows = _read_remaining_rows(*map(stored.target.uri, stored.target.results[key].files))
+    except InputError:  # a damaged file holds nothing to keep
+        return []
+    return [row for row in rows if row["status"] == "annotated"]
 
 
 def _read_remaining_rows(index: str, tar: str) -> list[IndexRow]:
@@ -149,10 +182,9 @@ def drop_replaced(stored: DatasetContents, edit: DatasetEdit, batch: int, new_ro
 
     new_ids = {row["clip_id"] for row in new_rows}
     for key in keys:
-        with contextlib.suppress(InputError):  # a damaged tar names no clips
-            for row in _read_remaining_rows(*map(stored.target.uri, stored.target.results[key].files)):
-                if row["status"] == "annotated" and row["clip_id"] not in new_ids:
-                    edit.retire(row | {"tar": key}, "relabeled")
+        for row in _read_remaining_clips(stored, key):
+            if row["clip_id"] not in new_ids:
+                edit.retire(row | {"tar": key}, "relabeled")
     edit.results |= dict.fromkeys(keys)
 
 

@@ -13,6 +13,14 @@ HASH_SEPARATOR = "-"
 """The `work_key` of a clip with imported labels ends with this character and the hash of its label files."""
 
 
+def version(entry: Entry) -> str:
+    """Returns a text that changes if the video, its calibration or its imported labels may have changed."""
+    if not (entry.label_file or entry.camera or entry.fps or entry.listed_fps):
+        return entry.stamp
+    labels = (entry.label_file, *entry.label_stamps, *entry.pose_options, entry.camera, entry.fps, entry.listed_fps)
+    return f"{entry.stamp} {labels!a}"
+
+
 def has_same_calibration(old_entry: Entry, new_entry: Entry) -> bool:
     """Checks whether the intrinsics, the distortion and the frame rate that the user gave for a video are unchanged."""
     if (old_entry.camera, old_entry.fps) != (new_entry.camera, new_entry.fps):

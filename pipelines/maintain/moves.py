@@ -7,8 +7,7 @@ releases labeled. For those, clip IDs confirm a match.
 import functools
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from ...annotate.datasets.dataset import Dataset
@@ -27,8 +26,6 @@ from .stored import DatasetContents, StoredVideo
 
 _NUM_COMPARED = 3
 """This many videos are compared with their clips before the whole folder counts as moved."""
-_MAX_SAME_NAME = 10_000
-"""At most this many videos with matching names are examined."""
 _MAX_PAIRS = 100
 """Videos without hash and size are compared with every new file only up to this many pairs. Each reads a file."""
 
@@ -107,12 +104,9 @@ def _pair_by_clips(new_files: list[Entry], lost_videos: list[StoredVideo], store
         candidates = new_files if can_try_all_pairs and not old_entry.stamp else by_size[size_and_range(old_entry)]
         if not candidates or not old_entry.is_change_tracked or stored.sha256(video):
             continue
-        clip = stored.find_clip(video)
-        if clip is None:
-            continue
         for entry in candidates:
             is_eligible = entry.tag == old_entry.tag and entry.key not in matched_keys
-            if is_eligible and is_clip_from(clip, old_entry, entry.uri, stored.recipes):
+            if is_eligible and gives_same_ids(stored, video, entry.uri):
                 moved[video] = entry
                 matched_keys.add(entry.key)
                 break
@@ -134,64 +128,40 @@ def _pair_by_name(new_files: list[Entry], lost_videos: list[StoredVideo], stored
     return {by_name.pop(identify(entry)): entry for entry in new_files if identify(entry) in by_name}
 
 
-@dataclass(frozen=True, kw_only=True)
-class FolderMove:
-    """A suspected move of source videos from the folder `before` to the folder `now`, inferred from file names."""
+def pair_by_folder(new_files: list[Entry], lost_videos: list[StoredVideo], stored: DatasetContents) -> Pairs:
+    """Finds the videos without a stamp by their paths below a folder that was moved.
 
-    before: str
-    now: str
-    is_proven: bool
-    """Whether the stored clips were shown to come from these videos. Names alone prove nothing."""
-
-    def uri_before(self, uri: str) -> str:
-        """The URI of a video before it was moved; the same URI if it was not."""
-        return f"{self.before}{uri.removeprefix(self.now)}" if uri.startswith(f"{self.now}/") else uri
-
-    def pair(self, new_files: list[Entry], lost_videos: list[StoredVideo]) -> Pairs:
-        """Pairs each lost video with the file that has the same path below the new folder."""
-        by_key = {video.entry.key: video for video in lost_videos}
-        by_old_key = {replace(entry, uri=self.uri_before(entry.uri)).key: entry for entry in new_files}
-        return {by_key[key]: entry for key, entry in by_old_key.items() if key in by_key}
-
-
-def detect_folder_move(
-    new_uris: list[str], missing_videos: Iterable[StoredVideo], stored: DatasetContents
-) -> FolderMove | None:
-    """Detects whether the user has moved source videos to another folder, by finding their names among new files.
-
-    Returns the most likely old and new folder, or None if there is no sign of a move. The result's `is_proven` says
-    whether a few of the dataset's clips were verified to come from the new files.
+    Names alone prove nothing, so a few of the stored clips must be shown to come from the new files.
     """
-    by_name = _index_by_name(new_uris)
-    depth = next(iter(by_name)).count("/")
-    named_videos = ((missing, _path_tail(missing.entry.uri, depth)) for missing in missing_videos)
-    pairs = ((missing, by_name[name]) for missing, name in named_videos if name in by_name)
-    same_name = list(itertools.islice(pairs, _MAX_SAME_NAME))
-    if not same_name:
-        return None
+    lost_videos = [video for video in lost_videos if not video.entry.stamp]
+    if not lost_videos or not new_files:
+        return {}
 
-    folder_pairs = Counter(strip_common_suffix(missing.entry.uri, uri) for missing, uri in same_name)
-    (before, now), _ = folder_pairs.most_common(1)[0]
-    moved = [
-        (missing, uri) for missing, uri in same_name if strip_common_suffix(missing.entry.uri, uri) == (before, now)
-    ]
+    # If file names repeat, up to two parent folders tell them apart.
+    indexes = [{_path_tail(entry.uri, depth): entry.uri for entry in new_files} for depth in range(3)]
+    depth, by_name = max(enumerate(indexes), key=lambda pair: len(pair[1]))
+    namesakes = ((video.entry.uri, by_name.get(_path_tail(video.entry.uri, depth))) for video in lost_videos)
+    folders = Counter(strip_common_suffix(old_uri, new_uri) for old_uri, new_uri in namesakes if new_uri)
+    if not folders:
+        return {}
 
-    # A video that is still in the old folder has not been moved.
-    if files.exists(moved[0][0].entry.uri):
-        return None
-
-    clips = ((stored.find_clip(missing), missing.entry, uri) for missing, uri in moved)
-    compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _NUM_COMPARED)
-    matches = [is_clip_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
-    return FolderMove(before=before, now=now, is_proven=bool(matches) and all(matches))
+    before, now = max(folders, key=folders.__getitem__)
+    by_old_key = {before + entry.key.removeprefix(now): entry for entry in new_files if entry.uri.startswith(f"{now}/")}
+    moved = {video: by_old_key[video.entry.key] for video in lost_videos if video.entry.key in by_old_key}
+    compared = list(itertools.islice(filter(stored.find_clip, moved), _NUM_COMPARED))
+    if not compared or files.exists(compared[0].entry.uri):  # a video that is still there has not been moved
+        return {}
+    return moved if all(gives_same_ids(stored, video, moved[video].uri) for video in compared) else {}
 
 
-def is_clip_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str, Any]]) -> bool:
-    """Checks whether a stored clip was cut from the video or scene at `uri`, with one of these recipes."""
-    names = {entry.known_as or entry.uri, clip["source"]}
-    return any(
-        _reproduces_clip_id(clip, replace(entry, known_as=name), uri, recipe) for recipe in recipes for name in names
-    )
+def gives_same_ids(stored: DatasetContents, video: StoredVideo, uri: str) -> bool:
+    """Checks whether a video has a clip, and that clip was cut from the video or scene at `uri`."""
+    clip = stored.find_clip(video)
+    if clip is None:
+        return False
+    names = {video.entry.known_as or video.entry.uri, clip["source"]}
+    entries = (replace(video.entry, known_as=name) for name in names)
+    return any(_reproduces_clip_id(clip, entry, uri, recipe) for entry in entries for recipe in stored.recipes)
 
 
 def _reproduces_clip_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
@@ -213,11 +183,6 @@ def _reproduces_clip_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: di
         return clip["id"].startswith(cutting.clip_id(source_video, clip["frames"], clip["fps"], cut, mapping))
     except InputError:
         return False
-
-
-def _index_by_name(uris: list[str]) -> dict[str, str]:
-    """Maps file names to URIs. If names repeat, they include up to two parent folders to tell them apart."""
-    return max(({_path_tail(uri, depth): uri for uri in uris} for depth in range(3)), key=len)
 
 
 def _path_tail(uri: str, folders: int) -> str:

@@ -1,21 +1,19 @@
-"""Finds the labeled time ranges that a source no longer lists, although it lists their files."""
+"""Deals with the labeled time ranges that a source no longer lists, although it lists their files."""
 
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from ...shared.config import digest
 from ...shared.files import stamps
 from ...shared.shards import undecided
 from ..sources import Entry
 from ..sources.lists import with_stamps
+from . import stated
+from .changes import Finding
+from .comparison import Comparison
 from .earlier_footage import is_earlier
-from .hashes import VideoHashCache
-from .moves import Pairs
 from .stored import DatasetContents, StoredVideo
-
-KEPT = "kept ranges"
-"""The key of the record's list of the unlisted time ranges that the user has kept with `--changed keep`."""
+from .updates import Updates
 
 
 @dataclass(frozen=True)
@@ -34,29 +32,10 @@ class ListedFile:
         return located
 
 
-def identify(entry: Entry) -> str:
-    """Returns a name for a time range of a video that survives a move."""
-    return digest([entry.known_as or entry.uri, entry.tag])
-
-
-def without_narrowed_videos(moved: Pairs, gone: list[StoredVideo], stored: DatasetContents) -> Pairs:
-    """Leaves out the whole videos that were set aside for their time ranges. Only a range column brings them back."""
-    whole = [video for video in moved if is_earlier(video.entry) and not video.entry.tag]
-    if not whole:
-        return moved
-    with_ranges = {stored.sha256(video) for video in gone if video.entry.tag and not is_earlier(video.entry)} - {None}
-    narrowed = {video for video in whole if stored.sha256(video) in with_ranges}
-    return {video: entry for video, entry in moved.items() if video not in narrowed}
-
-
 def find_listed_files(
-    unlisted: list[StoredVideo],
-    listing: Iterable[Entry],
-    new_files: list[Entry],
-    stored: DatasetContents,
-    hashes: VideoHashCache,
+    unlisted: list[StoredVideo], listing: Iterable[Entry], found: Comparison, stored: DatasetContents
 ) -> dict[StoredVideo, ListedFile]:
-    """Looks for the file of each unlisted video at its path in `listing`, and by its content among `new_files`."""
+    """Looks for the file of each unlisted video at its path in `listing`, and by its content among the new files."""
     if not unlisted:
         return {}
 
@@ -65,7 +44,7 @@ def find_listed_files(
     for entry in with_stamps(entry for entry in listing if entry.uri in paths):
         by_path[entry.uri].append(entry)
     by_size = defaultdict[int | None, list[Entry]](list)
-    for entry in new_files:
+    for entry in found.unknown:
         if entry.uri not in paths:
             by_size[stamps.size(entry.stamp)].append(entry)
 
@@ -75,17 +54,50 @@ def find_listed_files(
             return False
         if (entry.uri, entry.stamp) == (undecided.path_of(video.entry.uri), video.entry.stamp):
             return True
-        return (sha256 := stored.sha256(video)) is not None and sha256 == hashes.read(entry)
+        return (sha256 := stored.sha256(video)) is not None and sha256 == found.hashes.read(entry)
 
-    found = {}
+    listed_files = {}
     for video in unlisted:
         old_entry = video.entry
         at_path = by_path[undecided.path_of(old_entry.uri)]
         for candidates in (at_path, by_size[stamps.size(old_entry.stamp)]):
             if same := [entry for entry in candidates if entry.tag != old_entry.tag and has_same_bytes(video, entry)]:
-                found[video] = ListedFile(same, has_same_bytes=True)
+                listed_files[video] = ListedFile(same, has_same_bytes=True)
                 break
         else:
             if other := by_path[old_entry.uri]:
-                found[video] = ListedFile(other, has_same_bytes=False)
-    return found
+                listed_files[video] = ListedFile(other, has_same_bytes=False)
+    return listed_files
+
+
+def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file: ListedFile) -> None:
+    """Sets aside the clips of a time range whose file is now listed with other ranges, unless the user keeps them.
+
+    A source without columns for ranges leaves them as they are.
+    """
+    old_entry = video.entry
+    located = file.locate(old_entry)
+    is_unstated = file.has_same_bytes and not updates.left_out.has_range_columns and not file.entries[0].tag
+    if is_unstated:
+        whole = file.entries[0]
+        located = stated.add_values_of_file(located, whole)
+        if whole.key in found.unpaired:
+            updates.changes.skip(Finding.KEPT_RANGES, whole)
+    elif file.has_same_bytes:
+        for entry in file.entries:
+            updates.changes.successors.setdefault(entry.key, stated.keep_values_of_file(old_entry, entry))
+
+    is_taken = located.key != old_entry.key and hash(located.key) in found.keys
+    if is_earlier(old_entry) and (updates.is_undecided(video) or is_taken):
+        return
+    if old_entry.is_kept and stamps.size(located.stamp) is None:
+        return
+
+    is_kept = is_earlier(old_entry) or old_entry.is_kept or (updates.keeps and not is_unstated)
+    if file.has_same_bytes and (is_kept or is_unstated):
+        found.keys.add(hash(located.key))
+        updates.keep_clips(video, replace(old_entry if is_taken else located, is_kept=is_kept))
+    elif updates.stored.list_finished_ids(video):
+        updates.set_aside(video, located.uri, Finding.OTHER_RANGES)
+    else:
+        updates.forget(video)

@@ -12,14 +12,13 @@ from dataclasses import replace
 
 from ...shared import files
 from ...shared.errors import InputError
-from ...shared.files import stamps
 from ...shared.output import Output, RecordEntry
 from ...shared.process import terminal
 from ...shared.shards import undecided
 from ..dataset import tars
 from ..dataset.batch import failure_files, read_failures, remove_leftovers, video_key
 from ..dataset.manifest import LabelingSetup, batch_name
-from ..sources import Entry, stamping
+from ..sources import Entry
 from . import incomplete
 from .edit import DatasetEdit, with_replaced
 from .stored import DatasetContents, StoredRow, StoredVideo
@@ -212,17 +211,5 @@ def _find_unreadable_input(stored: DatasetContents, videos: Iterable[StoredVideo
 
     The scenes of published datasets and of COLMAP or nerfstudio captures are not checked.
     """
-    videos = (video for video in videos if video.entry.dataset == "video")
-    reader = stamps.Reader()
-    label_stamper = stamping.Stamper()
-    while group := list(itertools.islice(videos, 1000)):
-        for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):
-            is_gone = stamp in (stamps.ABSENT, stamps.UNREACHABLE)
-            if is_gone and stored.clips(video):
-                return video.entry.uri
-
-        for video, label_stamps in zip(group, label_stamper.read_labels([video.entry for video in group])):
-            lost_file = stamping.find_lost_file(video.entry.label_uris, video.entry.label_stamps, label_stamps)
-            if lost_file and stored.clips(video):
-                return lost_file
-    return None
+    unreadable = incomplete.find_unreadable_inputs(video for video in videos if video.entry.dataset == "video")
+    return next((uri for video, uri in unreadable if stored.clips(video)), None)

@@ -4,13 +4,15 @@ One list gives captions, another splits, and a pattern such as `videos/*.mp4` ne
 cell, never means that the stored value should go.
 """
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from ...shared import files
+from ...shared.dataset.folder import HELD_OUT
 from ...shared.errors import InputError
 from ...shared.files import stamps
 from ...shared.shards.index import SPLIT_NAMES
-from ..sources import Entry, origins, splits
+from ..sources import Entry, origins, sidecars, splits
 
 _VALUES = ("caption", "licence", "split", "dataset_name", "camera", "fps")
 
@@ -27,11 +29,13 @@ def keep_values(old_entry: Entry, new_entry: Entry) -> Entry:
 def keep_split(old_entry: Entry, new_entry: Entry) -> Entry:
     """Returns `new_entry` with the split of `old_entry`, unless the user has stated another one since."""
     origin = new_entry.origins.get("split")
-    if origin == origins.FOLDER:
+    if old_entry.origins.get("split") == origins.COPY:  # the original's own source does not know of the copy
+        is_stated = splits.holds_out_more(new_entry.split, old_entry.split)
+    elif origin == origins.FOLDER:
         is_stated = new_entry.split == old_entry.split or _is_moved_between_splits(old_entry, new_entry)
-    elif origin == origins.REMEMBERED:  # a training video may have been moved into a held-out source
-        has_other_folder = old_entry.uri.rpartition("/")[0] != new_entry.uri.rpartition("/")[0]
-        is_stated = has_other_folder and new_entry.split in splits.HELD_OUT and old_entry.split not in splits.HELD_OUT
+    elif origin == origins.REMEMBERED:
+        has_entered = new_entry.uri != old_entry.uri and not splits.lies_in(old_entry.uri, new_entry.split_source)
+        is_stated = has_entered and new_entry.split in HELD_OUT and old_entry.split not in HELD_OUT
     else:
         is_stated = bool(new_entry.split)
     return new_entry if is_stated or not old_entry.split else origins.copy_value(old_entry, new_entry, "split")
@@ -51,8 +55,14 @@ def keep_values_of_file(old_entry: Entry, other_range: Entry) -> Entry:
     return keep_values(replace(old_entry, caption="", scores={}), other_range)
 
 
-def add_scores_of_file(time_range: Entry, whole: Entry) -> Entry:
-    """Gives a time range the scores of its whole video. Raises InputError if it has another value for one of them."""
+def add_values_of_file(time_range: Entry, whole: Entry) -> Entry:
+    """Gives a time range what a source states for its whole video. Raises InputError if their scores differ."""
+    for name in ("split", "licence"):
+        if getattr(whole, name):
+            time_range = origins.copy_value(whole, time_range, name)
+    if not time_range.caption:  # a range's own caption is the more exact one
+        time_range = origins.copy_value(whole, time_range, "caption")
+
     for name, value in whole.scores.items():
         if time_range.scores.get(name, value) != value:
             raise InputError(
@@ -60,21 +70,35 @@ def add_scores_of_file(time_range: Entry, whole: Entry) -> Entry:
                 f"labeled time range has {time_range.scores[name]:g}. To change that, list the range with its `start` "
                 "and `end`. To keep it, empty that cell."
             )
-    return replace(time_range, scores={**time_range.scores, **whole.scores})
+    return replace(time_range, scores={**time_range.scores, **whole.scores}, split_source=whole.split_source)
+
+
+def keep_unread_values(old_entry: Entry, new_entry: Entry, unread_files: Mapping[str, str]) -> tuple[Entry, str | None]:
+    """Lets files that can no longer be read go on overriding others. `unread_files` has their URIs by origin.
+
+    Returns `new_entry` with the values that these files gave, and one such file if that changes a value.
+    """
+    blocking_file = None
+    for name in sidecars.FIELDS:
+        unread_file = unread_files.get(old_entry.origins.get(name, ""))
+        if unread_file and origins.overrides(old_entry, new_entry, name):
+            if getattr(new_entry, name) != getattr(old_entry, name):
+                blocking_file = unread_file
+            new_entry = origins.copy_value(old_entry, new_entry, name)
+    return new_entry, blocking_file
 
 
 def keep_values_of_table(old_entry: Entry, new_entry: Entry) -> Entry:
-    """Lets a folder's table go on overriding a video's sidecar files, although this source does not read the table.
+    """Ranks the values of a source that has no table of its own, such as a pattern.
 
-    The table beside such a source speaks only for new videos, so of a moved one it changes only its own values.
+    A table that merely lies beside it undoes no correction by a list. A folder's table goes on overriding a video's
+    sidecar files, although this source does not read it.
     """
     for name in _VALUES:
-        origin = new_entry.origins.get(name)
-        if origin in origins.METADATA_TABLES and origin != old_entry.origins.get(name) and getattr(old_entry, name):
-            new_entry = origins.copy_value(old_entry, new_entry, name)
-        table = old_entry.origins.get(name)
-        is_overridden = name in new_entry.origins and origins.overrides(old_entry, new_entry, name)
-        if table in origins.TABLES and is_overridden and _lies_above(table, new_entry.uri):
+        old_origin, new_origin = old_entry.origins.get(name), new_entry.origins.get(name)
+        is_corrected = new_origin in origins.METADATA_TABLES and old_origin is None and getattr(old_entry, name)
+        is_overridden = old_origin in origins.TABLES and new_origin and origins.overrides(old_entry, new_entry, name)
+        if is_corrected or (old_origin and is_overridden and _lies_above(old_origin, new_entry.uri)):
             new_entry = origins.copy_value(old_entry, new_entry, name)
     return new_entry
 

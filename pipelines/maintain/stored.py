@@ -157,6 +157,14 @@ class DatasetContents(Tars):
         """The rows of a video's annotated clips."""
         return [row for row in self.rows(video) if row["status"] == "annotated"]
 
+    def list_finished_ids(self, video: StoredVideo) -> list[str]:
+        """Returns the IDs of a video's clips that readers see."""
+        return [row["clip_id"] for row in self.clips(video) if self.is_current(row)]
+
+    def has_failed(self, video: StoredVideo) -> bool:
+        """Whether a video was tried, and gave no clip."""
+        return bool(self.rows(video)) and not self.clips(video)
+
     def has_clips(self) -> bool:
         """Whether the dataset has any annotated clip, packed or not. A shard that has lost a file may hold one."""
         return any(map(self.clips, self.videos())) or any(map(self.find_incomplete, self.by_batch))

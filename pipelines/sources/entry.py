@@ -35,6 +35,8 @@ class Entry:
     """The value of a list's column `dataset`. The index stores it, so that a mixture can give the dataset a share."""
     split: str = ""
     """The split that a column, a folder or `--split` states for the video; empty if none does."""
+    split_source: str = field(default="", compare=False)
+    """The file, folder or pattern whose earlier `--split` gave the split, if its origin is `origins.REMEMBERED`."""
     scores: Mapping[str, float] = field(default_factory=dict)
     """Scores from the list, for every clip of the video. `curate` treats them like measured ones."""
     place: str = ""
@@ -49,6 +51,8 @@ class Entry:
     """The used range, if a list gives it in frames instead of seconds. `end_frame` is the first frame after it."""
     range_column: str = field(default="", compare=False)
     """The list's column from which the range was read, for error messages."""
+    is_kept: bool = False
+    """Whether the user has kept this range with `--changed keep`. It lasts until the source lists the range again."""
     fps: float | None = None
     """The rate of a folder of frames or of a raw stream; None: the recipe's or the stream's."""
     listed_fps: float | None = None

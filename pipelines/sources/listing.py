@@ -324,7 +324,7 @@ class Listing:
         self.source = source
         self.config = config
         self._video_folder = video_folder
-        self._import_labels = import_labels
+        self.import_labels = import_labels
         self.split = split
         self._complete = complete
 
@@ -372,7 +372,7 @@ class Listing:
             left_out,
             lambda key: hash(key) in recorded(),
             self._video_folder,
-            import_labels=self._import_labels,
+            import_labels=self.import_labels,
             split=self.split,
         )
         return self._complete(listed, left_out)

@@ -18,8 +18,11 @@ FOLDER = "folder"
 REMEMBERED = "remembered"
 """The origin of a split that an earlier `--split` gave to the video's source. It holds out a video that is
 moved there, but changes no other stored split."""
+COPY = "copy"
+"""The origin of a held-out split that a video has because an identical file was put into that split."""
 
 _PRECEDENCE = (
+    COPY,
     *TABLES,
     *(f"*{suffix}" for suffix in SIDECAR_SUFFIXES),
     *(f"{folder}/*{suffix}" for folder in CAPTION_FOLDERS for suffix in SIDECAR_SUFFIXES),

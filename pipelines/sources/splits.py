@@ -4,13 +4,14 @@ import functools
 import re
 import unicodedata
 from collections.abc import Mapping
+from pathlib import PurePosixPath
 
 from ...shared import tables
+from ...shared.dataset.folder import HELD_OUT
 from ...shared.errors import InputError
 from ...shared.files import url_secrets
 from ...shared.shards.index import SPLIT_NAMES
 
-HELD_OUT = ("validation", "test")
 FOLDER_NAMES = {name: split for name, split in SPLIT_NAMES.items() if name not in ("valid", "dev", "eval")}
 """The folder names that state a split. The other names of a split have everyday meanings too."""
 
@@ -41,6 +42,15 @@ def parse_option(name: str) -> str:
 
 def normalize(name: str) -> str:
     return unicodedata.normalize("NFKC", name).strip().rstrip(".").lower()
+
+
+def holds_out_more(split: str, other: str) -> bool:
+    return split in HELD_OUT and other not in (split, "test")
+
+
+def lies_in(uri: str, path: str) -> bool:
+    """Tells whether a video is the file `path`, lies in that folder, or matches that pattern."""
+    return f"{uri}/".startswith(f"{path}/") or PurePosixPath(uri).full_match(path)
 
 
 def read_subfolders(folder: str, uri: str, names: Mapping[str, str] = FOLDER_NAMES) -> str:

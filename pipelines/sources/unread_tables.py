@@ -1,7 +1,7 @@
 """Refuses to label a new video without the row that it has in a `metadata.csv` which the source does not read.
 
 Only the table at the top of a source folder is read. Others lie in its subfolders, as in the layout of Hugging Face, or
-beside a source that is a file or a pattern. The latter still give new videos their captions and licences.
+beside a source that is a file or a pattern. The latter still give the videos their captions and licences.
 """
 
 import functools
@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 
 from ...shared import files
+from ...shared.dataset.folder import HELD_OUT
 from ...shared.errors import InputError
 from . import lists, origins, splits
 from .entry import Entry, IsRecorded
@@ -61,21 +62,21 @@ class UnreadTables:
         return name and f" with the `--split` that {name} stands for"
 
     def complete_video(self, entry: Entry) -> Entry:
-        """Gives a new video the caption and licence that it has in the table beside the source.
+        """Gives a video the caption and licence that it has in the table beside the source.
 
-        Raises InputError if that table would hold out the video, or use only a part of it.
+        Raises InputError if that table would hold out a new video, or use only a part of it.
         """
-        if not self._has_unread_top or self._is_recorded(entry.key):
+        if not self._has_unread_top:
             return entry
         for table, row in self._rows_beside.get(entry.uri, ()):
-            if row.tag or row.split in splits.HELD_OUT:
+            if (row.tag or row.split in HELD_OUT) and not self._is_recorded(entry.key):
                 raise InputError(
                     f"{table}: gives {entry.file_name} a split or a time range, which is not read if the source is a "
                     "file or a pattern. Pass the table or its folder as the source."
                 )
             row = replace(row, origins=dict.fromkeys(_READ_BESIDE, table.rpartition("/")[2]))
             for name in _READ_BESIDE:
-                if getattr(row, name) and origins.overrides(row, entry, name):
+                if getattr(row, name) and not row.tag and origins.overrides(row, entry, name):
                     entry = origins.copy_value(row, entry, name)
         return entry
 

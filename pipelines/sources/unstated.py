@@ -10,8 +10,8 @@ from ...shared import files
 from ...shared.errors import InputError
 from ...shared.files.npz import open_npz
 from ...shared.files.read_errors import left_to_worker
+from ...shared.video import FOLDER_FPS, frame_folder, is_frame_folder, npz_frames
 from ...shared.video import SUFFIXES as VIDEO_SUFFIXES
-from ...shared.video import frame_folder, is_frame_folder, npz_frames
 from . import splits
 from .entry import Entry
 from .imports.options import NpzFolder
@@ -99,16 +99,9 @@ def refuse_unstated_rates(
     entries: Iterator[Entry], options: SourceOptions, cut: Cut, find_stored: FindStored
 ) -> Iterator[Entry]:
     """Yields the entries, and raises InputError at a folder of frames or an npz file without a stated frame rate."""
-    is_npz_source = isinstance(options, NpzFolder)
-    if options.fps if isinstance(options, NpzFolder) else cut.folder_fps:
-        yield from entries
-        return
 
     def may_lack_rate(entry: Entry) -> bool:
-        if entry.dataset != "video" or entry.fps or entry.uri.lower().endswith(VIDEO_SUFFIXES):
-            return False
-        stored = find_stored(entry)
-        return not (stored and stored.fps)
+        return _needs_rate(entry, options, cut) and not ((stored := find_stored(entry)) and stored.fps)
 
     for first in entries:
         if not may_lack_rate(first):  # video files are not read ahead
@@ -116,16 +109,37 @@ def refuse_unstated_rates(
             continue
 
         group = [first, *itertools.islice(entries, _EXAMINED_AT_ONCE - 1)]
-        uris = [entry.uri for entry in group if may_lack_rate(entry)]
-        if uri := next(itertools.compress(uris, files.for_each(functools.partial(lacks_rate, cut=cut), uris)), None):
-            remedy = (
-                "`--set source.fps=RATE`" if is_npz_source else "`--set cut.folder_fps=RATE`, or a list's column `fps`"
-            )
-            raise InputError(
-                f"{files.printable(uri)}: these frames state no frame rate, but the speeds in their labels depend on "
-                f"it. Give it with {remedy}."
-            )
+        _refuse_lacking_rates([entry.uri for entry in group if may_lack_rate(entry)], options, cut)
         yield from group
+
+
+def find_rate(entry: Entry, options: SourceOptions, cut: Cut) -> float:
+    """Returns the frame rate that the user gave for a folder of frames or an npz file, or raises InputError.
+
+    The rate does not matter for a video that has its own, or is too short for a clip at any rate.
+    """
+    if _needs_rate(entry, options, cut):
+        _refuse_lacking_rates([entry.uri], options, cut)
+    return _given_rate(entry, options, cut) or FOLDER_FPS
+
+
+def _refuse_lacking_rates(uris: list[str], options: SourceOptions, cut: Cut) -> None:
+    if uri := next(itertools.compress(uris, files.for_each(functools.partial(lacks_rate, cut=cut), uris)), None):
+        is_npz_source = isinstance(options, NpzFolder)
+        remedy = "`--set source.fps=RATE`" if is_npz_source else "`--set cut.folder_fps=RATE`, or a list's column `fps`"
+        raise InputError(
+            f"{files.printable(uri)}: these frames state no frame rate, but the speeds in their labels depend on it. "
+            f"Give it with {remedy}."
+        )
+
+
+def _given_rate(entry: Entry, options: SourceOptions, cut: Cut) -> float | None:
+    return options.fps if isinstance(options, NpzFolder) else entry.fps or cut.folder_fps
+
+
+def _needs_rate(entry: Entry, options: SourceOptions, cut: Cut) -> bool:
+    is_video_file = entry.uri.lower().endswith(VIDEO_SUFFIXES)
+    return entry.dataset == "video" and not is_video_file and not _given_rate(entry, options, cut)
 
 
 def lacks_rate(uri: str, cut: Cut) -> bool:

@@ -192,7 +192,7 @@ def test_annotate_reports_a_deleted_video_and_keeps_its_clips(
 
 def test_videos_of_another_source_are_not_missing(out: Path, tmp_path: Path, capsys: Capture) -> None:
     living.put(tmp_path / "tuesday", c=2)
-    (out / "missing.txt").write_text("the advice of an earlier release")
+    (out / "missing.txt").write_text("a note of the user")
 
     assert run_annotate(tmp_path / "tuesday", out).annotated == 6
 
@@ -200,7 +200,7 @@ def test_videos_of_another_source_are_not_missing(out: Path, tmp_path: Path, cap
     assert "2 videos of the dataset not in this source" in printed
     assert "missing (" not in printed
     assert "worldreel remove" not in printed
-    assert not (out / "missing.txt").exists()
+    assert (out / "missing.txt").read_text() == "a note of the user"
 
 
 @pytest.mark.parametrize("gone", ["file", "row", "listed file", "file with a failed clip"])

@@ -80,8 +80,17 @@ def test_name_and_size_are_enough_only_if_the_shard_has_lost_its_index(out: Path
     assert pair(out, new_files) == ["a.mp4"]
 
 
-def test_moved_folder_pairs_the_files_with_the_same_relative_path() -> None:
-    lost = StoredVideo(0, Entry(uri="/old/x/a.mp4"), frozenset())
-    new_files = [Entry(uri=uri) for uri in ("/new/x/a.mp4", "/new/y/a.mp4", "/newer/x/a.mp4")]
+@pytest.mark.parametrize("seed", [0, 1], ids=["same footage", "other footage"])
+def test_video_without_a_stamp_follows_its_folder_only_if_a_clip_proves_it(
+    out: Path, tmp_path: Path, seed: int
+) -> None:
+    new_files = [*write_videos(tmp_path / "other", a=0), *write_videos(tmp_path / "in", a=seed)]
 
-    assert moves.FolderMove(before="/old", now="/new", is_proven=True).pair(new_files, [lost]) == {lost: new_files[0]}
+    with folder.open_for_writing(str(out)) as target:
+        stored = DatasetContents(target)
+        (video,) = stored.videos()
+        entry = replace(video.entry, uri="/absent/in/a.mp4", known_as=video.entry.uri, stamp="")
+        lost = StoredVideo(video.batch, entry, frozenset())
+        pairs = moves.pair_by_folder(new_files, [lost], stored)
+
+    assert list(pairs.values()) == ([new_files[1]] if seed == 0 else [])

@@ -7,8 +7,6 @@ import pytest
 
 from tests.support import living
 from tests.support.workers.threads import run_annotate
-from worldreel.curate.corpus import successors
-from worldreel.curate.verdicts.not_copies import NotCopies
 from worldreel.pipelines.maintain import stated
 from worldreel.pipelines.sources import Entry, origins
 from worldreel.shared import shards
@@ -61,6 +59,18 @@ def test_changed_file_stays_in_its_split_but_takes_no_licence_from_other_content
 
 
 @pytest.mark.slow
+def test_changed_file_stays_held_out_although_it_lies_in_train(tmp_path: Path) -> None:
+    living.put(tmp_path / "train", a=0)
+    (tmp_path / "list.csv").write_text("video,split\ntrain/a.mp4,test\n")
+    run_annotate(tmp_path / "list.csv", out := tmp_path / "out")
+
+    living.put(tmp_path / "train", a=1)
+    run_annotate(tmp_path / "train", out, changed="keep")
+
+    assert shards.read_index(out)["split"].to_pylist() == ["test"] * 4
+
+
+@pytest.mark.slow
 def test_copy_in_another_source_does_not_take_a_video_out_of_its_split(tmp_path: Path) -> None:
     for split in ("test", "train"):
         living.put(tmp_path / split, a=0)
@@ -70,25 +80,46 @@ def test_copy_in_another_source_does_not_take_a_video_out_of_its_split(tmp_path:
 
 
 @pytest.mark.slow
-def test_copy_that_holds_out_a_video_gets_its_caption_licence_and_review(tmp_path: Path) -> None:
+def test_copy_holds_out_its_original_which_still_gets_corrections(tmp_path: Path) -> None:
+    def annotate(source: Path, licence: str) -> None:
+        run_annotate(source, out, start_pool=lambda: pytest.fail("something is labeled again"))
+        rows = shards.read_index(out).to_pylist()
+        values = [(Path(row["source"]).stem, row["split"], row["licence"]) for row in rows]
+        assert values == [("a", "test", licence)] * 2
+
     living.put(folder := tmp_path / "in", a=0)
-    (folder / "metadata.csv").write_text("video,caption,licence\na.mp4,A fence.,MIT\n")
+    (folder / "metadata.csv").write_text("video,split,licence\na.mp4,train,MIT\n")
+    run_annotate(folder, out := tmp_path / "out")
+
+    living.put(tmp_path / "test", copy=0)
+    for _ in range(2):
+        annotate(tmp_path / "test", "MIT")
+    (tmp_path / "test/copy.mp4").unlink()
+    (folder / "metadata.csv").write_text("video,split,licence\na.mp4,train,CC0-1.0\n")
+    annotate(folder, "CC0-1.0")
+
+
+@pytest.mark.slow
+def test_original_that_is_labeled_again_stays_held_out_by_its_new_copy(tmp_path: Path) -> None:
+    living.put(folder := tmp_path / "in", a=0)
+    (folder / "metadata.csv").write_text("video,fx\na.mp4,100\n")
     run_annotate(folder, out := tmp_path / "out")
 
     living.put(folder / "test", copy=0)
+    (folder / "metadata.csv").write_text("video,fx\na.mp4,60\ntest/copy.mp4,100\n")
     run_annotate(folder, out)
 
-    rows = shards.read_index(out).to_pylist()
-    assert {(row["caption"], row["licence"]) for row in rows if row["split"] == "test"} == {("A fence.", "MIT")}
+    assert shards.read_index(out)["split"].to_pylist() == ["test", "test"]
 
-    original, copy = (
-        next(row["clip_id"] for row in rows if row["source"].endswith(name)) for name in ("a.mp4", "y.mp4")
-    )
-    marks = successors.inherit_marks(str(out), {original: ("wrong depth",)}, NotCopies((), ()))
-    assert marks == {original: ("wrong depth",), copy: ("wrong depth",)}
-    for own, expected in ((("wrong mask",), {"wrong depth", "wrong mask"}), (("keep",), {"keep"})):
-        marks = successors.inherit_marks(str(out), {original: ("wrong depth",), copy: own}, NotCopies((), ()))
-        assert set(marks[copy]) == expected
+
+@pytest.mark.slow
+def test_changed_file_that_a_pattern_names_gets_its_licence_from_the_table_beside_it(tmp_path: Path) -> None:
+    for seed, licence in enumerate(("MIT", "CC0-1.0")):
+        living.put(folder := tmp_path / "in", a=seed)
+        (folder / "metadata.csv").write_text(f"video,licence\na.mp4,{licence}\n")
+        run_annotate(folder / "*.mp4", out := tmp_path / "out", changed="keep")
+
+    assert sorted(shards.read_index(out)["licence"].to_pylist()) == ["CC0-1.0"] * 2 + ["MIT"] * 2
 
 
 @pytest.mark.slow

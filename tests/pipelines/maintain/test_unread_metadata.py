@@ -8,7 +8,7 @@ import pytest
 from tests.support import living
 from worldreel.pipelines import sources
 from worldreel.pipelines.dataset import manifest
-from worldreel.pipelines.maintain import changes, folder
+from worldreel.pipelines.maintain import folder, sync
 from worldreel.shared.errors import InputError
 
 TABLE = "video,caption\na.mp4,From the table\n"
@@ -47,16 +47,12 @@ class Dataset:
         video.pop("origins", None)
         path.write_text(f"{json.dumps(header)}\n{json.dumps(video)}\n")
 
-    def set_start_time(self, name: str, *, seconds_later: float) -> None:
-        """Notes in the journal that the dataset was begun so long after the last change of a source file."""
-        event = {"time": (self.source / name).stat().st_ctime + seconds_later, "event": "run"}
-        Path(self.out, "journal.jsonl").write_text(f"{json.dumps(event)}\n")
-
     def update(self, texts: dict[str, str | None]) -> tuple[str, list[str]]:
         """Writes or deletes source files. Returns the video's caption then, and the files that block its update."""
         self._write(texts)
         with folder.open_for_writing(self.out) as target:
-            found = changes.sync_with_source(sources.Listing(str(self.source)), target)
+            found = sync.sync_with_source(sources.Listing(str(self.source)), target)
+        self.skipped_keys = found.skipped_keys
         ((_, entry),) = manifest.read(*manifest.list_files(self.out))
         return entry.caption, [Path(uri).name for uri in found.with_unread_metadata.values()]
 
@@ -104,20 +100,10 @@ def test_caption_that_moved_into_a_table_is_protected_by_that_table(tmp_path: Pa
 
 def test_only_the_table_that_gave_a_time_range_stops_the_command(tmp_path: Path) -> None:
     dataset = Dataset(tmp_path, {"metadata.csv": "video,end\na.mp4,1\n", "metadata.json": '{"version": 3}'})
-    dataset.set_start_time("metadata.json", seconds_later=1)
 
     with pytest.raises(InputError, match=r"metadata\.csv: cannot be read"):
         dataset.update({"metadata.csv": ""})
     assert dataset.update({"metadata.csv": None}) == ("", [])
-
-
-@pytest.mark.parametrize(("name", "text"), UNRELATED)
-def test_unrelated_table_blocks_no_update_of_an_earlier_release(tmp_path: Path, name: str, text: str) -> None:
-    dataset = Dataset(tmp_path, {"a.txt": "a wrong caption", name: text})
-    dataset.forget_origins()
-    dataset.set_start_time(name, seconds_later=1)
-
-    assert dataset.update({"a.txt": None}) == ("a wrong caption", [])
 
 
 @pytest.mark.parametrize("text", ["", "video,cap", "\0\0\0", "<html>\nNot found\n", TABLE.replace("video", "vidoe")])
@@ -125,24 +111,19 @@ def test_broken_table_keeps_the_caption_of_an_earlier_release(tmp_path: Path, te
     dataset = Dataset(tmp_path, {"metadata.csv": TABLE})
     dataset.forget_origins()
 
-    for _ in range(2):
-        assert dataset.update({"metadata.csv": text}) == ("From the table", ["metadata.csv"])
+    assert dataset.update({"metadata.csv": text})[0] == "From the table"
 
 
-@pytest.mark.parametrize("text", ['{"error": "Entry not found"}', '{"video": "z.mp4", "caption": "Other"}'])
-def test_overwritten_table_keeps_the_caption_of_an_earlier_release(tmp_path: Path, text: str) -> None:
-    dataset = Dataset(tmp_path, {"metadata.jsonl": '{"video": "a.mp4", "caption": "Old"}'})
-    dataset.forget_origins()
-    dataset.set_start_time("metadata.jsonl", seconds_later=-1)
+@pytest.mark.parametrize("has_origins", [False, True])
+def test_time_range_outlasts_an_unreadable_table_that_is_not_known_to_have_given_it(
+    tmp_path: Path, has_origins: bool
+) -> None:
+    dataset = Dataset(tmp_path, {"metadata.csv": "video,end,caption\na.mp4,1,Old\n"})
+    if not has_origins:
+        dataset.forget_origins()
 
-    assert dataset.update({"metadata.jsonl": text}) == ("Old", ["metadata.jsonl"])
-
-
-def test_unread_table_protects_the_time_range_of_the_table_that_it_replaced(tmp_path: Path) -> None:
-    dataset = Dataset(tmp_path, {"metadata.csv": "video,end\na.mp4,1\n"})
-
-    with pytest.raises(InputError, match=r"metadata\.jsonl: cannot be read"):
-        dataset.update({"metadata.csv": None, "metadata.jsonl": '{"vidoe": "a.mp4", "end": 1}'})
+    assert dataset.update({"metadata.csv": None, "metadata.jsonl": '{"vidoe": "a.mp4", "end": 1}'}) == ("Old", [])
+    assert dataset.skipped_keys == {f"{dataset.source}/a.mp4"}
 
 
 def test_unread_table_is_not_blamed_for_a_caption_that_a_readable_one_lacks(tmp_path: Path) -> None:

@@ -15,7 +15,9 @@ from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 from worldreel.pipelines import recipes, sources
 from worldreel.pipelines.annotate.options import complete_recipe
+from worldreel.pipelines.annotate.redo import find_conflicts
 from worldreel.pipelines.annotate.source_listing import open_listing
+from worldreel.pipelines.annotate.worker import VideoClips
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
@@ -254,7 +256,7 @@ def test_folder_of_frames_needs_a_rate_unless_it_is_too_short_for_a_clip() -> No
     assert listed("list.csv")
 
 
-def test_npz_file_needs_a_rate_unless_an_earlier_release_began_the_import() -> None:
+def test_npz_file_needs_a_rate_also_if_an_earlier_release_began_the_import() -> None:
     arrays = {"video": np.zeros((2, 16, 16, 3), np.uint8), "poses": np.zeros((2, 4, 4)), "intrinsics": np.ones(4)}
     np.savez("a.npz", **arrays)
     np.savez("b.npz", **arrays, fps=10)
@@ -265,7 +267,28 @@ def test_npz_file_needs_a_rate_unless_an_earlier_release_began_the_import() -> N
     assert listed("npz:b.npz")
 
     write("out/recipe.yaml", yaml.safe_dump({"source": {"kind": "npz"}, "cut": {"folder_fps": 24.0}}))
-    assert listed("npz:.").keys() == {"a", "b"}
+    with pytest.raises(InputError, match="state no frame rate"):
+        listed("npz:.")
+
+
+@pytest.mark.parametrize(("folder_fps", "rate", "needs_redo"), [(None, 10, False), (24, 8, False), (24, 10, True)])
+def test_rate_of_npz_files_can_be_added_unless_an_earlier_release_assumed_another(
+    folder_fps: float | None, rate: float, needs_redo: bool
+) -> None:
+    recipe = recipes.annotate_recipe("embedded", ["cut.fps=8"], "npz:.")
+    recipe = recipe.changed(cut=recipe.cut.changed(folder_fps=folder_fps))
+    assert recipe.source is not None
+    with_rate = recipe.changed(source=recipe.source.changed(fps=rate))
+
+    assert list(find_conflicts(recipe.model_dump(mode="json"), with_rate)) == ["source.fps"] * needs_redo
+
+
+def test_worker_invents_no_rate_for_a_video_that_is_recorded_already() -> None:
+    write_frames("walk", 17)
+    (entry,) = sources.entries(sources.canonical("walk"))
+
+    with pytest.raises(InputError, match="state no frame rate"):
+        VideoClips(recipes.annotate_recipe("embedded", [], "walk")).cut(entry, "clips.json", lambda span: True)
 
 
 def test_dataset_of_an_earlier_release_keeps_its_default_rate() -> None:
@@ -306,6 +329,18 @@ def test_held_out_folder_takes_its_split_along_and_gives_it_to_a_video_that_is_m
     run_annotate("data", Path("out"))
 
     assert stored("split") == {"t": "train", "u": "test", "a": "test", "b": "test"}
+
+
+@pytest.mark.slow
+def test_training_subfolder_of_a_held_out_source_keeps_its_split_under_another_name() -> None:
+    living.put(Path("exam/extra"), t=0)
+    run_annotate("exam", Path("out"), split="test")
+    run_annotate("exam/extra", Path("out"), split="train")
+
+    Path("exam/extra").rename("exam/more")
+    run_annotate("exam", Path("out"))
+
+    assert stored("split") == {"t": "train"}
 
 
 @pytest.mark.slow
