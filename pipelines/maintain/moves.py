@@ -7,6 +7,7 @@ releases labeled. For those, clip IDs confirm a match.
 import functools
 import itertools
 from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -73,17 +74,26 @@ def _pair_by_stamp(new_files: list[Entry], lost_videos: list[StoredVideo]) -> Pa
 def _pair_by_hash(
     new_files: list[Entry], lost_videos: list[StoredVideo], stored: DatasetContents, hashes: VideoHashCache
 ) -> Pairs:
-    """Matches moved videos to their new files by SHA-256. Only files of a matching size are hashed."""
+    identical = find_identical(new_files, lost_videos, stored.sha256, hashes)
+    return {videos.pop(0): entry for entry, videos in identical if videos}
+
+
+def find_identical(
+    new_files: list[Entry],
+    videos: Iterable[StoredVideo],
+    read_hash: Callable[[StoredVideo], str | None],
+    hashes: VideoHashCache,
+) -> list[tuple[Entry, list[StoredVideo]]]:
+    """Returns each file with the videos that have its SHA-256 and time range. Only files of their sizes are read."""
     by_hash: dict[tuple[str | None, str], list[StoredVideo]] = defaultdict(list)
-    sizes = set(map(size_and_range, new_files))
-    for video in lost_videos:
-        if size_and_range(video.entry) in sizes and (sha256 := stored.sha256(video)):
+    sizes = {size_and_range(entry) for entry in new_files if stamps.size(entry.stamp)}
+    for video in videos if sizes else ():
+        if size_and_range(video.entry) in sizes and (sha256 := read_hash(video)):
             by_hash[sha256, video.entry.tag].append(video)
 
-    sizes = {size_and_range(video.entry) for videos in by_hash.values() for video in videos}
+    sizes = {size_and_range(video.entry) for same in by_hash.values() for video in same}
     candidates = [entry for entry in new_files if size_and_range(entry) in sizes]
-    hashed = zip(candidates, hashes.read_all(candidates))
-    return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
+    return [(entry, by_hash[sha256, entry.tag]) for entry, sha256 in zip(candidates, hashes.read_all(candidates))]
 
 
 def _pair_by_clips(new_files: list[Entry], lost_videos: list[StoredVideo], stored: DatasetContents) -> Pairs:

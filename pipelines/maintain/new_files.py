@@ -1,10 +1,8 @@
 """Decides which new files of a source are labeled, and what they take over from the videos that a dataset knows."""
 
-from collections import defaultdict
 from dataclasses import replace
 
 from ...shared.config import digest
-from ...shared.files import stamps
 from ...shared.output import Output
 from ...shared.shards import undecided
 from ..sources import Entry, origins, splits
@@ -14,7 +12,6 @@ from .comparison import Comparison
 from .earlier_footage import is_earlier
 from .edit import DatasetEdit
 from .hashes import VideoHashCache
-from .moves import size_and_range
 from .stored import DatasetContents, StoredVideo
 
 _Copies = list[tuple[Entry, list[StoredVideo]]]
@@ -57,21 +54,18 @@ def prepare(found: Comparison, changes: SourceChanges, target: Output, removed: 
 def _find_copies(entries: list[Entry], stored: DatasetContents, hashes: VideoHashCache) -> _Copies:
     """Finds the files that have the bytes, time range and options of a recorded video."""
 
-    def identify(entry: Entry, sha256: str | None) -> tuple[object, ...]:
-        separate_label_file = "" if entry.label_file == entry.uri else entry.label_file
-        return sha256, entry.tag, repr(entry.camera), entry.fps, separate_label_file
+    def list_options(entry: Entry) -> tuple[object, ...]:
+        return entry.camera, entry.fps, "" if entry.label_file == entry.uri else entry.label_file
 
-    sizes = {size_and_range(entry) for entry in entries if stamps.size(entry.stamp)}
-    originals = defaultdict[tuple[object, ...], list[StoredVideo]](list)
-    for video in stored.videos() if sizes else ():
-        is_candidate = size_and_range(video.entry) in sizes and not is_earlier(video.entry)
-        if is_candidate and (sha256 := stored.sha256(video) or hashes.read(video.entry)):
-            originals[identify(video.entry, sha256)].append(video)
+    def read_hash(video: StoredVideo) -> str | None:
+        return stored.sha256(video) or hashes.read(video.entry)
 
-    sizes = {size_and_range(video.entry) for same in originals.values() for video in same}
-    entries = [entry for entry in entries if size_and_range(entry) in sizes]
-    hashed = zip(entries, hashes.read_all(entries))
-    return [(entry, same) for entry, sha256 in hashed if (same := originals.get(identify(entry, sha256)))]
+    videos = (video for video in stored.videos() if not is_earlier(video.entry))
+    return [
+        (entry, originals)
+        for entry, identical in moves.find_identical(entries, videos, read_hash, hashes)
+        if (originals := [video for video in identical if list_options(video.entry) == list_options(entry)])
+    ]
 
 
 def _hold_out_originals(copies: _Copies, changes: SourceChanges, stored: DatasetContents) -> None:
