@@ -23,7 +23,7 @@ def remove(
             metavar="WHAT",
             help="What to do with other clips that show the same footage. `drop` them, now and in future, or `keep` "
             "them if you are only clearing away old videos. The default is `drop`, but you must choose if a video's "
-            "file is gone and there are such clips.",
+            "file is gone.",
         ),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would be removed and remove nothing.")] = False,

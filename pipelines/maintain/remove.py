@@ -61,7 +61,7 @@ def remove(
     the names.
 
     `decision` is the value of `--copies`: `drop` for a takedown, which bars the footage, or `keep` to only clear away
-    videos. None means `drop`, but is refused if a video's file is gone and other clips show its footage.
+    videos. None means `drop`, but is refused if the file of a labeled video is gone.
     """
     if decision not in (None, "keep", "drop"):
         raise InputError(f"--copies {decision}: expected keep or drop")
@@ -108,7 +108,7 @@ def remove(
         copies = {copy: original for copy, original in footage.find_copies().items() if copy not in removed_ids}
         copies = _without_denied(stored, rows, copies)
         if decision is None:
-            _refuse_unclear_purpose(stored, matches, copies)
+            _refuse_unclear_purpose(stored, matches)
 
         if not dry_run:
             if is_takedown:
@@ -209,22 +209,20 @@ def _without_denied(stored: DatasetContents, rows: Sequence[ColumnValues], copie
     return remaining
 
 
-def _refuse_unclear_purpose(stored: DatasetContents, matches: _Matches, originals: dict[str, str]) -> None:
-    """Raises InputError if a named video has no file any more, and another video shows its footage.
+def _refuse_unclear_purpose(stored: DatasetContents, matches: _Matches) -> None:
+    """Raises InputError if a named video has clips, but no file any more.
 
-    The user may be taking the footage down, or tidying up after converting or correcting the file. `originals` has the
-    ID of a removed clip for each of its copies.
+    The user may be taking the footage down, or tidying up after converting or correcting the file. The dataset cannot
+    tell, because the new file need not be labeled yet.
     """
     named_uris = set(map(files.absolute, matches.names))
-    named = [video for video in matches.videos if files.absolute(video.entry.uri) in named_uris]
-    duplicate_hashes = {stored.sha256(video) for video in set(matches.videos).difference(named)} - {None}
-    copied_ids = set(originals.values()) - read_removed_ids(stored.out)
-    for video in named:
-        is_copied = any(row["clip_id"] in copied_ids for row in stored.clips(video))
-        if (is_copied or stored.sha256(video) in duplicate_hashes) and _is_gone(video.entry):
+    removed_ids = read_removed_ids(stored.out)  # an interrupted takedown may be repeated
+    for video in matches.videos:
+        has_clips = any(row["clip_id"] not in removed_ids for row in stored.clips(video))
+        if has_clips and files.absolute(video.entry.uri) in named_uris and _is_gone(video.entry):
             raise InputError(
-                f"{files.printable(video.entry.uri)}: no longer exists, but other clips show its footage, so nothing "
-                "was removed. If you are only clearing away an old file, add `--copies keep`. "
+                f"{files.printable(video.entry.uri)}: no longer exists, but another file may show its footage, so "
+                "nothing was removed. If you are only clearing away an old file, add `--copies keep`. "
                 "If nobody may get this footage, add `--copies drop`."
             )
 

@@ -276,10 +276,10 @@ def test_remove_does_not_guess_which_video_a_changed_path_means(source: Path, ou
         remove(str(out), [path])
 
     both = shutil.copytree(out, out.with_name("both"))
-    remove(str(both), [path, name])
+    remove(str(both), [path, name], decision="drop")
     assert living.ids_in_tars(both) == ids_of(out, "b.mp4")
 
-    remove(str(out), [name])
+    remove(str(out), [name], decision="drop")
     assert run_annotate(source, out).annotated == 4
     assert old_ids.isdisjoint(living.ids_in_tars(out))
 

@@ -104,7 +104,7 @@ def test_clip_that_was_removed_from_one_dataset_is_left_out(pixel_sums: dict[str
 
 def test_later_removal_leaves_no_frames_in_the_merged_folder(pixel_sums: dict[str, int], caplog) -> None:
     merge()
-    worldreel("remove", "first", "videos/a.mp4")
+    worldreel("remove", "first", "videos/a.mp4", "--copies=drop")
     assert "a" not in {Path(clip.source).stem for clip in shards.read_clips("merged")}
     assert "lacks 1 of" in caplog.text
 

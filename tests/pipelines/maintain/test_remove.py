@@ -105,7 +105,8 @@ def test_removed_video_stays_out_if_its_deleted_file_returns(source: Path, out: 
         (source / f"{name}.mp4").unlink()
     run_annotate(source, out)
 
-    worldreel("remove", out, source / "a.mp4", source / "b.mp4")
+    assert "--copies keep" in refusal("remove", out, source / "a.mp4")  # a converted file may follow
+    worldreel("remove", out, source / "a.mp4", source / "b.mp4", "--copies=drop")
 
     living.put(source, a=0)
     assert run_annotate(source, out).videos == 1
