@@ -3,6 +3,7 @@
 The static scene is ignored, because different takes from one camera share it.
 """
 
+from functools import lru_cache
 from typing import NamedTuple
 
 import numpy as np
@@ -31,13 +32,15 @@ class Alignment(NamedTuple):
     """How much the clips' motions differ: 0 if they are the same, and 1 if they are unrelated or nothing moves."""
 
 
-def match_frames(count: int, other_count: int, step: float) -> Int64[np.ndarray, "K T"]:
+@lru_cache(256)
+def match_frames(count: int, other_count: int, step: float, spacing: float = 0.5) -> Int64[np.ndarray, "K T"]:
     """Lists the frame correspondences between two clips for every possible time shift, the smallest shift first.
 
-    Each row has the other clip's frame index for each of `count` frames, or -1. `step` is the ratio of the frame rates.
+    Each row has the other clip's frame index for each of `count` frames, or -1. `step` is the ratio of the frame rates,
+    and `spacing` the distance between two shifts, in frames of the other clip.
     """
     positions = np.arange(count) * step
-    shifts = np.arange(-np.ceil(positions.max(initial=0)), other_count, 0.5)
+    shifts = np.arange(-np.ceil(positions.max(initial=0)), other_count, spacing)
     shifts = shifts[np.argsort(np.abs(shifts), kind="stable")]
     matched = np.floor(positions + shifts[:, None] + 0.5).astype(np.int64)
     return np.where((matched >= 0) & (matched < other_count), matched, -1)
@@ -60,8 +63,9 @@ def align_motion(
     matched = matched[(matched >= 0).sum(1) >= MIN_FRAMES]
     is_used = matched >= 0
     weights = is_used / is_used.sum(1, keepdims=True)
-    other_weights = np.zeros((len(matched), len(other)))
-    np.add.at(other_weights, (np.arange(len(matched))[:, None], matched), weights)
+    places = np.arange(len(matched))[:, None] * len(other) + matched % len(other)
+    other_weights = np.bincount(places.ravel(), weights.ravel(), len(matched) * len(other))
+    other_weights = other_weights.reshape(len(matched), len(other))
 
     # For all shifts at once, compute the means and second moments of the overlapping frames.
     cells = cells - cells.mean(1, keepdims=True, dtype=np.float64)
@@ -96,7 +100,7 @@ def compare_signatures(signature: Signature, fps: float, other: Signature, other
     step = other_fps / fps * _SUBFRAMES
     changes = describe_changes(signature, fps)
     other_changes = _normalize_changes(_interpolate(other), round(_choose_lag(fps) * step), round(step))
-    matched = match_frames(len(changes), len(other_changes), step)
+    matched = match_frames(len(changes), len(other_changes), step, spacing=1.0)
     matched = matched[(matched >= 0).sum(1) >= MIN_FRAMES]
     if not len(matched):
         return np.nan

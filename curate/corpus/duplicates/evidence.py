@@ -27,11 +27,14 @@ _SMALL_EVENT_CELLS = 5
 """An event before a fixed camera is small if at most this many cells of a typical frame differ from their median."""
 _PLACE_LEVELS = 3.0
 """A cell shows the same place in two frames if it differs by at most this."""
+_SAMPLED_FRAMES = 16
 _TAKE_MISMATCH = 0.012
 """The largest mismatch of the signatures of a small event. In other takes, a person may walk nearly the same path."""
 _FAINT_SPREAD = 400.0
 """Strong compression can spoil a signature that varies this little. The threshold rises steeply toward it."""
 _UNRELATED_MISMATCH = 0.7
+_SAME_FRAME_DISTANCE = 0.1
+"""Clips with frames this alike may overlap too briefly for their signatures to show it."""
 _SCALE_ERRORS = (0.975, 1.0, 1.025)
 """A crop lies between the scales of the views."""
 
@@ -83,13 +86,14 @@ class SketchPair(NamedTuple):
             return take
 
         mismatch = self._compare_signatures(self.view)  # NaN if unknown, so every comparison is False
-        distance = self._measure_distance()
-        if mismatch <= _WITHOUT_FRAMES.signature_mismatch and distance <= _WITHOUT_FRAMES.distance:
+        if mismatch > _UNRELATED_MISMATCH and self.view.scale == 1 and self._measure_distance() > _SAME_FRAME_DISTANCE:
+            return Evidence.OTHER_EVENT
+        if self._has_same_signature(mismatch, _WITHOUT_FRAMES):
             return Evidence.CONVINCING
         if self._has_same_motion(_TO_READ_FRAMES):
             is_convincing = not mismatch > _UNRELATED_MISMATCH and self._has_same_motion(_WITHOUT_FRAMES)
             return Evidence.CONVINCING if is_convincing else Evidence.LIKELY
-        if mismatch <= _TO_READ_FRAMES.signature_mismatch and distance <= _TO_READ_FRAMES.distance:
+        if self._has_same_signature(mismatch, _TO_READ_FRAMES):
             return Evidence.LIKELY
         return Evidence.OTHER_EVENT if mismatch > _UNRELATED_MISMATCH else Evidence.NONE
 
@@ -126,6 +130,9 @@ class SketchPair(NamedTuple):
         edited = (motion_signature.edit(signature, scale, is_mirrored=view.is_mirrored) for scale in scales)
         return min(compare_signatures(own, self.fps, copy, self.copy_fps) for own in edited)
 
+    def _has_same_signature(self, mismatch: float, tolerance: _Tolerance) -> bool:
+        return mismatch <= tolerance.signature_mismatch and self._measure_distance() <= tolerance.distance
+
     def _measure_distance(self) -> float:
         """Returns the distance between the descriptors of the clips' most similar frames."""
         own, other = self.view.describe(self.sketch.thumbnails), UNEDITED.describe(self.copy.thumbnails)
@@ -137,7 +144,8 @@ class SketchPair(NamedTuple):
         step = self.copy_fps / self.fps
         max_mismatch = tolerance.mismatch if view.scale == 1 else tolerance.cropped_mismatch
         alignment = align_motion(view.sample(thumbnails), UNEDITED.sample(copy), step, max_mismatch)
-        if alignment is None and view == UNEDITED:  # all motion may lie outside the sampled part
+        if alignment is None and view == UNEDITED and has_fixed_camera(self.sketch):
+            # All motion may lie outside the sampled part.
             alignment = align_motion(thumbnails.astype(np.float32), copy.astype(np.float32), step, max_mismatch)
         if alignment is None:
             return False
@@ -159,9 +167,10 @@ def _has_small_event(sketch: Sketch) -> bool:
 
 def _count_changed_cells(sketch: Sketch, levels: float) -> float:
     """Returns how many cells of a typical frame differ from their median by more than this, apart from flicker."""
-    deviations = sketch.thumbnails - np.median(sketch.thumbnails, axis=0)
-    deviations -= np.median(deviations, axis=1, keepdims=True)
-    return float((np.abs(deviations) > levels).sum(axis=1).mean())
+    cells = sketch.thumbnails[:: len(sketch.thumbnails) // _SAMPLED_FRAMES + 1].astype(np.int16)
+    deviations = cells - np.sort(cells, axis=0)[len(cells) // 2]  # several times as fast as np.median
+    deviations -= np.sort(deviations, axis=1)[:, CELLS // 2, None]
+    return np.count_nonzero(np.abs(deviations) > levels) / len(cells)
 
 
 def _is_still(sketch: Sketch) -> bool:

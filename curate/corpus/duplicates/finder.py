@@ -139,13 +139,14 @@ class DuplicateFinder:
     def _propose(self, clips: Indices, aspect: proposals.Aspect) -> Pairs:
         """Pairs each clip with those of its nearest look-alikes whose frames are worth comparing."""
         index = SketchIndex(aspect, clips, self._stored.sketch_of, self._stored.fps)
-        pairs = []
-        for clip in clips.tolist():
+        least_evidence = dict[tuple[int, int], Evidence]()
+        for clip in index.clips.tolist():
             found = index.find_look_alikes(clip, proposals.NUM_LOOK_ALIKES)
             others = [other for other in found if self._source[other.clip] != self._source[clip]]
             for other, least in zip(others[:_PAIRS_PER_CLIP], proposals.list_least_evidence(others)):
-                if self._stored.weigh(clip, other.clip) >= least:
-                    pairs.append((clip, other.clip))
+                pair = (clip, other.clip) if self._rank[clip] < self._rank[other.clip] else (other.clip, clip)
+                least_evidence[pair] = min(least, least_evidence.get(pair, least))
+        pairs = [pair for pair, least in least_evidence.items() if self._stored.weigh(*pair) >= least]
         return np.array(pairs, np.int64).reshape(-1, 2)
 
     def _mark_duplicates(self) -> None:

@@ -23,7 +23,6 @@ Descriptors = Float32[np.ndarray, "_ _"]
 NUM_LOOK_ALIKES = 8
 """The number of a clip's look-alikes that are examined at first, in each aspect."""
 _SAME_IMAGE_DISTANCE = 0.05
-_SAME_PLACE_DISTANCE = 0.1
 _PROBES = 5
 _MIN_CHANGE = 0.7
 """A frame whose change is described by a shorter vector shows little but noise."""
@@ -45,6 +44,11 @@ def _describe_whole(sketch: Sketch, fps: float, views: Sequence[View]) -> list[D
     return [describe_images(sketch.thumbnails, (HEIGHT, WIDTH), (4, 5))]
 
 
+def _describe_place(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
+    """Describes only the clips of fixed cameras, whose takes may differ nowhere but at the borders."""
+    return _describe_whole(sketch, fps, views) if has_fixed_camera(sketch) else []
+
+
 def _describe_center(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
     return [view.describe(sketch.thumbnails) for view in views]
 
@@ -60,6 +64,7 @@ def _describe_motion(sketch: Sketch, fps: float, views: Sequence[View]) -> list[
 
 
 WHOLE_IMAGE = Aspect(_describe_whole, [UNEDITED], max_distance=0.3)
+PLACE = Aspect(_describe_place, [UNEDITED], max_distance=0.1)
 MOTION = Aspect(_describe_motion, [UNEDITED], max_distance=0.8)
 EDITED_IMAGE = Aspect(_describe_center, VIEWS, max_distance=0.3, query_step=0.1)
 EDITED_MOTION = MOTION._replace(views=[view for view in VIEWS if view.is_central])
@@ -89,7 +94,8 @@ class SketchIndex:
         for clip in clips.tolist():
             for frames in aspect.describe(sketch_of(clip), float(fps[clip]), [UNEDITED]):
                 probes[clip] = frames[np.arange(_PROBES) * (len(frames) - 1) // (_PROBES - 1)]
-        self._clips = np.array(list(probes), np.int64)
+        self.clips = np.array(list(probes), np.int64)
+        """The clips that have something to describe in this aspect."""
         self._tree = KDTree(np.concatenate(list(probes.values())), leafsize=32) if probes else None
 
     def find_look_alikes(self, clip: int, num_neighbors: int) -> list[LookAlike]:
@@ -109,7 +115,7 @@ class SketchIndex:
         is_hit = np.isfinite(distances)
         order = np.argsort(distances[is_hit], kind="stable")
         views, distances = np.nonzero(is_hit)[0][order], distances[is_hit][order]
-        clips = self._clips[probes[is_hit][order] // _PROBES]
+        clips = self.clips[probes[is_hit][order] // _PROBES]
         nearest = np.sort(np.unique(clips, return_index=True)[1])
         return [LookAlike(int(clips[hit]), aspect.views[views[hit]], float(distances[hit])) for hit in nearest]
 
@@ -131,11 +137,10 @@ def list_takes(
     clips: Int64[np.ndarray, " N"], sketch_of: Callable[[int], Sketch], fps: np.ndarray, video: np.ndarray
 ) -> list[int]:
     """Returns those of these clips that only a signature can tell from a clip of another video."""
-    fixed = clips[[has_fixed_camera(sketch_of(clip)) for clip in clips.tolist()]]
-    index = SketchIndex(WHOLE_IMAGE._replace(max_distance=_SAME_PLACE_DISTANCE), fixed, sketch_of, fps)
+    index = SketchIndex(PLACE, clips, sketch_of, fps)
     return [
         clip
-        for clip in fixed.tolist()
+        for clip in index.clips.tolist()
         if any(video[other.clip] != video[clip] for other in index.find_look_alikes(clip, NUM_LOOK_ALIKES))
     ]
 

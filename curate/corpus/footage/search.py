@@ -72,7 +72,7 @@ class FootageSearch:
             self._verify(self._pair_within_groups(linked, groups, bit))
 
         self._stored.add_missing_sketches((self._withheld | self._barred_by) > 0)
-        for aspect in (proposals.EDITED_MOTION, proposals.WHOLE_IMAGE, proposals.EDITED_IMAGE):
+        for aspect in (proposals.EDITED_MOTION, proposals.PLACE, proposals.EDITED_IMAGE):
             self._search_sketches(aspect)
         self._search_hashes(bits, max_distance_bits)
         return self._pairs
