@@ -34,7 +34,7 @@ from worldreel.shared.shards.fingerprints import read_fingerprints
 FRAMES = 17
 FPS = 8
 SIZE = (112, 192)
-_PARTS = ("edits", "takes", "intro")
+_PARTS = ("edits", "unrelated", "takes", "intro")
 
 
 def read_frames(path: Path) -> tuple[np.ndarray, int]:
@@ -105,7 +105,20 @@ def measure_withheld(out: Path, clips: dict[str, np.ndarray]) -> None:
     report("removed earlier", list(others), find_copies(folder, list(others), read_fingerprints(held_out, originals)))
 
 
+def measure_unrelated(out: Path, videos: list[Path]) -> None:
+    """Removes 400 pieces of the first recordings, and searches all pieces of the others for copies."""
+    removed, others = {}, {}
+    for path in videos:
+        frames, _ = read_frames(path)
+        pieces = frames[: len(frames) // FRAMES * FRAMES].reshape(-1, FRAMES, *frames.shape[1:])
+        side = removed if len(removed) < 400 else others
+        side |= {f"moment+{path.stem}+{number}": piece for number, piece in enumerate(pieces)}
+    fingerprints = read_fingerprints(write(out / "removed", removed), removed)
+    report(f"{len(removed)} removed", list(others), find_copies(write(out / "others", others), others, fingerprints))
+
+
 def count_comparisons(title: str, out: str, *options: str) -> None:
+    """Curates a folder in this process, where the comparisons can be counted."""
     calls = Counter()
 
     def counted(function):
@@ -127,6 +140,9 @@ def measure(args: argparse.Namespace, out: Path) -> None:
     if "edits" in args.parts:
         print("pieces of real recordings")
         measure_withheld(out / "edits", dict(make_edits(sorted(args.videos.iterdir())[args.half :: 2], random)))
+    if "unrelated" in args.parts:
+        print("unrelated recordings")
+        measure_unrelated(out / "unrelated", sorted(args.videos.iterdir()))
     if "takes" in args.parts:
         print("takes of one fixed camera")
         measure_withheld(out / "takes", dict(make_takes(background, 300, random)))
