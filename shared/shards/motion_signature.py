@@ -42,8 +42,12 @@ def edit(signature: Signature, scale: float, *, is_mirrored: bool) -> Signature:
 
 
 def measure_spread(signature: Signature) -> float:
-    """Returns the standard deviation over time, which grows with the size and the contrast of what moves."""
-    return float(np.sqrt(signature.var(axis=0).sum()))
+    """Returns the standard deviation over time, which grows with the size and the contrast of what moves.
+
+    Noise does not count, because this uses only what each frame has in common with the next.
+    """
+    deviations = (signature - signature.mean(axis=0)).view(np.float32)
+    return float(np.sqrt(max((deviations[1:] * deviations[:-1]).sum(), 0) / len(signature)))
 
 
 def count_bytes(num_frames: int) -> int:

@@ -7,7 +7,7 @@ import contextlib
 import functools
 import hashlib
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -24,14 +24,22 @@ _TAIL_BYTES = 1 << 16
 """The end of a selection has the checksum of all its rows."""
 
 
-def load_or_search(dataset_folders: Sequence[str], request: Any, search: Callable[[], Any], *, code: Path) -> Any:
+def load_or_search(
+    dataset_folders: Sequence[str],
+    request: Any,
+    search: Callable[[], Any],
+    *,
+    clip_ids: Collection[str] = (),
+    code: Path,
+) -> Any:
     """Returns what `search` returns, which must be JSON. It runs only if the stored result is missing or outdated.
 
-    `request` has the search's further arguments, and `code` is the folder with its source, which may have been edited
-    since its commit. Each request has one file, whose lock makes other processes wait for a search that has begun.
+    `request` and `clip_ids` are the search's further arguments, and `code` is the folder with its source, which may
+    have been edited since its commit. Each request has one file, whatever the clips. Its lock makes other processes
+    wait for a search that has begun.
     """
     name = digest([list(map(files.absolute, dataset_folders)), request])
-    inputs = [name, _identify_code(code), list(map(_describe, dataset_folders))]
+    inputs = [name, sorted(clip_ids), _identify_code(code), list(map(_describe, dataset_folders))]
     with _open_locked(name) as file:
         if file is None:
             return search()

@@ -13,10 +13,14 @@ from ....shared.shards.motion_signature import Signature
 
 MIN_FRAMES = 4
 """The shortest overlap that is recognized."""
+MIN_SIGNATURE_FRAMES = MIN_FRAMES + 3
+"""The shortest clip whose signature can be compared."""
 _NOISE = 0.05
 """The variance of a cell, in squared gray levels, that is no evidence of motion."""
 _CHANGE_SECONDS = 0.3
 """The time over which the change of a signature is taken. It then says both where an object is, and how fast."""
+_MAX_LAG = 5
+"""At high frame rates, that time is limited to this many frames, so that it fits into short clips."""
 _CHANGE_NOISE = 50.0
 _SUBFRAMES = 4
 
@@ -98,8 +102,9 @@ def compare_signatures(signature: Signature, fps: float, other: Signature, other
         return compare_signatures(other, other_fps, signature, fps)
 
     step = other_fps / fps * _SUBFRAMES
-    changes = describe_changes(signature, fps)
-    other_changes = _normalize_changes(_interpolate(other), round(_choose_lag(fps) * step), round(step))
+    lag = _choose_lag(fps, min(len(signature), int(len(other) * fps / other_fps)))
+    changes = _normalize_changes(signature, lag, 1)
+    other_changes = _normalize_changes(_interpolate(other), round(lag * step), round(step))
     matched = match_frames(len(changes), len(other_changes), step, spacing=1.0)
     matched = matched[(matched >= 0).sum(1) >= MIN_FRAMES]
     if not len(matched):
@@ -116,11 +121,11 @@ def describe_changes(signature: Signature, fps: float) -> Float32[np.ndarray, "N
 
     All frames thus count alike, and a subtitle that appears spoils only a few.
     """
-    return _normalize_changes(signature, _choose_lag(fps), 1)
+    return _normalize_changes(signature, _choose_lag(fps, len(signature)), 1)
 
 
-def _choose_lag(fps: float) -> int:
-    return max(round(_CHANGE_SECONDS * fps), 1)
+def _choose_lag(fps: float, num_frames: int) -> int:
+    return max(min(round(_CHANGE_SECONDS * fps), _MAX_LAG, (num_frames - 2) // 3), 1)
 
 
 def _normalize_changes(signature: Signature, lag: int, smoothing: int) -> Float32[np.ndarray, "N 32"]:

@@ -1,7 +1,7 @@
 """Weighs what two sketches say about whether their clips show the same event.
 
 The thumbnails tell whether it is the same place, and the motion signatures whether the same happens there. Sketches of
-earlier releases have no signature, and are judged by the motion in their thumbnails.
+earlier releases have no signature, and a very short one says too little. The thumbnails then judge the motion too.
 """
 
 from enum import IntEnum
@@ -11,14 +11,14 @@ import numpy as np
 
 from ....shared.shards import motion_signature
 from ....shared.shards.sketch import CELLS, HEIGHT, WIDTH, Sketch, Thumbnails
-from .alignment import align_motion, compare_signatures
+from .alignment import MIN_SIGNATURE_FRAMES, align_motion, compare_signatures
 from .views import UNEDITED, View
 
 _BLANK_LEVELS = 1.5
 """Nothing can be seen in a still clip whose cells have at most this standard deviation, in gray levels."""
 _STILL_SPREAD = 100.0
-"""Nothing moves in a clip whose signature varies by at most this. Strong sensor noise gives 60, and a person of
-8x22 pixels in a frame of 640x360 about 900."""
+"""Nothing moves in a clip whose signature varies by at most this. A person of 8x22 pixels in a frame of
+640x360 gives about 900."""
 _STILL_LEVELS = 0.5
 """Without a signature, a clip is still if its cells have at most this standard deviation over time."""
 _EVENT_LEVELS = 1.0
@@ -80,11 +80,24 @@ class SketchPair(NamedTuple):
     """The part of the clip that the copy seems to show."""
 
     def weigh(self) -> Evidence:
-        if _is_still(self.sketch) and _is_still(self.copy):
-            return self._weigh_stills()
-        if (take := self._weigh_takes()) is not None:
-            return take
+        if self._is_still_scene():
+            return max(self._weigh_stills(), self._weigh_motion())
+        take = self._weigh_takes()
+        return self._weigh_motion() if take is None else take
 
+    def _is_still_scene(self) -> bool:
+        """Whether nothing happens in either clip. A clock that was added to a still scene is no event."""
+        if not self._has_signatures():
+            return _has_still_cells(self.sketch) and _has_still_cells(self.copy)
+        is_still = _has_still_signature(self.sketch), _has_still_signature(self.copy)
+        return all(is_still) or (any(is_still) and _count_other_cells(self.sketch.thumbnails, self.copy.thumbnails) > 0)
+
+    def _has_signatures(self) -> bool:
+        seconds = min(len(self.sketch.thumbnails) / self.fps, len(self.copy.thumbnails) / self.copy_fps)
+        is_long_enough = seconds * min(self.fps, self.copy_fps) > MIN_SIGNATURE_FRAMES - 0.5
+        return is_long_enough and self.sketch.signature is not None and self.copy.signature is not None
+
+    def _weigh_motion(self) -> Evidence:
         mismatch = self._compare_signatures(self.view)  # NaN if unknown, so every comparison is False
         if mismatch > _UNRELATED_MISMATCH and self.view.scale == 1 and self._measure_distance() > _SAME_FRAME_DISTANCE:
             return Evidence.OTHER_EVENT
@@ -110,21 +123,25 @@ class SketchPair(NamedTuple):
 
     def _weigh_takes(self) -> Evidence | None:
         """Judges small events before the same fixed camera by their signatures. Returns None for any other pair."""
-        if self.sketch.signature is None or not (_has_small_event(self.sketch) and _has_small_event(self.copy)):
+        signature = self.sketch.signature
+        if signature is None or not (self._has_signatures() and all(map(_has_small_event, (self.sketch, self.copy)))):
             return None
         for is_mirrored in (self.view.is_mirrored, not self.view.is_mirrored):
-            if _is_same_place(_mirror(self.sketch.thumbnails, is_mirrored), self.copy.thumbnails):
+            # Somebody may stand in a few cells.
+            if (
+                _count_other_cells(_mirror(self.sketch.thumbnails, is_mirrored), self.copy.thumbnails)
+                < _SMALL_EVENT_CELLS
+            ):
                 mismatch = self._compare_signatures(View(is_mirrored=is_mirrored))
-                noise = (_FAINT_SPREAD / (motion_signature.measure_spread(self.sketch.signature) + 1)) ** 3
-                if mismatch <= min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch):
-                    return Evidence.CONVINCING
-                return None if np.isnan(mismatch) else Evidence.OTHER_EVENT
+                noise = (_FAINT_SPREAD / (motion_signature.measure_spread(signature) + 1)) ** 3
+                is_same = mismatch <= min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch)
+                return Evidence.CONVINCING if is_same else Evidence.OTHER_EVENT
         return None
 
     def _compare_signatures(self, view: View) -> float:
         """Returns their mismatch, or NaN if a clip has none, is too short for it, or is not cropped at the center."""
         signature, copy = self.sketch.signature, self.copy.signature
-        if signature is None or copy is None or not view.is_central:
+        if signature is None or copy is None or not (view.is_central and self._has_signatures()):
             return np.nan
         scales = [view.scale * error for error in _SCALE_ERRORS] if view.scale != 1 else [1.0]
         edited = (motion_signature.edit(signature, scale, is_mirrored=view.is_mirrored) for scale in scales)
@@ -173,16 +190,18 @@ def _count_changed_cells(sketch: Sketch, levels: float) -> float:
     return np.count_nonzero(np.abs(deviations) > levels) / len(cells)
 
 
-def _is_still(sketch: Sketch) -> bool:
-    if sketch.signature is None:
-        return bool(np.sqrt(sketch.thumbnails.var(axis=0).mean()) <= _STILL_LEVELS)
-    return motion_signature.measure_spread(sketch.signature) <= _STILL_SPREAD
+def _has_still_signature(sketch: Sketch) -> bool:
+    return sketch.signature is not None and motion_signature.measure_spread(sketch.signature) <= _STILL_SPREAD
 
 
-def _is_same_place(thumbnails: Thumbnails, other: Thumbnails) -> bool:
-    """Whether each cell is equal in both clips at some time, apart from a few in which somebody may stand."""
+def _has_still_cells(sketch: Sketch) -> bool:
+    return bool(np.sqrt(sketch.thumbnails.var(axis=0).mean()) <= _STILL_LEVELS)
+
+
+def _count_other_cells(thumbnails: Thumbnails, other: Thumbnails) -> int:
+    """Counts the cells that are at no time equal in two clips."""
     gaps = np.maximum(thumbnails.min(0).astype(int) - other.max(0), other.min(0).astype(int) - thumbnails.max(0))
-    return bool((gaps > _PLACE_LEVELS).sum() < _SMALL_EVENT_CELLS)
+    return int((gaps > _PLACE_LEVELS).sum())
 
 
 def _mirror(thumbnails: Thumbnails, is_mirrored: bool) -> Thumbnails:

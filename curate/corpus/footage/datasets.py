@@ -59,7 +59,7 @@ def find_withheld(
         yield from read_folder(0, other_folder, withholding.read_roles(other_folder, held_out), is_searched=False)
         yield from read_clips(1, dataset_folder, dict.fromkeys(clip_ids, TRAINED))
 
-    matches = _search_once([dataset_folder, other_folder], [sorted(clip_ids), sorted(held_out)], read())
+    matches = _search_once([dataset_folder, other_folder], ["some clips", sorted(held_out)], read(), clip_ids)
     return {clip: f"shows footage of {original}, which {fate} {other_folder}" for _, clip, _, original, fate in matches}
 
 
@@ -105,14 +105,18 @@ def list_clip_ids(dataset_folder: str) -> set[str]:
     return {clip_id for table in tables for clip_id in table["clip_id"].to_pylist()}
 
 
-def _search_once(folders: Sequence[str], request: Any, parts: Iterable[Clips]) -> list[_Match]:
+def _search_once(
+    folders: Sequence[str], request: Any, parts: Iterable[Clips], clip_ids: Collection[str] = ()
+) -> list[_Match]:
     """Works like `_search`, but reads the `parts` only if no result is stored for this request and these folders."""
 
     def search() -> tuple[list[_Match], str]:
         with closing(StoredClips(*folders, may_write=False)) as stored:
             return _search(stored, parts), stored.describe_unreadable_clips()
 
-    matches, warning = search_results.load_or_search(folders, request, search, code=Path(__file__).parents[1])
+    matches, warning = search_results.load_or_search(
+        folders, request, search, clip_ids=clip_ids, code=Path(__file__).parents[1]
+    )
     if warning:
         log.warning(warning)
     return list(map(tuple, matches))

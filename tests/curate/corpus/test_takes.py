@@ -8,16 +8,17 @@ import numpy as np
 import pytest
 
 from tests.curate.corpus.test_withheld import curate_and_list_kept
-from tests.support.curation import row, write
+from tests.support.curation import row, selected, write
 from tests.support.takes import EDITS, draw_take, make_background, reencoded
 from worldreel.curate.corpus.duplicates import stored
 from worldreel.curate.corpus.duplicates.same_footage import Footage, find_overlap, is_edited_copy
 from worldreel.curate.corpus.duplicates.views import UNEDITED
-from worldreel.curate.corpus.footage.datasets import find_copies, find_withheld
+from worldreel.curate.corpus.footage.datasets import find_copies, find_copies_within, find_withheld
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
 from worldreel.shared.shards import sketch
 from worldreel.shared.shards.fingerprints import read_fingerprints
+from worldreel.shared.shards.stored_frames import COLUMNS
 
 FRAMES = 12
 WALKERS = {"low": ((6, 18), 0.7), "faint": ((2, 5), 0.1)}
@@ -52,9 +53,11 @@ def write_with_frames(out: Path, clips: dict[str, np.ndarray], *, is_old: bool =
     return str(out)
 
 
-def find_without_frames(folder: Path, originals: dict, others: dict, *, is_old: bool = False) -> dict[str, str]:
-    old = write(folder / "old", [make_row(name, rgb, is_old=is_old) for name, rgb in originals.items()])
-    new = write(folder / "new", [make_row(name, rgb) for name, rgb in others.items()])
+def find_without_frames(
+    folder: Path, originals: dict, others: dict, *, is_old: bool = False, fps: float = 8.0
+) -> dict[str, str]:
+    old = write(folder / "old", [make_row(name, rgb, is_old=is_old, fps=fps) for name, rgb in originals.items()])
+    new = write(folder / "new", [make_row(name, rgb, fps=fps) for name, rgb in others.items()])
     return find_copies(new, list(others), read_fingerprints(old, originals))
 
 
@@ -88,10 +91,45 @@ def test_the_same_walk_in_another_place_is_no_copy(tmp_path: Path) -> None:
     assert find_without_frames(tmp_path, {"take": take(0, "low")}, {"elsewhere": elsewhere}) == {}
 
 
-def test_a_fingerprint_of_an_earlier_release_still_bars_its_footage(tmp_path: Path) -> None:
-    others = {f"other{number}": take(number, "low") for number in range(10, 40)}
-    found = find_without_frames(tmp_path, {"take": take(0, "low")}, others | {"copy": take(0, "low")}, is_old=True)
+@pytest.mark.parametrize("walker", WALKERS)
+def test_a_fingerprint_of_an_earlier_release_still_bars_its_footage(walker: str, tmp_path: Path) -> None:
+    others = {f"other{number}": take(number, walker) for number in range(10, 30)}
+    found = find_without_frames(tmp_path, {"take": take(0, walker)}, others | {"copy": take(0, walker)}, is_old=True)
     assert found["copy"] == "take"
+
+
+@pytest.mark.parametrize(("num_frames", "fps"), [(12, 60.0), (9, 24.0), (7, 8.0)])
+def test_fingerprints_find_the_copies_of_brief_clips(num_frames: int, fps: float, tmp_path: Path) -> None:
+    clip = take(0)[:num_frames]
+    assert find_without_frames(tmp_path, {"take": clip}, {"copy": clip}, fps=fps) == {"copy": "take"}
+
+
+def test_a_still_scene_bars_its_noisy_and_stamped_copies_but_no_take_with_a_walker(tmp_path: Path) -> None:
+    still = np.repeat(make_background(0)[None], FRAMES, axis=0)
+    noisy = (still + np.random.default_rng(0).normal(0, 8, (*still.shape[:3], 1))).clip(0, 255).astype(np.uint8)
+    stamped = still.copy()
+    stamped[:, 2:8, 2:14] = 255
+    stamped[FRAMES // 2 :, 2:8, 6:8] = stamped[: FRAMES // 2, 2:8, 10:12] = 0
+
+    found = find_without_frames(tmp_path, {"still": still}, {"noisy": noisy, "stamped": stamped, "walker": take(0)})
+
+    assert found == {"noisy": "still", "stamped": "still"}
+
+
+def test_the_search_widens_until_it_has_every_copy(tmp_path: Path) -> None:
+    copies = {f"copy{number}": take(0, "low") for number in range(150)}
+    assert len(find_without_frames(tmp_path, {"take": take(0, "low")}, copies)) == len(copies)
+
+
+def test_a_clip_that_shows_held_out_and_dropped_footage_is_dropped_for_the_latter(tmp_path: Path) -> None:
+    """It overlaps a test clip of its own video, which is found first."""
+    rows = [make_row("clip", take(0, "low"), split="train"), make_row("dropped", take(0, "low"), split="train")]
+    rows += [make_row("test", take(1, "low"), split="test") | {"source": "clip"}]
+    out = write(tmp_path, [columns | {"phash": 255 << 8 * number} for number, columns in enumerate(rows)])
+
+    curate_and_list_kept(out, dropped="drop")
+
+    assert selected(out)["clip"]["reasons"] == ["dropped: shows footage of dropped"]
 
 
 @pytest.mark.slow
@@ -135,3 +173,17 @@ def test_the_next_seconds_of_a_smooth_camera_path_are_no_copy() -> None:
 
     assert is_edited_copy(first, overlapping, UNEDITED.frame_from_copy())
     assert not is_edited_copy(first, following, UNEDITED.frame_from_copy())
+
+
+def test_an_unreadable_clip_is_not_recorded_as_no_copy(tmp_path: Path) -> None:
+    out = write_with_frames(tmp_path, {"removed": take(0), "other": take(1), "damaged": take(0)})
+    rows = next(shards.iter_index(out, COLUMNS))
+    (video,) = (part for part in rows.to_pylist()[2]["parts"] if part["name"].startswith("rgb"))
+    with open(tmp_path / "shards" / "clips.tar", "r+b") as tar:
+        tar.seek(video["offset"])
+        tar.write(bytes(video["size"]))
+
+    copies, search = find_copies_within(out, rows.slice(0, 1))
+
+    assert copies == {"damaged": "removed"}
+    assert (search.copies, len(search.others)) == ({}, 1)
