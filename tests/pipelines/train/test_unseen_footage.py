@@ -16,6 +16,7 @@ from worldreel.pipelines.evaluate.model import inputs
 from worldreel.pipelines.generate import test_sets
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards.fingerprints import read_fingerprints
 from worldreel.shared.shards.selection import read_selection
 from worldreel.train import loop
 from worldreel.train.run import withheld
@@ -172,6 +173,19 @@ def test_resumed_run_is_not_validated_or_tested_on_clips_that_were_moved_into_va
     with runs.only_steps():
         runs.train(recipe(2, allow_other_selection=True), "a", "run")
     assert not used["validation"]
+
+
+def test_frames_that_are_still_stored_overrule_the_fingerprints_of_a_run(prepared) -> None:
+    runs.train(recipe(1), "a", "run")
+    (check_id,) = (clip_id for clip_id, name in names_by_id(prepared).items() if name == "check")
+    (path,) = Path("run/trained-on").iterdir()
+    table = pq.read_table(path)
+    misleading = read_fingerprints("a", [check_id])["sketch"]
+    pq.write_table(table.set_column(table.column_names.index("sketch"), "sketch", misleading), path)
+
+    worldreel("generate", "run", "new", "--list=a")
+
+    assert generated_videos(prepared) == {"check"}
 
 
 def test_copy_of_a_model_is_tested_on_its_dataset_only_while_the_selection_is_the_same(prepared) -> None:
