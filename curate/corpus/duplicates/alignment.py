@@ -105,15 +105,23 @@ def compare_signatures(signature: Signature, fps: float, other: Signature, other
     lag = _choose_lag(fps, min(len(signature), int(len(other) * fps / other_fps)))
     changes = _normalize_changes(signature, lag, 1)
     other_changes = _normalize_changes(_interpolate(other), round(lag * step), round(step))
-    matched = match_frames(len(changes), len(other_changes), step, spacing=1.0)
-    matched = matched[(matched >= 0).sum(1) >= MIN_FRAMES]
-    if not len(matched):
+    places, is_used = _list_overlaps(len(changes), len(other_changes), step)
+    if not len(places):
         return np.nan
 
-    is_used = matched >= 0
-    product = (is_used * (changes @ other_changes.T)[np.arange(len(changes)), matched]).sum(1)
-    energy = (is_used * ((changes**2).sum(1) + (other_changes**2).sum(1)[matched])).sum(1) / 2 + 1e-3
+    products = changes @ other_changes.T
+    energies = ((changes**2).sum(1)[:, None] + (other_changes**2).sum(1)) / 2
+    product, energy = (np.einsum("kt,kt->k", table.take(places), is_used) for table in (products, energies))
+    energy += 1e-3
     return float(((1 - product / energy) * energy.max() / energy).min())
+
+
+@lru_cache(256)
+def _list_overlaps(count: int, other_count: int, step: float) -> tuple[np.ndarray, np.ndarray]:
+    """Returns for each time shift where its frames lie in a flat table of all pairs, and weights of 1 or 0 for them."""
+    matched = match_frames(count, other_count, step, spacing=1.0)
+    matched = matched[(matched >= 0).sum(1) >= MIN_FRAMES]
+    return np.arange(count) * other_count + matched.clip(min=0), (matched >= 0).astype(np.float32)
 
 
 def describe_changes(signature: Signature, fps: float) -> Float32[np.ndarray, "N 32"]:

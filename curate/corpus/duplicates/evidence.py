@@ -187,7 +187,7 @@ def _count_changed_cells(sketch: Sketch, levels: float) -> float:
     cells = sketch.thumbnails[:: len(sketch.thumbnails) // _SAMPLED_FRAMES + 1].astype(np.int16)
     deviations = cells - np.sort(cells, axis=0)[len(cells) // 2]  # several times as fast as np.median
     deviations -= np.sort(deviations, axis=1)[:, CELLS // 2, None]
-    return np.count_nonzero(np.abs(deviations) > levels) / len(cells)
+    return int(np.count_nonzero(np.abs(deviations) > levels)) / len(cells)
 
 
 def _has_still_signature(sketch: Sketch) -> bool:

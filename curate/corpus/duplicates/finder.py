@@ -138,7 +138,7 @@ class DuplicateFinder:
 
     def _propose(self, clips: Indices, aspect: proposals.Aspect) -> Pairs:
         """Pairs each clip with those of its nearest look-alikes whose frames are worth comparing."""
-        index = SketchIndex(aspect, clips, self._stored.sketch_of, self._stored.fps)
+        index = SketchIndex(aspect, clips, self._stored)
         least_evidence = dict[tuple[int, int], Evidence]()
         for clip in index.clips.tolist():
             found = index.find_look_alikes(clip, proposals.NUM_LOOK_ALIKES)

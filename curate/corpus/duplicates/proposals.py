@@ -6,7 +6,7 @@ that clips which resemble a copy in one way cannot crowd it out.
 """
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 from jaxtyping import Float32, Int64
@@ -14,7 +14,7 @@ from jaxtyping import Float32, Int64
 from ....shared.shards import motion_signature
 from ....shared.shards.sketch import HEIGHT, WIDTH, Sketch
 from .alignment import describe_changes
-from .evidence import Evidence, has_fixed_camera
+from .evidence import Evidence
 from .views import UNEDITED, VIEWS, View, describe_images
 
 Pairs = Int64[np.ndarray, "_ 2"]
@@ -28,6 +28,19 @@ _MIN_CHANGE = 0.7
 """A frame whose change is described by a shorter vector shows little but noise."""
 
 
+@runtime_checkable
+class Sketched(Protocol):
+    """Numbered clips with their sketches."""
+
+    @property
+    def fps(self) -> np.ndarray: ...
+
+    @property
+    def has_fixed_camera(self) -> np.ndarray: ...
+
+    def sketch_of(self, clip: int) -> Sketch: ...
+
+
 class Aspect(NamedTuple):
     """A way to describe frames, by which a clip finds its look-alikes."""
 
@@ -36,17 +49,16 @@ class Aspect(NamedTuple):
     views: Sequence[View]
     max_distance: float
     """The largest distance between frames that may show the same moment. Unrelated ones are about 1.4 apart."""
+    eps: float
+    """How approximate the search may be. It must visit few leaves, so that its time hardly grows with the tree."""
     query_step: float = 0.0
     """A frame is searched for only if its descriptor has traveled this far since the last frame that was."""
+    is_for_fixed_cameras: bool = False
+    """Whether only their clips are described. Their takes may differ in a few pixels, and only near a border."""
 
 
 def _describe_whole(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
     return [describe_images(sketch.thumbnails, (HEIGHT, WIDTH), (4, 5))]
-
-
-def _describe_place(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
-    """Describes only the clips of fixed cameras, whose takes may differ nowhere but at the borders."""
-    return _describe_whole(sketch, fps, views) if has_fixed_camera(sketch) else []
 
 
 def _describe_center(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
@@ -54,8 +66,7 @@ def _describe_center(sketch: Sketch, fps: float, views: Sequence[View]) -> list[
 
 
 def _describe_motion(sketch: Sketch, fps: float, views: Sequence[View]) -> list[Descriptors]:
-    """Describes only the clips of fixed cameras. Others differ in their thumbnails."""
-    if sketch.signature is None or not has_fixed_camera(sketch):
+    if sketch.signature is None:
         return []
     edited = (motion_signature.edit(sketch.signature, view.scale, is_mirrored=view.is_mirrored) for view in views)
     changes = [describe_changes(signature, fps) for signature in edited]
@@ -63,10 +74,10 @@ def _describe_motion(sketch: Sketch, fps: float, views: Sequence[View]) -> list[
     return [of_view[moves] for of_view in changes] if moves.any() else []
 
 
-WHOLE_IMAGE = Aspect(_describe_whole, [UNEDITED], max_distance=0.3)
-PLACE = Aspect(_describe_place, [UNEDITED], max_distance=0.1)
-MOTION = Aspect(_describe_motion, [UNEDITED], max_distance=0.8)
-EDITED_IMAGE = Aspect(_describe_center, VIEWS, max_distance=0.3, query_step=0.1)
+WHOLE_IMAGE = Aspect(_describe_whole, [UNEDITED], max_distance=0.3, eps=5)
+PLACE = Aspect(_describe_whole, [UNEDITED], max_distance=0.1, eps=3, is_for_fixed_cameras=True)
+MOTION = Aspect(_describe_motion, [UNEDITED], max_distance=0.8, eps=10, is_for_fixed_cameras=True)
+EDITED_IMAGE = Aspect(_describe_center, VIEWS, max_distance=0.3, eps=3, query_step=0.1)
 EDITED_MOTION = MOTION._replace(views=[view for view in VIEWS if view.is_central])
 
 
@@ -82,17 +93,14 @@ class LookAlike(NamedTuple):
 class SketchIndex:
     """The probes of some clips in one aspect, among which other clips look for their copies."""
 
-    def __init__(
-        self, aspect: Aspect, clips: Int64[np.ndarray, " N"], sketch_of: Callable[[int], Sketch], fps: np.ndarray
-    ) -> None:
+    def __init__(self, aspect: Aspect, clips: Int64[np.ndarray, " N"], stored: Sketched) -> None:
         from scipy.spatial import KDTree
 
         self._aspect = aspect
-        self._sketch_of = sketch_of
-        self._fps = fps
+        self._stored = stored
         probes = {}
         for clip in clips.tolist():
-            for frames in aspect.describe(sketch_of(clip), float(fps[clip]), [UNEDITED]):
+            for frames in self._describe(clip, [UNEDITED]):
                 probes[clip] = frames[np.arange(_PROBES) * (len(frames) - 1) // (_PROBES - 1)]
         self.clips = np.array(list(probes), np.int64)
         """The clips that have something to describe in this aspect."""
@@ -101,7 +109,7 @@ class SketchIndex:
     def find_look_alikes(self, clip: int, num_neighbors: int) -> list[LookAlike]:
         """Returns the clips that are among the nearest neighbors of a frame in any view, the most similar first."""
         aspect = self._aspect
-        described = self._tree and aspect.describe(self._sketch_of(clip), float(self._fps[clip]), aspect.views)
+        described = self._tree and self._describe(clip, aspect.views)
         if not self._tree or not described:
             return []
         queries = np.stack(described)
@@ -109,8 +117,7 @@ class SketchIndex:
             traveled = np.r_[0, np.linalg.norm(np.diff(queries[0], axis=0), axis=1).cumsum()]
             queries = queries[:, np.unique(traveled // aspect.query_step, return_index=True)[1]]
 
-        # An approximate search (`eps`) visits few leaves, so its time hardly grows with the tree.
-        found = self._tree.query(queries, num_neighbors + _PROBES, eps=3, distance_upper_bound=aspect.max_distance)
+        found = self._tree.query(queries, num_neighbors + _PROBES, aspect.eps, distance_upper_bound=aspect.max_distance)
         distances, probes = map(np.asarray, found)
         is_hit = np.isfinite(distances)
         order = np.argsort(distances[is_hit], kind="stable")
@@ -118,6 +125,11 @@ class SketchIndex:
         clips = self.clips[probes[is_hit][order] // _PROBES]
         nearest = np.sort(np.unique(clips, return_index=True)[1])
         return [LookAlike(int(clips[hit]), aspect.views[views[hit]], float(distances[hit])) for hit in nearest]
+
+    def _describe(self, clip: int, views: Sequence[View]) -> list[Descriptors]:
+        if self._aspect.is_for_fixed_cameras and not self._stored.has_fixed_camera[clip]:
+            return []
+        return self._aspect.describe(self._stored.sketch_of(clip), float(self._stored.fps[clip]), views)
 
 
 def list_least_evidence(look_alikes: Sequence[LookAlike], num_nearest: int = 1) -> list[Evidence]:
@@ -130,18 +142,6 @@ def list_least_evidence(look_alikes: Sequence[LookAlike], num_nearest: int = 1) 
     return [
         of_nearest if rank < num_nearest and look_alike.distance <= _SAME_IMAGE_DISTANCE else Evidence.LIKELY
         for rank, look_alike in enumerate(look_alikes)
-    ]
-
-
-def list_takes(
-    clips: Int64[np.ndarray, " N"], sketch_of: Callable[[int], Sketch], fps: np.ndarray, video: np.ndarray
-) -> list[int]:
-    """Returns those of these clips that only a signature can tell from a clip of another video."""
-    index = SketchIndex(PLACE, clips, sketch_of, fps)
-    return [
-        clip
-        for clip in index.clips.tolist()
-        if any(video[other.clip] != video[clip] for other in index.find_look_alikes(clip, NUM_LOOK_ALIKES))
     ]
 
 

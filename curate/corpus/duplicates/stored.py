@@ -19,8 +19,8 @@ from ....shared.shards import removal_searches, sketch
 from ....shared.shards.duplicate_search_cache import Answer
 from ....shared.shards.stored_frames import Computation, MapBatches, StoredFrames
 from ..sorted_rows import Hashes, hash_texts
-from .evidence import Evidence, SketchPair
-from .proposals import Pairs, list_takes
+from .evidence import Evidence, SketchPair, has_fixed_camera
+from .proposals import NUM_LOOK_ALIKES, PLACE, Pairs, SketchIndex
 from .same_footage import Footage, find_overlap, have_same_motion, is_edited_copy
 from .views import UNEDITED, View
 
@@ -40,6 +40,7 @@ _FACTS = np.dtype(
         ("fps", np.float32),
         ("phash", np.uint64),
         ("has_phash", bool),
+        ("has_fixed_camera", bool),
     ]
 )
 """What is known of each clip."""
@@ -111,9 +112,11 @@ class StoredClips:
         """
         is_lacking = ~self.has_sketch
         has_only_thumbnails = self._facts["sketch_size"] == self._facts["frames"] * sketch.CELLS
-        if (wanted & self.has_frames & has_only_thumbnails).any():
-            takes = list_takes(np.flatnonzero(wanted & self.has_sketch), self.sketch_of, self.fps, self.video)
-            is_lacking[takes] = has_only_thumbnails[takes]
+        if len(old := np.flatnonzero(wanted & self.has_frames & has_only_thumbnails)):
+            places = SketchIndex(PLACE, np.flatnonzero(wanted & self.has_sketch), self)
+            for clip in old.tolist():
+                others = [other.clip for other in places.find_look_alikes(clip, NUM_LOOK_ALIKES)]
+                is_lacking[clip] = (self.video[others] != self.video[clip]).any()
 
         lacking = np.flatnonzero(wanted & self.is_readable & is_lacking)
         rows = self._facts["row"][lacking, None].tolist()
@@ -171,6 +174,10 @@ class StoredClips:
     @property
     def has_sketch(self) -> np.ndarray:
         return self._facts["sketch"] >= 0
+
+    @property
+    def has_fixed_camera(self) -> np.ndarray:
+        return self._facts["has_fixed_camera"]
 
     @property
     def source_pixels(self) -> np.ndarray:
@@ -240,8 +247,9 @@ class StoredClips:
         is_ruled_out = groups[:, 0] == groups[:, 1]
         for clips, originals in (pairs.T, pairs.T[::-1]):
             gone = np.flatnonzero(~self.has_frames[originals])
-            for index, original_id in zip(gone, self.ids_of(originals[gone].astype(np.int64))):
-                is_ruled_out[index] |= self._findings.rules_out(np.uint64(self.content[clips[index]]), original_id)
+            original_ids = self.ids_of(originals[gone].astype(np.int64))
+            for index, content, original_id in zip(gone, self.content[clips[gone]].tolist(), original_ids):
+                is_ruled_out[index] |= self._findings.rules_out(np.uint64(content), original_id)
         return is_ruled_out
 
     @cached_property
@@ -259,6 +267,7 @@ class StoredClips:
         if not (content := sketch.to_bytes(text, int(facts["frames"]))):
             return
         facts["sketch"], facts["sketch_size"] = self._sketches.tell(), len(content)
+        facts["has_fixed_camera"] = has_fixed_camera(sketch.from_bytes(content, int(facts["frames"])))
         try:
             self._sketches.write(content)
             self._sketches.flush()

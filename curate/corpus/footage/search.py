@@ -88,7 +88,7 @@ class FootageSearch:
         pairs = pairs[self._bars(pairs[:, 1], pairs[:, 0])]
         self._pairs = np.concatenate([self._pairs, pairs])
         reasons = self._withheld[pairs[:, 1]] & self._barred_by[pairs[:, 0]]
-        np.bitwise_and.at(self._barred_by, pairs[:, 0], (reasons & -reasons) - 1)  # the bits below the lowest
+        np.bitwise_and.at(self._barred_by, pairs[:, 0], ~reasons & (reasons - 1))  # the bits below the lowest
 
     def _bars(self, withheld: Clips | int, clips: Clips | int) -> np.ndarray:
         return np.asarray(self._withheld[withheld] & self._barred_by[clips] > 0)
@@ -117,7 +117,7 @@ class FootageSearch:
         if not len(queries):
             return
 
-        index = SketchIndex(aspect, indexed, stored.sketch_of, stored.fps)
+        index = SketchIndex(aspect, indexed, stored)
         count = NUM_LOOK_ALIKES
         while len(queries):
             shared = self._compare([found for clip in queries.tolist() for found in self._propose(index, clip, count)])
