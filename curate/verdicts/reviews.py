@@ -48,7 +48,8 @@ _NOT_REVIEWED = ("caption", "embedding")
 MarksByClip = Mapping[str, tuple[str, ...]]
 """The marks of each reviewed clip, by its ID, in the order of `MARKS`."""
 Review = str | tuple[str, ...]
-"""A review as a person writes it. A single wrong label adds to a clip's others; anything else replaces its marks."""
+"""A review as a person writes it. A single wrong label adds to a clip's others; anything else replaces its marks.
+Wrong labels never replace a `drop`."""
 Written = Mapping[str, Review]
 
 
@@ -83,6 +84,8 @@ class Reviews:
     """The pairs of a clip and a review that it has had, from whatever file or page."""
     by_file: Mapping[str, MarksByClip] = field(default_factory=dict)
     """For the digest of each applied file's URI, the marks that its clips had when the file last agreed with them."""
+    inherited: frozenset[str] | None = None
+    """The IDs of the drops of an earlier release, whose `history` is unknown. None until `inherit` has noted them."""
 
     @cached_property
     def by_clip(self) -> MarksByClip:
@@ -116,16 +119,20 @@ class Reviews:
         """Returns reviews without marks, on which every file acts as if it had never been applied."""
         return Reviews(self.dataset, forgotten=self.forgotten | self.ids, retired=self.retired | self.withdrawn)
 
+    def inherit(self) -> "Reviews":
+        """Notes the present drops as inherited, if an earlier release has stored these reviews."""
+        drops = frozenset(given.id for given in self.marks if given.mark == "drop")
+        return replace(self, inherited=drops) if self.inherited is None else self
+
     def with_written(self, written: Written) -> "Reviews":
         """Applies reviews that a person wrote."""
         wanted: dict[str, Collection[str]] = dict(self.by_clip)
         for clip, review in written.items():
-            if not isinstance(review, str):
-                wanted[clip] = review
-            elif review in WRONG_LABELS:
-                wanted[clip] = WRONG_LABELS.intersection((*wanted.get(clip, ()), review))
-            else:
-                wanted[clip] = (review,)
+            marks = {review} if isinstance(review, str) else set(review)
+            if marks & WRONG_LABELS:
+                lasting = EXCLUDED_BY_MARK.keys() if isinstance(review, str) else {"drop"}
+                marks.update(mark for mark in wanted.get(clip, ()) if mark in lasting)
+            wanted[clip] = _in_order(marks)
         return self.with_marks(wanted)
 
     def of_file(self, uri: str) -> MarksByClip | None:
@@ -235,7 +242,7 @@ def read_stored(dataset_folder: str) -> Reviews:
     if isinstance(stored, Reviews):
         raise InputError(f"{marks_uri}: was saved by the report. Move it elsewhere, and apply it with `--reviews`.")
     reviews = read_record(dataset_folder).with_marks(Reviews().with_written(stored).by_clip)
-    return replace(reviews, history=reviews.history.union(stored.items()))
+    return replace(reviews, history=reviews.history.union(stored.items())).inherit()
 
 
 def read_record(dataset_folder: str) -> Reviews:
@@ -261,6 +268,7 @@ def store(dataset_folder: str, reviews: Reviews) -> None:
     record = _to_json(reviews) | {"forgotten": sorted(reviews.forgotten), "retired": sorted(reviews.retired)}
     history = sorted(reviews.history.union(reviews.as_written.items()), key=str)
     record |= {"not_copies": sorted(reviews.not_copies), "history": history, "by_file": reviews.by_file}
+    record["inherited"] = sorted(reviews.inherited or ())
     files.write_whole(files.join(dataset_folder, RECORD), json.dumps(record).encode())
 
 
@@ -348,9 +356,17 @@ def _hash_stages(shards_folder: str, row: IndexRow) -> str:
 def apply_file(reviews: Reviews, uri: str) -> Reviews:
     """Applies the new reviews of a file. Raises InputError if it is invalid, or was saved for another dataset."""
     content = read(uri)
-    if not isinstance(content, Reviews):
-        return _apply_written(reviews, uri, content)
+    updated = (
+        _apply_saved(reviews, uri, content) if isinstance(content, Reviews) else _apply_written(reviews, uri, content)
+    )
+    dropped = (clip for clip, marks in reviews.by_clip.items() if "drop" in marks)
+    if lifted := sorted(clip for clip in dropped if "drop" not in updated.by_clip.get(clip, ())):
+        messages.warning(f"{uri}: takes back your `drop` of {terminal.number(len(lifted), 'clip')}.", *lifted)
+    return updated
 
+
+def _apply_saved(reviews: Reviews, uri: str, content: Reviews) -> Reviews:
+    """Applies the changes that a page has saved."""
     if content.dataset != reviews.dataset:
         raise InputError(
             f"{uri}: was saved in the report of another dataset. Pass this dataset's file with `--reviews`, or the "
@@ -370,7 +386,8 @@ def _apply_written(reviews: Reviews, uri: str, written: Written) -> Reviews:
     """Applies what a person wrote, except for the reviews that were applied before and have been overruled since.
 
     If the file agreed with a clip's present marks and now says otherwise, it was edited, and so it may go back. It may
-    not lift a `drop` in this way, because an old copy that takes the file's place looks just like an edit.
+    not lift a `drop` in this way, because an old copy that takes the file's place looks just like an edit. Nor may
+    it lift a `drop` of an earlier release, which did not record the reviews that this mark overruled.
 
     Raises InputError if an overruled review rejects something, because to ignore it could let unwanted footage through.
     """
@@ -393,6 +410,15 @@ def _apply_written(reviews: Reviews, uri: str, written: Written) -> Reviews:
             f"{uri}: repeats reviews that no longer hold, and these are not applied again. {advice}",
             [f"{clip}: stays {_quote(before, clip)}" for clip in sorted(overruled)],
         )
+
+    inherited = {given.clip for given in reviews.marks if given.id in (reviews.inherited or ())}
+    if held := {clip for clip in inherited - overruled if "drop" not in wanted.get(clip, ())}:
+        _warn(
+            f"{uri}: may be older than these drops, which an earlier release stored, so they stay. To take one back, "
+            f"unmark the clip in the report, or delete it from the dataset's {STORED}.",
+            [f"{clip}: stays {_quote(before, clip)}" for clip in sorted(held)],
+        )
+        overruled |= held
 
     updated = reviews.with_written({clip: review for clip, review in written.items() if clip not in overruled})
     agreed = {**agreed, **{clip: updated.by_clip.get(clip, ()) for clip in written}}

@@ -2,7 +2,7 @@
 
 import functools
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -20,19 +20,23 @@ if TYPE_CHECKING:
     from ..recipes import AnnotateRecipe
 
 
-def find_conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
+def find_conflicts(
+    saved: dict[str, Any], recipe: "AnnotateRecipe", may_add_npz_rate: Callable[[], bool] = lambda: False
+) -> dict[str, tuple[Any, Any]]:
     """Finds the differences between a recipe and a dataset's saved one that prevent labeling from resuming.
 
     Returns the saved and the new value of each such option. Tuning options, time limits and the share of a GPU
-    may differ.
+    may differ. `may_add_npz_rate` is asked if an earlier release would have assumed another rate for npz files.
     """
     annotators = {key: section for key, section in recipe if isinstance(section, Annotator)}
     tuning_options = {f"{key}.{name}" for key, section in annotators.items() for name in section.defaults_of(RECORDED)}
     time_limits = {f"{key}.timeout_s" for key in annotators}
     saved = stored_options(saved)
     rates = {"cut.folder_fps"}
-    if isinstance(recipe.source, NpzFolder) and upgrade.find_assumed_npz_rate(saved) in (None, recipe.source.fps):
-        rates.add("source.fps")
+    if isinstance(recipe.source, NpzFolder) and recipe.source.fps and saved.get("source", {}).get("fps") is None:
+        is_as_assumed = upgrade.find_assumed_npz_rate(saved) in (None, recipe.source.fps)
+        if is_as_assumed or may_add_npz_rate():
+            rates.add("source.fps")
     return {
         path: values
         for path, values in differences(saved, label_options(recipe)).items()

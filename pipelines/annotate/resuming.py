@@ -16,6 +16,7 @@ from ..maintain import changes, replacement, sync
 from ..maintain.options import label_options, stored_options
 from ..maintain.stored import DatasetContents
 from ..recipes import AnnotateRecipe
+from ..sources import unstated
 from .redo import find_conflicts, label_keys
 
 log = logging.getLogger(__name__)
@@ -31,7 +32,13 @@ def find_changed_options(dataset_folder: str, recipe: AnnotateRecipe) -> dict[st
     if not saved:
         return {}
     options = upgrade.load_dataset_recipe(type(recipe), saved).model_dump(mode="json")
-    return find_conflicts(options, recipe)
+    return find_conflicts(options, recipe, lambda: _all_state_rates(dataset_folder, recipe))
+
+
+def _all_state_rates(dataset_folder: str, recipe: AnnotateRecipe) -> bool:
+    """Tells whether each recorded npz file is in its place and has its own frame rate, so that none was assumed."""
+    uris = (entry.uri for uri in manifest.list_files(dataset_folder) for _, entry in manifest.read(uri))
+    return all(files.exists(uri) and not unstated.lacks_rate(uri, recipe.cut) for uri in uris)
 
 
 def refuse_other_recipe(dataset_folder: str, recipe: AnnotateRecipe, has_clips: Callable[[], bool]) -> None:
@@ -135,11 +142,14 @@ def _choose_setup(
     if current is None:
         return LabelingSetup.of(source, options, versions, label_keys(recipe)), None
 
+    def fits_saved_recipe() -> bool:
+        return bool(manifest.saved_recipe(target.folder)) and not find_changed_options(target.folder, recipe)
+
     # Without `--redo`, a setup is also resumed if only its stage versions or tuning options differ.
     existing = [setup for setup in (tars.run, current) if setup is not None]
     resumable = [setup for setup in existing if stored_options(setup.recipe) == options and setup.versions == versions]
     if not resumable and not redo:
-        resumable = [setup for setup in existing if not find_conflicts(setup.recipe, recipe)]
+        resumable = [setup for setup in existing if not find_conflicts(setup.recipe, recipe, fits_saved_recipe)]
     setup = resumable[0] if resumable else LabelingSetup.of(existing[0].source, options, versions, label_keys(recipe))
 
     changed_stages = ", ".join(name for name, version in stage_versions.items() if setup.versions.get(name) != version)

@@ -170,7 +170,7 @@ def _read_previous_reviews(dataset_folder: str, saved: CurateRecipe | None) -> r
         return reviews.read_stored(dataset_folder)
     has_marks = files.exists(files.join(dataset_folder, reviews.STORED))
     stored = reviews.read_stored(dataset_folder) if has_marks else reviews.read_record(dataset_folder)
-    return upgrade.convert_reviews(dataset_folder, stored)
+    return upgrade.convert_reviews(dataset_folder, stored).inherit()
 
 
 def _differences(base: CurateRecipe, recipe: CurateRecipe) -> dict[str, tuple[Any, Any]]:

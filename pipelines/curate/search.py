@@ -219,6 +219,7 @@ def _divide_tars(folder: DatasetFolder, verdicts: Verdicts) -> tuple[set[str], s
         for tar, reasons in zip(verdicts.tars, verdicts.rows["reasons"].to_pylist()):
             if tar in tars and any(reason.startswith("failed") for reason in reasons or ()):
                 other_tars.add(tar)
+    other_tars |= tars & current.list_with_moved_videos(folder.path)
     return tars - other_tars, other_tars
 
 

@@ -26,11 +26,18 @@ class Finding(Enum):
     UNLISTED = "{videos} of the dataset not in this source ({names}). The clips are kept."
     KEPT_RANGES = "{videos} labeled only in time ranges ({names}). To change them, list `start` and `end`."
     KEPT_VALUES = "{videos} kept values that this source lacks ({names}). To change a value, state another one."
-    HELD_OUT = "{videos} held out for good, because of a copy in a held-out split ({names})."
+    HELD_OUT = (
+        "{videos} held out because of a copy in a held-out split ({names}). To undo that, delete the copy, and "
+        "annotate the originals alone, twice: with the `--split` of the copy, and then with the one that you want."
+    )
     DUPLICATE = "{videos} skipped ({names}). The dataset already has an identical file under another name."
     REMOVED = "{videos} skipped ({names}). A video stays out of the dataset after `worldreel remove`."
     CORRECTED = "updated the captions, licences, datasets, splits or scores of {videos}"
 
+    LOST_VALUES = (
+        "{videos} changed, and lost values that this source does not state ({names}). They may not be true of the new "
+        "content. If they are, annotate a list that states them."
+    )
     MISSING = "{videos} missing ({names}); the clips are kept."
     UNREACHABLE = (
         "{videos} could not be reached ({names}), so changes were not checked. "
@@ -51,7 +58,7 @@ class Finding(Enum):
     )
 
 
-_WARNINGS = (Finding.MISSING, Finding.UNREACHABLE)
+_WARNINGS = (Finding.LOST_VALUES, Finding.MISSING, Finding.UNREACHABLE)
 _ERRORS = (Finding.BAD_ROW, Finding.UNAPPLIED_CALIBRATION, Finding.LOST_LABELS)
 _OUTDATE_SELECTION = (Finding.CHANGED, Finding.OTHER_RANGES, Finding.OTHER_FRAMES, Finding.CORRECTED)
 

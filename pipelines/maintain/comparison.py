@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
+from ...shared.dataset.folder import HELD_OUT
 from ...shared.files import stamps
 from ...shared.shards import undecided
 from .. import upgrade
@@ -165,9 +166,9 @@ class Comparison:
 
 
 def _is_copy(old_entry: Entry, new_entry: Entry) -> bool:
-    """Tells whether a file with a video's bytes has a split of its own, while the video is still in its place."""
+    """Tells whether a video is still in its place, and it or the file with its bytes is held out on its own account."""
     is_same_split = new_entry.split == old_entry.split and old_entry.origins.get("split") != origins.COPY
-    if not old_entry.split or not new_entry.split or is_same_split:
+    if is_same_split or (old_entry.split not in HELD_OUT and new_entry.split not in HELD_OUT):
         return False
     return stamps.read(old_entry.signed or old_entry.uri) == old_entry.stamp
 

@@ -94,8 +94,10 @@ def _complete_successors(found: Comparison, changes: SourceChanges, stored: Data
 
     A clip's ID depends on the path, but on little of the content, such as the file sizes in a folder of frames. If the
     new clips would get the IDs of the old ones, the new video is given another identity. A changed file stays in its
-    split, because it may show the same footage.
+    split, because it may show the same footage. It gets no other value, because it may also show other footage, which a
+    permissive licence or a harmless score would let through.
     """
+    changed_paths = set(changes.found[Finding.CHANGED])
     for video in stored.videos() if found.at_known_paths else ():
         old_entry = video.entry
         for path in {undecided.path_of(old_entry.uri), old_entry.known_as} - {old_entry.uri}:
@@ -107,4 +109,7 @@ def _complete_successors(found: Comparison, changes: SourceChanges, stored: Data
                     entry = replace(entry, known_as=undecided.name_version(path, content_hash))
                 if path == undecided.path_of(old_entry.uri):
                     entry = stated.keep_split(replace(old_entry, uri=path), entry)
+                    is_changed = path in changed_paths and entry.tag == old_entry.tag
+                    if is_changed and (lost := stated.list_unstated(old_entry, entry)):
+                        changes.add(Finding.LOST_VALUES, f"{path} has no {' or '.join(lost)}")
                 changes.successors[entry.key] = entry

@@ -26,11 +26,22 @@ def keep_values(old_entry: Entry, new_entry: Entry) -> Entry:
     return replace(new_entry, scores={**old_entry.scores, **new_entry.scores})
 
 
+def list_unstated(old_entry: Entry, new_entry: Entry) -> list[str]:
+    """Names the values of `old_entry` that `new_entry` lacks."""
+    names = [name for name in _VALUES if getattr(old_entry, name) and not getattr(new_entry, name)]
+    scores = [f"score {name}" for name in old_entry.scores if name not in new_entry.scores]
+    return [name.replace("_", " ") for name in names] + scores
+
+
 def keep_split(old_entry: Entry, new_entry: Entry) -> Entry:
     """Returns `new_entry` with the split of `old_entry`, unless the user has stated another one since."""
     origin = new_entry.origins.get("split")
-    if old_entry.origins.get("split") == origins.COPY:  # the original's own source does not know of the copy
-        is_stated = splits.holds_out_more(new_entry.split, old_entry.split)
+    if old_entry.origins.get("split") == origins.COPY:
+        # The original's source does not know of the copy, so its `train` may be a mere repetition. Only a user who
+        # knows states the copy's split for the original. It is then an ordinary split, which can be changed.
+        is_repeated = (new_entry.uri, new_entry.split) == (old_entry.uri, old_entry.split)
+        is_adopted = is_repeated and origin not in (origins.FOLDER, origins.REMEMBERED)
+        is_stated = is_adopted or splits.holds_out_more(new_entry.split, old_entry.split)
     elif origin == origins.FOLDER:
         is_stated = new_entry.split == old_entry.split or _is_moved_between_splits(old_entry, new_entry)
     elif origin == origins.REMEMBERED:

@@ -104,7 +104,7 @@ def entries(
         expected_content = f"scene of {dataset.about.title}{restriction}, expected {dataset.about.layout}"
     else:
         source = files.absolute(source)
-        videos = _list_footage(source, video_list, left_out, is_recorded, import_labels)
+        videos = _list_footage(source, video_list, left_out, is_recorded, import_labels, split)
         videos = captures.read_sidecars(videos, place(source), left_out)
         if not import_labels:
             videos = imported_entries.ignore_label_files(videos, source)
@@ -164,7 +164,12 @@ def _warn_about_left_out(source: str, left_out: LeftOut) -> None:
 
 
 def _list_footage(
-    source: str, video_list: lists.VideoList | None, left_out: LeftOut, is_recorded: IsRecorded, import_labels: bool
+    source: str,
+    video_list: lists.VideoList | None,
+    left_out: LeftOut,
+    is_recorded: IsRecorded,
+    import_labels: bool,
+    split: str,
 ) -> Iterator[Entry]:
     """Yields the input videos in a file, a folder, a glob pattern or a list of videos.
 
@@ -209,7 +214,7 @@ def _list_footage(
         if entry.dataset == "video" and not files.is_web(entry.uri) and is_frame_folder(entry.uri):
             frame_folders.append(entry.uri)
         left_out.add_unread_metadata(entry.uri, unread_tables)
-        yield tables.complete_video(entry)
+        yield tables.complete_video(entry, split)
 
     _announce_frame_folders(frame_folders, left_out.captioned_frames)
     if video_list:

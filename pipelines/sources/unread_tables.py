@@ -1,7 +1,8 @@
 """Refuses to label a new video without the row that it has in a `metadata.csv` which the source does not read.
 
 Only the table at the top of a source folder is read. Others lie in its subfolders, as in the layout of Hugging Face, or
-beside a source that is a file or a pattern. The latter still give the videos their captions and licences.
+beside a source that is a file or a pattern. The latter still give the videos their captions and licences, and
+hold out recorded ones.
 """
 
 import functools
@@ -61,20 +62,23 @@ class UnreadTables:
         name = splits.find_suggestive_subfolder(self._folder, table) or splits.find_suggestive_parent(self._folder)
         return name and f" with the `--split` that {name} stands for"
 
-    def complete_video(self, entry: Entry) -> Entry:
-        """Gives a video the caption and licence that it has in the table beside the source.
+    def complete_video(self, entry: Entry, split: str) -> Entry:
+        """Gives a video the caption, licence and held-out split that it has in the table beside the source.
 
-        Raises InputError if that table would hold out a new video, or use only a part of it.
+        `split` is the value of `--split`, which overrides that table. Raises InputError if the table would hold out a
+        new video, or has a time range that is not recorded.
         """
         if not self._has_unread_top:
             return entry
         for table, row in self._rows_beside.get(entry.uri, ()):
-            if (row.tag or row.split in HELD_OUT) and not self._is_recorded(entry.key):
+            if (row.tag or row.split in HELD_OUT) and not all(map(self._is_recorded, (entry.key, row.key))):
                 raise InputError(
                     f"{table}: gives {entry.file_name} a split or a time range, which is not read if the source is a "
                     "file or a pattern. Pass the table or its folder as the source."
                 )
-            row = replace(row, origins=dict.fromkeys(_READ_BESIDE, table.rpartition("/")[2]))
+            row = replace(row, origins=dict.fromkeys((*_READ_BESIDE, "split"), table.rpartition("/")[2]))
+            if row.split in HELD_OUT and not split:
+                entry = origins.copy_value(row, entry, "split")
             for name in _READ_BESIDE:
                 if getattr(row, name) and not row.tag and origins.overrides(row, entry, name):
                     entry = origins.copy_value(row, entry, name)

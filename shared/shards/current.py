@@ -30,6 +30,8 @@ EDIT_PLAN = ".edit/plan.json"
 _PUBLISHED = re.compile(r"clips(-\w+)*-\d{6}(\.[0-9a-f]{8})?")
 """The name of a shard that `publish` wrote. Its versions differ only after the dot."""
 _LISTED_IN_CARD = re.compile(rb"^ *- shards/(clips-[\w.-]+)\.tar\r?$", re.MULTILINE)
+_HAS_MOVED = "has_moved_videos"
+"""The fact of a shard whose index has got a new path for a video."""
 _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 """The index columns that may change without making the results of `curate` out of date."""
 
@@ -222,10 +224,19 @@ def name_of(result: RecordEntry) -> str | None:
 
 def with_corrections(result: RecordEntry, changes: Mapping[str, Mapping[str, Any]]) -> RecordEntry:
     """Gives a shard a new version if these index changes (clip ID -> column -> value) can affect curation."""
+    if any("source" in columns for columns in changes.values()):
+        result = replace(result, facts={**result.facts, _HAS_MOVED: True})
     if all(_NOT_JUDGED.issuperset(columns) for columns in changes.values()):
         return result
     corrections = hashlib.sha256(repr((version(result), changes)).encode()).hexdigest()[:8]
     return replace(result, facts={**result.facts, "corrections": corrections})
+
+
+def list_with_moved_videos(dataset_folder: str) -> set[str]:
+    """Returns the tars of the shards for which a selection may have outdated paths of videos."""
+    record = output.read(dataset_folder)
+    results = record.results.values() if record else ()
+    return {f"{name_of(result)}.tar" for result in results if result.facts.get(_HAS_MOVED)}
 
 
 def version(result: RecordEntry) -> str:

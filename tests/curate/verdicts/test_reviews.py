@@ -111,7 +111,8 @@ def test_wrong_labels_add_up_until_a_list_or_another_mark_replaces_them(tmp_path
 
     assert usable_after(["wrong mask"]) == {"depth"}
     assert apply(out, {"a": "drop"}) == {"a": ("drop",)}
-    assert usable_after(["wrong depth"]) == {"dynamic"}
+    assert apply(out, {"a": "wrong camera"}) == {"a": ("drop", "wrong camera")}
+    assert apply(out, {"a": ["wrong depth"]}) == {"a": ("drop", "wrong depth")}
     assert usable_after("none") == {"depth", "dynamic"}
 
 
@@ -232,7 +233,7 @@ def test_a_changed_or_moved_file_undoes_no_later_drop(first: object, name: str, 
         assert apply(out, changed, name) == {"a": ("drop",), "b": ("drop",)}
 
 
-@pytest.mark.parametrize("between", ["keep", "none", "wrong depth"])
+@pytest.mark.parametrize("between", ["keep", "none"])
 def test_editing_the_file_of_a_review_goes_back_to_a_drop(between: str, tmp_path: Path) -> None:
     out = write(tmp_path, [row("a"), row("b")])
     for mark in ("drop", between, "drop"):
@@ -254,6 +255,26 @@ def test_an_overruled_rejection_is_refused_and_the_advice_works(mark: str, name:
 
     (tmp_path / reviews.STORED).write_text(json.dumps({"a": mark}))
     assert apply(out, {"a": mark}, name) == apply(out, {"a": "keep"}, "later") == {"a": (mark,)}
+
+
+@pytest.mark.parametrize("mark", ["keep", "none"])
+def test_a_file_names_the_drops_it_lifts_and_lifts_none_of_an_earlier_release(
+    mark: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    out = write(tmp_path, [row("old"), row("recent")])
+    apply(out, {"old": "drop"})
+    record = json.loads((tmp_path / reviews.RECORD).read_text())
+    as_earlier = {name: record[name] for name in ("dataset", "marks", "withdrawn")}
+    (tmp_path / reviews.RECORD).write_text(json.dumps(as_earlier))
+    apply(out, {"recent": "drop"})
+
+    marks = apply(out, {"old": mark, "recent": "keep"}, "monday")
+
+    assert marks == {"old": ("drop",), "recent": ("keep",)}
+    assert "old: stays `drop`" in caplog.text
+    assert "recent" in caplog.text.partition("takes back your `drop` of 1 clip")[2]
+    (tmp_path / reviews.STORED).write_text("{}")
+    assert apply(out, {}) == {}
 
 
 def test_a_kill_before_the_ids_are_recorded_loses_no_mark(tmp_path: Path) -> None:

@@ -7,9 +7,11 @@ import pytest
 
 from tests.support import living
 from tests.support.workers.threads import run_annotate
+from worldreel.pipelines.curate import search
 from worldreel.pipelines.maintain import stated
 from worldreel.pipelines.sources import Entry, origins
 from worldreel.shared import shards
+from worldreel.shared.errors import InputError
 
 pytestmark = pytest.mark.usefixtures("with_cached_work")
 
@@ -47,7 +49,9 @@ def test_values_survive_every_way_to_name_a_video_until_others_are_stated(tmp_pa
 
 
 @pytest.mark.slow
-def test_changed_file_stays_in_its_split_but_takes_no_licence_from_other_content(tmp_path: Path) -> None:
+def test_changed_file_stays_in_its_split_but_takes_no_licence_from_other_content(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     living.put(tmp_path, a=0)
     (tmp_path / "list.csv").write_text("video,licence,split\na.mp4,MIT,test\n")
     run_annotate(tmp_path / "list.csv", out := tmp_path / "out")
@@ -56,6 +60,7 @@ def test_changed_file_stays_in_its_split_but_takes_no_licence_from_other_content
     run_annotate(tmp_path / "a.mp4", out, changed="replace")
 
     assert {(row["licence"], row["split"]) for row in shards.read_index(out).to_pylist()} == {("", "test")}
+    assert "a.mp4 has no licence)" in caplog.text
 
 
 @pytest.mark.slow
@@ -77,6 +82,61 @@ def test_copy_in_another_source_does_not_take_a_video_out_of_its_split(tmp_path:
         run_annotate(tmp_path / split, out := tmp_path / "out")
 
     assert shards.read_index(out)["split"].to_pylist() == ["test", "test"]
+
+
+@pytest.mark.slow
+def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(tmp_path: Path) -> None:
+    for folder in ("test", "pool"):
+        living.put(tmp_path / folder, a=0)
+        run_annotate(tmp_path / folder, out := tmp_path / "out")
+
+    run_annotate((tmp_path / "pool").rename(tmp_path / "train"), out)
+
+    assert shards.read_index(out)["split"].to_pylist() == ["test", "test"]
+
+
+@pytest.mark.slow
+def test_split_of_a_mistaken_copy_is_undone_as_advised_but_not_by_a_repeated_command(tmp_path: Path) -> None:
+    def annotate(source: Path, split: str | None = None) -> set[str]:
+        run_annotate(source, tmp_path / "out", split=split)
+        return set(shards.read_index(tmp_path / "out")["split"].to_pylist())
+
+    living.put(folder := tmp_path / "in", a=0)
+    annotate(folder, "train")
+    living.put(tmp_path / "val", a=0)
+    annotate(tmp_path / "val")
+    (tmp_path / "val/a.mp4").unlink()
+    assert annotate(folder, "train") == {"validation"}
+    folder = folder.rename(tmp_path / "moved")
+    assert annotate(folder, "train") == {"validation"}
+
+    annotate(folder, "validation")
+    assert annotate(folder, "train") == annotate(folder) == {"train"}
+
+
+@pytest.mark.slow
+def test_table_beside_a_pattern_holds_out_a_labeled_video_and_its_new_range_is_refused(tmp_path: Path) -> None:
+    living.put(folder := tmp_path / "in", a=0)
+    for split in ("train", "test"):
+        (folder / "metadata.csv").write_text(f"video,split\na.mp4,{split}\n")
+        run_annotate(folder / "*.mp4", out := tmp_path / "out")
+    assert shards.read_index(out)["split"].to_pylist() == ["test", "test"]
+
+    (folder / "metadata.csv").write_text("video,end\na.mp4,1\n")
+    with pytest.raises(InputError, match="a time range"):
+        run_annotate(folder / "*.mp4", out)
+
+
+@pytest.mark.slow
+def test_clips_are_listed_with_the_new_path_of_a_renamed_video(tmp_path: Path) -> None:
+    living.put(folder := tmp_path / "in", a=0)
+    run_annotate(folder, out := tmp_path / "out")
+    living.curate(out)
+
+    (folder / "a.mp4").rename(folder / "b.mp4")
+    run_annotate(folder, out)
+
+    assert [Path(clip["source"]).name for clip in search.list_clips(str(out))] == ["b.mp4"] * 2
 
 
 @pytest.mark.slow

@@ -16,8 +16,10 @@ from tests.support.workers.threads import run_annotate
 from worldreel.pipelines import recipes, sources
 from worldreel.pipelines.annotate.options import complete_recipe
 from worldreel.pipelines.annotate.redo import find_conflicts
+from worldreel.pipelines.annotate.resuming import find_changed_options
 from worldreel.pipelines.annotate.source_listing import open_listing
 from worldreel.pipelines.annotate.worker import VideoClips
+from worldreel.pipelines.dataset import manifest
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
@@ -281,6 +283,20 @@ def test_rate_of_npz_files_can_be_added_unless_an_earlier_release_assumed_anothe
     with_rate = recipe.changed(source=recipe.source.changed(fps=rate))
 
     assert list(find_conflicts(recipe.model_dump(mode="json"), with_rate)) == ["source.fps"] * needs_redo
+
+
+@pytest.mark.parametrize("recorded", ["with a rate", "without a rate", "gone"])
+def test_any_rate_can_be_added_if_an_earlier_release_had_to_assume_none(
+    recorded: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if recorded != "gone":
+        np.savez("a.npz", video=np.zeros((2, 16, 16, 3), np.uint8), **{"fps": 8} if recorded == "with a rate" else {})
+    write("out/recipe.yaml", yaml.safe_dump({"source": {"kind": "npz"}, "cut": {"fps": 8.0, "folder_fps": 24.0}}))
+    monkeypatch.setattr(manifest, "list_files", lambda folder: ["manifest"])
+    monkeypatch.setattr(manifest, "read", lambda uri: [(0, sources.Entry(uri=str(Path("a.npz").absolute())))])
+    recipe = recipes.annotate_recipe("embedded", ["cut.fps=8", "cut.folder_fps=24", "source.fps=16"], "npz:.")
+
+    assert ("source.fps" in find_changed_options("out", recipe)) == (recorded != "with a rate")
 
 
 def test_worker_invents_no_rate_for_a_video_that_is_recorded_already() -> None:
