@@ -361,7 +361,7 @@ def apply_file(reviews: Reviews, uri: str) -> Reviews:
     )
     dropped = (clip for clip, marks in reviews.by_clip.items() if "drop" in marks)
     if lifted := sorted(clip for clip in dropped if "drop" not in updated.by_clip.get(clip, ())):
-        messages.warning(f"{uri}: takes back your `drop` of {terminal.number(len(lifted), 'clip')}.", *lifted)
+        _warn(f"{uri}: takes back your `drop` of {terminal.number(len(lifted), 'clip')}.", lifted)
     return updated
 
 

@@ -7,6 +7,7 @@ import functools
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 from ...shared.dataset.folder import HELD_OUT
 from ...shared.files import stamps
@@ -159,18 +160,28 @@ class Comparison:
         new_files = [*self.unknown, *overwritten.values()]
         keys_with_clips = {video.entry.key for video in overwritten if stored.clips(video)}
         return {
-            video: entry
+            video: _pin_split(video.entry, entry)
             for video, entry in moves.pair_moved_videos(new_files, [*gone, *overwritten], stored, self.hashes).items()
             if (entry.key not in keys_with_clips or stored.clips(video)) and not _is_copy(video.entry, entry)
         }
 
 
 def _is_copy(old_entry: Entry, new_entry: Entry) -> bool:
-    """Tells whether a video is still in its place, and it or the file with its bytes is held out on its own account."""
+    """Tells whether a file with a video's bytes has a split of its own, while the video is still in its place."""
     is_same_split = new_entry.split == old_entry.split and old_entry.origins.get("split") != origins.COPY
-    if is_same_split or (old_entry.split not in HELD_OUT and new_entry.split not in HELD_OUT):
-        return False
-    return stamps.read(old_entry.signed or old_entry.uri) == old_entry.stamp
+    return bool(old_entry.split and new_entry.split) and not is_same_split and _is_in_place(old_entry)
+
+
+def _pin_split(old_entry: Entry, new_entry: Entry) -> Entry:
+    """Keeps a moved video held out wherever it goes next, if only one of its two files is, and both exist."""
+    split = old_entry.split or new_entry.split
+    if split in HELD_OUT and not (old_entry.split and new_entry.split) and _is_in_place(old_entry):
+        return replace(new_entry, split=split, origins={**new_entry.origins, "split": origins.COPY})
+    return new_entry
+
+
+def _is_in_place(entry: Entry) -> bool:
+    return stamps.read(entry.signed or entry.uri) == entry.stamp
 
 
 def _fingerprint(entry: Entry) -> int:

@@ -96,7 +96,8 @@ def align_motion(
 def compare_signatures(signature: Signature, fps: float, other: Signature, other_fps: float) -> float:
     """Returns how much two motion signatures differ, from 0 to about 1, at the time shift that fits best.
 
-    That shift may lie between two frames. An overlap with less of the motion must fit better in proportion.
+    That shift may lie between two frames. An overlap with less of the motion must fit better in proportion. The
+    result is NaN if the clips are too short, or change too little.
     """
     if fps > other_fps:
         return compare_signatures(other, other_fps, signature, fps)
@@ -112,6 +113,8 @@ def compare_signatures(signature: Signature, fps: float, other: Signature, other
     products = changes @ other_changes.T
     energies = ((changes**2).sum(1)[:, None] + (other_changes**2).sum(1)) / 2
     product, energy = (np.einsum("kt,kt->k", table.take(places), is_used) for table in (products, energies))
+    if energy.max() < 1:
+        return np.nan
     energy += 1e-3
     return float(((1 - product / energy) * energy.max() / energy).min())
 

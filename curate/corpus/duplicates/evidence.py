@@ -34,7 +34,8 @@ _FAINT_SPREAD = 400.0
 """Strong compression can spoil a signature that varies this little. The threshold rises steeply toward it."""
 _UNRELATED_MISMATCH = 0.7
 _SAME_FRAME_DISTANCE = 0.1
-"""Clips with frames this alike may overlap too briefly for their signatures to show it."""
+_BRIEF_FRAMES = 10
+"""Clips with frames this alike may share fewer frames than this, which their signatures do not show."""
 _SCALE_ERRORS = (0.975, 1.0, 1.025)
 """A crop lies between the scales of the views."""
 
@@ -86,7 +87,7 @@ class SketchPair(NamedTuple):
         return self._weigh_motion() if take is None else take
 
     def _is_still_scene(self) -> bool:
-        """Whether nothing happens in either clip. A clock that was added to a still scene is no event."""
+        """Whether nothing happens in either clip. What covers a cell all the time, such as a clock, is no event."""
         if not self._has_signatures():
             return _has_still_cells(self.sketch) and _has_still_cells(self.copy)
         is_still = _has_still_signature(self.sketch), _has_still_signature(self.copy)
@@ -103,8 +104,10 @@ class SketchPair(NamedTuple):
             return Evidence.OTHER_EVENT
         if self._has_same_signature(mismatch, _WITHOUT_FRAMES):
             return Evidence.CONVINCING
-        if self._has_same_motion(_TO_READ_FRAMES):
-            is_convincing = not mismatch > _UNRELATED_MISMATCH and self._has_same_motion(_WITHOUT_FRAMES)
+        if self._count_common_frames(_TO_READ_FRAMES):
+            num_frames = self._count_common_frames(_WITHOUT_FRAMES)
+            is_brief_copy = num_frames < _BRIEF_FRAMES and self._measure_distance() <= _SAME_FRAME_DISTANCE
+            is_convincing = num_frames and (is_brief_copy or not mismatch > _UNRELATED_MISMATCH)
             return Evidence.CONVINCING if is_convincing else Evidence.LIKELY
         if self._has_same_signature(mismatch, _TO_READ_FRAMES):
             return Evidence.LIKELY
@@ -135,11 +138,12 @@ class SketchPair(NamedTuple):
                 mismatch = self._compare_signatures(View(is_mirrored=is_mirrored))
                 noise = (_FAINT_SPREAD / (motion_signature.measure_spread(signature) + 1)) ** 3
                 is_same = mismatch <= min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch)
-                return Evidence.CONVINCING if is_same else Evidence.OTHER_EVENT
+                if not np.isnan(mismatch):
+                    return Evidence.CONVINCING if is_same else Evidence.OTHER_EVENT
         return None
 
     def _compare_signatures(self, view: View) -> float:
-        """Returns their mismatch, or NaN if a clip has none, is too short for it, or is not cropped at the center."""
+        """Returns their mismatch, or NaN if they are missing or say too little, or the crop is not central."""
         signature, copy = self.sketch.signature, self.copy.signature
         if signature is None or copy is None or not (view.is_central and self._has_signatures()):
             return np.nan
@@ -155,8 +159,8 @@ class SketchPair(NamedTuple):
         own, other = self.view.describe(self.sketch.thumbnails), UNEDITED.describe(self.copy.thumbnails)
         return float(np.linalg.norm(own[:, None] - other, axis=2).min())
 
-    def _has_same_motion(self, tolerance: _Tolerance) -> bool:
-        """Whether the thumbnails move alike at some shift in time, and their corresponding frames look alike."""
+    def _count_common_frames(self, tolerance: _Tolerance) -> int:
+        """Returns in how many frames the thumbnails both move and look alike at some shift in time, or 0."""
         view, thumbnails, copy = self.view, self.sketch.thumbnails, self.copy.thumbnails
         step = self.copy_fps / self.fps
         max_mismatch = tolerance.mismatch if view.scale == 1 else tolerance.cropped_mismatch
@@ -165,13 +169,13 @@ class SketchPair(NamedTuple):
             # All motion may lie outside the sampled part.
             alignment = align_motion(thumbnails.astype(np.float32), copy.astype(np.float32), step, max_mismatch)
         if alignment is None:
-            return False
+            return 0
 
         is_brief = 2 * len(alignment.own) < min(len(thumbnails), len(copy) / step)
         if is_brief and alignment.mismatch > tolerance.brief_mismatch:
-            return False
+            return 0
         differences = view.describe(thumbnails[alignment.own]) - UNEDITED.describe(copy[alignment.matched])
-        return bool(np.linalg.norm(differences, axis=1).mean() <= tolerance.distance)
+        return len(differences) if np.linalg.norm(differences, axis=1).mean() <= tolerance.distance else 0
 
 
 def has_fixed_camera(sketch: Sketch) -> bool:

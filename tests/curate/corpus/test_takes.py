@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from tests.curate.corpus.test_duplicates import panning_video
 from tests.curate.corpus.test_withheld import curate_and_list_kept
 from tests.support.curation import row, selected, write
 from tests.support.takes import EDITS, draw_take, make_background, reencoded
@@ -114,6 +115,27 @@ def test_a_still_scene_bars_its_noisy_and_stamped_copies_but_no_take_with_a_walk
     found = find_without_frames(tmp_path, {"still": still}, {"noisy": noisy, "stamped": stamped, "walker": take(0)})
 
     assert found == {"noisy": "still", "stamped": "still"}
+
+
+def test_a_fast_swing_is_no_still_scene(tmp_path: Path) -> None:
+    def swing(period: int) -> np.ndarray:
+        return take(0, "low")[[0, 6, 11]][np.arange(FRAMES) % period]
+
+    others = {"copy": swing(2), "slower": swing(3)}
+    assert find_without_frames(tmp_path, {"swing": swing(2)}, others) == {"copy": "swing"}
+
+
+def test_an_overlap_too_brief_for_the_signatures_is_found_by_the_thumbnails(tmp_path: Path) -> None:
+    video = panning_video(0)
+    assert find_without_frames(tmp_path, {"early": video[:17]}, {"late": video[12:29]}) == {"late": "early"}
+
+
+def test_a_stored_result_is_not_reused_for_other_clips(tmp_path: Path) -> None:
+    rows = [
+        row(name, source_sha256="video", split="test" if name == "held" else "train") for name in ("held", "a", "b")
+    ]
+    out = write(tmp_path, rows)
+    assert [list(find_withheld(out, [clip_id], out)) for clip_id in "ab"] == [["a"], ["b"]]
 
 
 def test_the_search_widens_until_it_has_every_copy(tmp_path: Path) -> None:

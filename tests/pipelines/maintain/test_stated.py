@@ -96,6 +96,17 @@ def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(tmp_path: 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("splits", [("test", ""), ("", "test")])
+def test_held_out_video_follows_its_copy_to_another_disk_and_takes_its_licence(splits: tuple, tmp_path: Path) -> None:
+    for disk, split, licence in zip(("old", "new"), splits, ("MIT", "CC-BY-NC-4.0")):
+        living.put(tmp_path / disk, a=0)
+        (tmp_path / f"{disk}.csv").write_text(f"video,split,licence\n{disk}/a.mp4,{split},{licence}\n")
+        run_annotate(tmp_path / f"{disk}.csv", out := tmp_path / "out")
+
+    assert {(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()} == {("test", "CC-BY-NC-4.0")}
+
+
+@pytest.mark.slow
 def test_split_of_a_mistaken_copy_is_undone_as_advised_but_not_by_a_repeated_command(tmp_path: Path) -> None:
     def annotate(source: Path, split: str | None = None) -> set[str]:
         run_annotate(source, tmp_path / "out", split=split)
