@@ -173,10 +173,9 @@ def _is_copy(old_entry: Entry, new_entry: Entry) -> bool:
 
 
 def _pin_split(old_entry: Entry, new_entry: Entry) -> Entry:
-    """Keeps a moved video held out wherever it goes next, if only one of its two files is, and both exist."""
-    split = old_entry.split or new_entry.split
-    if split in HELD_OUT and not (old_entry.split and new_entry.split) and _is_in_place(old_entry):
-        return replace(new_entry, split=split, origins={**new_entry.origins, "split": origins.COPY})
+    """Keeps a video held out if it follows a copy without a split, while its held-out file stays in place."""
+    if old_entry.split in HELD_OUT and not new_entry.split and _is_in_place(old_entry):
+        return replace(new_entry, split=old_entry.split, origins={**new_entry.origins, "split": origins.PINNED})
     return new_entry
 
 

@@ -42,6 +42,8 @@ def keep_split(old_entry: Entry, new_entry: Entry) -> Entry:
         is_repeated = (new_entry.uri, new_entry.split) == (old_entry.uri, old_entry.split)
         is_adopted = is_repeated and origin not in (origins.FOLDER, origins.REMEMBERED)
         is_stated = is_adopted or splits.holds_out_more(new_entry.split, old_entry.split)
+    elif old_entry.origins.get("split") == origins.PINNED and origin in (origins.FOLDER, origins.REMEMBERED):
+        is_stated = splits.holds_out_more(new_entry.split, old_entry.split)
     elif origin == origins.FOLDER:
         is_stated = new_entry.split == old_entry.split or _is_moved_between_splits(old_entry, new_entry)
     elif origin == origins.REMEMBERED:

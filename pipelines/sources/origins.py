@@ -20,9 +20,12 @@ REMEMBERED = "remembered"
 moved there, but changes no other stored split."""
 COPY = "copy"
 """The origin of a held-out split that a video has because an identical file was put into that split."""
+PINNED = "pinned"
+"""The origin of a held-out split whose video has followed a copy to another place. No folder's name lifts it."""
 
 _PRECEDENCE = (
     COPY,
+    PINNED,
     *TABLES,
     *(f"*{suffix}" for suffix in SIDECAR_SUFFIXES),
     *(f"{folder}/*{suffix}" for folder in CAPTION_FOLDERS for suffix in SIDECAR_SUFFIXES),

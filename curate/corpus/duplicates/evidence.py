@@ -19,6 +19,8 @@ _BLANK_LEVELS = 1.5
 _STILL_SPREAD = 100.0
 """Nothing moves in a clip whose signature varies by at most this. A person of 8x22 pixels in a frame of
 640x360 gives about 900."""
+_DRIFT_SPREAD = 200.0
+"""Strong compression of a noisy still scene may make its copy vary by up to this."""
 _STILL_LEVELS = 0.5
 """Without a signature, a clip is still if its cells have at most this standard deviation over time."""
 _EVENT_LEVELS = 1.0
@@ -88,10 +90,13 @@ class SketchPair(NamedTuple):
 
     def _is_still_scene(self) -> bool:
         """Whether nothing happens in either clip. What covers a cell all the time, such as a clock, is no event."""
-        if not self._has_signatures():
+        signature, copy = self.sketch.signature, self.copy.signature
+        if signature is None or copy is None or not self._has_signatures():
             return _has_still_cells(self.sketch) and _has_still_cells(self.copy)
-        is_still = _has_still_signature(self.sketch), _has_still_signature(self.copy)
-        return all(is_still) or (any(is_still) and _count_other_cells(self.sketch.thumbnails, self.copy.thumbnails) > 0)
+        least, most = sorted(map(motion_signature.measure_spread, (signature, copy)))
+        if least > _STILL_SPREAD:
+            return False
+        return most <= _DRIFT_SPREAD or _count_other_cells(self.sketch.thumbnails, self.copy.thumbnails) > 0
 
     def _has_signatures(self) -> bool:
         seconds = min(len(self.sketch.thumbnails) / self.fps, len(self.copy.thumbnails) / self.copy_fps)
@@ -192,10 +197,6 @@ def _count_changed_cells(sketch: Sketch, levels: float) -> float:
     deviations = cells - np.sort(cells, axis=0)[len(cells) // 2]  # several times as fast as np.median
     deviations -= np.sort(deviations, axis=1)[:, CELLS // 2, None]
     return int(np.count_nonzero(np.abs(deviations) > levels)) / len(cells)
-
-
-def _has_still_signature(sketch: Sketch) -> bool:
-    return sketch.signature is not None and motion_signature.measure_spread(sketch.signature) <= _STILL_SPREAD
 
 
 def _has_still_cells(sketch: Sketch) -> bool:

@@ -121,9 +121,9 @@ class SketchIndex:
         distances, probes = map(np.asarray, found)
         is_hit = np.isfinite(distances)
         order = np.argsort(distances[is_hit], kind="stable")
-        views, distances = np.nonzero(is_hit)[0][order], distances[is_hit][order]
+        views, distances = np.nonzero(is_hit)[0][order].tolist(), distances[is_hit][order]
         clips = self.clips[probes[is_hit][order] // _PROBES]
-        nearest = np.sort(np.unique(clips, return_index=True)[1])
+        nearest = np.sort(np.unique(clips, return_index=True)[1]).tolist()
         return [LookAlike(int(clips[hit]), aspect.views[views[hit]], float(distances[hit])) for hit in nearest]
 
     def _describe(self, clip: int, views: Sequence[View]) -> list[Descriptors]:

@@ -90,7 +90,7 @@ class StoredClips:
         place = [table[name].cast(pa.string()) for name in ("source_sha256", "first_frame", "last_frame")]
         facts["content"] = hash_texts(pc.coalesce(pc.binary_join_element_wise(*place, " "), table["clip_id"]))  # pyright: ignore[reportAttributeAccessIssue]
         for clip in np.flatnonzero(table["sketch"].is_valid().to_numpy() & (facts["fps"] > 0)).tolist():
-            self._store_sketch(facts[clip], table["sketch"][clip].as_py())
+            self._store_sketch(facts, clip, table["sketch"][clip].as_py())
 
         if dataset_folder is not None:
             facts["row"] = self._frames.add(table, dataset_folder)
@@ -121,8 +121,8 @@ class StoredClips:
         lacking = np.flatnonzero(wanted & self.is_readable & is_lacking)
         rows = self._facts["row"][lacking, None].tolist()
         for position, columns in self._frames.compute(_SKETCHES, rows, [()] * len(rows)):
-            clip = lacking[position]
-            self._store_sketch(self._facts[clip], columns["sketch"])
+            clip = int(lacking[position])
+            self._store_sketch(self._facts, clip, columns["sketch"])
             self._facts["pixels"][clip] = columns["source_pixels"]
 
     def describe_unreadable_clips(self) -> str:
@@ -262,8 +262,9 @@ class StoredClips:
     def _findings(self) -> removal_searches.Findings:
         return removal_searches.Findings(self._dataset_folders)
 
-    def _store_sketch(self, facts: np.void, text: str | None) -> None:
-        """Writes a clip's sketch to the temporary file, and notes its place in the clip's `facts`."""
+    def _store_sketch(self, all_facts: np.ndarray, clip: int, text: str | None) -> None:
+        """Writes a clip's sketch to the temporary file, and notes its place in the clip's row of `all_facts`."""
+        facts = all_facts[clip]
         if not (content := sketch.to_bytes(text, int(facts["frames"]))):
             return
         facts["sketch"], facts["sketch_size"] = self._sketches.tell(), len(content)

@@ -105,6 +105,10 @@ def test_held_out_video_follows_its_copy_to_another_disk_and_takes_its_licence(s
 
     assert {(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()} == {("test", "CC-BY-NC-4.0")}
 
+    (tmp_path / "new.csv").write_text("video,split\nnew/a.mp4,train\n")
+    run_annotate(tmp_path / "new.csv", out)
+    assert set(shards.read_index(out)["split"].to_pylist()) == {"train"}
+
 
 @pytest.mark.slow
 def test_split_of_a_mistaken_copy_is_undone_as_advised_but_not_by_a_repeated_command(tmp_path: Path) -> None:
