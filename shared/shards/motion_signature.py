@@ -18,7 +18,7 @@ SIZE = (96, 64)
 """The width and height of the frames from which it is computed."""
 _NOISE_LEVELS = 4
 """A pixel moves if it differs from its median by more than this many gray levels."""
-_NOISE_WEIGHT = 1 / 25
+_NOISE_WEIGHT = 0.2
 _FREQUENCIES = np.geomspace(4, 28, NUM_WAVES)
 _DIRECTIONS = (0.25 + 0.618034 * np.arange(NUM_WAVES)) % 1 * np.pi / 2  # evenly spread, by the golden ratio
 _ANGULAR = np.maximum(np.round(_FREQUENCIES * np.sin(_DIRECTIONS)), 1)
@@ -43,13 +43,18 @@ def edit(signature: Signature, scale: float, *, is_mirrored: bool) -> Signature:
 
 
 def measure_spread(signature: Signature) -> float:
-    """Returns the standard deviation over time, which grows with the size and the contrast of what moves.
+    """Returns the standard deviation over time, which grows with the size and the contrast of what moves."""
+    return float(np.sqrt(signature.var(axis=0).sum()))
 
-    Noise counts little, because each frame has nothing of it in common with the next. Neither has a fast swing.
+
+def measure_motion(signature: Signature) -> float:
+    """Works like `measure_spread`, but gives little weight to noise, which no frame has in common with the next.
+
+    That weight is not zero, because the same is true of a fast swing.
     """
     deviations = (signature - signature.mean(axis=0)).view(np.float32)
-    common = (deviations[1:] * deviations[:-1]).sum()
-    return float(np.sqrt(max(common, _NOISE_WEIGHT * (deviations**2).sum()) / len(signature)))
+    common = max((deviations[1:] * deviations[:-1]).sum(), 0) / len(signature)
+    return max(float(np.sqrt(common)), _NOISE_WEIGHT * measure_spread(signature))
 
 
 def count_bytes(num_frames: int) -> int:

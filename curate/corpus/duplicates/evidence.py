@@ -93,7 +93,7 @@ class SketchPair(NamedTuple):
         signature, copy = self.sketch.signature, self.copy.signature
         if signature is None or copy is None or not self._has_signatures():
             return _has_still_cells(self.sketch) and _has_still_cells(self.copy)
-        least, most = sorted(map(motion_signature.measure_spread, (signature, copy)))
+        least, most = sorted(map(motion_signature.measure_motion, (signature, copy)))
         if least > _STILL_SPREAD:
             return False
         return most <= _DRIFT_SPREAD or _count_other_cells(self.sketch.thumbnails, self.copy.thumbnails) > 0
