@@ -2,8 +2,8 @@
 
     python -m tests.benchmarks.bench_copies VIDEOS FIXED_CAMERA_VIDEO --commit main
 
-`VIDEOS` is a folder of unrelated recordings. Thresholds were chosen on every second one, and `--half 1` measures the
-others. The takes show a walker before the median frame of `FIXED_CAMERA_VIDEO`. Clips are stored without labels.
+`VIDEOS` is a folder of unrelated recordings. `--half` chooses every second one of them, from the first or the
+second on. The takes show a walker before the median frame of `FIXED_CAMERA_VIDEO`. Clips are stored without labels.
 """
 
 import argparse
