@@ -75,7 +75,7 @@ def resolve(
     if file and not (reviews_file or is_set) and earlier.of_file(file) is not None and not files.exists(file):
         file = None  # a recipe still names it, but the dataset has its marks
     marks = reviews.apply_file(earlier, file) if file else earlier
-    if reviews_file:
+    if reviews_file and isinstance(reviews.read(reviews_file), reviews.Reviews):
         notes.append(_describe_changes(files.absolute(reviews_file), earlier.by_clip, marks.by_clip))
     if num_reused := sum(marks.by_clip.get(clip) == review for clip, review in earlier.by_clip.items()):
         clips = number(num_reused, "clip")
@@ -86,7 +86,7 @@ def resolve(
 
 
 def _describe_changes(file: str, before: reviews.MarksByClip, after: reviews.MarksByClip) -> str:
-    """Says what a file of reviews has changed, because it may be an old download under the usual name."""
+    """Says what a file that a page saved has changed, because it may be an old download under the usual name."""
     if num_changed := len(reviews.find_changed(before, after)):
         return f"{file} changes the reviews of {number(num_changed, 'clip')}."
     return (
