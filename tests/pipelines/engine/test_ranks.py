@@ -5,12 +5,12 @@ import shutil
 import socket
 import sys
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
@@ -48,22 +48,13 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Any:
-    """Ray on this machine, with room for two ranks; what runs in it finds Ray there."""
-    with ray_cluster.lean():
-        import ray
+def cluster() -> Iterator[str]:
+    """The address of a Ray cluster with room for two ranks.
 
-        ray.init(
-            address="local",
-            num_cpus=2,
-            include_dashboard=False,
-            object_store_memory=80_000_000,
-            _node_ip_address="127.0.0.1",
-            log_to_driver=False,
-            runtime_env={"env_vars": {"OMP_NUM_THREADS": "1"}},
-        )
-        yield ray
-        ray.shutdown()
+    Only forked processes connect to it, because a driver of Ray has crashed pytest's long-lived process.
+    """
+    with ray_cluster.serve(include_log_monitor=True) as address:
+        yield address
 
 
 def with_steps(steps: int) -> TrainRecipe:
@@ -87,9 +78,7 @@ def stopped(root: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.
     """A run of two ranks, whose command got SIGTERM after at least three steps."""
     run = tmp_path_factory.mktemp("ranks")
     metrics = run / "metrics.jsonl"
-    address = None
-    if request.param == "cluster":
-        address = request.getfixturevalue("cluster").get_runtime_context().gcs_address
+    address = request.getfixturevalue("cluster") if request.param == "cluster" else None
     with forked.started(drive, address, root, run) as driver:
         while not metrics.exists() or metrics.read_text().count("\n") < 3:
             assert driver.is_alive(), run.with_suffix(".log").read_text()
@@ -147,13 +136,20 @@ def _wait_for_free_cpus(cluster: Any) -> bool:
     return False
 
 
+def train_without_data(address: str, folder: Path) -> None:
+    train = partial(loop.train, RECIPE, str(folder), str(folder / "run"))
+    with ray_pool.connected(address) as ray:
+        with pytest.raises(InputError, match="the cluster has 2 CPUs and 0 GPUs, too few for 3 ranks"):
+            ranks.run_on_cluster(train, address, 3)
+
+        answer = ray.put(ranks._Rank().train({}, os.getcwd(), train))
+        with pytest.raises(InputError, match="run `worldreel curate"):
+            ranks._wait_for_ranks(ray, [answer], [])
+
+
 @pytest.mark.slow
-def test_input_error_of_a_ray_rank_reaches_the_driver_with_its_message(cluster: Any, tmp_path: Path) -> None:
-    train = partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run"))
-    with patch.dict(os.environ):
-        answer = cluster.put(ranks._Rank().train({}, os.getcwd(), train))
-    with pytest.raises(InputError, match="run `worldreel curate"):
-        ranks._wait_for_ranks(cluster, [answer], [])
+def test_too_many_ranks_are_refused_and_a_ranks_input_error_keeps_its_message(cluster: str, tmp_path: Path) -> None:
+    forked.run(train_without_data, cluster, tmp_path)
 
 
 def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -163,21 +159,20 @@ def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest
         assert taken.isdisjoint(ranks._Rank().find_address()[1] for _ in range(2000))
 
 
-@pytest.mark.slow
-def test_more_ranks_than_there_is_room_for_are_refused(cluster: Any, tmp_path: Path) -> None:
-    with pytest.raises(InputError, match="the cluster has 2 CPUs and 0 GPUs, too few for 3 ranks"):
-        ranks.run_on_cluster(partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run")), "auto", 3)
+def audit_on_ray(address: str, folder: Path) -> None:
+    with ray_pool.connected(address) as ray:
+        summary = audit(str(folder / "out"), str(folder / "report"), address=address)
+
+        assert dict(summary.outcome) == {"pass": 1, "fail": 1}
+        assert _wait_for_free_cpus(ray)
 
 
 @pytest.mark.slow
 @pytest.mark.release
-def test_label_audit_on_ray_passes_a_correct_clip_and_fails_one_with_wrong_flow(cluster: Any, tmp_path: Path) -> None:
+def test_label_audit_on_ray_passes_a_correct_clip_and_fails_one_with_wrong_flow(cluster: str, tmp_path: Path) -> None:
     clip = true_clip()
     clips = [clip, replace(ERRORS["flow length"](clip), id="half")]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
     shards.write_shard(str(tmp_path / "out" / "shards"), "a", items)
 
-    summary = audit(str(tmp_path / "out"), str(tmp_path / "report"), address="auto")
-
-    assert dict(summary.outcome) == {"pass": 1, "fail": 1}
-    assert _wait_for_free_cpus(cluster)
+    forked.run(audit_on_ray, cluster, tmp_path)
