@@ -4,12 +4,15 @@ The thumbnails tell whether it is the same place, and the motion signatures whet
 earlier releases have no signature, and a very short one says too little. The thumbnails then judge the motion too.
 """
 
+from dataclasses import dataclass
 from enum import IntEnum
+from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
 
 from ....shared.shards import motion_signature
+from ....shared.shards.motion_signature import Signature
 from ....shared.shards.sketch import CELLS, HEIGHT, WIDTH, Sketch, Thumbnails
 from .alignment import MIN_SIGNATURE_FRAMES, align_motion, compare_signatures
 from .views import UNEDITED, View
@@ -17,8 +20,7 @@ from .views import UNEDITED, View
 _BLANK_LEVELS = 1.5
 """Nothing can be seen in a still clip whose cells have at most this standard deviation, in gray levels."""
 _STILL_SPREAD = 100.0
-"""Nothing moves in a clip whose signature varies by at most this. A person of 8x22 pixels in a frame of
-640x360 gives about 900."""
+"""Nothing moves in a clip whose `measure_motion` is at most this."""
 _DRIFT_SPREAD = 200.0
 """Strong compression of a noisy still scene may make its copy vary by up to this."""
 _STILL_LEVELS = 0.5
@@ -33,7 +35,8 @@ _SAMPLED_FRAMES = 16
 _TAKE_MISMATCH = 0.012
 """The largest mismatch of the signatures of a small event. In other takes, a person may walk nearly the same path."""
 _FAINT_SPREAD = 400.0
-"""Strong compression can spoil a signature that varies this little. The threshold rises steeply toward it."""
+"""Strong compression can spoil a signature whose `measure_spread` is this small, so the threshold rises steeply toward
+it. A person of 8x22 pixels in a frame of 640x360 gives about 900."""
 _UNRELATED_MISMATCH = 0.7
 _SAME_FRAME_DISTANCE = 0.1
 _BRIEF_FRAMES = 10
@@ -72,7 +75,8 @@ _TO_READ_FRAMES = _Tolerance(0.5, 0.4, cropped_mismatch=0.4, brief_mismatch=0.1,
 _WITHOUT_FRAMES = _Tolerance(0.3, 0.05, cropped_mismatch=0.2, brief_mismatch=0.02, distance=0.32, still_distance=0.03)
 
 
-class SketchPair(NamedTuple):
+@dataclass(frozen=True)
+class SketchPair:
     """The sketches and frame rates of a clip and of a look-alike that may be its copy."""
 
     sketch: Sketch
@@ -88,30 +92,39 @@ class SketchPair(NamedTuple):
         take = self._weigh_takes()
         return self._weigh_motion() if take is None else take
 
+    @cached_property
+    def _signatures(self) -> tuple[Signature, Signature] | None:
+        """The signatures of the clip and of its copy, if both exist and are long enough to be compared."""
+        seconds = min(len(self.sketch.thumbnails) / self.fps, len(self.copy.thumbnails) / self.copy_fps)
+        is_long_enough = seconds * min(self.fps, self.copy_fps) > MIN_SIGNATURE_FRAMES - 0.5
+        if not is_long_enough or self.sketch.signature is None or self.copy.signature is None:
+            return None
+        return self.sketch.signature, self.copy.signature
+
+    @cached_property
+    def _distance(self) -> float:
+        """The distance between the descriptors of the clips' most similar frames."""
+        own, other = self.view.describe(self.sketch.thumbnails), UNEDITED.describe(self.copy.thumbnails)
+        return float(np.linalg.norm(own[:, None] - other, axis=2).min())
+
     def _is_still_scene(self) -> bool:
         """Whether nothing happens in either clip. What covers a cell all the time, such as a clock, is no event."""
-        signature, copy = self.sketch.signature, self.copy.signature
-        if signature is None or copy is None or not self._has_signatures():
+        if self._signatures is None:
             return _has_still_cells(self.sketch) and _has_still_cells(self.copy)
-        least, most = sorted(map(motion_signature.measure_motion, (signature, copy)))
+        least, most = sorted(map(motion_signature.measure_motion, self._signatures))
         if least > _STILL_SPREAD:
             return False
         return most <= _DRIFT_SPREAD or _count_other_cells(self.sketch.thumbnails, self.copy.thumbnails) > 0
 
-    def _has_signatures(self) -> bool:
-        seconds = min(len(self.sketch.thumbnails) / self.fps, len(self.copy.thumbnails) / self.copy_fps)
-        is_long_enough = seconds * min(self.fps, self.copy_fps) > MIN_SIGNATURE_FRAMES - 0.5
-        return is_long_enough and self.sketch.signature is not None and self.copy.signature is not None
-
     def _weigh_motion(self) -> Evidence:
         mismatch = self._compare_signatures(self.view)  # NaN if unknown, so every comparison is False
-        if mismatch > _UNRELATED_MISMATCH and self.view.scale == 1 and self._measure_distance() > _SAME_FRAME_DISTANCE:
+        if mismatch > _UNRELATED_MISMATCH and self.view.scale == 1 and self._distance > _SAME_FRAME_DISTANCE:
             return Evidence.OTHER_EVENT
         if self._has_same_signature(mismatch, _WITHOUT_FRAMES):
             return Evidence.CONVINCING
         if self._count_common_frames(_TO_READ_FRAMES):
             num_frames = self._count_common_frames(_WITHOUT_FRAMES)
-            is_brief_copy = num_frames < _BRIEF_FRAMES and self._measure_distance() <= _SAME_FRAME_DISTANCE
+            is_brief_copy = num_frames < _BRIEF_FRAMES and self._distance <= _SAME_FRAME_DISTANCE
             is_convincing = num_frames and (is_brief_copy or not mismatch > _UNRELATED_MISMATCH)
             return Evidence.CONVINCING if is_convincing else Evidence.LIKELY
         if self._has_same_signature(mismatch, _TO_READ_FRAMES):
@@ -121,48 +134,42 @@ class SketchPair(NamedTuple):
     def _weigh_stills(self) -> Evidence:
         """Judges two clips in which nothing moves by their image, unless that is blank."""
         thumbnails, copy = self.sketch.thumbnails, self.copy.thumbnails
-        distance = self._measure_distance()
-        if distance > _TO_READ_FRAMES.still_distance or thumbnails.std() <= _BLANK_LEVELS:
+        if self._distance > _TO_READ_FRAMES.still_distance or thumbnails.std() <= _BLANK_LEVELS:
             return Evidence.NONE
         changes = _mirror(thumbnails, self.view.is_mirrored).std(axis=0) - copy.std(axis=0)
         if np.abs(changes).max() > _EVENT_LEVELS:
             return Evidence.NONE
-        return Evidence.CONVINCING if distance <= _WITHOUT_FRAMES.still_distance else Evidence.LIKELY
+        return Evidence.CONVINCING if self._distance <= _WITHOUT_FRAMES.still_distance else Evidence.LIKELY
 
     def _weigh_takes(self) -> Evidence | None:
         """Judges small events before the same fixed camera by their signatures. Returns None for any other pair."""
-        signature = self.sketch.signature
-        if signature is None or not (self._has_signatures() and all(map(_has_small_event, (self.sketch, self.copy)))):
+        if self._signatures is None or not (_has_small_event(self.sketch) and _has_small_event(self.copy)):
             return None
-        for is_mirrored in (self.view.is_mirrored, not self.view.is_mirrored):
-            # Somebody may stand in a few cells.
-            if (
-                _count_other_cells(_mirror(self.sketch.thumbnails, is_mirrored), self.copy.thumbnails)
-                < _SMALL_EVENT_CELLS
-            ):
-                mismatch = self._compare_signatures(View(is_mirrored=is_mirrored))
-                noise = (_FAINT_SPREAD / (motion_signature.measure_spread(signature) + 1)) ** 3
-                is_same = mismatch <= min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch)
-                if not np.isnan(mismatch):
-                    return Evidence.CONVINCING if is_same else Evidence.OTHER_EVENT
+        noise = (_FAINT_SPREAD / (motion_signature.measure_spread(self._signatures[0]) + 1)) ** 3
+        max_mismatch = min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch)
+
+        for is_mirrored in filter(self._is_same_place, (self.view.is_mirrored, not self.view.is_mirrored)):
+            mismatch = self._compare_signatures(View(is_mirrored=is_mirrored))
+            if not np.isnan(mismatch):
+                return Evidence.CONVINCING if mismatch <= max_mismatch else Evidence.OTHER_EVENT
         return None
+
+    def _is_same_place(self, is_mirrored: bool) -> bool:
+        """Whether the clips differ only in the few cells in which somebody may stand."""
+        thumbnails = _mirror(self.sketch.thumbnails, is_mirrored)
+        return _count_other_cells(thumbnails, self.copy.thumbnails) < _SMALL_EVENT_CELLS
 
     def _compare_signatures(self, view: View) -> float:
         """Returns their mismatch, or NaN if they are missing or say too little, or the crop is not central."""
-        signature, copy = self.sketch.signature, self.copy.signature
-        if signature is None or copy is None or not (view.is_central and self._has_signatures()):
+        if self._signatures is None or not view.is_central:
             return np.nan
+        signature, copy = self._signatures
         scales = [view.scale * error for error in _SCALE_ERRORS] if view.scale != 1 else [1.0]
         edited = (motion_signature.edit(signature, scale, is_mirrored=view.is_mirrored) for scale in scales)
         return min(compare_signatures(own, self.fps, copy, self.copy_fps) for own in edited)
 
     def _has_same_signature(self, mismatch: float, tolerance: _Tolerance) -> bool:
-        return mismatch <= tolerance.signature_mismatch and self._measure_distance() <= tolerance.distance
-
-    def _measure_distance(self) -> float:
-        """Returns the distance between the descriptors of the clips' most similar frames."""
-        own, other = self.view.describe(self.sketch.thumbnails), UNEDITED.describe(self.copy.thumbnails)
-        return float(np.linalg.norm(own[:, None] - other, axis=2).min())
+        return mismatch <= tolerance.signature_mismatch and self._distance <= tolerance.distance
 
     def _count_common_frames(self, tolerance: _Tolerance) -> int:
         """Returns in how many frames the thumbnails both move and look alike at some shift in time, or 0."""
