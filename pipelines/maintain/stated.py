@@ -104,10 +104,12 @@ def keep_unread_values(old_entry: Entry, new_entry: Entry, unread_files: Mapping
 def keep_values_of_table(old_entry: Entry, new_entry: Entry) -> Entry:
     """Ranks the values of a source that has no table of its own, such as a pattern.
 
-    A table that merely lies beside it undoes no correction by a list. A folder's table goes on overriding a video's
-    sidecar files, although this source does not read it.
+    A table that merely lies beside it undoes no correction by a list, but it can hold a video out. A folder's table
+    goes on overriding a video's sidecar files, although this source does not read it.
     """
     for name in _VALUES:
+        if name == "split" and splits.holds_out_more(new_entry.split, old_entry.split):
+            continue
         old_origin, new_origin = old_entry.origins.get(name), new_entry.origins.get(name)
         is_corrected = new_origin in origins.METADATA_TABLES and old_origin is None and getattr(old_entry, name)
         is_overridden = old_origin in origins.TABLES and new_origin and origins.overrides(old_entry, new_entry, name)

@@ -17,7 +17,7 @@ from worldreel.curate.corpus.duplicates.views import UNEDITED
 from worldreel.curate.corpus.footage.datasets import find_copies, find_copies_within, find_withheld
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.shards import sketch
+from worldreel.shared.shards import removal_searches, search_results, sketch
 from worldreel.shared.shards.fingerprints import read_fingerprints
 from worldreel.shared.shards.stored_frames import COLUMNS
 
@@ -136,6 +136,18 @@ def test_a_stored_result_is_not_reused_for_other_clips(tmp_path: Path) -> None:
     ]
     out = write(tmp_path, rows)
     assert [list(find_withheld(out, [clip_id], out)) for clip_id in "ab"] == [["a"], ["b"]]
+
+
+def test_a_stored_result_is_not_reused_after_remove_has_recorded_a_search(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a")])
+    results = iter(["first", "second"])
+
+    def load() -> str:
+        return search_results.load_or_search([out], "request", lambda: next(results), code=tmp_path)
+
+    assert [load(), load()] == ["first", "first"]
+    removal_searches.add(out, removal_searches.Search(["gone"], {}, np.array([1], np.uint64)))
+    assert load() == "second"
 
 
 def test_the_search_widens_until_it_has_every_copy(tmp_path: Path) -> None:

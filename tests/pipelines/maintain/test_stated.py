@@ -142,6 +142,34 @@ def test_table_beside_a_pattern_holds_out_a_labeled_video_and_its_new_range_is_r
         run_annotate(folder / "*.mp4", out)
 
 
+@pytest.mark.parametrize(
+    ("stored", "in_table", "expected"),
+    [
+        ("train", "test", "test"),
+        ("validation", "test", "test"),
+        ("test", "train", "test"),
+        ("test", "validation", "test"),
+    ],
+)
+def test_table_beside_a_pattern_can_hold_out_a_video_but_not_release_it(
+    stored: str, in_table: str, expected: str
+) -> None:
+    listed = Entry(uri="/in/a.mp4", split=in_table, origins={"split": "metadata.csv"})
+
+    assert stated.keep_values_of_table(Entry(uri="/in/a.mp4", split=stored), listed).split == expected
+
+
+@pytest.mark.parametrize(
+    ("origin", "stays_a_copy"), [({"split": origins.FOLDER}, True), ({"split": origins.REMEMBERED}, True), ({}, False)]
+)
+def test_only_a_new_statement_makes_the_split_of_a_copy_an_ordinary_one(origin: dict, stays_a_copy: bool) -> None:
+    old_entry = Entry(uri="/test/a.mp4", split="test", origins={"split": origins.COPY})
+
+    kept = stated.keep_split(old_entry, replace(old_entry, origins=origin))
+
+    assert (kept.origins.get("split") == origins.COPY) == stays_a_copy
+
+
 @pytest.mark.slow
 def test_clips_are_listed_with_the_new_path_of_a_renamed_video(tmp_path: Path) -> None:
     living.put(folder := tmp_path / "in", a=0)

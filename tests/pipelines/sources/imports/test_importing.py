@@ -193,6 +193,21 @@ def test_source_fps_sets_the_frame_rate_of_an_imported_npz(tmp_path):
     assert_same_depth(only_clip(tmp_path / "out"), truth)
 
 
+def test_rate_for_a_further_npz_file_leaves_the_clips_of_an_earlier_release_alone(tmp_path):
+    truth = ground_truth()
+    arrays = {"poses": truth.cameras.world_from_cam, "intrinsics": truth.cameras.intrinsics, "depth": truth.depth.z}
+    (tmp_path / "in").mkdir()
+    np.savez(tmp_path / "in/a.npz", video=truth.rgb, fps=FPS, **arrays)
+    annotate(f"npz:{tmp_path}/in", out := tmp_path / "out", "--set=cut.folder_fps=24")  # as earlier releases saved it
+    tars = set(out.glob("shards/*.tar"))
+
+    np.savez(tmp_path / "in/b.npz", video=truth.rgb // 2, **arrays)
+    annotate(f"npz:{tmp_path}/in", out, "--set=source.fps=6")
+
+    assert tars < set(out.glob("shards/*.tar"))
+    assert sorted(shards.read_index(out)["fps"].to_pylist()) == [6, FPS]
+
+
 def test_damaged_depth_is_not_read_if_depth_is_switched_off(tmp_path):
     write_vipe(tmp_path)
     (tmp_path / "depth/walk.zip").write_bytes(b"PK and no more")
