@@ -30,6 +30,7 @@ class Finding(Enum):
         "{videos} held out because of a copy in a held-out split ({names}). To undo that, delete the copy, and "
         "annotate the originals alone, twice: with the `--split` of the copy, and then with the one that you want."
     )
+    RELEASED = "{videos} no longer held out ({names}), because this source states the split train."
     DUPLICATE = "{videos} skipped ({names}). The dataset already has an identical file under another name."
     REMOVED = "{videos} skipped ({names}). A video stays out of the dataset after `worldreel remove`."
     CORRECTED = "updated the captions, licences, datasets, splits or scores of {videos}"

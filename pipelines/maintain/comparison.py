@@ -7,7 +7,6 @@ import functools
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 
 from ...shared.dataset.folder import HELD_OUT
 from ...shared.files import stamps
@@ -66,7 +65,10 @@ class Comparison:
 
         # A video that was deleted or overwritten may exist under another path.
         overwritten = by_verdict[False]
-        self.moved = self._pair_moved(gone, overwritten, has_range_columns=listing.left_out.has_range_columns)
+        paired = self._pair_by_content(gone, overwritten, has_range_columns=listing.left_out.has_range_columns)
+        self.copied = {video: entry for video, entry in paired.items() if is_copy(video.entry, entry)}
+        """The videos that stay in their place, although the source lists only a copy of each."""
+        self.moved = {video: entry for video, entry in paired.items() if video not in self.copied}
         self.gone = [video for video in gone if video not in self.moved]
         self.changed = {video: entry for video, entry in overwritten.items() if video not in self.moved}
         paired_keys = {entry.key for entry in self.moved.values()}
@@ -148,7 +150,7 @@ class Comparison:
     def _started(self) -> float:
         return upgrade.start_time(self._stored.out)
 
-    def _pair_moved(self, gone: list[StoredVideo], overwritten: Pairs, *, has_range_columns: bool) -> Pairs:
+    def _pair_by_content(self, gone: list[StoredVideo], overwritten: Pairs, *, has_range_columns: bool) -> Pairs:
         """Finds the new paths of the videos that were deleted or overwritten."""
         stored = self._stored
         if not has_range_columns:  # only such a column brings back a whole video that was set aside for its ranges
@@ -160,27 +162,20 @@ class Comparison:
         new_files = [*self.unknown, *overwritten.values()]
         keys_with_clips = {video.entry.key for video in overwritten if stored.clips(video)}
         return {
-            video: _pin_split(video.entry, entry)
+            video: entry
             for video, entry in moves.pair_moved_videos(new_files, [*gone, *overwritten], stored, self.hashes).items()
-            if (entry.key not in keys_with_clips or stored.clips(video)) and not _is_copy(video.entry, entry)
+            if entry.key not in keys_with_clips or stored.clips(video)
         }
 
 
-def _is_copy(old_entry: Entry, new_entry: Entry) -> bool:
-    """Tells whether a file with a video's bytes has a split of its own, while the video is still in its place."""
-    is_same_split = new_entry.split == old_entry.split and old_entry.origins.get("split") != origins.COPY
-    return bool(old_entry.split and new_entry.split) and not is_same_split and _is_in_place(old_entry)
+def is_copy(old_entry: Entry, new_entry: Entry) -> bool:
+    """Tells whether a video must not follow a file with its bytes, because its own file still exists in another split.
 
-
-def _pin_split(old_entry: Entry, new_entry: Entry) -> Entry:
-    """Keeps a video held out if it follows a copy without a split, while its held-out file stays in place."""
-    if old_entry.split in HELD_OUT and not new_entry.split and _is_in_place(old_entry):
-        return replace(new_entry, split=old_entry.split, origins={**new_entry.origins, "split": origins.PINNED})
-    return new_entry
-
-
-def _is_in_place(entry: Entry) -> bool:
-    return stamps.read(entry.signed or entry.uri) == entry.stamp
+    The dataset would otherwise forget where that split was stated, and a later command could lift it.
+    """
+    has_other_split = new_entry.split != old_entry.split or old_entry.origins.get("split") == origins.COPY
+    is_contested = old_entry.split in HELD_OUT or bool(old_entry.split and new_entry.split)
+    return has_other_split and is_contested and stamps.read(old_entry.signed or old_entry.uri) == old_entry.stamp
 
 
 def _fingerprint(entry: Entry) -> int:

@@ -10,7 +10,7 @@ from ..sources import Entry
 from ..sources.lists import with_stamps
 from . import stated
 from .changes import Finding
-from .comparison import Comparison
+from .comparison import Comparison, is_copy
 from .earlier_footage import is_earlier
 from .stored import DatasetContents, StoredVideo
 from .updates import Updates
@@ -60,7 +60,8 @@ def find_listed_files(
     for video in unlisted:
         old_entry = video.entry
         at_path = by_path[undecided.path_of(old_entry.uri)]
-        for candidates in (at_path, by_size[stamps.size(old_entry.stamp)]):
+        elsewhere = (entry for entry in by_size[stamps.size(old_entry.stamp)] if not is_copy(old_entry, entry))
+        for candidates in (at_path, elsewhere):
             if same := [entry for entry in candidates if entry.tag != old_entry.tag and has_same_bytes(video, entry)]:
                 listed_files[video] = ListedFile(same, has_same_bytes=True)
                 break

@@ -19,7 +19,7 @@ from ...shared.files import stamps, url_secrets
 from ...shared.output import Output
 from ...shared.video import npz_frames
 from ..sources import Entry, Listing, captures, origins
-from . import incomplete, label_changes, moves, new_files, ranges
+from . import incomplete, label_changes, moves, new_files, ranges, stated
 from .changes import Finding, SourceChanges, describe_unread_metadata
 from .comparison import Comparison
 from .hashes import READERS
@@ -186,6 +186,8 @@ def _sync_gone(updates: Updates, found: Comparison, listing: Listing) -> None:
         elif is_void and is_in_whole_shards and not stored.clips(video):
             updates.forget(video)
         else:
+            if copy := found.copied.get(video):
+                updates.keep_clips(video, stated.add_values_of_copy(entry, copy))
             changes.add(Finding.MISSING if entry.uri in absent else Finding.UNLISTED, entry.uri)
             changes.gone_keys.add(entry.key)
 

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from ...shared.dataset.folder import HELD_OUT
 from ...shared.shards import undecided
 from ..dataset.batch import video_key
 from ..sources import Entry, origins
@@ -53,6 +54,8 @@ class Updates:
             self.changes.moved[moves.strip_common_suffix(old_entry.uri, new_entry.uri)] += 1
         if new_entry.user_metadata != old_entry.user_metadata:
             self.changes.add(Finding.CORRECTED, new_entry.uri)
+        if old_entry.split in HELD_OUT and new_entry.split not in HELD_OUT:
+            self.changes.add(Finding.RELEASED, new_entry.uri)
         has_same_calibration = label_changes.has_same_calibration(old_entry, new_entry)
         is_corrected = not has_same_calibration and not label_changes.adds_only_listed_fps(old_entry, new_entry)
         if is_corrected and self.stored.clips(video):

@@ -10,6 +10,7 @@ from .entry import Entry
 METADATA_TABLES = tuple(f"metadata{suffix}" for suffix in (".csv", ".tsv", ".jsonl", ".parquet", ".json"))
 TABLES = ("videos.txt", *METADATA_TABLES)
 SIDECAR_SUFFIXES = (".txt", ".caption", ".json", ".info.json")
+SIDECARS = tuple(f"*{suffix}" for suffix in SIDECAR_SUFFIXES)
 CAPTION_FOLDERS = ("metas", "captions", "caption", "prompts", "texts")
 RANGE = "tag"
 """The name of the value that stands for an entry's time range."""
@@ -20,14 +21,11 @@ REMEMBERED = "remembered"
 moved there, but changes no other stored split."""
 COPY = "copy"
 """The origin of a held-out split that a video has because an identical file was put into that split."""
-PINNED = "pinned"
-"""The origin of a held-out split whose video has followed a copy to another place. No folder's name lifts it."""
 
 _PRECEDENCE = (
     COPY,
-    PINNED,
     *TABLES,
-    *(f"*{suffix}" for suffix in SIDECAR_SUFFIXES),
+    *SIDECARS,
     *(f"{folder}/*{suffix}" for folder in CAPTION_FOLDERS for suffix in SIDECAR_SUFFIXES),
     FOLDER,
     REMEMBERED,

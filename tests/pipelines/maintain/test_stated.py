@@ -85,29 +85,43 @@ def test_copy_in_another_source_does_not_take_a_video_out_of_its_split(tmp_path:
 
 
 @pytest.mark.slow
-def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(tmp_path: Path) -> None:
-    for folder in ("test", "pool"):
+@pytest.mark.parametrize("end", ["", "1.125"], ids=["whole", "range"])
+def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(end: str, tmp_path: Path) -> None:
+    for folder in ("held", "pool"):
         living.put(tmp_path / folder, a=0)
-        run_annotate(tmp_path / folder, out := tmp_path / "out")
+    (tmp_path / "list.csv").write_text(f"video,end,split\nheld/a.mp4,{end},test\n")
+    run_annotate(tmp_path / "list.csv", out := tmp_path / "out")
+    held_out = shards.read_index(out)["clip_id"].to_pylist()
 
-    run_annotate((tmp_path / "pool").rename(tmp_path / "train"), out)
+    run_annotate(tmp_path / "pool", out)
+    run_annotate(tmp_path / "pool", out, split="train")
 
-    assert shards.read_index(out)["split"].to_pylist() == ["test", "test"]
+    rows = shards.read_index(out).to_pylist()
+    assert [row["clip_id"] for row in rows if row["split"] == "test"] == held_out
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("splits", [("test", ""), ("", "test")])
-def test_held_out_video_follows_its_copy_to_another_disk_and_takes_its_licence(splits: tuple, tmp_path: Path) -> None:
+@pytest.mark.parametrize("splits", [("test", ""), ("", "test"), ("train", "test")])
+def test_copy_on_another_disk_corrects_the_licence_and_later_the_split(
+    splits: tuple, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     for disk, split, licence in zip(("old", "new"), splits, ("MIT", "CC-BY-NC-4.0")):
         living.put(tmp_path / disk, a=0)
-        (tmp_path / f"{disk}.csv").write_text(f"video,split,licence\n{disk}/a.mp4,{split},{licence}\n")
+        (tmp_path / f"{disk}.csv").write_text(
+            f"video,split,licence,aesthetic\n{disk}/a.mp4,{split},{licence},{len(licence)}\n"
+        )
         run_annotate(tmp_path / f"{disk}.csv", out := tmp_path / "out")
 
-    assert {(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()} == {("test", "CC-BY-NC-4.0")}
+    assert {values[1:3] + values[4:] for values in read_values(out)} == {("CC-BY-NC-4.0", "test", 12)}
+
+    (tmp_path / "old/a.mp4").unlink()
+    run_annotate(tmp_path / "new.csv", out)
+    assert "no longer held out" not in caplog.text
 
     (tmp_path / "new.csv").write_text("video,split\nnew/a.mp4,train\n")
     run_annotate(tmp_path / "new.csv", out)
     assert set(shards.read_index(out)["split"].to_pylist()) == {"train"}
+    assert "1 video no longer held out" in caplog.text
 
 
 @pytest.mark.slow
@@ -143,7 +157,7 @@ def test_table_beside_a_pattern_holds_out_a_labeled_video_and_its_new_range_is_r
 
 
 @pytest.mark.parametrize(
-    ("stored", "in_table", "expected"),
+    ("stored", "in_file", "expected"),
     [
         ("train", "test", "test"),
         ("validation", "test", "test"),
@@ -151,23 +165,13 @@ def test_table_beside_a_pattern_holds_out_a_labeled_video_and_its_new_range_is_r
         ("test", "validation", "test"),
     ],
 )
-def test_table_beside_a_pattern_can_hold_out_a_video_but_not_release_it(
-    stored: str, in_table: str, expected: str
+@pytest.mark.parametrize("file", ["metadata.csv", "*.json"])
+def test_file_beside_a_pattern_can_hold_out_a_video_but_not_release_it(
+    stored: str, in_file: str, expected: str, file: str
 ) -> None:
-    listed = Entry(uri="/in/a.mp4", split=in_table, origins={"split": "metadata.csv"})
+    listed = Entry(uri="/in/a.mp4", split=in_file, origins={"split": file})
 
     assert stated.keep_values_of_table(Entry(uri="/in/a.mp4", split=stored), listed).split == expected
-
-
-@pytest.mark.parametrize(
-    ("origin", "stays_a_copy"), [({"split": origins.FOLDER}, True), ({"split": origins.REMEMBERED}, True), ({}, False)]
-)
-def test_only_a_new_statement_makes_the_split_of_a_copy_an_ordinary_one(origin: dict, stays_a_copy: bool) -> None:
-    old_entry = Entry(uri="/test/a.mp4", split="test", origins={"split": origins.COPY})
-
-    kept = stated.keep_split(old_entry, replace(old_entry, origins=origin))
-
-    assert (kept.origins.get("split") == origins.COPY) == stays_a_copy
 
 
 @pytest.mark.slow
