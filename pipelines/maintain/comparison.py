@@ -173,6 +173,8 @@ def is_copy(old_entry: Entry, new_entry: Entry) -> bool:
 
     The dataset would otherwise forget where that split was stated, and a later command could lift it.
     """
+    if new_entry.uri == old_entry.uri:
+        return False
     has_other_split = new_entry.split != old_entry.split or old_entry.origins.get("split") == origins.COPY
     is_contested = old_entry.split in HELD_OUT or bool(old_entry.split and new_entry.split)
     return has_other_split and is_contested and stamps.read(old_entry.signed or old_entry.uri) == old_entry.stamp

@@ -5,7 +5,7 @@ from dataclasses import replace
 from ...shared.config import digest
 from ...shared.output import Output
 from ...shared.shards import undecided
-from ..sources import Entry, origins, splits
+from ..sources import Entry, splits
 from . import moves, stated
 from .changes import Finding, SourceChanges
 from .comparison import Comparison
@@ -52,10 +52,13 @@ def prepare(found: Comparison, changes: SourceChanges, target: Output, removed: 
 
 
 def _find_copies(entries: list[Entry], stored: DatasetContents, hashes: VideoHashCache) -> _Copies:
-    """Finds the files that have the bytes, time range and options of a recorded video."""
+    """Finds the files that have the bytes and time range of a recorded video, and state no other options."""
 
     def list_options(entry: Entry) -> tuple[object, ...]:
         return entry.camera, entry.fps, "" if entry.label_file == entry.uri else entry.label_file
+
+    def fits(entry: Entry, original: Entry) -> bool:
+        return all(not own or own == other for own, other in zip(list_options(entry), list_options(original)))
 
     def read_hash(video: StoredVideo) -> str | None:
         return stored.sha256(video) or hashes.read(video.entry)
@@ -64,7 +67,7 @@ def _find_copies(entries: list[Entry], stored: DatasetContents, hashes: VideoHas
     return [
         (entry, originals)
         for entry, identical in moves.find_identical(entries, videos, read_hash, hashes)
-        if (originals := [video for video in identical if list_options(video.entry) == list_options(entry)])
+        if (originals := [video for video in identical if fits(entry, video.entry)])
     ]
 
 
@@ -80,7 +83,7 @@ def _hold_out_originals(copies: _Copies, changes: SourceChanges, stored: Dataset
 
     edit = DatasetEdit(stored)
     for video, split in split_by_video.items():
-        held_out = replace(video.entry, split=split, origins={**video.entry.origins, "split": origins.COPY})
+        held_out = stated.hold_out(video.entry, split)
         edit.update(video, held_out)
         if relabeled := changes.replacing.get(held_out.key):
             changes.replacing[held_out.key] = stated.keep_split(held_out, relabeled)

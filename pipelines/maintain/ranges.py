@@ -1,12 +1,11 @@
 """Deals with the labeled time ranges that a source no longer lists, although it lists their files."""
 
 from collections import defaultdict
-from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from ...shared.files import stamps
 from ...shared.shards import undecided
-from ..sources import Entry
+from ..sources import Entry, Listing, splits
 from ..sources.lists import with_stamps
 from . import stated
 from .changes import Finding
@@ -33,7 +32,7 @@ class ListedFile:
 
 
 def find_listed_files(
-    unlisted: list[StoredVideo], listing: Iterable[Entry], found: Comparison, stored: DatasetContents
+    unlisted: list[StoredVideo], listing: Listing, found: Comparison, stored: DatasetContents
 ) -> dict[StoredVideo, ListedFile]:
     """Looks for the file of each unlisted video at its path in `listing`, and by its content among the new files."""
     if not unlisted:
@@ -56,11 +55,16 @@ def find_listed_files(
             return True
         return (sha256 := stored.sha256(video)) is not None and sha256 == found.hashes.read(entry)
 
+    def is_other_video(old_entry: Entry, entry: Entry) -> bool:
+        """A copy with its own range and its own split corrects nothing of the original."""
+        has_range = listing.left_out.has_range_columns or bool(entry.tag)
+        return has_range and bool(entry.split) and is_copy(old_entry, entry)
+
     listed_files = {}
     for video in unlisted:
         old_entry = video.entry
         at_path = by_path[undecided.path_of(old_entry.uri)]
-        elsewhere = (entry for entry in by_size[stamps.size(old_entry.stamp)] if not is_copy(old_entry, entry))
+        elsewhere = (entry for entry in by_size[stamps.size(old_entry.stamp)] if not is_other_video(old_entry, entry))
         for candidates in (at_path, elsewhere):
             if same := [entry for entry in candidates if entry.tag != old_entry.tag and has_same_bytes(video, entry)]:
                 listed_files[video] = ListedFile(same, has_same_bytes=True)
@@ -81,7 +85,8 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
     is_unstated = file.has_same_bytes and not updates.left_out.has_range_columns and not file.entries[0].tag
     if is_unstated:
         whole = file.entries[0]
-        located = stated.add_values_of_file(located, whole)
+        is_of_copy = is_copy(old_entry, whole)
+        located = _complete_from_copy(old_entry, whole) if is_of_copy else stated.add_values_of_file(located, whole)
         if whole.key in found.unpaired:
             updates.changes.skip(Finding.KEPT_RANGES, whole)
     elif file.has_same_bytes:
@@ -102,3 +107,9 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
         updates.set_aside(video, located.uri, Finding.OTHER_RANGES)
     else:
         updates.forget(video)
+
+
+def _complete_from_copy(time_range: Entry, copy: Entry) -> Entry:
+    """Gives a time range what a source states for a copy of its whole file. That copy can only hold it out."""
+    completed = stated.add_values_of_file(time_range, replace(copy, split="", split_source=time_range.split_source))
+    return stated.hold_out(completed, copy.split) if splits.holds_out_more(copy.split, time_range.split) else completed

@@ -40,6 +40,8 @@ def keep_split(old_entry: Entry, new_entry: Entry) -> Entry:
         # The original's source does not know of the copy, so its `train` may be a mere repetition. Only a user who
         # knows states the copy's split for the original. It is then an ordinary split, which can be changed.
         is_stated = new_entry.split == old_entry.split or splits.holds_out_more(new_entry.split, old_entry.split)
+    elif origin in origins.SIDECARS and "split" not in old_entry.origins:  # a list or `--split` may have corrected it
+        is_stated = splits.holds_out_more(new_entry.split, old_entry.split)
     elif origin == origins.FOLDER:
         is_stated = new_entry.split == old_entry.split or _is_moved_between_splits(old_entry, new_entry)
     elif origin == origins.REMEMBERED:
@@ -90,6 +92,10 @@ def add_values_of_copy(original: Entry, copy: Entry) -> Entry:
     return replace(original, scores={**original.scores, **copy.scores})
 
 
+def hold_out(original: Entry, split_of_copy: str) -> Entry:
+    return replace(original, split=split_of_copy, origins={**original.origins, "split": origins.COPY})
+
+
 def keep_unread_values(old_entry: Entry, new_entry: Entry, unread_files: Mapping[str, str]) -> tuple[Entry, str | None]:
     """Lets files that can no longer be read go on overriding others. `unread_files` has their URIs by origin.
 
@@ -108,15 +114,14 @@ def keep_unread_values(old_entry: Entry, new_entry: Entry, unread_files: Mapping
 def keep_values_of_table(old_entry: Entry, new_entry: Entry) -> Entry:
     """Ranks the values of a source that has no table of its own, such as a pattern.
 
-    A table that merely lies beside it undoes no correction by a list, and a sidecar file no split. Both can hold a
-    video out. A folder's table goes on overriding a video's sidecar files, although this source does not read it.
+    A table that merely lies beside it undoes no correction by a list, but it can hold a video out. A folder's table
+    goes on overriding a video's sidecar files, although this source does not read it.
     """
     for name in _VALUES:
         if name == "split" and splits.holds_out_more(new_entry.split, old_entry.split):
             continue
         old_origin, new_origin = old_entry.origins.get(name), new_entry.origins.get(name)
-        lies_beside = new_origin in origins.METADATA_TABLES or (name == "split" and new_origin in origins.SIDECARS)
-        is_corrected = lies_beside and old_origin is None and getattr(old_entry, name)
+        is_corrected = new_origin in origins.METADATA_TABLES and old_origin is None and getattr(old_entry, name)
         is_overridden = old_origin in origins.TABLES and new_origin and origins.overrides(old_entry, new_entry, name)
         if is_corrected or (old_origin and is_overridden and _lies_above(old_origin, new_entry.uri)):
             new_entry = origins.copy_value(old_entry, new_entry, name)

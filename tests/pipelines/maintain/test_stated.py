@@ -1,5 +1,6 @@
 """A source that states no value changes none."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,10 +9,11 @@ import pytest
 from tests.support import living
 from tests.support.workers.threads import run_annotate
 from worldreel.pipelines.curate import search
-from worldreel.pipelines.maintain import stated
+from worldreel.pipelines.maintain import comparison, stated
 from worldreel.pipelines.sources import Entry, origins
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
+from worldreel.shared.files import stamps
 
 pytestmark = pytest.mark.usefixtures("with_cached_work")
 
@@ -85,11 +87,11 @@ def test_copy_in_another_source_does_not_take_a_video_out_of_its_split(tmp_path:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("end", ["", "1.125"], ids=["whole", "range"])
-def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(end: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("cells", [",", "1.125,", ",100"], ids=["whole", "range", "calibration"])
+def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(cells: str, tmp_path: Path) -> None:
     for folder in ("held", "pool"):
         living.put(tmp_path / folder, a=0)
-    (tmp_path / "list.csv").write_text(f"video,end,split\nheld/a.mp4,{end},test\n")
+    (tmp_path / "list.csv").write_text(f"video,end,fx,split\nheld/a.mp4,{cells},test\n")
     run_annotate(tmp_path / "list.csv", out := tmp_path / "out")
     held_out = shards.read_index(out)["clip_id"].to_pylist()
 
@@ -97,7 +99,39 @@ def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(end: str, 
     run_annotate(tmp_path / "pool", out, split="train")
 
     rows = shards.read_index(out).to_pylist()
-    assert [row["clip_id"] for row in rows if row["split"] == "test"] == held_out
+    assert [(row["clip_id"], row["split"]) for row in rows] == [(clip_id, "test") for clip_id in held_out]
+
+
+@pytest.mark.slow
+def test_held_out_copy_holds_out_a_time_range_and_a_listed_range_of_a_copy_is_another_video(tmp_path: Path) -> None:
+    for folder in ("pool", "test", "other"):
+        living.put(tmp_path / folder, a=0)
+    (listed := tmp_path / "list.csv").write_text("video,end,split\npool/a.mp4,1.125,train\n")
+    run_annotate(listed, out := tmp_path / "out")
+
+    run_annotate(tmp_path / "test", out)
+    run_annotate(listed, out)
+    assert shards.read_index(out)["split"].to_pylist() == ["test"]
+
+    listed.write_text("video,start,split\nother/a.mp4,1.125,train\n")
+    run_annotate(listed, out, changed="replace")
+    assert sorted(shards.read_index(out)["split"].to_pylist()) == ["test", "train"]
+
+
+def test_training_video_follows_a_copy_without_a_split(tmp_path: Path) -> None:
+    (path := tmp_path / "a.mp4").touch()
+    old_entry = Entry(uri=str(path), split="train", stamp=stamps.read(str(path)))
+
+    assert not comparison.is_copy(old_entry, Entry(uri="/b.mp4"))
+    assert comparison.is_copy(replace(old_entry, split="test"), Entry(uri="/b.mp4"))
+
+
+def test_copy_corrects_the_caption_and_the_dataset() -> None:
+    copy = Entry(uri="/b.mp4", caption="new", dataset_name="new")
+
+    corrected = stated.add_values_of_copy(Entry(uri="/a.mp4", caption="old", dataset_name="old"), copy)
+
+    assert corrected == replace(copy, uri="/a.mp4")
 
 
 @pytest.mark.slow
@@ -165,13 +199,15 @@ def test_table_beside_a_pattern_holds_out_a_labeled_video_and_its_new_range_is_r
         ("test", "validation", "test"),
     ],
 )
-@pytest.mark.parametrize("file", ["metadata.csv", "*.json"])
+@pytest.mark.parametrize(
+    ("file", "keep"), [("metadata.csv", stated.keep_values_of_table), ("*.json", stated.keep_split)]
+)
 def test_file_beside_a_pattern_can_hold_out_a_video_but_not_release_it(
-    stored: str, in_file: str, expected: str, file: str
+    stored: str, in_file: str, expected: str, file: str, keep: Callable
 ) -> None:
     listed = Entry(uri="/in/a.mp4", split=in_file, origins={"split": file})
 
-    assert stated.keep_values_of_table(Entry(uri="/in/a.mp4", split=stored), listed).split == expected
+    assert keep(Entry(uri="/in/a.mp4", split=stored), listed).split == expected
 
 
 @pytest.mark.slow
