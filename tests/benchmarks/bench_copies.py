@@ -34,7 +34,10 @@ from worldreel.shared.shards.fingerprints import read_fingerprints
 FRAMES = 17
 FPS = 8
 SIZE = (112, 192)
-_PARTS = ("edits", "unrelated", "takes", "intro")
+_PARTS = ("edits", "unrelated", "takes", "large", "intro")
+_SMALL_WALKERS = (((8, 21), 0.7), ((3, 7), 0.1))
+"""Their sizes, and the highest place of their paths."""
+_LARGE_WALKERS = (((14, 34), 0.3), ((22, 44), 0.3))
 
 
 def read_frames(path: Path) -> tuple[np.ndarray, int]:
@@ -60,11 +63,15 @@ def make_edits(videos: list[Path], random: np.random.Generator) -> Iterator[tupl
 
 
 def make_takes(
-    background: np.ndarray, count: int, random: np.random.Generator, edits=("plain", "mirrored", "cropped")
+    background: np.ndarray,
+    count: int,
+    random: np.random.Generator,
+    edits=("plain", "mirrored", "cropped"),
+    walkers=_SMALL_WALKERS,
 ) -> Iterator[tuple[str, np.ndarray]]:
-    """Half of the walkers are in the lowest third, and the others are small. Every tenth take is withheld."""
+    """The two kinds of walkers take turns. Every tenth take is withheld."""
     for number in range(count):
-        take = draw_take(background, random, FRAMES, *[((8, 21), 0.7), ((3, 7), 0.1)][number // 10 % 2])
+        take = draw_take(background, random, FRAMES, *walkers[number // 10 % 2])
         yield f"{'moment' if number % 10 else 'original'}+take+{number}", take
         if number % 10 == 0:
             for kind in edits:
@@ -148,6 +155,9 @@ def measure(args: argparse.Namespace, out: Path) -> None:
         measure_withheld(out / "takes", dict(make_takes(background, 300, random)))
         takes = dict(make_takes(background, 640, random, edits=()))
         count_comparisons("curate", write(out / "many", takes), "splits.validation=0.01", "splits.test=0.01")
+    if "large" in args.parts:
+        print("takes with large walkers")
+        measure_withheld(out / "large", dict(make_takes(background, 300, random, walkers=_LARGE_WALKERS)))
     if "intro" in args.parts:
         print("videos with one intro")
         intro = resized(read_frames(args.fixed_camera)[0][:FRAMES], 32, 48)

@@ -93,14 +93,16 @@ def align_motion(
     return Alignment(np.flatnonzero(is_used[best]), matched[best, is_used[best]], float(mismatch[best]))
 
 
-def compare_signatures(signature: Signature, fps: float, other: Signature, other_fps: float) -> float:
+def compare_signatures(
+    signature: Signature, fps: float, other: Signature, other_fps: float, share: float = 1.0
+) -> float:
     """Returns how much two motion signatures differ, from 0 to about 1, at the time shift that fits best.
 
     That shift may lie between two frames. An overlap with less of the motion must fit better in proportion. The
-    result is NaN if the clips are too short, or change too little.
+    result is NaN if the clips are too short, or change too little. Only the `share` of the frames that fit best counts.
     """
     if fps > other_fps:
-        return compare_signatures(other, other_fps, signature, fps)
+        return compare_signatures(other, other_fps, signature, fps, share)
 
     step = other_fps / fps * _SUBFRAMES
     lag = _choose_lag(fps, min(len(signature), int(len(other) * fps / other_fps)))
@@ -112,11 +114,16 @@ def compare_signatures(signature: Signature, fps: float, other: Signature, other
 
     products = changes @ other_changes.T
     energies = ((changes**2).sum(1)[:, None] + (other_changes**2).sum(1)) / 2
-    product, energy = (np.einsum("kt,kt->k", table.take(places), is_used) for table in (products, energies))
+    energy = np.einsum("kt,kt->k", energies.take(places), is_used)
     if energy.max() < 1:
         return np.nan
+
+    errors = (energies - products).take(places) * is_used
+    if share < 1:  # the frames outside the overlap come first, with an error of 0
+        num_ignored = ((1 - share) * is_used.sum(1, keepdims=True)).astype(int)
+        errors = np.sort(errors, axis=1) * (np.arange(len(changes)) < len(changes) - num_ignored)
     energy += 1e-3
-    return float(((1 - product / energy) * energy.max() / energy).min())
+    return float(((errors.sum(1) + 1e-3) / (share * energy) * energy.max() / energy).min())
 
 
 @lru_cache(256)

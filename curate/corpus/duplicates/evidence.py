@@ -4,7 +4,7 @@ The thumbnails tell whether it is the same place, and the motion signatures whet
 earlier releases have no signature, and a very short one says too little. The thumbnails then judge the motion too.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from functools import cached_property
 from typing import NamedTuple
@@ -32,8 +32,14 @@ _SMALL_EVENT_CELLS = 5
 _PLACE_LEVELS = 3.0
 """A cell shows the same place in two frames if it differs by at most this."""
 _SAMPLED_FRAMES = 16
-_TAKE_MISMATCH = 0.012
-"""The largest mismatch of the signatures of a small event. In other takes, a person may walk nearly the same path."""
+_TAKE_MISMATCH = 0.06
+"""The largest mismatch of the signatures before one fixed camera. It allows for a crop of a few pixels."""
+_EXACT_MISMATCH = 0.01
+"""The same for a small event before an unchanged background. In another take, a person may walk nearly that path."""
+_TAKE_SHARE = 0.75
+"""The share of the frames that must fit that well. A subtitle that appears spoils the others."""
+_SAME_RATE = 0.05
+"""Frame rates that differ by less, such as 24 and 25 fps, may be the same frames at another speed."""
 _FAINT_SPREAD = 400.0
 """Strong compression can spoil a signature whose `measure_spread` is this small, so the threshold rises steeply toward
 it. A person of 8x22 pixels in a frame of 640x360 gives about 900."""
@@ -73,6 +79,7 @@ class _Tolerance(NamedTuple):
 
 _TO_READ_FRAMES = _Tolerance(0.5, 0.4, cropped_mismatch=0.4, brief_mismatch=0.1, distance=0.4, still_distance=0.2)
 _WITHOUT_FRAMES = _Tolerance(0.3, 0.05, cropped_mismatch=0.2, brief_mismatch=0.02, distance=0.32, still_distance=0.03)
+_BEFORE_ONE_BACKGROUND = _WITHOUT_FRAMES._replace(mismatch=0.01, brief_mismatch=0.002)
 
 
 @dataclass(frozen=True)
@@ -142,17 +149,44 @@ class SketchPair:
         return Evidence.CONVINCING if self._distance <= _WITHOUT_FRAMES.still_distance else Evidence.LIKELY
 
     def _weigh_takes(self) -> Evidence | None:
-        """Judges small events before the same fixed camera by their signatures. Returns None for any other pair."""
-        if self._signatures is None or not (_has_small_event(self.sketch) and _has_small_event(self.copy)):
+        """Judges events before the same fixed camera, which must agree closely. Returns None for any other pair."""
+        if self._signatures is None or not (has_fixed_camera(self.sketch) and has_fixed_camera(self.copy)):
             return None
-        noise = (_FAINT_SPREAD / (motion_signature.measure_spread(self._signatures[0]) + 1)) ** 3
-        max_mismatch = min(_TAKE_MISMATCH + noise, _WITHOUT_FRAMES.signature_mismatch)
-
         for is_mirrored in filter(self._is_same_place, (self.view.is_mirrored, not self.view.is_mirrored)):
-            mismatch = self._compare_signatures(View(is_mirrored=is_mirrored))
-            if not np.isnan(mismatch):
-                return Evidence.CONVINCING if mismatch <= max_mismatch else Evidence.OTHER_EVENT
+            uncropped = replace(self, view=View(is_mirrored=is_mirrored))
+            if not np.isnan(mismatch := uncropped._compare_best_frames(*self._signatures)):
+                may_be_cropped = not uncropped._has_same_background and self._distance < uncropped._distance
+                return uncropped._weigh_take(self._signatures[0], mismatch, may_be_cropped=may_be_cropped)
         return None
+
+    def _weigh_take(self, signature: Signature, mismatch: float, *, may_be_cropped: bool) -> Evidence | None:
+        """Judges two clips of one place by the mismatch of their signatures, unless a crop must be tried instead."""
+        is_small = _has_small_event(self.sketch) and _has_small_event(self.copy)
+        max_mismatch = _EXACT_MISMATCH if is_small and self._has_same_background else _TAKE_MISMATCH
+        noise = (_FAINT_SPREAD / (motion_signature.measure_spread(signature) + 1)) ** 3
+        if mismatch <= min(max_mismatch + noise, _WITHOUT_FRAMES.signature_mismatch):
+            return Evidence.CONVINCING
+        if is_small:
+            return Evidence.OTHER_EVENT
+        if may_be_cropped:  # a large event changes enough cells to make a crop look like the same place
+            return None
+
+        # Subtitles spoil a signature, but the thumbnails are sampled above them.
+        if self._count_common_frames(_BEFORE_ONE_BACKGROUND if self._has_same_background else _WITHOUT_FRAMES):
+            return Evidence.CONVINCING
+        return min(self._weigh_motion(), Evidence.LIKELY)
+
+    def _compare_best_frames(self, signature: Signature, copy: Signature) -> float:
+        """Returns the mismatch of the signatures in the frames that fit best, or NaN if they say too little."""
+        own = motion_signature.edit(signature, 1.0, is_mirrored=self.view.is_mirrored)
+        rates = {self.copy_fps, self.fps} if abs(self.copy_fps / self.fps - 1) < _SAME_RATE else {self.copy_fps}
+        return min(compare_signatures(own, self.fps, copy, rate, _TAKE_SHARE) for rate in sorted(rates))
+
+    @cached_property
+    def _has_same_background(self) -> bool:
+        """Whether most cells have the same median, so that nothing can have been cropped."""
+        own = _mirror(self.sketch.thumbnails, self.view.is_mirrored)
+        return bool(np.median(np.abs(np.median(own, axis=0) - np.median(self.copy.thumbnails, axis=0))) < 1)
 
     def _is_same_place(self, is_mirrored: bool) -> bool:
         """Whether the clips differ only in the few cells in which somebody may stand."""

@@ -10,8 +10,9 @@ import pytest
 from tests.curate.corpus.test_duplicates import panning_video
 from tests.curate.corpus.test_withheld import curate_and_list_kept
 from tests.support.curation import row, selected, write
-from tests.support.takes import EDITS, draw_take, make_background, reencoded
+from tests.support.takes import EDITS, draw_take, make_background, reencoded, resized
 from worldreel.curate.corpus.duplicates import stored
+from worldreel.curate.corpus.duplicates.evidence import Evidence, SketchPair
 from worldreel.curate.corpus.duplicates.same_footage import Footage, find_overlap, is_edited_copy
 from worldreel.curate.corpus.duplicates.views import UNEDITED
 from worldreel.curate.corpus.footage.datasets import find_copies, find_copies_within, find_withheld
@@ -22,7 +23,7 @@ from worldreel.shared.shards.fingerprints import read_fingerprints
 from worldreel.shared.shards.stored_frames import COLUMNS
 
 FRAMES = 12
-WALKERS = {"low": ((6, 18), 0.7), "faint": ((2, 5), 0.1)}
+WALKERS = {"low": ((6, 18), 0.7), "faint": ((2, 5), 0.1), "large": ((18, 38), 0.3)}
 
 
 @cache
@@ -90,6 +91,47 @@ def test_fingerprints_find_the_copies_among_many_takes_and_bar_no_other(walker: 
 def test_the_same_walk_in_another_place_is_no_copy(tmp_path: Path) -> None:
     elsewhere = draw_take(make_background(1), np.random.default_rng(0), FRAMES, *WALKERS["low"])
     assert find_without_frames(tmp_path, {"take": take(0, "low")}, {"elsewhere": elsewhere}) == {}
+
+
+def sketch_of(rgb: np.ndarray) -> sketch.Sketch:
+    return sketch.from_bytes(sketch.to_bytes(make_row("clip", rgb)["sketch"], len(rgb)), len(rgb))
+
+
+@pytest.mark.parametrize("edit", ["caption", "side crop", "25 as 24 fps"])
+def test_a_slight_edit_does_not_make_a_small_event_another_take(edit: str) -> None:
+    original = draw_take(make_background(0), np.random.default_rng(1), 49, (6, 18), 0.3)
+    copy = resized(original[:, :, 4:], 96, 144) if edit == "side crop" else original.copy()
+    if edit == "caption":
+        copy[20:, 88:91, 50:90:3] = 255
+
+    pair = SketchPair(sketch_of(original), 8.0, sketch_of(copy), 8 * 24 / 25 if "fps" in edit else 8.0)
+
+    assert pair.weigh() == Evidence.CONVINCING
+
+
+@pytest.mark.parametrize(("size", "shift"), [((6, 18), 2), ((30, 44), 6)], ids=["small", "large"])
+def test_a_parallel_walk_before_the_same_background_is_another_take(size: tuple[int, int], shift: int) -> None:
+    background = make_background(0)
+    original = draw_take(background, np.random.default_rng(1), 24, size, 0.3)
+    parallel = np.roll(draw_take(np.roll(background, shift, 0), np.random.default_rng(1), 24, size, 0.3), -shift, 1)
+
+    assert SketchPair(sketch_of(original), 8.0, sketch_of(parallel), 8.0).weigh() < Evidence.CONVINCING
+
+
+def test_a_still_scene_bars_a_copy_that_compression_makes_drift() -> None:
+    cells = np.tile(np.arange(48, dtype=np.uint8) * 5, (FRAMES, 1))
+    still = np.zeros((FRAMES, 16), np.complex64)
+    drift = still + np.linspace(-65, 65, FRAMES, dtype=np.float32)[:, None]
+
+    assert SketchPair(sketch.Sketch(cells, still), 8.0, sketch.Sketch(cells, drift), 8.0).weigh() == Evidence.CONVINCING
+
+
+def test_thumbnails_do_not_overrule_the_signatures_of_a_long_overlap() -> None:
+    random = np.random.default_rng(0)
+    cells = random.integers(0, 255, (24, 48), np.uint8)
+    own, other = random.normal(0, 999, (2, 24, 32)).astype(np.float32).view(np.complex64)
+
+    assert SketchPair(sketch.Sketch(cells, own), 8.0, sketch.Sketch(cells, other), 8.0).weigh() == Evidence.LIKELY
 
 
 @pytest.mark.parametrize("walker", WALKERS)
