@@ -66,8 +66,9 @@ class Comparison:
         # A video that was deleted or overwritten may exist under another path.
         overwritten = by_verdict[False]
         paired = self._pair_by_content(gone, overwritten, has_range_columns=listing.left_out.has_range_columns)
-        self.copied = {video: entry for video, entry in paired.items() if is_copy(video.entry, entry)}
-        """The videos that stay in their place, although the source lists only a copy of each."""
+        staying = {video.entry.uri for video, entry in paired.items() if is_copy(video.entry, entry)}
+        self.copied = {video: entry for video, entry in paired.items() if video.entry.uri in staying}
+        """The videos that stay in their place, although the source lists only a copy. A file's ranges stay together."""
         self.moved = {video: entry for video, entry in paired.items() if video not in self.copied}
         self.gone = [video for video in gone if video not in self.moved]
         self.changed = {video: entry for video, entry in overwritten.items() if video not in self.moved}

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from dataclasses import dataclass, replace
 
+from ...shared.dataset.folder import HELD_OUT
 from ...shared.files import stamps
 from ...shared.shards import undecided
 from ..sources import Entry, Listing, splits
@@ -21,6 +22,8 @@ class ListedFile:
 
     entries: list[Entry]
     has_same_bytes: bool
+    is_copy: bool = False
+    """Whether it is a copy that the video does not follow. That is so for all time ranges of a file, or for none."""
 
     def locate(self, old_entry: Entry) -> Entry:
         """Returns the recorded entry with the present path of its file."""
@@ -67,12 +70,15 @@ def find_listed_files(
         elsewhere = (entry for entry in by_size[stamps.size(old_entry.stamp)] if not is_other_video(old_entry, entry))
         for candidates in (at_path, elsewhere):
             if same := [entry for entry in candidates if entry.tag != old_entry.tag and has_same_bytes(video, entry)]:
+                same.sort(key=lambda entry: (entry.split != "test", entry.split not in HELD_OUT))  # the first decides
                 listed_files[video] = ListedFile(same, has_same_bytes=True)
                 break
         else:
             if other := by_path[old_entry.uri]:
                 listed_files[video] = ListedFile(other, has_same_bytes=False)
-    return listed_files
+
+    staying = {video.entry.uri for video, file in listed_files.items() if is_copy(video.entry, file.entries[0])}
+    return {video: replace(file, is_copy=video.entry.uri in staying) for video, file in listed_files.items()}
 
 
 def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file: ListedFile) -> None:
@@ -81,14 +87,14 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
     A source without columns for ranges leaves them as they are.
     """
     old_entry = video.entry
-    located = file.locate(old_entry)
+    located = old_entry if file.is_copy and updates.keeps else file.locate(old_entry)
     is_unstated = file.has_same_bytes and not updates.left_out.has_range_columns and not file.entries[0].tag
     if is_unstated:
         whole = file.entries[0]
-        is_of_copy = is_copy(old_entry, whole)
-        located = _complete_from_copy(old_entry, whole) if is_of_copy else stated.add_values_of_file(located, whole)
-        if whole.key in found.unpaired:
-            updates.changes.skip(Finding.KEPT_RANGES, whole)
+        located = _complete_from_copy(old_entry, whole) if file.is_copy else stated.add_values_of_file(located, whole)
+        for entry in file.entries:
+            if entry.key in found.unpaired and not entry.tag:
+                updates.changes.skip(Finding.KEPT_RANGES, entry)
     elif file.has_same_bytes:
         for entry in file.entries:
             updates.changes.successors.setdefault(entry.key, stated.keep_values_of_file(old_entry, entry))

@@ -163,7 +163,8 @@ def _sync_gone(updates: Updates, found: Comparison, listing: Listing) -> None:
     """Deals with the recorded videos and time ranges that the source does not name, or whose files it lacks."""
     stored, changes = updates.stored, updates.changes
     unlisted = [video for video in found.gone if video.entry.key not in found.listed]
-    listed_files = ranges.find_listed_files(unlisted, listing, found, stored)
+    unpaired = [video for video in unlisted if video not in found.copied]
+    listed_files = ranges.find_listed_files(unpaired, listing, found, stored)
     uris = [video.entry.uri for video in unlisted if video not in listed_files and video.entry.dataset == "video"]
     uris = [uri for uri in uris if not files.is_web(uri)]  # each would cost a request
     absent = {uri for uri, stamp in zip(uris, stamps.Reader().read(uris)) if stamp == stamps.ABSENT}

@@ -10,8 +10,11 @@ from .entry import Entry
 METADATA_TABLES = tuple(f"metadata{suffix}" for suffix in (".csv", ".tsv", ".jsonl", ".parquet", ".json"))
 TABLES = ("videos.txt", *METADATA_TABLES)
 SIDECAR_SUFFIXES = (".txt", ".caption", ".json", ".info.json")
-SIDECARS = tuple(f"*{suffix}" for suffix in SIDECAR_SUFFIXES)
 CAPTION_FOLDERS = ("metas", "captions", "caption", "prompts", "texts")
+SIDECARS = (
+    *(f"*{suffix}" for suffix in SIDECAR_SUFFIXES),
+    *(f"{folder}/*{suffix}" for folder in CAPTION_FOLDERS for suffix in SIDECAR_SUFFIXES),
+)
 RANGE = "tag"
 """The name of the value that stands for an entry's time range."""
 FOLDER = "folder"
@@ -22,14 +25,7 @@ moved there, but changes no other stored split."""
 COPY = "copy"
 """The origin of a held-out split that a video has because an identical file was put into that split."""
 
-_PRECEDENCE = (
-    COPY,
-    *TABLES,
-    *SIDECARS,
-    *(f"{folder}/*{suffix}" for folder in CAPTION_FOLDERS for suffix in SIDECAR_SUFFIXES),
-    FOLDER,
-    REMEMBERED,
-)
+_PRECEDENCE = (COPY, *TABLES, *SIDECARS, FOLDER, REMEMBERED)
 
 
 def of_sidecar(uri: str, caption_folder: str = "") -> str:

@@ -87,7 +87,7 @@ def test_copy_in_another_source_does_not_take_a_video_out_of_its_split(tmp_path:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cells", [",", "1.125,", ",100"], ids=["whole", "range", "calibration"])
+@pytest.mark.parametrize("cells", [",", "0.625,", ",100"], ids=["whole", "range", "calibration"])
 def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(cells: str, tmp_path: Path) -> None:
     for folder in ("held", "pool"):
         living.put(tmp_path / folder, a=0)
@@ -106,16 +106,78 @@ def test_copy_without_a_split_does_not_carry_a_video_out_of_its_split(cells: str
 def test_held_out_copy_holds_out_a_time_range_and_a_listed_range_of_a_copy_is_another_video(tmp_path: Path) -> None:
     for folder in ("pool", "test", "other"):
         living.put(tmp_path / folder, a=0)
-    (listed := tmp_path / "list.csv").write_text("video,end,split\npool/a.mp4,1.125,train\n")
+    (listed := tmp_path / "list.csv").write_text("video,end,split\npool/a.mp4,0.625,train\n")
     run_annotate(listed, out := tmp_path / "out")
 
     run_annotate(tmp_path / "test", out)
     run_annotate(listed, out)
     assert shards.read_index(out)["split"].to_pylist() == ["test"]
 
-    listed.write_text("video,start,split\nother/a.mp4,1.125,train\n")
+    listed.write_text("video,start,split\nother/a.mp4,0.625,train\n")
     run_annotate(listed, out, changed="replace")
     assert sorted(shards.read_index(out)["split"].to_pylist()) == ["test", "train"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["new", "new.csv"])
+def test_ranges_of_one_file_stay_together_until_it_is_gone(source: str, tmp_path: Path) -> None:
+    def annotate(source: str) -> set[tuple[str, str]]:
+        run_annotate(tmp_path / source, tmp_path / "out")
+        rows = shards.read_index(tmp_path / "out").to_pylist()
+        return {(Path(row["source"]).parent.name, row["split"]) for row in rows}
+
+    for folder in ("old", "new"):
+        living.put(tmp_path / folder, a=0)
+    (tmp_path / "old.csv").write_text("video,start,end,split\nold/a.mp4,0,0.625,train\nold/a.mp4,0.625,,test\n")
+    (tmp_path / "new.csv").write_text("video,start,end\nnew/a.mp4,0,0.625\nnew/a.mp4,0.625,\n")
+    assert annotate("old.csv") == annotate(source) == {("old", "train"), ("old", "test")}
+
+    (tmp_path / "old/a.mp4").unlink()
+    assert annotate(source) == {("new", "train"), ("new", "test")}
+
+
+@pytest.mark.slow
+def test_most_held_out_of_several_copies_decides_the_split_and_licence_of_a_range(tmp_path: Path) -> None:
+    for folder in ("pool", "copies/train", "copies/val"):
+        living.put(tmp_path / folder, a=0)
+    (tmp_path / "copies/val/a.json").write_text('{"licence": "MIT"}')
+    (tmp_path / "list.csv").write_text("video,end,split\npool/a.mp4,0.625,train\n")
+    run_annotate(tmp_path / "list.csv", out := tmp_path / "out")
+
+    run_annotate(tmp_path / "copies", out)
+
+    assert [(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()] == [("validation", "MIT")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("changed", "folders"), [("replace", {"new"}), ("keep", {"old", "new"})])
+def test_corrected_range_of_a_copy_stays_held_out(changed: str, folders: set[str], tmp_path: Path) -> None:
+    for folder in ("old", "new"):
+        living.put(tmp_path / folder, a=0)
+    (listed := tmp_path / "list.csv").write_text("video,end,split\nold/a.mp4,0.625,test\n")
+    run_annotate(listed, out := tmp_path / "out")
+
+    listed.write_text("video,start\nnew/a.mp4,0.625\n")
+    run_annotate(listed, out, changed=changed)
+
+    rows = shards.read_index(out).to_pylist()
+    assert {(Path(row["source"]).parent.name, row["split"]) for row in rows} == {(name, "test") for name in folders}
+
+
+@pytest.mark.slow
+def test_copy_with_another_calibration_is_labeled(tmp_path: Path) -> None:
+    living.put(tmp_path, a=0, b=0)
+    for rows in ("a.mp4,100", "a.mp4,100\nb.mp4,60"):
+        (tmp_path / "list.csv").write_text(f"video,fx\n{rows}\n")
+        run_annotate(tmp_path / "list.csv", tmp_path / "out")
+
+    assert len(shards.read_index(tmp_path / "out")) == 4
+
+
+def test_json_file_corrects_its_own_split() -> None:
+    old_entry = Entry(uri="/a.mp4", split="test", origins={"split": "*.json"})
+
+    assert stated.keep_split(old_entry, replace(old_entry, split="train")).split == "train"
 
 
 def test_training_video_follows_a_copy_without_a_split(tmp_path: Path) -> None:
@@ -200,7 +262,7 @@ def test_table_beside_a_pattern_holds_out_a_labeled_video_and_its_new_range_is_r
     ],
 )
 @pytest.mark.parametrize(
-    ("file", "keep"), [("metadata.csv", stated.keep_values_of_table), ("*.json", stated.keep_split)]
+    ("file", "keep"), [("metadata.csv", stated.keep_values_of_table), ("metas/*.json", stated.keep_split)]
 )
 def test_file_beside_a_pattern_can_hold_out_a_video_but_not_release_it(
     stored: str, in_file: str, expected: str, file: str, keep: Callable
