@@ -92,7 +92,7 @@ class Cut(Config):
     clips as fit."""
     decoder: Decoder = "pyav"
     """Library that decodes videos. `decord` is faster than `pyav` on some files, but contains an FFmpeg from 2021,
-    so use it only for files that you trust."""
+    so use it only for files that you trust. PyAV still reads remote videos, and those in which decord is not exact."""
     folder_fps: Annotated[float, Field(gt=0)] | None = None
     """Frame rate of folders of numbered images, in fps. Such a folder is refused without it, unless a list gives its
     rate in the column `fps`, which takes precedence. With null, an existing dataset folder keeps its setting."""

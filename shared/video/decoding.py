@@ -98,7 +98,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
     """Reads the metadata of a video file, by going through all its packets and decoding its first frame.
 
     `known_as` and `raw_fps` are those of `probe`. `decoder` is replaced by PyAV if the video needs special handling of
-    its colors or is mirrored. Raises InputError if the file is not a video.
+    its colors, is mirrored or has several tracks. Raises InputError if the file is not a video.
     """
     with open_video(uri) as (container, stream):
         packets = _PacketScanner(container, stream)
@@ -158,7 +158,7 @@ def inspect(uri: str, known_as: str, decoder: Decoder, raw_fps: float | None = N
             has_timestamps=is_indexed and container.format.name not in _RAW_STREAMS,
             first_unlocated=_find_first_unlocated(uri, stream, packets) if container.format.name == "avi" else None,
             start_seconds=start_seconds,
-            decoder=decoder if is_plain else "pyav",
+            decoder=decoder if is_plain and len(container.streams.video) == 1 else "pyav",
             pixel_aspect=1 / pixel_aspect if is_transposed else pixel_aspect,
             bits_per_second=8 * packets.num_bytes / seconds if seconds > 0 else 0.0,
             rotation=rotation,
@@ -413,7 +413,14 @@ class _PacketScanner:
         """Returns the duration that the stream declares, or else the container from `start_seconds` on, or None."""
         if self._stream.duration and self._stream.time_base:
             return float(self._stream.duration * self._stream.time_base)
-        return self._container.duration / av.time_base - start_seconds if self._container.duration else None
+        if not self._container.duration:
+            return None
+
+        # Matroska and other containers may state the time of the end. Only a length can lie before the last packet.
+        stated = self._container.duration / av.time_base
+        last_start = max((float(pts * (self._stream.time_base or 0)) for pts in self.pts[-1:] if pts), default=0.0)
+        first = max(self._container.start_time or 0, 0) / av.time_base if stated >= last_start else 0.0
+        return stated - first - start_seconds
 
     def actual_seconds(self) -> float:
         """Returns the duration in seconds that the packets cover, for comparison with the declared duration."""

@@ -9,7 +9,7 @@ import numpy as np
 from jaxtyping import Float64, Int64
 
 Decoder = Literal["pyav", "decord"]
-"""The decoding library. PyAV verifies frames by their timestamps, and decord is refused where it is not exact."""
+"""The decoding library. PyAV verifies frames by their timestamps, and replaces decord where that is not exact."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -32,7 +32,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     """Reads the frames with the `wanted` numbers as RGB, with the same pixels as if the whole file were decoded.
 
     `fit` resizes each frame as soon as it is decoded. Raises InputError if a frame does not exist, is damaged or cannot
-    be located reliably. Unless decord decodes the video, a frame of another size is an error too.
+    be located reliably. A frame of another size is an error too.
     """
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
@@ -50,12 +50,8 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
     if video.decoder == "decord":
         from . import decord_reader
 
-        if not video.is_seekable or not video.plain_seeks:
-            why = "a container without an index or open GOPs" if video.is_seekable else "not seekable"
-            raise InputError(
-                f"{video.uri}: decord would return wrong frames for this video ({why}). Set cut.decoder=pyav."
-            )
-        return decord_reader.read(video.uri, video.seconds, wanted, fit)
+        if (decoded := decord_reader.read(video, wanted, fit)) is not None:
+            return decoded
 
     images: dict[int, np.ndarray] = {}
     needed = set(wanted.tolist())

@@ -17,7 +17,7 @@ import pytest
 from tests.support import videos
 from worldreel.shared import files, video
 from worldreel.shared.errors import InputError
-from worldreel.shared.video import avi_chunks, decoding
+from worldreel.shared.video import avi_chunks, decoding, decord_reader
 
 COUNT = 72
 H264 = {"preset": "veryfast", "g": "20", "bf": "3"}
@@ -419,37 +419,74 @@ EXACT_WITH_DECORD = (
     "odd_444.mp4",
     "msmpeg4.avi",
 )
-REFUSED_WITH_DECORD = {
-    "open_gop.mp4": "open GOPs",
-    "stream.ts": "without an index",
-    "bare.h264": "not seekable",
-    "av1.mp4": "decord fails",
-}
+INEXACT_WITH_DECORD = ("open_gop.mp4", "stream.ts", "bare.h264", "av1.mp4")
+
+
+def probe_for_decord(uri: object) -> video.Video:
+    pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
+    return video.probe(str(uri), decoder="decord")
+
+
+def assert_same_frames_as_pyav(path: Path) -> None:
+    wanted = np.array([20, 21, 3])
+    assert np.array_equal(video.read(probe_for_decord(path), wanted), video.read(video.probe(str(path)), wanted))
 
 
 @pytest.mark.parametrize("kind", EXACT_WITH_DECORD)
 def test_decord_reads_the_same_pixels_as_pyav(kind: str, write: Write) -> None:
-    pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
     path = write(kind)
-    probed = video.probe(str(path), decoder="decord")
     wanted = np.array([50, 51, 52, 3, 30, 30, 21, 20, 19, 70])
-    assert np.array_equal(video.read(probed, wanted), whole_decode(path)[wanted])
+    assert np.array_equal(decord_reader.read(probe_for_decord(path), wanted, None), whole_decode(path)[wanted])
 
 
-@pytest.mark.parametrize("kind", REFUSED_WITH_DECORD)
-def test_decord_is_rejected_for_formats_that_it_cannot_read_exactly(kind: str, write: Write) -> None:
-    pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
-    probed = video.probe(str(write(kind)), decoder="decord")
-    with pytest.raises(InputError, match=REFUSED_WITH_DECORD[kind]):
-        video.read(probed, np.arange(20, 30))
+@pytest.mark.parametrize("kind", INEXACT_WITH_DECORD)
+def test_pyav_reads_the_formats_in_which_decord_is_not_exact(kind: str, write: Write) -> None:
+    assert_same_frames_as_pyav(write(kind))
 
 
-def test_decord_is_refused_where_an_edit_list_hides_frames(write: Write) -> None:
-    pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
-    path = write("h264_b_frames.mp4")
-    videos.edit(path, skip_seconds=1.0, show_seconds=1.5)
-    with pytest.raises(InputError, match="but the video has 36"):
-        video.read(video.probe(str(path), decoder="decord"), np.arange(4))
+def test_pyav_replaces_decord_where_an_edit_list_hides_frames(write: Write) -> None:
+    videos.edit(path := write("h264_b_frames.mp4"), skip_seconds=1.0, show_seconds=1.5)
+    assert_same_frames_as_pyav(path)
+
+
+@pytest.mark.parametrize("container", ["mp4", "mkv"])
+def test_decord_gives_upright_frames(container: str, write: Write, tmp_path: Path) -> None:
+    videos.turn(turned := write("h264_b_frames.mp4"), (-1, 0, 0, -1))
+    with av.open(turned) as source, av.open(path := tmp_path / f"copy.{container}", "w") as copy:
+        stream = copy.add_stream_from_template(source.streams.video[0])
+        for packet in filter(lambda packet: packet.size, source.demux(video=0)):
+            packet.stream = stream
+            copy.mux(packet)
+
+    assert video.probe(str(path)).rotation == 180
+    assert_same_frames_as_pyav(path)
+
+
+def test_decord_does_not_choose_among_tracks(tmp_path: Path) -> None:
+    small, large = (np.full((24, side, side, 3), 2 * side, np.uint8) for side in (32, 64))
+    videos.write_tracks(path := tmp_path / "a.mkv", small, large)
+
+    assert probe_for_decord(path).decoder == "pyav"
+
+
+def test_decord_does_not_fetch_a_remote_video(write: Write, bucket: str) -> None:
+    files.write_whole(uri := f"{bucket}/a.mp4", write("h264_b_frames.mp4").read_bytes())
+    assert decord_reader.read(probe_for_decord(uri), np.arange(4), None) is None
+
+
+@pytest.mark.parametrize("first_ms", [2_000, 60_000])
+@pytest.mark.parametrize("name", ["a.mkv", "a.flv", "a.mp4", "a.ts"])
+def test_late_start_is_no_damage_but_a_missing_end_is(name: str, first_ms: int, tmp_path: Path) -> None:
+    images = np.random.default_rng(0).integers(0, 255, (50, 32, 32, 3), np.uint8)
+    options = {"times_ms": range(first_ms, first_ms + 2000, 40), "fps": 25, "options": {"bf": "0"}}
+    probed = video.probe(videos.write(path := tmp_path / name, images, **options))
+    assert probed.stated_seconds == pytest.approx(2.0, abs=0.05)
+
+    if name in ("a.mkv", "a.flv"):  # the others state no duration once their end is cut off
+        path.write_bytes(path.read_bytes()[: path.stat().st_size // 2])
+        probed = video.probe(str(path))
+        assert probed.duration < 1.2
+        assert probed.stated_seconds == pytest.approx(2.0, abs=0.05)
 
 
 def test_missing_decord_error_says_how_to_install_it(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
