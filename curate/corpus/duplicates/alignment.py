@@ -94,20 +94,25 @@ def align_motion(
 
 
 def compare_signatures(
-    signature: Signature, fps: float, other: Signature, other_fps: float, share: float = 1.0
+    signature: Signature, fps: float, other: Signature, other_fps: float, *, share: float = 1.0, noise: float = 0.0
 ) -> float:
     """Returns how much two motion signatures differ, from 0 to about 1, at the time shift that fits best.
 
     That shift may lie between two frames. An overlap with less of the motion must fit better in proportion. The
-    result is NaN if the clips are too short, or change too little. Only the `share` of the frames that fit best counts.
+    result is NaN if the clips are too short, or change too little.
+
+    Args:
+        share: Of the frames in which something moves, only this share counts: those that fit best.
+        noise: Changes below this fraction of the largest one count little.
     """
     if fps > other_fps:
-        return compare_signatures(other, other_fps, signature, fps, share)
+        return compare_signatures(other, other_fps, signature, fps, share=share, noise=noise)
 
     step = other_fps / fps * _SUBFRAMES
     lag = _choose_lag(fps, min(len(signature), int(len(other) * fps / other_fps)))
-    changes = _normalize_changes(signature, lag, 1)
-    other_changes = _normalize_changes(_interpolate(other), round(lag * step), round(step))
+    both = _list_changes(signature, lag, 1), _list_changes(_interpolate(other), round(lag * step), round(step))
+    largest = min(float(np.linalg.norm(own, axis=1).max(initial=0)) for own in both) if noise else 0.0
+    changes, other_changes = (_normalize(own, max(_CHANGE_NOISE, noise * largest)) for own in both)
     places, is_used = _list_overlaps(len(changes), len(other_changes), step)
     if not len(places):
         return np.nan
@@ -120,7 +125,7 @@ def compare_signatures(
 
     errors = (energies - products).take(places) * is_used
     if share < 1:  # the frames outside the overlap come first, with an error of 0
-        num_ignored = ((1 - share) * is_used.sum(1, keepdims=True)).astype(int)
+        num_ignored = ((1 - share) * energy[:, None]).astype(int)
         errors = np.sort(errors, axis=1) * (np.arange(len(changes)) < len(changes) - num_ignored)
     energy += 1e-3
     return float(((errors.sum(1) + 1e-3) / (share * energy) * energy.max() / energy).min())
@@ -139,17 +144,20 @@ def describe_changes(signature: Signature, fps: float) -> Float32[np.ndarray, "N
 
     All frames thus count alike, and a subtitle that appears spoils only a few.
     """
-    return _normalize_changes(signature, _choose_lag(fps, len(signature)), 1)
+    return _normalize(_list_changes(signature, _choose_lag(fps, len(signature)), 1), _CHANGE_NOISE)
 
 
 def _choose_lag(fps: float, num_frames: int) -> int:
     return max(min(round(_CHANGE_SECONDS * fps), _MAX_LAG, (num_frames - 2) // 3), 1)
 
 
-def _normalize_changes(signature: Signature, lag: int, smoothing: int) -> Float32[np.ndarray, "N 32"]:
+def _list_changes(signature: Signature, lag: int, smoothing: int) -> Float32[np.ndarray, "N 32"]:
     smooth = (signature[smoothing:] + signature[:-smoothing]) / 2  # so that the exact moments matter less
-    changes = (smooth[lag:] - smooth[:-lag]).view(np.float32)
-    return changes / np.sqrt((changes**2).sum(1, keepdims=True) + _CHANGE_NOISE**2)
+    return (smooth[lag:] - smooth[:-lag]).view(np.float32)
+
+
+def _normalize(changes: Float32[np.ndarray, "N 32"], noise: float) -> Float32[np.ndarray, "N 32"]:
+    return changes / np.sqrt((changes**2).sum(1, keepdims=True) + noise**2)
 
 
 def _interpolate(signature: Signature) -> Signature:

@@ -32,12 +32,16 @@ _SMALL_EVENT_CELLS = 5
 _PLACE_LEVELS = 3.0
 """A cell shows the same place in two frames if it differs by at most this."""
 _SAMPLED_FRAMES = 16
-_TAKE_MISMATCH = 0.06
+_TAKE_MISMATCH = 0.08
 """The largest mismatch of the signatures before one fixed camera. It allows for a crop of a few pixels."""
 _EXACT_MISMATCH = 0.01
 """The same for a small event before an unchanged background. In another take, a person may walk nearly that path."""
+_CROP_MISMATCH = 0.03
+"""With this mismatch in a cropped view, the motion alone shows a crop."""
 _TAKE_SHARE = 0.75
 """The share of the frames that must fit that well. A subtitle that appears spoils the others."""
+_IDLE_SHARE = 0.3
+"""Before and after a brief event, noise may change a signature by this share of what the event does."""
 _SAME_RATE = 0.05
 """Frame rates that differ by less, such as 24 and 25 fps, may be the same frames at another speed."""
 _FAINT_SPREAD = 400.0
@@ -155,32 +159,39 @@ class SketchPair:
         for is_mirrored in filter(self._is_same_place, (self.view.is_mirrored, not self.view.is_mirrored)):
             uncropped = replace(self, view=View(is_mirrored=is_mirrored))
             if not np.isnan(mismatch := uncropped._compare_best_frames(*self._signatures)):
-                may_be_cropped = not uncropped._has_same_background and self._distance < uncropped._distance
-                return uncropped._weigh_take(self._signatures[0], mismatch, may_be_cropped=may_be_cropped)
+                return uncropped._weigh_take(self._signatures[0], mismatch, proposed=self)
         return None
 
-    def _weigh_take(self, signature: Signature, mismatch: float, *, may_be_cropped: bool) -> Evidence | None:
+    def _weigh_take(self, signature: Signature, mismatch: float, proposed: "SketchPair") -> Evidence | None:
         """Judges two clips of one place by the mismatch of their signatures, unless a crop must be tried instead."""
         is_small = _has_small_event(self.sketch) and _has_small_event(self.copy)
         max_mismatch = _EXACT_MISMATCH if is_small and self._has_same_background else _TAKE_MISMATCH
         noise = (_FAINT_SPREAD / (motion_signature.measure_spread(signature) + 1)) ** 3
         if mismatch <= min(max_mismatch + noise, _WITHOUT_FRAMES.signature_mismatch):
             return Evidence.CONVINCING
-        if is_small:
-            return Evidence.OTHER_EVENT
-        if may_be_cropped:  # a large event changes enough cells to make a crop look like the same place
+
+        if proposed._fits_better_than(self):
             return None
+        if is_small:
+            return Evidence.LIKELY if mismatch <= _TAKE_MISMATCH else Evidence.OTHER_EVENT
 
         # Subtitles spoil a signature, but the thumbnails are sampled above them.
         if self._count_common_frames(_BEFORE_ONE_BACKGROUND if self._has_same_background else _WITHOUT_FRAMES):
             return Evidence.CONVINCING
         return min(self._weigh_motion(), Evidence.LIKELY)
 
+    def _fits_better_than(self, uncropped: "SketchPair") -> bool:
+        """Whether this view explains the copy. A plain wall or a large event can hide that it was cropped."""
+        if not uncropped._has_same_background:
+            return self._distance < uncropped._distance
+        return self.view.scale != 1 and self._compare_signatures(self.view) <= _CROP_MISMATCH
+
     def _compare_best_frames(self, signature: Signature, copy: Signature) -> float:
-        """Returns the mismatch of the signatures in the frames that fit best, or NaN if they say too little."""
+        """Returns the mismatch of the signatures without spoiled or idle frames, or NaN if they say too little."""
         own = motion_signature.edit(signature, 1.0, is_mirrored=self.view.is_mirrored)
         rates = {self.copy_fps, self.fps} if abs(self.copy_fps / self.fps - 1) < _SAME_RATE else {self.copy_fps}
-        return min(compare_signatures(own, self.fps, copy, rate, _TAKE_SHARE) for rate in sorted(rates))
+        ways = ({"share": _TAKE_SHARE}, {"noise": _IDLE_SHARE})
+        return min(compare_signatures(own, self.fps, copy, rate, **way) for rate in sorted(rates) for way in ways)
 
     @cached_property
     def _has_same_background(self) -> bool:

@@ -18,7 +18,7 @@ from worldreel.curate.corpus.duplicates.views import UNEDITED
 from worldreel.curate.corpus.footage.datasets import find_copies, find_copies_within, find_withheld
 from worldreel.shared import shards
 from worldreel.shared.clip import AnnotatedClip
-from worldreel.shared.shards import removal_searches, search_results, sketch
+from worldreel.shared.shards import codecs, removal_searches, search_results, sketch
 from worldreel.shared.shards.fingerprints import read_fingerprints
 from worldreel.shared.shards.stored_frames import COLUMNS
 
@@ -99,23 +99,45 @@ def sketch_of(rgb: np.ndarray) -> sketch.Sketch:
 
 @pytest.mark.parametrize("edit", ["caption", "side crop", "25 as 24 fps"])
 def test_a_slight_edit_does_not_make_a_small_event_another_take(edit: str) -> None:
-    original = draw_take(make_background(0), np.random.default_rng(1), 49, (6, 18), 0.3)
-    copy = resized(original[:, :, 4:], 96, 144) if edit == "side crop" else original.copy()
+    original = draw_take(make_background(0), np.random.default_rng(0), 49, (6, 18), 0.3)
+    copy = resized(original[:, :, 3:], 96, 144) if edit == "side crop" else original.copy()
     if edit == "caption":
         copy[20:, 88:91, 50:90:3] = 255
 
-    pair = SketchPair(sketch_of(original), 8.0, sketch_of(copy), 8 * 24 / 25 if "fps" in edit else 8.0)
+    both = (sketch_of(original), 8.0), (sketch_of(copy), 8 * 24 / 25 if "fps" in edit else 8.0)
 
-    assert pair.weigh() == Evidence.CONVINCING
+    assert SketchPair(*both[0], *both[1]).weigh() == SketchPair(*both[1], *both[0]).weigh() == Evidence.CONVINCING
 
 
 @pytest.mark.parametrize(("size", "shift"), [((6, 18), 2), ((30, 44), 6)], ids=["small", "large"])
-def test_a_parallel_walk_before_the_same_background_is_another_take(size: tuple[int, int], shift: int) -> None:
+def test_a_parallel_walk_before_the_same_background_is_no_copy_unless_its_frames_say_so(
+    size: tuple[int, int], shift: int
+) -> None:
     background = make_background(0)
     original = draw_take(background, np.random.default_rng(1), 24, size, 0.3)
     parallel = np.roll(draw_take(np.roll(background, shift, 0), np.random.default_rng(1), 24, size, 0.3), -shift, 1)
 
-    assert SketchPair(sketch_of(original), 8.0, sketch_of(parallel), 8.0).weigh() < Evidence.CONVINCING
+    assert SketchPair(sketch_of(original), 8.0, sketch_of(parallel), 8.0).weigh() == Evidence.LIKELY
+    assert SketchPair(sketch_of(original), 8.0, sketch_of(original[:, :, ::-1]), 8.0).weigh() == Evidence.CONVINCING
+
+
+def test_brief_events_are_told_apart_although_most_frames_are_idle(tmp_path: Path) -> None:
+    def stand_move_stand(number: int) -> np.ndarray:
+        return take(number, "low")[np.clip(np.arange(49) - 20, 0, FRAMES // 2)]
+
+    others = {f"other{number}": stand_move_stand(number) for number in (1, 2, 3)}
+    copy = codecs.decode_rgb(codecs.encode_rgb(stand_move_stand(0), 8, crf=33))
+
+    assert find_without_frames(tmp_path, {"take": stand_move_stand(0)}, others | {"copy": copy}) == {"copy": "take"}
+
+
+@pytest.mark.parametrize("walker", ["low", "large"])
+def test_a_crop_before_a_plain_wall_is_no_other_take(walker: str, tmp_path: Path) -> None:
+    wall = (135 + make_background(0) * 0.1).astype(np.uint8)
+    original = draw_take(wall, np.random.default_rng(0), 24, WALKERS[walker][0], 0.3)
+    cropped = resized(original[:, 10:-10, 15:-15], 96, 144)
+
+    assert find_without_frames(tmp_path, {"take": original}, {"copy": cropped}) == {"copy": "take"}
 
 
 def test_a_still_scene_bars_a_copy_that_compression_makes_drift() -> None:
