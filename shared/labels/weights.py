@@ -13,6 +13,7 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from ..clip import KEY_STRIDE, AnnotatedClip, Depth, Motion, focal_sigma
+from ..origin import is_from_stage
 from . import pixel_filter
 from .exclusions import ACROSS, LOW_CONFIDENCE, UNSURE_DEPTH, Exclusion
 from .pixel_filter import PixelFilter
@@ -214,7 +215,26 @@ class LabelWeights:
         return (self.is_dynamic[::stride] | self.is_static[::stride]).astype(np.float32)
 
     def flow(self) -> Weight:
-        """Returns the per-pixel loss weight of forward optical flow. The flow itself need not have been read."""
+        """Returns the per-pixel loss weight of forward optical flow. The flow of both directions must have been read.
+
+        Outside of dynamic objects, an estimate must agree with the backward flow, and with reliable depth and cameras.
+        """
+        clip, weight = self.clip, self._flow_by_masks()
+        if clip.flow is None or not is_from_stage("flow", clip.provenance):
+            return weight
+        from . import flow_evidence  # imported late: reading labels needs no torch
+
+        is_rigid = None
+        if clip.depth is not None and clip.points is None:  # stored pointmaps have no pinhole cameras
+            is_rigid = self.is_static & self._has_reliable_depth
+            if clip.depth.confidence is not None:
+                is_rigid &= clip.depth.confidence >= FULL_CONFIDENCE
+        z = clip.depth and clip.depth.z
+        confirmed = self._harden(flow_evidence.weigh(clip.flow.forward, clip.flow.backward, clip.cameras, z, is_rigid))
+        return np.minimum(weight, confirmed, out=weight, where=~self.is_dynamic[:-1])
+
+    def _flow_by_masks(self) -> Weight:
+        """Weights forward optical flow without reading it, by the exclusions, overlays and the objects' scene flow."""
         if "flow" in self._exclusions.labels:
             return self._nowhere[:-1].astype(np.float32)
         weight = self.video()[:-1]
@@ -223,9 +243,20 @@ class LabelWeights:
         return weight
 
     def backward_flow(self, stride: int = 1) -> Weight:
-        """Returns the loss weight of backward optical flow, which is 0 on overlays and if flow is excluded."""
+        """Returns the loss weight of backward optical flow. The flow of both directions must have been read.
+
+        It is 0 on overlays and if flow is excluded, and an estimate must agree with the forward flow.
+        """
         flow = self.clip.flow if stride == 1 else self.clip.key_flow
-        return self.video(stride)[1:] * np.float32(flow is not None)
+        weight = self.video(stride)[1:] * np.float32(flow is not None)
+        if flow is None or not is_from_stage("flow", self.clip.provenance):
+            return weight
+        from . import flow_evidence
+
+        return weight * self._harden(flow_evidence.weigh(flow.backward, flow.forward))
+
+    def _harden(self, weight: Weight) -> Weight:
+        return weight if self._exclusions.pixels.soft_weights else (weight > 0.5).astype(np.float32)
 
     def key_flow(self) -> Weight:
         """Returns the per-pixel loss weight of the optical flow between latent frames (every fourth frame).
@@ -244,8 +275,11 @@ class LabelWeights:
         return self.dynamic(KEY_STRIDE)[:-1] * is_consistent
 
     def geometry(self) -> Weight:
-        """Returns the loss weight of the joint depth and flow video, whose last frame repeats the previous flow."""
-        flow = self.flow()
+        """Returns the loss weight of the joint depth and flow video, whose last frame repeats the previous flow.
+
+        By default, that video has the rigid flow in place of the estimate wherever a static pixel has a weight.
+        """
+        flow = self._flow_by_masks()
         return np.minimum(self.depth() + self.is_sky, np.concatenate((flow, flow[-1:])))
 
     def scene_flow(self, stride: int = 1) -> SceneFlowWeights:

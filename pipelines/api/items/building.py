@@ -21,6 +21,13 @@ _Values = Iterator[tuple[str, Any]]
 
 NUM_TRACKS = 1024
 """The number of point tracks in an item. It is fixed, so that items can be batched."""
+_OPPOSITE_FLOW = {
+    "flow.forward": "flow.backward",
+    "flow.backward": "flow.forward",
+    "key_flow.forward": "key_flow.backward",
+    "key_flow.backward": "key_flow.forward",
+}
+"""What the weight of each flow needs for its forward-backward check."""
 
 
 def build_item(
@@ -32,8 +39,7 @@ def build_item(
     """
     parts = [member for name in labels for member in LABELS[name].members]
     if has_weights:
-        if "key_flow" in labels:
-            parts.append("key_flow.backward")  # for the forward-backward check
+        parts += [_OPPOSITE_FLOW[part] for part in parts if part in _OPPOSITE_FLOW]
         weights = kept.read_weighted(dataset_folder, row, parts)
         # An excluded label keeps its values, so that all items have the same keys.
         clip = weights.unfiltered.with_(motion=weights.clip.motion)
