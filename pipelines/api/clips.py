@@ -8,6 +8,7 @@ import hashlib
 import itertools
 import logging
 import os
+import threading
 import warnings
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
@@ -21,7 +22,7 @@ from ...shared.clip import STORED_LABELS, AnnotatedClip
 from ...shared.dataset.choice import NOT_KEPT
 from ...shared.dataset.folder import DatasetFolder, locate
 from ...shared.errors import InputError
-from ...shared.process import system, terminal
+from ...shared.process import system, terminal, torch_modes
 from ...shared.process.clock import Clock
 from ...shared.shards.kept import read_kept
 from ..common.clip_filter import SHOWS_HELD_OUT, ClipFilter, describe_left_out
@@ -39,6 +40,8 @@ log = logging.getLogger(__name__)
 LABELS = ("rgb", "overlay", *STORED_LABELS)
 MIN_FRAMES = 5
 MIN_SIDE_PX = 32
+_labeling = threading.Lock()
+"""All calls of `label` share the loaded models, some of which have a state."""
 
 
 def read_clips(
@@ -154,8 +157,8 @@ def label(
     * `recipe` chooses the labeling methods, like the option `--recipe` of `worldreel annotate`.
     * `options` lists changes to the recipe, such as `["cut.frames=25"]`, like the option `--set`.
 
-    The models stay loaded for the next call with the same recipe. The function warns if it skips a part of the
-    video, and raises InputError if no part is usable.
+    The models stay loaded for the next call with the same recipe, so calls from several threads wait for each other.
+    The function warns if it skips a part of the video, and raises InputError if no part is usable.
     """
     import cv2
 
@@ -169,14 +172,15 @@ def label(
     limits.check_number("fps", "folder_fps", fps or 0)
     array_clips = [_clip_from_array(source, fps)] if isinstance(source, np.ndarray) else []
 
-    threads = cv2.getNumThreads()
-    try:
-        base = _choose_auto_recipe() if recipe == "auto" else recipe
-        config = recipes.annotate_recipe(base, [*recipes.cpu_fallback_overrides(recipe), *options])
-        clips = array_clips if isinstance(source, np.ndarray) else _cut_video(os.fspath(source), fps, config)
-        return [_load_labeler(config.model_dump_json())(clip, Clock()) for clip in clips]
-    finally:
-        cv2.setNumThreads(threads)  # annotators set it for the process, which is the caller's here
+    with _labeling, torch_modes.default_modes():
+        threads = cv2.getNumThreads()
+        try:
+            base = _choose_auto_recipe() if recipe == "auto" else recipe
+            config = recipes.annotate_recipe(base, [*recipes.cpu_fallback_overrides(recipe), *options])
+            clips = array_clips if isinstance(source, np.ndarray) else _cut_video(os.fspath(source), fps, config)
+            return [_load_labeler(config.model_dump_json())(clip, Clock()) for clip in clips]
+        finally:
+            cv2.setNumThreads(threads)  # annotators set it for the process, which is the caller's here
 
 
 @functools.cache

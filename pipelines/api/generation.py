@@ -10,7 +10,7 @@ import numpy as np
 from ...shared import limits
 from ...shared.clip import AnnotatedClip
 from ...shared.errors import InputError
-from ...shared.process import messages
+from ...shared.process import messages, torch_modes
 from ...shared.video import photo
 from ...train.config.inputs import registered_conditions
 from ...train.generate import lists
@@ -22,6 +22,7 @@ from ..generate import test_sets
 PathLike = str | os.PathLike[str]
 
 
+@torch_modes.default_modes()
 def generate(
     inputs: PathLike | Iterable[tuple[PathLike | np.ndarray, str]],
     out: PathLike,

@@ -1,7 +1,7 @@
 """Solves consecutive clips together, and reads them in their common world. The shards do not change."""
 
 import functools
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -13,7 +13,7 @@ from ....annotate.joining.result import Piece, Placement
 from ....shared.clip import AnnotatedClip, Flow, focal_sigma
 from ....shared.label_files.stated_origins import StatedOrigins, join_solver_flags
 from ....shared.origin import Origin
-from ....shared.process import heartbeat
+from ....shared.process import heartbeat, torch_modes
 from ....shared.scale import ScaleSource, least_reliable, source_of_row
 from ....shared.shards import codecs
 from ....shared.shards.kept import kept_exclusions, longest_kept_range
@@ -303,14 +303,21 @@ def join_clips(
             split_reasons = []
 
 
-def _solve_pieces(rows: Sequence[IndexRow], read: Read) -> Iterable[Piece]:
+def _solve_pieces(rows: Sequence[IndexRow], read: Read) -> Iterator[Piece]:
     """Aligns consecutive clips. A single clip needs no alignment, and so does not wait for the solver to load torch."""
     if len(rows) == 1:
-        return [Piece(clips=range(1))]
+        yield Piece(clips=range(1))
+        return
 
     from ....annotate.joining import solve
 
-    return solve.solve_shot(len(rows), lambda index, parts: read(rows[index], parts))
+    pieces = solve.solve_shot(len(rows), lambda index, parts: read(rows[index], parts))
+    while True:
+        with torch_modes.default_modes():  # not while the caller of `read_shots` has the piece
+            piece = next(pieces, None)
+        if piece is None:
+            return
+        yield piece
 
 
 def _find_unbroken_runs(rows: Sequence[IndexRow], chosen_by_id: dict[str, IndexRow]) -> list[list[int]]:

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -101,6 +102,28 @@ def test_label_function_labels_a_uint8_array_as_one_clip_and_rejects_floats() ->
     assert labeling.rotation_deg(clip.cameras.world_from_cam, truth.cameras.world_from_cam).max() < 1
     with pytest.raises(InputError, match="is float64 of shape"):
         worldreel.label(truth.rgb / 255)
+
+
+@pytest.mark.slow
+def test_labels_depend_neither_on_other_threads_nor_on_the_callers_modes() -> None:
+    def label(kind: str) -> dict[str, bytes]:
+        (clip,) = worldreel.label(scene.tiny(kind, frames=5).rgb, fps=8.0, recipe="embedded")
+        return shards.encode(clip, shards.Store())
+
+    def label_in_other_modes(kind: str) -> dict[str, bytes]:
+        with torch.autocast("cpu", torch.bfloat16), torch.device("meta"):
+            return label(kind)
+
+    kinds = ["orbit", "lateral"]
+    expected = list(map(label, kinds))
+
+    torch.set_default_dtype(torch.float64)
+    try:
+        with ThreadPoolExecutor(2) as threads:
+            assert list(threads.map(label_in_other_modes, kinds)) == expected
+        assert torch.get_default_dtype() == torch.float64
+    finally:
+        torch.set_default_dtype(torch.float32)
 
 
 @pytest.mark.slow
