@@ -12,7 +12,7 @@ import torch
 from jaxtyping import UInt8
 
 from ...shared import files, limits
-from ...shared.clip import AnnotatedClip
+from ...shared.clip import STORED_LABELS, AnnotatedClip
 from ...shared.config import digest
 from ...shared.errors import InputError
 from ...shared.files.paths import AnyPath
@@ -88,6 +88,7 @@ class ClipGenerator:
         training_metadata = record.read_metadata(folder)
         self._recipe = read_recipe(root, folder)
         self._untrained = trained.describe_untrained(models.config, training_metadata)
+        self._makes_labels = trained.makes_labels(models.config, training_metadata)
         self.is_shipped = folder.resolve().is_relative_to(SHIPPED.resolve())
         self.camera_range = camera_range.read(folder)
         self.camera_scale = float(camera_scale)
@@ -213,6 +214,9 @@ class ClipGenerator:
         if self._frames is not None and self._frames < len(clip.rgb):
             clip = windowing.shorten(clip, self._frames)
 
+        if not self._makes_labels:
+            clip = clip.with_(**dict.fromkeys(STORED_LABELS))
+
         provenance = clip.provenance["generate"] | self.settings | dict(more)
         if conditions:
             provenance["conditions"] = sorted(conditions)
@@ -228,6 +232,8 @@ class ClipGenerator:
         steps = self._sampler.steps
 
         notes = [f"{sentence} {trained.REMEDY}" for sentence in self._untrained]
+        if not self._makes_labels:
+            notes.append("The clips are stored without labels.")
         if stages and steps != 1 and all(stage.least_time == 1 for stage in stages):
             notes.append(
                 f"This model was trained for one denoising step, so {steps} steps may give artifacts; use --steps 1."

@@ -39,14 +39,18 @@ def describe_untrained(model: ModelConfig, history: Mapping[str, Any]) -> list[s
     if model.renderer and "renderer" in untrained:
         sentences.append("The renderer has not been trained yet, so it does not improve the video or its labels.")
 
-    # A trained renderer makes the labels, and has learned to correct whatever the decoder gives it.
-    has_trained_renderer = model.renderer and "renderer" not in untrained
-    if "decoder" in untrained and not has_trained_renderer:
+    if not makes_labels(model, history):
         sentences.append(
             "The decoder has not been trained yet, so depth, cameras and motion come from random weights and are "
             "meaningless."
         )
     return sentences
+
+
+def makes_labels(model: ModelConfig, history: Mapping[str, Any]) -> bool:
+    """Tells whether a trained network gives the labels. A renderer learns to correct whatever the decoder gives."""
+    untrained = _find_untrained(history)
+    return "decoder" not in untrained or bool(model.renderer and "renderer" not in untrained)
 
 
 def list_networks_of_stage(stage: Stage) -> list[str]:

@@ -88,6 +88,8 @@ def test_all_three_report_an_untrained_decoder_and_the_card_shows_a_trained_size
     (page_row,) = re.findall(rf"<tr><th>{step}</th>.*?</tr>", (run / "samples/index.html").read_text())
 
     assert [UNTRAINED_DECODER in text for text in (generated, published, card, page_row)] == [is_untrained] * 4
+    labels = {(clip.depth is None, clip.cameras is None) for clip in shards.read_clips(str(tmp_path / "new"))}
+    assert labels == {(is_untrained, is_untrained)}
     assert ("with depth, pointmaps" in card) != is_untrained
     assert "a video of 9 frames" in card
     assert re.findall(r"(?:height|width|num_frames)=(\d+)", card) == ["16", "48", "9"]

@@ -58,5 +58,4 @@ class Camera(Condition):
     def describe(self, values: np.ndarray, clip: AnnotatedClip) -> str:
         from . import paths
 
-        assert clip.cameras is not None  # a generated clip has every label
-        return paths.describe_distance(values, clip.cameras.world_from_cam)
+        return "" if clip.cameras is None else paths.describe_distance(values, clip.cameras.world_from_cam)
