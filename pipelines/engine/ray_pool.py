@@ -439,7 +439,7 @@ def explain(error: Exception) -> str:
     if "token authentication" in str(error).lower():
         return (
             "the cluster does not know this machine's token: run `ray get-auth-token` on the cluster's head, and put "
-            "what it prints into ~/.ray/auth_token here"
+            "what it prints into ~/.ray/auth_token here. If the cluster uses no tokens, set RAY_AUTH_MODE=disabled here"
         )
     message = str(error).strip()
     cause = message.splitlines()[-1] if "Traceback" in message else message  # the head sends its own
