@@ -7,7 +7,7 @@ import pyarrow as pa
 import torch
 from torch.utils.data import Dataset
 
-from .folders import Folders
+from .folders import MixedFolders
 from .items import Item, ItemReader, WindowChoice
 from .ranks import LoaderCalls, detect_rank, find_loader_of
 from .splits import Split
@@ -23,6 +23,7 @@ class ClipDataset(Dataset[Item]):
 
     * `out` is a curated dataset folder, on a disk or in a bucket, or a list of them. As in `worldreel train`, footage
       that one folder holds out is no training item of another, and dropped or removed footage is no item at all.
+      With a dict such as `{"web": 3, "lab": 1}`, the items' `weight` gives each folder that share.
     * `split` is `"train"` by default. Pass `"validation"` or `"test"` for held-out clips, or `"all"` for every split.
     * `frames` is the number of frames per item, by default that of the shortest clip. Shorter clips are left out.
     * `window="random"` makes the epochs go through windows that cover all usable frames of a clip, in a random order.
@@ -31,6 +32,7 @@ class ClipDataset(Dataset[Item]):
     * `seed` determines that order. By default, it is the seed of `torch.manual_seed`.
     * `size` is the height and width of an item, by default the most frequent size. Clips are resized, then cropped
       at the center.
+    * `fps` keeps only the clips whose frame rate lies between two values, such as `(7, 11)`.
     * `labels` lists the labels to read. The default is `rgb`, `cameras`, `depth`, `flow`, `dynamic` and `scene_flow`.
       The others are `key_scene_flow`, `key_flow`, `backward_flow`, `key_backward_flow`, `instances`, `attached`, `sky`,
       `overlay`, `points` and `tracks`.
@@ -47,11 +49,12 @@ class ClipDataset(Dataset[Item]):
 
     def __init__(
         self,
-        out: Folders,
+        out: MixedFolders,
         *,
         split: Split = "train",
         frames: int | None = None,
         size: tuple[int, int] | None = None,
+        fps: tuple[float, float] | None = None,
         labels: Collection[str] | None = None,
         weights: bool = False,
         partial_clips: bool = False,
@@ -59,12 +62,12 @@ class ClipDataset(Dataset[Item]):
         seed: int | None = None,
     ) -> None:
         """Loads the list of the curated datasets' usable clips. Their frames and labels are read on access."""
-        self._items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips)
+        self._items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips, fps)
         self._rows = pa.Table.from_batches(self._items.rows())
         self.frames: int = self._items.frames
         self.size: tuple[int, int] = self._items.size
         self.weights: list[float] = self._rows["sampling_weight"].to_pylist()
-        """The sampling weight that `curate` gave each item, scaled so that its `mixture` holds over these items."""
+        """Each item's sampling weight from `curate`, scaled so that its `mixture` and the folders' shares hold."""
 
         self._seed = torch.initial_seed() if seed is None else seed
         self._epoch = torch.tensor(-1)

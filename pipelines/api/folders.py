@@ -1,8 +1,9 @@
 """The argument `out` of the readers, which names one dataset folder or several."""
 
+import math
 import os
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from ...curate.corpus.footage import datasets
 from ...shared import files
@@ -13,15 +14,31 @@ from ..common.clip_filter import read_splits
 from .splits import Split
 
 Folders = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
+MixedFolders = Folders | Mapping[str | os.PathLike[str], float]
+"""The training readers also take each folder with its share."""
 
 
-def list_folders(out: Folders) -> list[str]:
+def list_folders(out: MixedFolders) -> list[str]:
     """Lists each folder once. As in training, their order depends neither on the caller's nor on parent folders."""
+    if isinstance(out, Mapping):
+        raise InputError("shares of folders would have no effect on this function, so pass a list of the folders")
     given = [os.fspath(folder) for folder in ([out] if isinstance(out, str | os.PathLike) else out)]
     if not given:
         raise InputError("the list of dataset folders is empty, expected at least one folder")
     distinct = {files.absolute(folder).rstrip("/"): folder for folder in given}
     return [distinct[path] for path in sorted(distinct, key=lambda path: (path.rpartition("/")[2], path))]
+
+
+def list_shares(out: MixedFolders) -> tuple[list[str], list[float] | None]:
+    """Works like `list_folders`, and also returns each folder's share of 1, if `out` gives shares."""
+    if not isinstance(out, Mapping):
+        return list_folders(out), None
+
+    folders = list_folders(list(out))
+    given = {os.fspath(folder): share for folder, share in out.items()}
+    if len(folders) < len(out) or not all(0 < share < math.inf for share in given.values()):
+        raise InputError(f"the shares of the folders are {given}, expected one number above 0 for each folder")
+    return folders, [given[folder] / sum(given.values()) for folder in folders]
 
 
 def find_withheld(folders: Sequence[str], split: Split) -> list[dict[str, str]]:

@@ -11,7 +11,7 @@ import torch
 from ...shared import files
 from ...shared.errors import InputError
 from ..engine import keys, ray_pool
-from .folders import Folders
+from .folders import MixedFolders
 from .items import Item, ItemReader, WindowChoice
 from .order import order_clips
 from .splits import Split
@@ -21,11 +21,12 @@ _ROWS_PER_BATCH = 250
 
 
 def ray_dataset(
-    out: Folders,
+    out: MixedFolders,
     *,
     split: Split = "train",
     frames: int | None = None,
     size: tuple[int, int] | None = None,
+    fps: tuple[float, float] | None = None,
     labels: Collection[str] | None = None,
     weights: bool = False,
     partial_clips: bool = False,
@@ -33,16 +34,19 @@ def ray_dataset(
     shuffle: bool = False,
     seed: int | None = None,
     epoch: int | None = None,
+    first_epoch: int = 0,
 ) -> Any:  # Ray Data is an extra
     """Returns the clips that `worldreel curate` kept as a `ray.data.Dataset`, for Ray Train or a pipeline of your own.
 
     It takes the arguments of `ClipDataset`. Its rows are the same items, with NumPy arrays in place of tensors. Each
     iteration has every clip once, so use an item's `weight` in your loss. It needs `pip install 'ray[data,train]'`.
+    Ray Train gives its workers equal shares, and drops the few items that remain.
 
     * `shuffle=True` gives each iteration another order. Prefer it to Ray's `random_shuffle`, which holds all items.
     * `seed` determines these orders and the random windows. The iterations are then the epochs 0, 1, 2 and so on.
       Without `seed` and `epoch`, every iteration is random. Ray Train keeps the order only with its `preserve_order`.
     * `epoch` makes every iteration give the items that the other readers give after `set_epoch(epoch)`.
+    * `first_epoch` resumes a run that has a `seed`: the iterations begin at that epoch instead of 0.
 
     Like Ray's own readers, it starts Ray unless you have called `ray.init`. Every machine needs worldreel, and access
     to the folder. For a bucket, the reading tasks get this process's settings and keys.
@@ -51,15 +55,18 @@ def ray_dataset(
     """
     if importlib.util.find_spec("pandas") is None:
         raise InputError("ray_dataset needs Ray Data and pandas: pip install 'ray[data,train]'")
+    if first_epoch and (seed is None or epoch is not None):
+        raise InputError(f"first_epoch={first_epoch} would have no effect; pass it with a `seed` and without `epoch`")
     from ..engine import ray_data
 
-    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips)
+    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips, fps)
     buckets = list(filter(files.is_remote, items.folders))
     return ray_data.make_dataset(
         functools.partial(_read_item, items, _compress_rows(items), _ROWS_PER_BATCH),
         functools.partial(order_clips, sum(items.counts), shuffle=shuffle),
         seed=torch.initial_seed() if seed is None and epoch is not None else seed,
         epoch=epoch,
+        first_epoch=first_epoch,
         variables=ray_pool.collect_variables(keys.for_storage(*buckets)) if buckets else {},
         block_bytes=items.frames * items.size[0] * items.size[1] * 3,  # an item with frames or depth is larger
     )

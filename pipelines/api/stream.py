@@ -13,7 +13,7 @@ from webdataset.compat import FluidWrapper
 from ...shared.errors import InputError
 from .clip_source import ClipSource, Handler, Reader
 from .epochs import Cursor, SharedSchedules
-from .folders import Folders
+from .folders import MixedFolders
 from .items import Item, ItemReader, WindowChoice
 from .ranks import LoaderCalls, detect_rank, is_lightning_loaded
 from .shares import Epoch, Segment
@@ -28,11 +28,12 @@ _MAX_EMPTY_PASSES = 20
 
 
 def stream_clips(
-    out: Folders,
+    out: MixedFolders,
     *,
     split: Split = "train",
     frames: int | None = None,
     size: tuple[int, int] | None = None,
+    fps: tuple[float, float] | None = None,
     labels: Collection[str] | None = None,
     weights: bool = False,
     partial_clips: bool = False,
@@ -75,7 +76,7 @@ def stream_clips(
     if (rank, world_size) != (None, None) and not (ranks and 0 <= ranks[0] < ranks[1]):
         raise InputError(f"rank is {rank} and world_size is {world_size}, expected both, and 0 <= rank < world_size")
 
-    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips)
+    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips, fps)
     items.keep_selection()
     return _ClipPipeline(ClipSource(items, shuffle, seed, ranks, handler))
 

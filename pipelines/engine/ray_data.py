@@ -5,6 +5,7 @@ of its items, and yields a block for each.
 """
 
 import functools
+import math
 import secrets
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
@@ -21,6 +22,8 @@ from .ray_pool import with_variables
 
 _MAX_TASKS = 4096
 """The driver keeps a record of each task, and Ray warns of 5,000 or more."""
+_MAX_ORDERED_ITEMS = 4
+"""The most items of a task if their order is kept. While the consumer waits for one, Ray lets all others finish."""
 
 Numbers = Integer[np.ndarray, " N"]
 
@@ -31,6 +34,7 @@ def make_dataset(
     *,
     seed: int | None,
     epoch: int | None,
+    first_epoch: int,
     variables: Mapping[str, str],
     block_bytes: int,
 ) -> Dataset:
@@ -40,13 +44,16 @@ def make_dataset(
         read: `read(number, seed, epoch)` returns an item of arrays and plain values. It runs in Ray's workers.
         order: `order(seed=, epoch=)` returns the numbers of all items, in the order of an epoch.
         seed: The seed of every iteration. If None, each gets a random one.
-        epoch: The epoch of every iteration. If None, they count from 0.
+        epoch: The epoch of every iteration. If None, they count from `first_epoch`.
         variables: The environment variables that `read` needs.
         block_bytes: A task passes its items on as soon as they exceed this size.
     """
-    source = _ItemsDatasource(ray.put((read, variables)), order, seed, epoch)
+    source = _ItemsDatasource(ray.put((read, variables)), order, seed, epoch, first_epoch)
     num_items = len(order(seed=0, epoch=0))
-    dataset = ray.data.read_datasource(source, override_num_blocks=min(num_items, _MAX_TASKS))
+    num_tasks = min(num_items, _MAX_TASKS)
+    if seed is not None:
+        num_tasks = max(num_tasks, math.ceil(num_items / _MAX_ORDERED_ITEMS))
+    dataset = ray.data.read_datasource(source, override_num_blocks=num_tasks)
 
     # Each dataset has its own copy of the user's context.
     dataset.context.target_max_block_size = min(dataset.context.target_max_block_size or block_bytes, block_bytes)
@@ -58,14 +65,16 @@ def make_dataset(
 class _ItemsDatasource(Datasource):
     """Divides an epoch into reading tasks. Ray asks for them anew in each iteration."""
 
-    def __init__(self, reader: Any, order: Callable[..., Numbers], seed: int | None, epoch: int | None) -> None:
+    def __init__(
+        self, reader: Any, order: Callable[..., Numbers], seed: int | None, epoch: int | None, first_epoch: int
+    ) -> None:
         """`reader` is the reference to `read` and `variables` in the object store."""
         super().__init__()
         self._reader = reader
         self._order = order
         self._seed = seed
         self._epoch = epoch
-        self._num_iterations = 0
+        self._next_epoch = first_epoch
 
     def get_name(self) -> str:
         return "Items"
@@ -78,9 +87,9 @@ class _ItemsDatasource(Datasource):
     ) -> list[Any]:  # beartype cannot check the base class of ReadTask
         # Each `streaming_split` iterates over a new copy of this object, so a count alone could repeat one epoch.
         seed = secrets.randbits(63) if self._seed is None else self._seed
-        epoch = self._num_iterations if self._epoch is None else self._epoch
+        epoch = self._next_epoch if self._epoch is None else self._epoch
         if data_context is not None:  # otherwise Ray only plans
-            self._num_iterations += 1
+            self._next_epoch += 1
 
         return [
             ReadTask(

@@ -31,16 +31,18 @@ from ....shared.shards.index import distinct_texts
 from ....shared.shards.removals import removed_uri
 from ....shared.shards.resizing import ResizeCounter
 from ....shared.shards.row_types import SelectionRow, with_columns
-from ..folders import Folders, find_withheld, list_folders
+from ..folders import MixedFolders, find_withheld, list_shares
 from ..splits import Split, check_split
 from .building import Item, build_item
 from .labels import LABELS, parse_label_names
 from .windows import find_first_window, list_windows, pick_window
 
-_COLUMNS = ("clip_id", "dataset", "split", "height", "width", "caption", "source", "shard", "parts", "jumps")
+_COLUMNS = ("clip_id", "dataset", "split", "height", "width", "caption", "source", "shard", "parts", "jumps", "fps")
 _COLUMNS += (*kept.EXCLUSION_COLUMNS, *kept.WEIGHTING)
 _SCHEMA = pa.schema(map(selection.CURATED.field, _COLUMNS))
 """The rows of all folders get this schema, because releases differ in the order and the types of their columns."""
+_RATE_TOLERANCE = 0.002
+"""A clip of 23.976 fps counts as one of 24."""
 
 
 class ItemReader:
@@ -55,7 +57,7 @@ class ItemReader:
 
     def __init__(
         self,
-        out: Folders,
+        out: MixedFolders,
         split: Split,
         frames: int | None,
         size: tuple[int, int] | None,
@@ -63,6 +65,7 @@ class ItemReader:
         weights: bool,
         window: str | None,
         partial_clips: bool = False,
+        fps: tuple[float, float] | None = None,
     ) -> None:
         """Scans the folders' selections to choose the sample length and size, and to count the usable clips.
 
@@ -72,6 +75,8 @@ class ItemReader:
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
         if window not in ("first", "random", None):
             raise InputError(f"window is {window!r}, expected 'first' or 'random'")
+        if fps is not None and not (np.shape(fps) == (2,) and 0 <= fps[0] <= fps[1]):
+            raise InputError(f"fps is {fps}, expected the lowest and the highest frame rate, such as (7, 11)")
         check_split(split)
 
         self.split: Split = split
@@ -81,11 +86,13 @@ class ItemReader:
         self._has_weights = weights
         self._window = window
         self._partial_clips = partial_clips
+        self._fps = fps
         self._copy = ""
         """The path of a temporary file with the usable rows, if `keep_selection` has written one."""
 
         # The caller may change its working directory.
-        self.folders = [path if files.is_remote(path) else files.absolute(path) for path in list_folders(out)]
+        paths, shares = list_shares(out)
+        self.folders = [path if files.is_remote(path) else files.absolute(path) for path in paths]
         self._name = ", ".join(self.folders)
         self._folders = [DatasetFolder.open_curated(path) for path in self.folders]
         self._withholding_uris = [uri(path) for path in self.folders for uri in (removed_uri, undecided.list_uri)]
@@ -94,7 +101,7 @@ class ItemReader:
         request = Request(splits=None if split == "all" else (split,))
         self._requests = [replace(request, withheld=[Withheld(clips)]) for clips in find_withheld(self.folders, split)]
         self._factors = [dict[str, float]() for _ in self.folders]
-        """The factor for the weights of each dataset, with which its folder's mixture holds over the usable clips."""
+        """The factor for the weights of each dataset, with which all shares hold over the usable clips."""
 
         self.frames: int = frames or 2  # the search for the default length considers clips of any length
         self.frames = frames or self._find_shortest_length()
@@ -102,7 +109,7 @@ class ItemReader:
         """The number of items in each row group of the selections, one folder after the other."""
         longest, sizes = self._count_usable_clips()
         self.size: tuple[int, int] = (size[0], size[1]) if size else sizes.most_common(1)[0][0]
-        self._fit_mixtures()
+        self._fit_mixtures(shares)
 
         resized = ResizeCounter()
         for stored_size, count in sizes.items():
@@ -236,7 +243,8 @@ class ItemReader:
             sizes.update(zip(rows["height"].to_pylist(), rows["width"].to_pylist()))
 
         in_split = "" if self.split == "all" else f" in the split {self.split}"
-        explanation = f"of {num_kept} kept clips{in_split}, {num_short} have fewer than {self.frames} frames"
+        at_rate = f" with {self._fps[0]:g} to {self._fps[1]:g} fps" if self._fps else ""
+        explanation = f"of {num_kept} kept clips{in_split}{at_rate}, {num_short} have fewer than {self.frames} frames"
         if self._required:
             explanation += f" and {num_unlabeled} lack {' or '.join(self._required)}"
         with_partial = () if self._partial_clips else map(self._drop_unfit, self._kept_rows(partial_clips=True))
@@ -252,11 +260,11 @@ class ItemReader:
             warnings.warn("; ".join(filter(None, [message, advice])), stacklevel=4)
         return longest, sizes
 
-    def _fit_mixtures(self) -> None:
-        """Finds the factors with which the mixture that each folder was curated with holds over its usable clips."""
+    def _fit_mixtures(self, shares: Sequence[float] | None) -> None:
+        """Finds the factors with which the folders' `shares` and their own mixtures hold over the usable clips."""
         mixtures = [selection.mixture_of(folder.schema) for folder in self._folders]
         totals = [dict[str, float]() for _ in self._folders]
-        for rows in self.rows() if any(mixtures) else ():
+        for rows in self.rows() if shares or any(mixtures) else ():
             sums = pa.Table.from_batches([rows]).group_by(["folder", "dataset"], use_threads=False)
             for row in sums.aggregate([("sampling_weight", "sum")]).to_pylist():
                 total, name = totals[row["folder"]], row["dataset"] or ""
@@ -267,6 +275,16 @@ class ItemReader:
                 weights = np.array(list(total.values()), np.float32)
                 rescaled = selection.rescale_to_mixture(weights, pa.chunked_array([list(total)]), mixture)
                 factors.update(zip(total, (rescaled / weights).tolist()))
+        if shares:
+            self._fit_shares(shares, totals)
+
+    def _fit_shares(self, shares: Sequence[float], totals: Sequence[dict[str, float]]) -> None:
+        """Scales each folder's factors to its share. `totals` has the weight of each of its datasets without them."""
+        sums = [sum(total[name] * factors[name] for name in total) for factors, total in zip(self._factors, totals)]
+        for folder, factors, share, own_sum in zip(self.folders, self._factors, shares, sums):
+            if not own_sum:
+                raise InputError(f"{folder}: has a share, but no clip that fits the arguments of this reader")
+            factors.update({name: factor * share * sum(sums) / own_sum for name, factor in factors.items()})
 
     def _kept_rows(self, partial_clips: bool, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the rows of the chosen clips, whether or not they fit the length and the labels of an item."""
@@ -283,8 +301,13 @@ class ItemReader:
                 factors = np.array([self._factors[index].get(name, 1.0) for name in names], np.float32)
                 rows = rows.append_column("sampling_weight", pa.array(choice.weights * factors[codes]))
                 rows = rows.append_column("folder", pa.array(np.full(len(rows), index, np.int32)))
-                rows = rows.filter(choice.is_chosen)
+                rows = rows.filter(choice.is_chosen & self._has_wanted_rate(rows))
                 yield self._take_partial_ranges(rows) if partial_clips else rows
+
+    def _has_wanted_rate(self, rows: pa.RecordBatch) -> np.ndarray:
+        lowest, highest = self._fps or (0, np.inf)
+        rates = rows["fps"].fill_null(0).to_numpy()
+        return (rates >= lowest * (1 - _RATE_TOLERANCE)) & (rates <= highest * (1 + _RATE_TOLERANCE))
 
     def _take_partial_ranges(self, rows: pa.RecordBatch) -> pa.RecordBatch:
         """Returns the rows with the `kept_frames` that `partial_clips` gives, unless a clip has none."""

@@ -8,11 +8,12 @@ import pytest
 
 import worldreel
 from tests.pipelines import test_weights_law as law
-from tests.pipelines.api.test_windows import both_loaders
+from tests.pipelines.api.test_windows import both_loaders, write_curated
 from tests.support.curation import ALL, curate_recipe
 from worldreel.curate import select
 from worldreel.curate.checks import Checks
 from worldreel.curate.corpus.footage import datasets
+from worldreel.pipelines.api.folders import list_folders
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
 
@@ -164,3 +165,42 @@ def test_read_clip_says_why_a_clip_cannot_be_read(folders: list[Path]) -> None:
     }.items():
         with pytest.raises(InputError, match=reason):
             worldreel.read_clip(folders, clip_id)
+
+
+@pytest.mark.parametrize("make", [worldreel.ClipDataset, worldreel.stream_clips])
+def test_weights_give_each_folder_its_share_and_keep_its_own_mixture(make: Callable, tmp_path: Path) -> None:
+    web = write(tmp_path / "web", dict.fromkeys(["a1", "a2", "a3", "b1"], "train"), "mixture={a: 1, b: 2}")
+    lab = write(tmp_path / "lab", dict.fromkeys(["c1", "c2"], "train"))
+
+    weights = {item["id"]: item["weight"] for item in make({web: 1, str(lab): 3}, labels=["cameras"])}
+
+    shares = {name: weight / sum(weights.values()) for name, weight in weights.items()}
+    expected = dict.fromkeys(["a1", "a2", "a3"], 1 / 36) | {"b1": 1 / 6, "c1": 3 / 8, "c2": 3 / 8}
+    assert shares == pytest.approx(expected)
+
+
+def test_shares_that_cannot_hold_are_refused(folders: list[Path], tmp_path: Path) -> None:
+    first = folders[0]
+    with pytest.raises(InputError, match="no effect on this function"):
+        list_folders({first: 1})  # as `read_clips` does, whose types the tests would refuse first
+    for shares in ({first: 0}, {first: 1, f"{first}/": 2}):
+        with pytest.raises(InputError, match="expected one number above 0 for each folder"):
+            worldreel.ClipDataset(shares)
+    with pytest.raises(InputError, match="exam: has a share, but no clip"):
+        worldreel.ClipDataset({first: 1, write(tmp_path / "exam", {"x": "test"}): 1}, labels=["cameras"])
+
+
+@pytest.mark.parametrize("make", [worldreel.ClipDataset, worldreel.stream_clips])
+def test_clips_are_chosen_by_their_frame_rate(make: Callable, tmp_path: Path) -> None:
+    clip = law.labels().with_(depth=None, flow=None, motion=None)
+    out = write_curated(tmp_path, (clip.with_(id=f"at{round(fps)}", fps=fps) for fps in (8.0, 12.0, 23.976, 30.0)))
+
+    def read(fps: object) -> list[str]:
+        return sorted(item["id"] for item in make(out, fps=fps, labels=["cameras"]))
+
+    assert read((8, 12)) == ["at12", "at8"]
+    assert read((24, 24)) == ["at24"]
+    with pytest.raises(InputError, match="of 0 kept clips in the split train with 50 to 60 fps"):
+        read((50, 60))
+    with pytest.raises(InputError, match="expected the lowest and the highest"):
+        read((12, 8))
