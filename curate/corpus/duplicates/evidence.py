@@ -29,6 +29,8 @@ _EVENT_LEVELS = 1.0
 """A larger change of a cell is an event, such as a distant person."""
 _SMALL_EVENT_CELLS = 5
 """An event before a fixed camera is small if at most this many cells of a typical frame differ from their median."""
+_LOCAL_EVENT_CELLS = 12
+"""Up to this many, a fan may fill most of the signature, while another person walks by in each take."""
 _PLACE_LEVELS = 3.0
 """A cell shows the same place in two frames if it differs by at most this."""
 _SAMPLED_FRAMES = 16
@@ -36,6 +38,8 @@ _TAKE_MISMATCH = 0.08
 """The largest mismatch of the signatures before one fixed camera. It allows for a crop of a few pixels."""
 _EXACT_MISMATCH = 0.01
 """The same for a small event before an unchanged background. In another take, a person may walk nearly that path."""
+_LOCAL_MISMATCH = 0.03
+"""The same for a local event."""
 _CROP_MISMATCH = 0.03
 """With this mismatch in a cropped view, the motion alone shows a crop."""
 _TAKE_SHARE = 0.75
@@ -164,8 +168,11 @@ class SketchPair:
 
     def _weigh_take(self, signature: Signature, mismatch: float, proposed: "SketchPair") -> Evidence | None:
         """Judges two clips of one place by the mismatch of their signatures, unless a crop must be tried instead."""
-        is_small = _has_small_event(self.sketch) and _has_small_event(self.copy)
-        max_mismatch = _EXACT_MISMATCH if is_small and self._has_same_background else _TAKE_MISMATCH
+        num_cells = max(_count_changed_cells(sketch, _EVENT_LEVELS) for sketch in (self.sketch, self.copy))
+        is_small = num_cells <= _SMALL_EVENT_CELLS
+        max_mismatch = _TAKE_MISMATCH
+        if self._has_same_background and num_cells <= _LOCAL_EVENT_CELLS:
+            max_mismatch = _EXACT_MISMATCH if is_small else _LOCAL_MISMATCH
         noise = (_FAINT_SPREAD / (motion_signature.measure_spread(signature) + 1)) ** 3
         if mismatch <= min(max_mismatch + noise, _WITHOUT_FRAMES.signature_mismatch):
             return Evidence.CONVINCING
@@ -173,7 +180,7 @@ class SketchPair:
         if proposed._fits_better_than(self):
             return None
         if is_small:
-            return Evidence.LIKELY if mismatch <= _TAKE_MISMATCH else Evidence.OTHER_EVENT
+            return Evidence.OTHER_EVENT  # a comparison of frames would take a parallel walk for a copy
 
         # Subtitles spoil a signature, but the thumbnails are sampled above them.
         if self._count_common_frames(_BEFORE_ONE_BACKGROUND if self._has_same_background else _WITHOUT_FRAMES):
@@ -237,10 +244,6 @@ class SketchPair:
 
 def has_fixed_camera(sketch: Sketch) -> bool:
     return _count_changed_cells(sketch, _PLACE_LEVELS) < CELLS / 2
-
-
-def _has_small_event(sketch: Sketch) -> bool:
-    return _count_changed_cells(sketch, _EVENT_LEVELS) <= _SMALL_EVENT_CELLS
 
 
 def _count_changed_cells(sketch: Sketch, levels: float) -> float:

@@ -23,6 +23,7 @@ Descriptors = Float32[np.ndarray, "_ _"]
 NUM_LOOK_ALIKES = 8
 """The number of a clip's look-alikes that are examined at first, in each aspect."""
 _SAME_IMAGE_DISTANCE = 0.05
+_DISTANCE_NOISE = 0.01
 _PROBES = 5
 _MIN_CHANGE = 0.7
 """A frame whose change is described by a shorter vector shows little but noise."""
@@ -107,7 +108,7 @@ class SketchIndex:
         self._tree = KDTree(np.concatenate(list(probes.values())), leafsize=32) if probes else None
 
     def find_look_alikes(self, clip: int, num_neighbors: int) -> list[LookAlike]:
-        """Returns the clips that are among the nearest neighbors of a frame in any view, the most similar first."""
+        """Returns the clips that are among the nearest neighbors of a frame in any view, the most telling first."""
         aspect = self._aspect
         described = self._tree and self._describe(clip, aspect.views)
         if not self._tree or not described:
@@ -120,7 +121,9 @@ class SketchIndex:
         found = self._tree.query(queries, num_neighbors + _PROBES, aspect.eps, distance_upper_bound=aspect.max_distance)
         distances, probes = map(np.asarray, found)
         is_hit = np.isfinite(distances)
-        order = np.argsort(distances[is_hit], kind="stable")
+        # A frame that many clips share says little, so a hit ranks by how much nearer it is than that frame's last one.
+        last = distances[..., -1:].clip(max=aspect.max_distance)
+        order = np.argsort(((distances + _DISTANCE_NOISE) / (last + _DISTANCE_NOISE))[is_hit], kind="stable")
         views, distances = np.nonzero(is_hit)[0][order].tolist(), distances[is_hit][order]
         clips = self.clips[probes[is_hit][order] // _PROBES]
         nearest = np.sort(np.unique(clips, return_index=True)[1]).tolist()

@@ -110,14 +110,12 @@ def test_a_slight_edit_does_not_make_a_small_event_another_take(edit: str) -> No
 
 
 @pytest.mark.parametrize(("size", "shift"), [((6, 18), 2), ((30, 44), 6)], ids=["small", "large"])
-def test_a_parallel_walk_before_the_same_background_is_no_copy_unless_its_frames_say_so(
-    size: tuple[int, int], shift: int
-) -> None:
+def test_a_parallel_walk_before_the_same_background_is_another_take(size: tuple[int, int], shift: int) -> None:
     background = make_background(0)
     original = draw_take(background, np.random.default_rng(1), 24, size, 0.3)
     parallel = np.roll(draw_take(np.roll(background, shift, 0), np.random.default_rng(1), 24, size, 0.3), -shift, 1)
 
-    assert SketchPair(sketch_of(original), 8.0, sketch_of(parallel), 8.0).weigh() == Evidence.LIKELY
+    assert SketchPair(sketch_of(original), 8.0, sketch_of(parallel), 8.0).weigh() < Evidence.CONVINCING
     assert SketchPair(sketch_of(original), 8.0, sketch_of(original[:, :, ::-1]), 8.0).weigh() == Evidence.CONVINCING
 
 
@@ -129,6 +127,16 @@ def test_brief_events_are_told_apart_although_most_frames_are_idle(tmp_path: Pat
     copy = codecs.decode_rgb(codecs.encode_rgb(stand_move_stand(0), 8, crf=33))
 
     assert find_without_frames(tmp_path, {"take": stand_move_stand(0)}, others | {"copy": copy}) == {"copy": "take"}
+
+
+def test_takes_with_the_same_opening_hide_no_copy(tmp_path: Path) -> None:
+    opening = np.concatenate([take(0, "large"), np.repeat(make_background(0)[None], 3, axis=0)])
+    takes = {f"take{number}": np.concatenate([opening, take(number, "low")]) for number in range(1, 22)}
+    original = takes.pop("take1")
+
+    found = find_without_frames(tmp_path, {"take1": original}, takes | {"copy": reencoded(original)})
+
+    assert found.get("copy") == "take1"
 
 
 @pytest.mark.parametrize("walker", ["low", "large"])
