@@ -199,9 +199,11 @@ def generate(
         if not messages.is_first_rank():
             return
         if table is None:
-            page = viewer.show(next(command.read(out, clip_ids)), f"{out}/look")
+            clip = next(command.read(out, clip_ids))
+            page = viewer.show(clip, f"{out}/look")
             messages.result_path(str(page), f"Generated {out}/videos/{clip_ids[0]}.mp4", f"3-D view: {page}")
-            messages.next_step("open the 3-D view in a browser to see the video with its depth, cameras and motion")
+            labels = " with its depth, cameras and motion" if clip.depth else ""
+            messages.next_step(f"open the 3-D view in a browser to see the video{labels}")
         else:
             messages.result_path(
                 f"{out}/videos", f"Generated {terminal.number(len(clip_ids), 'video')} in {out}/videos"

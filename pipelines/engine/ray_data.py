@@ -5,7 +5,6 @@ of its items, and yields a block for each.
 """
 
 import functools
-import math
 import secrets
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
@@ -22,8 +21,6 @@ from .ray_pool import with_variables
 
 _MAX_TASKS = 4096
 """The driver keeps a record of each task, and Ray warns of 5,000 or more."""
-_MAX_ORDERED_ITEMS = 4
-"""The most items of a task if their order is kept. While the consumer waits for one, Ray lets all others finish."""
 
 Numbers = Integer[np.ndarray, " N"]
 
@@ -50,10 +47,7 @@ def make_dataset(
     """
     source = _ItemsDatasource(ray.put((read, variables)), order, seed, epoch, first_epoch)
     num_items = len(order(seed=0, epoch=0))
-    num_tasks = min(num_items, _MAX_TASKS)
-    if seed is not None:
-        num_tasks = max(num_tasks, math.ceil(num_items / _MAX_ORDERED_ITEMS))
-    dataset = ray.data.read_datasource(source, override_num_blocks=num_tasks)
+    dataset = ray.data.read_datasource(source, override_num_blocks=min(num_items, _MAX_TASKS))
 
     # Each dataset has its own copy of the user's context.
     dataset.context.target_max_block_size = min(dataset.context.target_max_block_size or block_bytes, block_bytes)

@@ -121,6 +121,8 @@ class ClipGenerator:
             "version": VERSION,
         }
         """The settings that determine a clip besides its inputs. `model` is a hash of the model's files."""
+        if not self._makes_labels:
+            self.settings["has_labels"] = False
         self._default_texts = dict(conditions or {})
         self.options = self.settings | dict.fromkeys(self.conditions) | requests.identify(self._default_texts)
         """The settings, and the conditions that the command gives to every clip that does not have its own."""

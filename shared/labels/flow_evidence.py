@@ -16,7 +16,7 @@ from ..geometry import warp
 
 UNTESTED = 0.5
 """The weight of flow that leaves the image, unless depth and cameras test it."""
-_GRID_POINTS = 240
+_GRID_POINTS = 120
 """The largest number of tested pixels along the longer side."""
 _SIDE_PER_TOLERANCE = 360
 """A forward-backward error of the longer side divided by this, but of at least one pixel, halves the weight."""
@@ -49,7 +49,8 @@ def weigh(
     weight = np.empty(flow.shape[:3], np.float32)
     for t in range(len(flow)):  # one pair stays in the CPU's cache
         vectors = on_grid(flow[t])
-        error = warp.cycle(vectors[None], torch.tensor(opposite[t : t + 1]), uv)[0][0]
+        back = torch.from_numpy(np.require(opposite[t : t + 1], requirements=["C", "W"]))
+        error = warp.cycle(vectors[None], back, uv)[0][0]
         leaves_image = error.isinf()
         on_points = torch.where(leaves_image, UNTESTED, _weigh_error(error / tolerance_px))
 

@@ -217,7 +217,7 @@ class LabelWeights:
     def flow(self) -> Weight:
         """Returns the per-pixel loss weight of forward optical flow. The flow of both directions must have been read.
 
-        Outside of dynamic objects, an estimate must agree with the backward flow, and with reliable depth and cameras.
+        An estimate must agree with the backward flow, and at static pixels with reliable depth and cameras.
         """
         clip, weight = self.clip, self._flow_by_masks()
         if clip.flow is None or not is_from_stage("flow", clip.provenance):
@@ -231,7 +231,7 @@ class LabelWeights:
                 is_rigid &= clip.depth.confidence >= FULL_CONFIDENCE
         z = clip.depth and clip.depth.z
         confirmed = self._harden(flow_evidence.weigh(clip.flow.forward, clip.flow.backward, clip.cameras, z, is_rigid))
-        return np.minimum(weight, confirmed, out=weight, where=~self.is_dynamic[:-1])
+        return np.minimum(weight, confirmed, out=weight)
 
     def _flow_by_masks(self) -> Weight:
         """Weights forward optical flow without reading it, by the exclusions, overlays and the objects' scene flow."""

@@ -412,14 +412,16 @@ class _PacketScanner:
     def promised_seconds(self, start_seconds: float) -> float | None:
         """Returns the duration that the stream declares, or else the container from `start_seconds` on, or None."""
         if self._stream.duration and self._stream.time_base:
-            return float(self._stream.duration * self._stream.time_base)
+            first_pts = self._stream.start_time if self._container.format.name == "asf" else 0  # it states the end
+            return float((self._stream.duration - (first_pts or 0)) * self._stream.time_base)
         if not self._container.duration:
             return None
 
-        # Matroska and other containers may state the time of the end. Only a length can lie before the last packet.
+        # Matroska states the time of the end or a length, depending on its writer. Only a length can be this short.
         stated = self._container.duration / av.time_base
         last_start = max((float(pts * (self._stream.time_base or 0)) for pts in self.pts[-1:] if pts), default=0.0)
-        first = max(self._container.start_time or 0, 0) / av.time_base if stated >= last_start else 0.0
+        is_end = "matroska" in self._container.format.name and stated >= last_start
+        first = max(self._container.start_time or 0, 0) / av.time_base if is_end else 0.0
         return stated - first - start_seconds
 
     def actual_seconds(self) -> float:

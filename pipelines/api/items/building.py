@@ -40,6 +40,8 @@ def build_item(
     parts = [member for name in labels for member in LABELS[name].members]
     if has_weights:
         parts += [_OPPOSITE_FLOW[part] for part in parts if part in _OPPOSITE_FLOW]
+        if "flow" in labels:
+            parts.append("points")  # a clip that stores them has no rigid flow
         weights = kept.read_weighted(dataset_folder, row, parts)
         # An excluded label keeps its values, so that all items have the same keys.
         clip = weights.unfiltered.with_(motion=weights.clip.motion)

@@ -75,7 +75,7 @@ class ItemReader:
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
         if window not in ("first", "random", None):
             raise InputError(f"window is {window!r}, expected 'first' or 'random'")
-        if fps is not None and not (np.shape(fps) == (2,) and 0 <= fps[0] <= fps[1]):
+        if fps is not None and not (np.shape(fps) == (2,) and None not in fps and 0 <= fps[0] <= fps[1]):
             raise InputError(f"fps is {fps}, expected the lowest and the highest frame rate, such as (7, 11)")
         check_split(split)
 
@@ -86,7 +86,7 @@ class ItemReader:
         self._has_weights = weights
         self._window = window
         self._partial_clips = partial_clips
-        self._fps = fps
+        self._fps = None if fps is None else tuple(fps)
         self._copy = ""
         """The path of a temporary file with the usable rows, if `keep_selection` has written one."""
 

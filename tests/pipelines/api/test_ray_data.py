@@ -1,6 +1,5 @@
 """`ray_dataset` on a real Ray gives the items of `ClipDataset`. All tests share one start of Ray."""
 
-import math
 import os
 import runpy
 import shutil
@@ -135,17 +134,14 @@ def test_iterations_with_a_seed_keep_the_readers_law_even_after_a_preview(out: P
         assert samples == list_windows(stream)
 
 
-def test_a_seeded_run_resumes_at_an_epoch_with_few_items_in_each_task(
-    out: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("worldreel.pipelines.engine.ray_data._MAX_TASKS", 1)
-    monkeypatch.setattr("worldreel.pipelines.engine.ray_data._MAX_ORDERED_ITEMS", 2)
+def test_a_seeded_run_resumes_at_an_epoch(out: Path) -> None:
     dataset = worldreel.ray_dataset(out, shuffle=True, seed=1, first_epoch=5, **CAMERAS)
     stream = worldreel.stream_clips(out, shuffle=True, seed=1, **CAMERAS)
     stream.set_epoch(5)
 
     assert list_windows(dataset.iter_rows()) == list_windows(stream)
-    assert f"{math.ceil(NUM_CLIPS / 2)} tasks executed" in dataset.stats()
+    with pytest.raises(InputError, match="with 50 to 60 fps"):
+        worldreel.ray_dataset(out, fps=(50, 60))
     with pytest.raises(InputError, match="first_epoch=5 would have no effect"):
         worldreel.ray_dataset(out, first_epoch=5)
 

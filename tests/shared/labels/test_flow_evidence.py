@@ -40,6 +40,34 @@ def test_wrong_static_flow_is_found_by_the_cycle_or_by_trusted_geometry(is_consi
     assert (weight[:, 16:] > 0.5).mean() > 0.9
 
 
+def test_rigid_flow_follows_a_zoom():
+    clip = scene.tiny("lateral", frames=2)
+    intrinsics = np.array([[60.0, 60, 32, 24], [75.0, 75, 32, 24]])
+    cameras = replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (2, 1, 1)), intrinsics=intrinsics)
+    offsets = np.float32(np.dstack(np.meshgrid(np.arange(64), np.arange(48))) + 0.5 - (32, 24))[None]
+
+    weight = flow_evidence.weigh(offsets / 4, -offsets / 5, cameras, clip.depth.z, np.ones(clip.shape, bool))
+
+    assert weight.min() == 1
+
+
+def test_a_failed_cycle_counts_at_rigid_and_at_dynamic_pixels_but_not_in_training():
+    clip = scene.tiny("lateral").with_(provenance=ESTIMATED)
+    weights = LabelWeights(clip.with_(flow=replace(clip.flow, backward=clip.flow.backward + np.float32(9))))
+
+    assert not weights.flow()[INNER].any()
+    assert not weights.flow()[clip.motion.dynamic[:-1]].any()
+    assert weights.geometry().min() == 1
+
+
+def test_key_backward_flow_alone_keeps_its_weight(tmp_path):
+    out = write_curated(tmp_path, [scene.tiny("lateral").with_(provenance=ESTIMATED)])
+
+    (item,) = worldreel.ClipDataset(out, split="all", labels=["key_backward_flow"], weights=True)
+
+    assert (item["key_backward_flow_weight"] > 0.5).float().mean() > 0.8
+
+
 def test_uncertain_depth_contradicts_nothing():
     clip = spoil(is_consistent=True)
     clip = clip.with_(depth=replace(clip.depth, confidence=np.full(clip.shape, 0.25, np.float32)))
@@ -65,13 +93,13 @@ def test_flow_that_leaves_the_image_is_untested(soft_weights, expected):
 
 def test_a_large_frame_is_tested_on_a_grid_with_a_tolerance_in_proportion():
     forward = np.zeros((1, 100, 721, 2), np.float32)
-    forward[:, 60:, :, 1] = -4
-    forward[:, :60, :360, 0] = 0.9
+    forward[:, 63:, :, 1] = -4
+    forward[:, :63, :360, 0] = 0.9
 
     weight = flow_evidence.weigh(forward, np.zeros_like(forward))
 
     assert weight.shape == (1, 100, 721)
-    assert (weight[:, :60].min(), weight[:, 60:].max()) == (1, 0)
+    assert (weight[:, :63].min(), weight[:, 63:].max()) == (1, 0)
 
 
 @pytest.mark.parametrize("label", ["flow", "backward_flow"])

@@ -474,12 +474,13 @@ def test_decord_does_not_fetch_a_remote_video(write: Write, bucket: str) -> None
     assert decord_reader.read(probe_for_decord(uri), np.arange(4), None) is None
 
 
-@pytest.mark.parametrize("first_ms", [2_000, 60_000])
-@pytest.mark.parametrize("name", ["a.mkv", "a.flv", "a.mp4", "a.ts"])
+@pytest.mark.parametrize("first_ms", [520, 60_000])
+@pytest.mark.parametrize("name", ["a.mkv", "a.flv", "a.mp4", "a.ts", "a.wmv"])
 def test_late_start_is_no_damage_but_a_missing_end_is(name: str, first_ms: int, tmp_path: Path) -> None:
     images = np.random.default_rng(0).integers(0, 255, (50, 32, 32, 3), np.uint8)
     options = {"times_ms": range(first_ms, first_ms + 2000, 40), "fps": 25, "options": {"bf": "0"}}
-    probed = video.probe(videos.write(path := tmp_path / name, images, **options))
+    codec = "wmv2" if name == "a.wmv" else "libx264"
+    probed = video.probe(videos.write(path := tmp_path / name, images, codec=codec, **options))
     assert probed.stated_seconds == pytest.approx(2.0, abs=0.05)
 
     if name in ("a.mkv", "a.flv"):  # the others state no duration once their end is cut off
