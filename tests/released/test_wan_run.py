@@ -11,6 +11,7 @@ from tests.released.add_wan import COMMAND, FOLDER
 from tests.support.command import worldreel
 from tests.support.training import runs
 from worldreel.shared import shards
+from worldreel.shared.clip import AnnotatedClip
 
 pytestmark = pytest.mark.slow
 
@@ -24,16 +25,18 @@ def run_folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pyte
     return Path("run")
 
 
-def assert_generates(run_folder: Path, *options: object) -> None:
+def generate(run_folder: Path, *options: object) -> AnnotatedClip:
     worldreel("generate", run_folder, "new", "--image", HERE / "first.png", "--prompt", "a red ball", *options)
     (clip,) = shards.read_clips("new")
-    assert clip.depth is not None
-    assert clip.depth.z.shape == (9, 32, 64)
-    assert np.isfinite(clip.depth.z).all()
+    assert clip.shape == (9, 32, 64)
+    return clip
 
 
-def test_checkpoint_of_an_earlier_wan_run_generates(run_folder: Path) -> None:
-    assert_generates(run_folder, "--step", 1)
+def test_checkpoint_of_an_earlier_wan_run_generates_only_a_video_before_the_decoders_phase(run_folder: Path) -> None:
+    clip = generate(run_folder, "--step", 1)
+
+    assert clip.rgb.std() > 0
+    assert clip.depth is None
 
 
 @pytest.mark.usefixtures("without_plots")
@@ -43,4 +46,4 @@ def test_earlier_wan_run_resumes_by_repeating_its_command_and_then_generates(run
     assert [start["step"] for start in runs.events(run_folder, "start")] == [0, 1]
     assert [step for step, _ in runs.losses(run_folder)] == [1, 2, 3, 4]
     assert not runs.events(run_folder, "options_changed")
-    assert_generates(run_folder)
+    assert np.isfinite(generate(run_folder).depth.z).all()

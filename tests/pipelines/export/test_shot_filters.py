@@ -137,7 +137,7 @@ def test_a_new_version_of_the_solve_outdates_exported_shots(monkeypatch: pytest.
 def test_camera_solver_warnings_reach_the_export_the_viewer_and_the_python_api(monkeypatch: pytest.MonkeyPatch) -> None:
     warning = "tracking was lost after frame 7"
     solve_shot = solve.solve_shot
-    monkeypatch.setattr(solve, "solve_shot", lambda *args: [replace(*solve_shot(*args), warnings=[warning])])
+    monkeypatch.setattr(solve, "solve_shot", lambda *args: iter([replace(*solve_shot(*args), warnings=[warning])]))
 
     assert warning in export(SHOTS)
     assert warning in terminal_output("look", "out", "--shot")

@@ -46,7 +46,7 @@ def k1(request: pytest.FixtureRequest, dataset: Path):
     ]
     piece = replace(piece, placements=placements, k1=request.param, readout_frames=READOUT)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(solve, "solve_shot", lambda *_: [piece])
+        patch.setattr(solve, "solve_shot", lambda *_: iter([piece]))
         yield request.param
 
 

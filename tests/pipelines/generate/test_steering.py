@@ -24,7 +24,9 @@ def place(trained, tmp_path_factory):
     """Returns a folder with a camera-conditioned model in `run`, and exported camera paths `own.npz` and `own.txt`."""
     place = tmp_path_factory.mktemp("steering")
     camera = "--set=model.conditions.camera={dropout: 0}"
-    phases = "--set=phases=[{stage: {kind: generator}, steps: 1, learning_rate: 0.1}]"
+    phases = (
+        "--set=phases=[{stage: {kind: generator}, steps: 1, learning_rate: 0.1}, {stage: {kind: decoder}, steps: 1}]"
+    )
     quick = (phases, "--set=batch=1", "--set=preflight=false")
     worldreel("train", "tours:2", place / "run", *quick, camera, "--set=model.sampling_steps=1")
     for name, pattern in (("npz", "*.npz"), ("realestate10k", "pose_files/*.txt")):
