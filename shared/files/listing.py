@@ -92,7 +92,10 @@ def sizes(folder: Uri) -> dict[str, int]:
 
     filesystem, path = resolve(folder)
     selector = fs.FileSelector(path, allow_not_found=True)
-    infos = retry(folder, "list", lambda: filesystem.get_file_info(selector))
+    try:
+        infos = retry(folder, "list", lambda: filesystem.get_file_info(selector))
+    except NotFound:  # Arrow raises it despite `allow_not_found` if the folder appears while it looks
+        infos = retry(folder, "list", lambda: filesystem.get_file_info(selector))
     return {
         info.base_name: info.size
         for info in infos
