@@ -97,7 +97,11 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
                 updates.changes.skip(Finding.KEPT_RANGES, entry)
     elif file.has_same_bytes:
         for entry in file.entries:
-            updates.changes.successors.setdefault(entry.key, stated.keep_values_of_file(old_entry, entry))
+            # A new range may show the footage of any earlier one, so the most held-out of those gives it its split.
+            successor = stated.keep_values_of_file(old_entry, entry)
+            earlier = updates.changes.successors.setdefault(entry.key, successor)
+            if splits.holds_out_more(successor.split, earlier.split):
+                updates.changes.successors[entry.key] = successor
 
     is_taken = located.key != old_entry.key and hash(located.key) in found.keys
     if is_earlier(old_entry) and (updates.is_undecided(video) or is_taken):

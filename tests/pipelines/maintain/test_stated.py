@@ -165,6 +165,18 @@ def test_corrected_range_of_a_copy_stays_held_out(changed: str, folders: set[str
 
 
 @pytest.mark.slow
+def test_corrected_ranges_without_a_split_are_held_out_if_an_earlier_range_was(tmp_path: Path) -> None:
+    living.put(tmp_path, a=0)
+    (listed := tmp_path / "list.csv").write_text("video,start,end,split\na.mp4,0,0.625,train\na.mp4,0.625,,test\n")
+    run_annotate(listed, out := tmp_path / "out")
+
+    listed.write_text("video,start\na.mp4,0.5\n")
+    run_annotate(listed, out, changed="replace")
+
+    assert set(shards.read_index(out)["split"].to_pylist()) == {"test"}
+
+
+@pytest.mark.slow
 def test_copy_with_another_calibration_is_labeled(tmp_path: Path) -> None:
     living.put(tmp_path, a=0, b=0)
     for rows in ("a.mp4,100", "a.mp4,100\nb.mp4,60"):
