@@ -23,6 +23,7 @@ from ...shared.files import url_secrets
 from ...shared.process import messages, terminal
 from ...shared.shards import absent, removals, replaced, undecided
 from ...shared.shards.selection import selection_uri
+from ...shared.video import hash_content
 from ..config import CurateRecipe
 from .clip_ids import find_absent
 
@@ -135,6 +136,9 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
 
     unknown = paths.keys() - videos.keys()
     unknown -= _find_videos(removals.videos(dataset_folder), uri, unknown).keys()
+    if copies := _recognize_copies(dataset_folder, uri, unknown):
+        videos = _resolve_paths(dataset_folder, uri, paths, {**recorded.videos, **copies})
+        unknown -= videos.keys()
     example = f", such as {url_secrets.redact(min(unknown))[-200:]}" if unknown else ""
     count = terminal.number(len(unknown), "name")
     problem = f"{uri}: has {count} of clips or videos that {dataset_folder} does not have{example}"
@@ -145,6 +149,9 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
         f"To stop using the list, add `--set {option}=null`."
     )
     ids = clips.union(*(video.clips for video in videos.values()))
+    if option == "drop_list":  # an identical file may have been labeled in other time ranges
+        hashes = frozenset[str]().union(*(video.hashes for video in videos.values()))
+        ids |= _find_clips(dataset_folder, hashes)
     if not ids and option == "keep_list":
         raise InputError(f"{uri}: keeps no clip of {dataset_folder}{example}. {advice}")
     if unknown and not absent.is_partial(dataset_folder):
@@ -216,6 +223,28 @@ def _resolve_paths(
         hashes = video.hashes.union(sha256 for _, sha256 in rows if sha256)
         videos[name] = _Video(clips, hashes, paths, names[name])
     return videos
+
+
+def _recognize_copies(dataset_folder: str, uri: str, names: Collection[str]) -> dict[str, _Video]:
+    """Finds the names of files that have the bytes of a labeled video, and returns them as the record would hold them.
+
+    `annotate` skips such copies. It stops at the first other name, so that a wrong list is refused at once.
+    """
+    stored = {sha256 for _, sha256, _ in _iter_sources(dataset_folder)} if names else set()
+    folder = files.absolute(uri).rpartition("/")[0]
+    copies = {}
+    with suppress(InputError, files.StorageError):
+        for name in sorted(names):
+            path = files.join(folder, name)
+            if files.is_web(path) or (sha256 := hash_content(path)) not in stored:
+                break
+            copies[digest(name)] = _Video(hashes=frozenset([sha256]))
+    return copies
+
+
+def _find_clips(dataset_folder: str, hashes: Collection[str]) -> set[str]:
+    """Returns the IDs of all clips of the videos with these hashes."""
+    return {clip_id for clip_id, sha256, _ in _iter_sources(dataset_folder) if sha256 in hashes} if hashes else set()
 
 
 def _locate(dataset_folder: str, videos: Iterable[_Video]) -> tuple[set[str], dict[str, set[str]]]:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -84,8 +85,9 @@ def remove(
         stored = DatasetContents(target)
         matches = _find_matches(stored, names, with_duplicates=is_takedown)
         full_ids = _expand_prefixes(stored, typed_names - matches.names)
-        if full_ids:
-            names = [full_ids.get(name, name) for name in names]
+        originals = _find_originals(stored, set(names) - matches.names) if is_takedown else {}
+        if meant := full_ids | originals:
+            names = [meant.get(name, name) for name in names]
             matches = _find_matches(stored, names, with_duplicates=is_takedown)
 
         _check_earlier_footage(stored, names, matches)
@@ -130,6 +132,7 @@ def remove(
     if len(videos) > _MAX_SHOWN:
         messages.result(f"  and {len(videos) - _MAX_SHOWN:,} more")
     messages.result(*(f"  {prefix} is clip {clip_id}" for prefix, clip_id in full_ids.items()))
+    messages.result(*(f"  {name} is a copy of {uri}" for name, uri in originals.items()))
     if num_already_removed:
         messages.result(f"{num_already_removed:,} of the given videos and clips had already been removed.")
     if has_incomplete_tars:
@@ -191,6 +194,22 @@ def _find_matches(stored: DatasetContents, names: list[str], *, with_duplicates:
                 else:
                     matches.clips.append((video, row))
     return matches
+
+
+def _find_originals(stored: DatasetContents, names: set[str]) -> dict[str, str]:
+    """Maps the names of files that have the bytes of a labeled video to that video. `annotate` skips such copies."""
+    name_by_uri = {files.absolute(name): name for name in sorted(names)}
+    by_size = defaultdict[int | None, list[Entry]](list)
+    for entry in filter(_size, with_stamps(Entry(uri=uri) for uri in name_by_uri)):
+        by_size[_size(entry)].append(entry)
+
+    hashes = VideoHashCache(stored.out)
+    return {
+        name_by_uri[entry.uri]: video.entry.uri
+        for video in (stored.videos() if by_size else ())
+        for entry in by_size.get(_size(video.entry), ())
+        if (sha256 := hashes.read(entry)) and sha256 == stored.sha256(video)
+    }
 
 
 def _without_denied(stored: DatasetContents, rows: Sequence[ColumnValues], copies: dict[str, str]) -> dict[str, str]:

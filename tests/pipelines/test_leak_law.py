@@ -72,6 +72,11 @@ STEPS: dict[str, tuple[Step, ...]] = {
         Upkeep.drop_recording_by_list,
         Upkeep.move_recording,
     ),
+    "copied ranges": (
+        Upkeep.drop_recording_whose_ranges_lie_in_two_copies,
+        Upkeep.join_ranges_of_two_splits,
+        Upkeep.remove_skipped_copy,
+    ),
 }
 """Every step, in short histories that put each decision before the commands that might undo it."""
 
@@ -146,8 +151,12 @@ def test_no_later_command_undoes_a_decision(topic: str) -> None:
 @pytest.mark.release
 @pytest.mark.usefixtures("with_cached_work", "with_quick_labels")
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_decisions_hold_in_any_order(seed: int) -> None:
-    steps = list(dict.fromkeys(step for steps in STEPS.values() for step in steps))
+@pytest.mark.parametrize(
+    "topics", [("names", "reviews", "sources", "ranges"), ("names", "copied ranges")], ids=" ".join
+)
+def test_decisions_hold_in_any_order(topics: tuple[str, ...], seed: int) -> None:
+    """There is not enough distinct footage for all steps in one history."""
+    steps = list(dict.fromkeys(step for topic in topics for step in STEPS[topic]))
     Upkeep(seed, runs_viewers=True).run(random.Random(seed).sample(steps, len(steps)))
 
 

@@ -6,10 +6,12 @@ from pathlib import Path
 
 import pytest
 
+import worldreel
 from tests.support import living
 from tests.support.workers.threads import run_annotate
 from worldreel.pipelines.curate import search
 from worldreel.pipelines.maintain import comparison, stated
+from worldreel.pipelines.maintain.remove import remove
 from worldreel.pipelines.sources import Entry, origins
 from worldreel.shared import shards
 from worldreel.shared.errors import InputError
@@ -134,6 +136,37 @@ def test_ranges_of_one_file_stay_together_until_it_is_gone(source: str, tmp_path
 
     (tmp_path / "old/a.mp4").unlink()
     assert annotate(source) == {("new", "train"), ("new", "test")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("listed", ["old", "new"])
+@pytest.mark.parametrize("rows", [["0,0.625"], ["0,0.625", "0.625,"]], ids=["one range", "both ranges"])
+def test_drop_of_either_copy_covers_all_ranges_and_nothing_else(rows: list[str], listed: str, tmp_path: Path) -> None:
+    for folder in ("old", "new"):
+        living.put(tmp_path / folder, a=0, b=1)
+    source = tmp_path / "list.csv"
+    source.write_text("video,start,end,split\nold/a.mp4,0,0.625,train\nold/a.mp4,0.625,,test\nold/b.mp4,,,train\n")
+    run_annotate(source, out := tmp_path / "out")
+    source.write_text("video,start,end\n" + "".join(f"new/a.mp4,{row}\n" for row in rows))
+    run_annotate(source, out, changed="keep")
+
+    (tmp_path / "drop.txt").write_text(f"{listed}/a.mp4\n")
+    living.curate(out, drop_list=str(tmp_path / "drop.txt"))
+
+    assert {Path(clip.source).name for clip in worldreel.read_clips(out, kept=False)} == {"b.mp4"}
+
+
+@pytest.mark.slow
+def test_file_with_other_bytes_is_no_skipped_copy(tmp_path: Path) -> None:
+    living.put(tmp_path / "in", a=0)
+    run_annotate(tmp_path / "in", out := tmp_path / "out")
+    (other := tmp_path / "a.mkv").write_bytes((tmp_path / "in/a.mp4").read_bytes()[::-1])
+    (tmp_path / "drop.txt").write_text("a.mkv\n")
+
+    with pytest.raises(InputError, match=r"does not have, such as a\.mkv"):
+        living.curate(out, drop_list=str(tmp_path / "drop.txt"))
+    with pytest.raises(InputError, match="neither a video nor a clip"):
+        remove(str(out), [str(other)])
 
 
 @pytest.mark.slow

@@ -250,6 +250,59 @@ class Upkeep:
     def correct_range_and_keep(self) -> None:
         self._correct_range("keep")
 
+    def drop_recording_whose_ranges_lie_in_two_copies(self) -> None:
+        """Lists only one of two ranges in a copy of a file, keeps the other one, and drops one of the paths."""
+        videos = self._add_two_ranges()
+        paths = [videos[0].path, self._copy(videos[0])]
+        part = self._rng.randrange(2)
+        self._annotate(self._write_ranges(paths[1], {range(part, part + 1): ""}), "--changed=keep")
+        self._settle()
+
+        self._add_to_drop_list(str(self._rng.choice(paths)))
+        self._curate(f"--set=drop_list={_DROP_LIST}")
+        for video in videos:
+            video.is_dropped = True
+
+    def remove_skipped_copy(self) -> None:
+        videos = self._add_two_ranges()
+        copy = self._copy(videos[0])
+        self._annotate(copy.parent)
+        self._settle()
+
+        self._terminal.run("remove", OUT, copy)
+        for video in videos:
+            video.is_removed = True
+
+    def join_ranges_of_two_splits(self) -> None:
+        """Replaces two ranges by one that states no split, so that the more held-out one applies."""
+        training, held_out = self._add_two_ranges()
+        self._annotate(self._write_ranges(training.path, {range(2): ""}), "--changed=replace")
+        training.split = held_out.split
+
+    def _add_two_ranges(self) -> list[Video]:
+        """Annotates a new recording whose first half is for training, and whose second half is held out."""
+        parts = [self._unused_footage.pop() for _ in range(2)]
+        path = self._name_file(Path("recordings"))
+        path.write_bytes(content := footage.encode_in_turn(*parts))
+        splits = ("train", self._rng.choice(HELD_OUT))
+        videos = [Video(path=path, content=content, footage=[part], split=split) for part, split in zip(parts, splits)]
+        self._said.videos += videos
+        self._annotate(self._write_ranges(path, dict(zip((range(1), range(1, 2)), splits))))
+        self._settle()
+        return videos
+
+    def _copy(self, video: Video) -> Path:
+        return video.path.copy(self._name_file(Path(f"disk{next(self._numbers)}")))
+
+    def _write_ranges(self, video: Path, split_by_parts: dict[range, str]) -> Path:
+        rows = (
+            f"{video},{parts.start * footage.FRAMES},{parts.stop * footage.FRAMES},{split}\n"
+            for parts, split in split_by_parts.items()
+        )
+        path = Path(f"ranges{next(self._numbers)}.csv")
+        path.write_text("video,start_frame,end_frame,split\n" + "".join(rows))
+        return path
+
     @functools.cached_property
     def _recording(self) -> Video:
         """A recording of three clips. On its first use, two of them are annotated with a list of their own."""
