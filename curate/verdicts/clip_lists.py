@@ -47,6 +47,11 @@ class _Video(NamedTuple):
     num_lines: int = 0
     """How often the list has the entry. If the user writes it once more, it also means what now has that path."""
 
+    @property
+    def is_skipped_copy(self) -> bool:
+        """Whether the entry has named a file that `annotate` skipped. It then means those bytes, and no path."""
+        return bool(self.hashes) and not self.paths
+
 
 class _Meaning(NamedTuple):
     """What the entries of a list mean. Its URI and its paths are kept as digests, because a URL may hold a secret."""
@@ -136,9 +141,8 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
 
     unknown = paths.keys() - videos.keys()
     unknown -= _find_videos(removals.videos(dataset_folder), uri, unknown).keys()
-    if copies := _recognize_copies(dataset_folder, uri, unknown):
-        videos = _resolve_paths(dataset_folder, uri, paths, {**recorded.videos, **copies})
-        unknown -= videos.keys()
+    videos |= _recognize_copies(dataset_folder, uri, {name: paths[name] for name in unknown})
+    unknown -= videos.keys()
     example = f", such as {url_secrets.redact(min(unknown))[-200:]}" if unknown else ""
     count = terminal.number(len(unknown), "name")
     problem = f"{uri}: has {count} of clips or videos that {dataset_folder} does not have{example}"
@@ -149,9 +153,9 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
         f"To stop using the list, add `--set {option}=null`."
     )
     ids = clips.union(*(video.clips for video in videos.values()))
-    if option == "drop_list":  # an identical file may have been labeled in other time ranges
-        hashes = frozenset[str]().union(*(video.hashes for video in videos.values()))
-        ids |= _find_clips(dataset_folder, hashes)
+    ids |= _find_clips(dataset_folder, (video for video in videos.values() if video.is_skipped_copy))
+    if option == "drop_list":
+        ids |= _find_other_ranges(dataset_folder, videos.values(), ids)
     if not ids and option == "keep_list":
         raise InputError(f"{uri}: keeps no clip of {dataset_folder}{example}. {advice}")
     if unknown and not absent.is_partial(dataset_folder):
@@ -212,7 +216,7 @@ def _resolve_paths(
                 f"{uri}: {name} still means the video that was last seen at {min(paths)}, and not {matches[0]}. "
                 "Write that path instead. To list the other video too, repeat the line."
             )
-        if paths:
+        if paths and (not video.is_skipped_copy or (matches and num_lines > video.num_lines)):
             paths_by_name[name] = frozenset(paths)
 
     stored = _read_videos(dataset_folder, frozenset().union(*paths_by_name.values()))
@@ -225,8 +229,8 @@ def _resolve_paths(
     return videos
 
 
-def _recognize_copies(dataset_folder: str, uri: str, names: Collection[str]) -> dict[str, _Video]:
-    """Finds the names of files that have the bytes of a labeled video, and returns them as the record would hold them.
+def _recognize_copies(dataset_folder: str, uri: str, names: Mapping[str, int]) -> dict[str, _Video]:
+    """Finds the files that have the bytes of a labeled video. `names` says how often the list has each path.
 
     `annotate` skips such copies. It stops at the first other name, so that a wrong list is refused at once.
     """
@@ -238,13 +242,31 @@ def _recognize_copies(dataset_folder: str, uri: str, names: Collection[str]) -> 
             path = files.join(folder, name)
             if files.is_web(path) or (sha256 := hash_content(path)) not in stored:
                 break
-            copies[digest(name)] = _Video(hashes=frozenset([sha256]))
+            copies[name] = _Video(hashes=frozenset([sha256]), num_lines=names[name])
     return copies
 
 
-def _find_clips(dataset_folder: str, hashes: Collection[str]) -> set[str]:
-    """Returns the IDs of all clips of the videos with these hashes."""
+def _find_clips(dataset_folder: str, videos: Iterable[_Video]) -> set[str]:
+    """Returns the IDs of all clips that were cut from the bytes of these videos."""
+    hashes = {sha256 for video in videos for sha256 in video.hashes}
     return {clip_id for clip_id, sha256, _ in _iter_sources(dataset_folder) if sha256 in hashes} if hashes else set()
+
+
+def _find_other_ranges(dataset_folder: str, videos: Iterable[_Video], listed: Collection[str]) -> set[str]:
+    """Returns the clips that identical files have given of other frames than the `listed` clips.
+
+    Clips of the same frames are left to the search for copies, which reports them, and can be overruled.
+    """
+    hashes = {sha256 for video in videos for sha256 in video.hashes}
+    columns = ["clip_id", "source_sha256", "first_frame", "last_frame"]
+    places = {
+        clip_id: tuple(place)
+        for table in (shards.iter_index(dataset_folder, columns) if hashes else ())
+        for clip_id, *place in zip(*(table[name].to_pylist() for name in columns))
+        if place[0] in hashes
+    }
+    covered = {place for clip_id, place in places.items() if clip_id in listed}
+    return {clip_id for clip_id, place in places.items() if place not in covered}
 
 
 def _locate(dataset_folder: str, videos: Iterable[_Video]) -> tuple[set[str], dict[str, set[str]]]:

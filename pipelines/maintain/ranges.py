@@ -97,11 +97,11 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
                 updates.changes.skip(Finding.KEPT_RANGES, entry)
     elif file.has_same_bytes:
         for entry in file.entries:
-            # A new range may show the footage of any earlier one, so the most held-out of those gives it its split.
             successor = stated.keep_values_of_file(old_entry, entry)
-            earlier = updates.changes.successors.setdefault(entry.key, successor)
-            if splits.holds_out_more(successor.split, earlier.split):
-                updates.changes.successors[entry.key] = successor
+            earlier = updates.changes.successors.get(entry.key, successor)
+            if earlier.licence != successor.licence:
+                updates.changes.add(Finding.LOST_VALUES, f"{entry.uri} has no licence")
+            updates.changes.successors[entry.key] = _keep_cautious_values(earlier, successor)
 
     is_taken = located.key != old_entry.key and hash(located.key) in found.keys
     if is_earlier(old_entry) and (updates.is_undecided(video) or is_taken):
@@ -117,6 +117,12 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
         updates.set_aside(video, located.uri, Finding.OTHER_RANGES)
     else:
         updates.forget(video)
+
+
+def _keep_cautious_values(first: Entry, second: Entry) -> Entry:
+    """Joins what a new range has taken over from two earlier ones, because it may show the footage of either."""
+    held_out = second if splits.holds_out_more(second.split, first.split) else first
+    return held_out if first.licence == second.licence else replace(held_out, licence="")
 
 
 def _complete_from_copy(time_range: Entry, copy: Entry) -> Entry:

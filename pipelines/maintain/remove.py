@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -85,9 +84,8 @@ def remove(
         stored = DatasetContents(target)
         matches = _find_matches(stored, names, with_duplicates=is_takedown)
         full_ids = _expand_prefixes(stored, typed_names - matches.names)
-        originals = _find_originals(stored, set(names) - matches.names) if is_takedown else {}
-        if meant := full_ids | originals:
-            names = [meant.get(name, name) for name in names]
+        if full_ids:
+            names = [full_ids.get(name, name) for name in names]
             matches = _find_matches(stored, names, with_duplicates=is_takedown)
 
         _check_earlier_footage(stored, names, matches)
@@ -101,7 +99,7 @@ def remove(
             rows += incomplete.drop_videos(stored, edit, matches.videos)
         else:
             absent.check_whole(current.list_shards(stored.folder))
-        num_already_removed = _count_already_removed(out, [name for name in names if name not in matches.names])
+        num_already_removed = _count_already_removed(stored, [name for name in names if name not in matches.names])
         num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
         videos = list(dict.fromkeys(video.entry.uri for video in matches.videos))
 
@@ -132,7 +130,6 @@ def remove(
     if len(videos) > _MAX_SHOWN:
         messages.result(f"  and {len(videos) - _MAX_SHOWN:,} more")
     messages.result(*(f"  {prefix} is clip {clip_id}" for prefix, clip_id in full_ids.items()))
-    messages.result(*(f"  {name} is a copy of {uri}" for name, uri in originals.items()))
     if num_already_removed:
         messages.result(f"{num_already_removed:,} of the given videos and clips had already been removed.")
     if has_incomplete_tars:
@@ -194,22 +191,6 @@ def _find_matches(stored: DatasetContents, names: list[str], *, with_duplicates:
                 else:
                     matches.clips.append((video, row))
     return matches
-
-
-def _find_originals(stored: DatasetContents, names: set[str]) -> dict[str, str]:
-    """Maps the names of files that have the bytes of a labeled video to that video. `annotate` skips such copies."""
-    name_by_uri = {files.absolute(name): name for name in sorted(names)}
-    by_size = defaultdict[int | None, list[Entry]](list)
-    for entry in filter(_size, with_stamps(Entry(uri=uri) for uri in name_by_uri)):
-        by_size[_size(entry)].append(entry)
-
-    hashes = VideoHashCache(stored.out)
-    return {
-        name_by_uri[entry.uri]: video.entry.uri
-        for video in (stored.videos() if by_size else ())
-        for entry in by_size.get(_size(video.entry), ())
-        if (sha256 := hashes.read(entry)) and sha256 == stored.sha256(video)
-    }
 
 
 def _without_denied(stored: DatasetContents, rows: Sequence[ColumnValues], copies: dict[str, str]) -> dict[str, str]:
@@ -296,22 +277,35 @@ def _could_name_video(name: str, known_paths: list[str]) -> bool:
     return len(name) < _MIN_PREFIX_LENGTH or name.isdigit() or any(name in path.lower() for path in known_paths)
 
 
-def _count_already_removed(dataset_folder: str, names: list[str]) -> int:
+def _count_already_removed(stored: DatasetContents, names: list[str]) -> int:
     """Checks that each of these video paths or clip IDs was removed by an earlier command, and counts them.
 
     Raises InputError for a name that the dataset never had.
     """
-    blocklist = Blocklist(dataset_folder)
+    blocklist = Blocklist(stored.out)
     clip_ids = {clip_id for removal in blocklist.all for clip_id in (removal.clip, *removal.clips)}
     uris = set(map(files.absolute, blocklist.places))
     for name in names:
-        if name not in clip_ids and files.absolute(name) not in uris:
-            listing = terminal.command("worldreel", "clips", dataset_folder)
+        if name in clip_ids or files.absolute(name) in uris:
+            continue
+        if original := _find_original(stored, name):
             raise InputError(
-                f"{name}: is neither a video nor a clip of {dataset_folder}, so nothing was removed. "
-                f"`{listing}` lists them."
+                f"{name}: is not in {stored.out}, so nothing was removed. But the dataset has an identical video. "
+                f"To remove that footage, name it instead: {files.printable(original)}"
             )
+        listing = terminal.command("worldreel", "clips", stored.out)
+        raise InputError(
+            f"{name}: is neither a video nor a clip of {stored.out}, so nothing was removed. `{listing}` lists them."
+        )
     return len(names)
+
+
+def _find_original(stored: DatasetContents, name: str) -> str | None:
+    """Returns the labeled video that has the bytes of this file, if there is one. `annotate` skips such copies."""
+    (entry,) = with_stamps([Entry(uri=files.absolute(name))])
+    of_size = [video for video in stored.videos() if _size(video.entry) == _size(entry)] if _size(entry) else []
+    sha256 = VideoHashCache(stored.out).read(entry) if of_size else None
+    return next((video.entry.uri for video in of_size if sha256 and stored.sha256(video) == sha256), None)
 
 
 def _prepare_removal(edit: DatasetEdit, stored: DatasetContents, matches: _Matches, footage: RemovedFootage) -> None:

@@ -157,6 +157,38 @@ def test_drop_of_either_copy_covers_all_ranges_and_nothing_else(rows: list[str],
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("option", "expected"), [("keep_list", {False}), ("drop_list", {True})])
+def test_skipped_copy_in_a_list_means_no_other_version_of_its_original(
+    option: str, expected: set[bool], tmp_path: Path
+) -> None:
+    for seed in (0, 1):
+        living.put(tmp_path / "in", a=seed)
+        run_annotate(tmp_path / "in", out := tmp_path / "out", changed="keep")
+    living.put(tmp_path / "backup", a=1)
+    (tmp_path / "list.txt").write_text("backup/a.mp4\n")
+
+    for _ in range(2):  # the second time, the entry is recorded
+        living.curate(out, **{option: str(tmp_path / "list.txt")})
+        assert {"~earlier" in clip.source for clip in worldreel.read_clips(out, kept=False)} == expected
+
+
+@pytest.mark.slow
+def test_only_a_drop_list_reaches_other_ranges_and_it_reports_identical_clips(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    living.put(tmp_path, a=0, b=0, c=0)
+    (tmp_path / "list.csv").write_text("video,start,end\na.mp4,0,0.625\nb.mp4,0.625,\nc.mp4,0,0.625\n")
+    run_annotate(tmp_path / "list.csv", out := tmp_path / "out")
+    (listed := tmp_path / "names.txt").write_text("a.mp4\n")
+
+    living.curate(out, keep_list=str(listed))
+    assert [Path(clip.source).name for clip in worldreel.read_clips(out, kept=False)] == ["a.mp4"]
+
+    living.curate(out, keep_list=None, drop_list=str(listed))
+    assert "Also dropped 1 clip" in caplog.text
+
+
+@pytest.mark.slow
 def test_file_with_other_bytes_is_no_skipped_copy(tmp_path: Path) -> None:
     living.put(tmp_path / "in", a=0)
     run_annotate(tmp_path / "in", out := tmp_path / "out")
@@ -198,15 +230,22 @@ def test_corrected_range_of_a_copy_stays_held_out(changed: str, folders: set[str
 
 
 @pytest.mark.slow
-def test_corrected_ranges_without_a_split_are_held_out_if_an_earlier_range_was(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("first", "second", "licence"), [("train,MIT", "test,MIT", "MIT"), ("test,MIT", "validation,CC0-1.0", "")]
+)
+def test_corrected_range_takes_the_most_held_out_split_and_only_a_common_licence(
+    first: str, second: str, licence: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     living.put(tmp_path, a=0)
-    (listed := tmp_path / "list.csv").write_text("video,start,end,split\na.mp4,0,0.625,train\na.mp4,0.625,,test\n")
+    listed = tmp_path / "list.csv"
+    listed.write_text(f"video,start,end,split,licence\na.mp4,0,0.625,{first}\na.mp4,0.625,,{second}\n")
     run_annotate(listed, out := tmp_path / "out")
 
     listed.write_text("video,start\na.mp4,0.5\n")
     run_annotate(listed, out, changed="replace")
 
-    assert set(shards.read_index(out)["split"].to_pylist()) == {"test"}
+    assert {(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()} == {("test", licence)}
+    assert ("a.mp4 has no licence" in caplog.text) == (not licence)
 
 
 @pytest.mark.slow

@@ -269,7 +269,8 @@ class Upkeep:
         self._annotate(copy.parent)
         self._settle()
 
-        self._terminal.run("remove", OUT, copy)
+        original = self._terminal.run("remove", OUT, copy, code=1).split()[-1]
+        self._terminal.run("remove", OUT, original)
         for video in videos:
             video.is_removed = True
 
