@@ -6,7 +6,6 @@ Ray Data reads the clips, and gives each worker an equal share. On a cluster, RU
 import os
 import sys
 
-import numpy as np
 import ray.train
 import ray.train.torch
 import torch
@@ -14,11 +13,6 @@ import torch
 import worldreel
 
 EPOCHS = 2
-
-
-def to_tensors(batch: dict[str, np.ndarray]) -> dict[str, torch.Tensor]:
-    """Takes the columns that the loss needs. Ray's default would fail on text, such as the captions."""
-    return {name: torch.tensor(batch[name]) for name in ("rgb", "depth", "depth_weight", "weight")}
 
 
 def compute_loss(network: torch.nn.Module, batch: dict[str, torch.Tensor]) -> torch.Tensor:
@@ -35,8 +29,9 @@ def train_on_worker() -> None:
     clips = ray.train.get_dataset_shard("train")
 
     for epoch in range(EPOCHS):  # each has another order, and other windows
-        for batch in clips.iter_torch_batches(batch_size=2, collate_fn=to_tensors):
-            loss = compute_loss(network, {name: tensor.to(device) for name, tensor in batch.items()})
+        for batch in clips.iter_torch_batches(batch_size=2, collate_fn=worldreel.collate):
+            tensors = {name: value.to(device) for name, value in batch.items() if isinstance(value, torch.Tensor)}
+            loss = compute_loss(network, tensors)
             optimizer.zero_grad()
             loss.backward()
             optimizer.step()

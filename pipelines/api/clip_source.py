@@ -5,8 +5,8 @@ import random
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import chain, islice
-from typing import Any
+from itertools import batched, chain, islice
+from typing import Any, NamedTuple
 
 import numpy as np
 from torch.utils.data import get_worker_info
@@ -15,6 +15,7 @@ from webdataset.pipeline import DataPipeline
 from ...shared.errors import InputError
 from ...shared.shards.row_types import SelectionRow
 from .items import Item, ItemReader
+from .items.plan import Pick
 from .ranks import PreparedLoader, RankInfo, describe_loader, describe_workers_loader, detect_rank, find_running_loader
 from .shares import Epoch, Segment, Share
 
@@ -37,8 +38,18 @@ class Reader:
     needs_equal_steps: bool
     """Whether other ranks would wait forever if it yielded fewer items than its share has."""
     split: str
+    noun: str
+    """What a message calls the things that are divided."""
     layout: str
     """What is divided among whom. Positions mean other clips if that changes."""
+
+
+class _Member(NamedTuple):
+    """One item of an element, before it is read."""
+
+    item: int
+    pick: Pick
+    row: SelectionRow
 
 
 class ClipSource:
@@ -50,10 +61,12 @@ class ClipSource:
         """`ranks` holds the rank and the number of ranks, if the user has chosen them."""
         self._items = items
         self._first_clips = np.cumsum([0, *items.counts])
-        self._num_clips = sum(items.counts)
+        self._plan = items.plan
+        self._num_clips = len(items.plan)
         self._checksum = 0
         for rows in items.rows():
             self._checksum = zlib.crc32("".join(rows["clip_id"].to_pylist()).encode(), self._checksum)
+        self._checksum = zlib.crc32(items.plan.layout, self._checksum)
         self._shuffle = shuffle
         self._seed = seed
         self._ranks = ranks
@@ -92,10 +105,11 @@ class ClipSource:
         divider = describe_workers_loader() or (prepared if prepared and prepared.num_ranks > 1 else None)
         rank, num_ranks = self._ranks or ((0, 1) if divider else (rank_info.rank, rank_info.num_ranks))
 
+        noun = self._plan.noun
         is_padded = rank_info.is_in_group or self._ranks is not None or length is not None
         if num_ranks > self._num_clips and not is_padded:
             raise InputError(
-                f"there are more readers than clips, {num_ranks} ranks for {self._num_clips} clips, "
+                f"there are more readers than {noun}, {num_ranks} ranks for {self._num_clips} {noun}, "
                 "so some ranks would get no data; use `.with_epoch(n)`, which repeats clips, or fewer ranks"
             )
         share = Share(
@@ -122,28 +136,42 @@ class ClipSource:
             needs_tensors=prepared is not None and prepared.needs_tensors,
             needs_equal_steps=rank_info.is_in_group and num_ranks > 1 and not self._ranks,
             split=self._items.split,
-            layout=f"{self._num_clips} clips (checksum {self._checksum:x}), {num_ranks} ranks, {share.num_workers} "
+            noun=noun,
+            layout=f"{self._num_clips} {noun} (checksum {self._checksum:x}), {num_ranks} ranks, {share.num_workers} "
             f"readers each in turns of {share.block}, {epochs}, shuffle={self._shuffle} and seed={seed}",
         )
 
     def read(self, segment: Segment, epoch: Epoch) -> Iterator[tuple[int, Item]]:
-        """Yields the segment's positions with their items. It ends early if the handler says so."""
+        """Yields the segment's positions with their elements. It ends early if the handler says so."""
         # An iteration that was left early skips a pass, and its windows. Another order of windows brings them back.
         seed = epoch.seed + epoch.num_left
-        chunks = iter(lambda: list(islice(segment.clips, _ROWS_AT_ONCE)), [])
-        for position, row in zip(segment.positions, chain.from_iterable(map(self._look_up, chunks))):
-            item = self._read_or_replace(row, seed, segment.pass_number)
-            if item is None:
-                return
-            yield position, item
+        division = segment.division if self._shuffle else None
+        for position, members in zip(segment.positions, self._list_members(segment.clips, division)):
+            items = []
+            for member in members:
+                if (item := self._read_or_replace(member, seed, segment.pass_number)) is None:
+                    return
+                items.append(item)
+            yield position, self._items.collate(items)
 
-    def _read_or_replace(self, row: SelectionRow, seed: int, pass_number: int) -> Item | None:
-        """Reads a clip. One that the handler skips is replaced, so that all ranks take equal steps."""
-        first = random.Random(f"{row['clip_id']} {pass_number}").randrange(self._num_clips)
-        substitutes = (next(self._look_up([(first + later) % self._num_clips])) for later in range(self._num_clips))
-        for candidate in chain([row], substitutes):
+    def _list_members(self, elements: Iterator[int], division: int | None) -> Iterator[list[_Member]]:
+        """Yields the members of each of these elements."""
+        for chunk in batched(elements, max(_ROWS_AT_ONCE // (self._plan.batch_size or 1), 1), strict=False):
+            items = [self._plan.list_items(element, division) for element in chunk]
+            members = self._look_up_items(list(chain.from_iterable(items)))
+            yield from (list(islice(members, len(of_element))) for of_element in items)
+
+    def _look_up_items(self, items: list[int]) -> Iterator[_Member]:
+        picks = self._plan.list_picks(items)
+        return map(_Member, items, picks, self._look_up([pick.clip for pick in picks]))
+
+    def _read_or_replace(self, member: _Member, seed: int, pass_number: int) -> Item | None:
+        """Reads an item. One that the handler skips is replaced, so that all ranks take equal steps."""
+        start = random.Random(f"{member.row['clip_id']} {pass_number}").randrange(self._plan.num_items)
+        substitutes = (next(self._look_up_items([item])) for item in self._plan.list_substitutes(member.item, start))
+        for _, pick, candidate in chain([member], substitutes):
             try:
-                item = self._items.read(self._items.choose_window(candidate, seed, pass_number))
+                item = self._items.read_pick(candidate, pick, seed, pass_number)
             except InputError as error:
                 self._items.check_current()  # an outdated selection is no fault of one clip
                 if self._handler is None:
@@ -153,7 +181,8 @@ class ClipSource:
                     return None
             else:
                 return item | {"__key__": candidate["clip_id"]}
-        raise InputError(f"none of the {self._num_clips} clips can be read; the handler has received the reasons")
+        clips = "clips of one size" if self._plan.batch_size else f"{self._plan.num_clips} clips"
+        raise InputError(f"none of the {clips} can be read; the handler has received the reasons")
 
     def _look_up(self, clips: Sequence[int]) -> Iterator[SelectionRow]:
         """Yields the rows of the clips with these numbers."""

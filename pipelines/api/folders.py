@@ -4,6 +4,7 @@ import math
 import os
 import warnings
 from collections.abc import Callable, Mapping, Sequence
+from numbers import Real
 
 from ...curate.corpus.footage import datasets
 from ...shared import files
@@ -36,7 +37,7 @@ def list_shares(out: MixedFolders) -> tuple[list[str], list[float] | None]:
 
     folders = list_folders(list(out))
     given = {os.fspath(folder): share for folder, share in out.items()}
-    if len(folders) < len(out) or not all(0 < share < math.inf for share in given.values()):
+    if len(folders) < len(out) or not all(isinstance(s, Real) and 0 < s < math.inf for s in given.values()):
         raise InputError(f"the shares of the folders are {given}, expected one number above 0 for each folder")
     return folders, [given[folder] / sum(given.values()) for folder in folders]
 

@@ -1,7 +1,8 @@
 """Says which clips one reader of `stream_clips` gets in an epoch. It has no state and does no I/O.
 
 A *reader* is a loader worker, or a rank's main process. The workers of a rank take its places in turns, and a reader's
-*position* counts only its own places in the epoch.
+*position* counts only its own places in the epoch. A *clip* stands here for any element of the reader's plan, such as a
+batch.
 """
 
 import random
@@ -38,6 +39,7 @@ class Segment:
     """The part of one pass that a reader gets in an epoch."""
 
     pass_number: int
+    division: int
     positions: range
     clips: Iterator[int]
 
@@ -111,7 +113,7 @@ class Share:
 
             positions = range(position, self._count_own(end))
             clips = self._pick_clips(epoch.seed, pass_number, division, positions, offset - index)
-            yield Segment(pass_number=pass_number, positions=positions, clips=clips)
+            yield Segment(pass_number=pass_number, division=division, positions=positions, clips=clips)
             position = positions.stop
 
     def _choose_division(self, epoch: Epoch, pass_number: int) -> int:

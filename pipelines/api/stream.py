@@ -14,7 +14,7 @@ from ...shared.errors import InputError
 from .clip_source import ClipSource, Handler, Reader
 from .epochs import Cursor, SharedSchedules
 from .folders import MixedFolders
-from .items import Item, ItemReader, WindowChoice
+from .items import Item, ItemReader, Sizes, WindowChoice
 from .ranks import LoaderCalls, detect_rank, is_lightning_loaded
 from .shares import Epoch, Segment
 from .splits import Split
@@ -32,11 +32,13 @@ def stream_clips(
     *,
     split: Split = "train",
     frames: int | None = None,
-    size: tuple[int, int] | None = None,
+    size: Sizes | None = None,
     fps: tuple[float, float] | None = None,
     labels: Collection[str] | None = None,
     weights: bool = False,
+    normalize: bool = False,
     partial_clips: bool = False,
+    batch_size: int | None = None,
     window: WindowChoice | None = None,
     shuffle: bool = False,
     seed: int | None = None,
@@ -47,10 +49,11 @@ def stream_clips(
     """Streams the clips that `worldreel curate` kept, for datasets that are too large for `ClipDataset`.
 
     The result is a `webdataset` pipeline. It takes the arguments of `ClipDataset` and yields the same items. An epoch
-    has each clip once, divided among all ranks and loader workers, so multiply your loss by the item's `weight`. A few
-    clips are repeated if the ranks would otherwise take unequal numbers of steps.
+    has each item once, divided among all ranks and loader workers, so multiply your loss by the item's `weight`. A few
+    items are repeated if the ranks would otherwise take unequal numbers of steps. With `batch_size`, whole batches are
+    divided, repeated and counted.
 
-    * `shuffle=True` gives each epoch another order.
+    * `shuffle=True` gives each epoch another order, and other batches.
     * `seed` determines these orders and the random windows. By default, it is the seed of `torch.manual_seed`, or 0
       with `rank` or if Accelerate divides the clips.
     * `handler` gets the InputError of a damaged clip, as in webdataset. If it returns True, another clip takes that
@@ -76,7 +79,7 @@ def stream_clips(
     if (rank, world_size) != (None, None) and not (ranks and 0 <= ranks[0] < ranks[1]):
         raise InputError(f"rank is {rank} and world_size is {world_size}, expected both, and 0 <= rank < world_size")
 
-    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips, fps)
+    items = ItemReader(out, split, frames, size, labels, weights, window, partial_clips, fps, normalize, batch_size)
     items.keep_selection()
     return _ClipPipeline(ClipSource(items, shuffle, seed, ranks, handler))
 
@@ -244,8 +247,9 @@ def _warn_of_padding(reader: Reader, epoch: Epoch) -> None:
     num_repeated = -share.num_clips % share.num_ranks
     if num_repeated and share.is_padded and not (share.has_length or share.rank or share.worker or epoch.start):
         log.warning(
-            f"{share.num_clips} clips do not divide among {share.num_ranks} ranks, so each pass repeats {num_repeated} "
-            "of the clips. This gives every rank the same number of steps, so that distributed training does not hang."
+            f"{share.num_clips} {reader.noun} do not divide among {share.num_ranks} ranks, so each pass repeats "
+            f"{num_repeated} of the {reader.noun}. This gives every rank the same number of steps, so that distributed "
+            "training does not hang."
         )
 
 

@@ -3,6 +3,7 @@
 Convention: corner origin. A pixel coordinate (u, v) becomes (u * scale_x - left, v * scale_y - top).
 """
 
+import math
 from dataclasses import dataclass
 
 import numpy as np
@@ -19,6 +20,13 @@ def covering_size(source: tuple[int, int | float], size: Size) -> Size:
     """Returns the smallest size in whole pixels that has the aspect ratio of `source` and covers `size`."""
     scale = max(size[0] / source[0], size[1] / source[1])
     return max(round(source[0] * scale), size[0]), max(round(source[1] * scale), size[1])
+
+
+def compare_shapes(source: Size, size: Size) -> tuple[float, float]:
+    """Returns how far apart two sizes are in their aspect ratio and in their area, as logarithms."""
+    aspect = abs(math.log(size[1] / size[0]) - math.log(source[1] / source[0]))
+    area = abs(math.log(size[0] * size[1]) - math.log(source[0] * source[1]))
+    return round(aspect, 6), area
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,13 @@ class ResizeCounter:
         if _is_larger(size, stored) and (not is_cropped or _is_larger(size, (stored[1], stored[0]))):
             self.enlarged[stored, size] += count
 
-    def describe(self, option: str, *, is_annotated: bool = True) -> str:
+    def describe(
+        self,
+        option: str,
+        *,
+        is_annotated: bool = True,
+        for_other_shapes: str = "label portrait and landscape videos separately",
+    ) -> str:
         """Returns a warning that says how many clips are cropped or upscaled and how to avoid it, or "" if none is.
 
         `option` is the name of the option that sets the target size. With `is_annotated`, the warning also suggests
@@ -37,7 +43,7 @@ class ResizeCounter:
         sentences = []
         if self.cropped:
             loss = f"which removes {_find_cropped_share(*self.cropped.most_common()[0][0]):.0%} of the image"
-            advice = f"choose a `{option}` closer to their shape, or label portrait and landscape videos separately"
+            advice = f"choose a `{option}` closer to their shape, or {for_other_shapes}"
             sentences.append(f"{self._count(self.cropped, 'cropped')}, {loss}: {advice}")
         if self.enlarged:
             (_, size), _ = self.enlarged.most_common()[0]

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from .pipelines.api.clips import label, read_clip, read_clips
     from .pipelines.api.decoding import decode
     from .pipelines.api.generation import generate
-    from .pipelines.api.ray_data import ray_dataset
+    from .pipelines.api.ray_data import collate, ray_dataset
     from .pipelines.api.shots import Shot, ShotFrame, read_shots
     from .pipelines.api.stream import stream_clips
     from .shared.clip import AnnotatedClip
@@ -24,6 +24,7 @@ __all__ = [
     "ClipDataset",
     "Shot",
     "ShotFrame",
+    "collate",
     "decode",
     "generate",
     "label",
@@ -39,6 +40,7 @@ _MODULES = {
     "ClipDataset": ".pipelines.api.clip_dataset",
     "Shot": ".pipelines.api.shots",
     "ShotFrame": ".pipelines.api.shots",
+    "collate": ".pipelines.api.ray_data",
     "decode": ".pipelines.api.decoding",
     "generate": ".pipelines.api.generation",
     "label": ".pipelines.api.clips",

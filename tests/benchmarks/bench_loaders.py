@@ -58,7 +58,7 @@ def count_cost(root: psutil.Process) -> Cost:
         with contextlib.suppress(psutil.NoSuchProcess):
             own_seconds = sum(process.cpu_times()[:4])  # with the children that have ended
             seconds += own_seconds
-            task_seconds += own_seconds * process.name().startswith(("ray::IDLE", "ray::Read"))
+            task_seconds += own_seconds * process.name().startswith(("ray::IDLE", "ray::Read", "ray::Map"))
             num_bytes += process.io_counters().read_chars
     return Cost(seconds, num_bytes, task_seconds)
 

@@ -7,7 +7,6 @@ number of ranks or workers.
 """
 
 import copy
-import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
@@ -21,6 +20,7 @@ from jaxtyping import Float64, Int32, Int64
 from torch import Tensor
 
 from ...shared.errors import InputError
+from ...shared.geometry.resize import compare_shapes
 from ...shared.labels.exclusions import LABELS
 from ...shared.labels.pixel_filter import PixelFilter
 from ...shared.process import terminal
@@ -490,9 +490,8 @@ def _choose_size_index(frames: int, height: int, width: int, sizes: Sequence[Siz
 
     def distance(number: int) -> tuple[float, int, float]:
         size = sizes[number]
-        aspect = abs(math.log(size.width / size.height) - math.log(width / height))
-        area = abs(math.log(size.width * size.height) - math.log(width * height))
-        return round(aspect, 6), -size.frames, area
+        aspect, area = compare_shapes((height, width), (size.height, size.width))
+        return aspect, -size.frames, area
 
     return min((number for number, size in enumerate(sizes) if size.frames <= frames), key=distance, default=-1)
 

@@ -5,7 +5,7 @@ A value is the best estimate, however uncertain it is. So no pixel filter change
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -167,12 +167,23 @@ def _pool_geometry_weight(weights: LabelWeights, crop: Resize) -> Float32[Tensor
     return _resize(np.concatenate((weight[:1], later)), crop)
 
 
-def _build_scene_targets(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
-    """Builds the targets and loss weights for depth, points, cameras and the sky, as fields of `Sample`.
+class Scene(NamedTuple):
+    """The geometry of a window's latent frames at the training size, in the clip's own unit."""
 
-    Lengths are divided by the field `scale`, the mean distance of the scene's points from the first camera. Without
-    cameras, the scale is the mean depth, and without depth it is 1.
+    depth: Tensor
+    stored_points: Tensor | None
+    world_from_cam: Tensor
+    intrinsics: Tensor
+    scale: Tensor
+    """The trainer's unit of length: the mean distance of the scene's points from the first camera.
+
+    Without cameras, it is the mean depth, and without depth it is 1.
     """
+    has_depth: bool
+
+
+def measure_scene(weights: LabelWeights, crop: Resize) -> Scene:
+    """Resizes a window's geometry, and measures its scale. The Python readers normalize their lengths by it too."""
     clip = weights.clip
     counts_for_scale = _resize(weights.has_own_depth[_KEYS], crop)
     depth = _zeros(*counts_for_scale.shape)
@@ -183,7 +194,6 @@ def _build_scene_targets(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
     world_from_cam, intrinsics = _build_camera_targets(clip, crop, _KEYS)
     points = _transform_stored_points(clip, crop, depth, world_from_cam)
 
-    # Normalize the scale of the scene.
     if points is not None:
         distances = points.norm(dim=-1)
     elif clip.cameras is not None:
@@ -191,8 +201,17 @@ def _build_scene_targets(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
     else:
         distances = depth
     scale = _average_valid(distances, counts_for_scale)
+    return Scene(depth, points, world_from_cam, intrinsics, scale, has_depth=bool(counts_for_scale.numpy().any()))
+
+
+def _build_scene_targets(weights: LabelWeights, crop: Resize) -> dict[str, Any]:
+    """Builds the targets and loss weights for depth, points, cameras and the sky, as fields of `Sample`.
+
+    Lengths are divided by the field `scale`.
+    """
+    clip = weights.clip
+    depth, points, world_from_cam, intrinsics, scale, has_depth = measure_scene(weights, crop)
     world_from_cam[:, :3, 3] /= scale.double()
-    has_depth = bool(counts_for_scale.numpy().any())
     if not has_depth and clip.cameras and {"static_camera", "rotation_only"}.intersection(clip.cameras.flags):
         world_from_cam[:, :3, 3] = 0  # the frames show no translation, and what the solver left of it has no unit
 

@@ -13,7 +13,8 @@ from ....shared.geometry.resize import Resize, Size
 from ....shared.labels.weights import LabelWeights
 from ....shared.shards import kept
 from ....shared.shards.row_types import SelectionRow
-from .labels import LABELS
+from ....train.data.targets import measure_scene
+from .labels import LABELS, LENGTHS
 
 Item = dict[str, Any]
 _Values = Iterator[tuple[str, Any]]
@@ -31,17 +32,24 @@ _OPPOSITE_FLOW = {
 
 
 def build_item(
-    dataset_folder: str, row: SelectionRow, labels: frozenset[str], size: Size, *, has_weights: bool, weight: float
+    dataset_folder: str,
+    row: SelectionRow,
+    labels: frozenset[str],
+    size: Size,
+    *,
+    has_weights: bool,
+    normalize: bool,
+    weight: float,
 ) -> Item:
     """Reads a clip's longest usable frame range as an item with the sampling weight `weight`.
 
-    It reads only these labels from the shard, and those that are needed to mask or weight them.
+    It reads only these labels from the shard, and those that are needed to mask, weight or normalize them.
     """
     parts = [member for name in labels for member in LABELS[name].members]
     if has_weights:
         parts += [_OPPOSITE_FLOW[part] for part in parts if part in _OPPOSITE_FLOW]
-        if "flow" in labels:
-            parts.append("points")  # a clip that stores them has no rigid flow
+        if "flow" in labels or normalize:
+            parts.append("points")  # a clip that stores them has no rigid flow, and takes its scale from them
         weights = kept.read_weighted(dataset_folder, row, parts)
         # An excluded label keeps its values, so that all items have the same keys.
         clip = weights.unfiltered.with_(motion=weights.clip.motion)
@@ -68,7 +76,20 @@ def build_item(
         item.update(_build_tracks(clip, resize))
     if weights is not None:
         item.update(_build_loss_weights(weights, labels, resize))
-    return item | _to_tensors({name: value for name, value in item.items() if isinstance(value, np.ndarray)})
+    item |= _to_tensors({name: value for name, value in item.items() if isinstance(value, np.ndarray)})
+
+    if normalize:  # as in training, no pixel filter changes the unit
+        scene = measure_scene(weights or kept.read_weighted(dataset_folder, row, ["points"]), resize)
+        _normalize_lengths(item, float(scene.scale))
+    return item
+
+
+def _normalize_lengths(item: Item, scale: float) -> None:
+    item["scale"] = scale
+    for name in item.keys() & LENGTHS:
+        item[name] /= scale
+    if "world_from_cam" in item:
+        item["world_from_cam"][:, :3, 3] /= scale
 
 
 def _build_scene(clip: AnnotatedClip, labels: frozenset[str], resize: Resize) -> _Values:

@@ -35,6 +35,8 @@ LABELS = {
     "tracks": Label(("tracks", "cameras"), ("cameras",), required=("cameras",)),
 }
 DEFAULT_LABELS = ("rgb", "cameras", "depth", "flow", "dynamic", "scene_flow")
+LENGTHS = ("cameras", "depth", "points", "tracks", "scene_flow", "key_scene_flow")
+"""The labels that have a unit of length."""
 
 
 def parse_label_names(labels: Collection[str] | None) -> frozenset[str]:

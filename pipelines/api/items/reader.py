@@ -17,7 +17,7 @@ import numpy as np
 import psutil
 import pyarrow as pa
 import pyarrow.compute as pc
-from torch.utils.data import get_worker_info
+from torch.utils.data import default_collate, get_worker_info
 
 from ....shared import files
 from ....shared.dataset.choice import Request, Withheld, choose
@@ -34,7 +34,9 @@ from ....shared.shards.row_types import SelectionRow, with_columns
 from ..folders import MixedFolders, find_withheld, list_shares
 from ..splits import Split, check_split
 from .building import Item, build_item
-from .labels import LABELS, parse_label_names
+from .labels import LABELS, LENGTHS, parse_label_names
+from .plan import Pick, Plan
+from .sizes import Sizes, choose_size, index_sizes, parse_sizes
 from .windows import find_first_window, list_windows, pick_window
 
 _COLUMNS = ("clip_id", "dataset", "split", "height", "width", "caption", "source", "shard", "parts", "jumps", "fps")
@@ -60,19 +62,22 @@ class ItemReader:
         out: MixedFolders,
         split: Split,
         frames: int | None,
-        size: tuple[int, int] | None,
+        size: Sizes | None,
         labels: Collection[str] | None,
         weights: bool,
         window: str | None,
         partial_clips: bool = False,
         fps: tuple[float, float] | None = None,
+        normalize: bool = False,
+        batch_size: int | None = None,
     ) -> None:
         """Scans the folders' selections to choose the sample length and size, and to count the usable clips.
 
         The arguments are those of `ClipDataset`.
         """
-        if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
-            raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
+        if frames is not None and frames < 2:
+            raise InputError(f"frames is {frames}, expected at least 2 frames")
+        given_sizes = parse_sizes(size, batch_size)
         if window not in ("first", "random", None):
             raise InputError(f"window is {window!r}, expected 'first' or 'random'")
         if fps is not None and not (np.shape(fps) == (2,) and None not in fps and 0 <= fps[0] <= fps[1]):
@@ -81,6 +86,9 @@ class ItemReader:
 
         self.split: Split = split
         self._labels = parse_label_names(labels)
+        if normalize and self._labels.isdisjoint(LENGTHS):
+            raise InputError(f"normalize=True would have no effect, unless labels has one of {', '.join(LENGTHS)}")
+        self._normalize = normalize
         self._judged = {name for label in self._labels for name in LABELS[label].judged_as}
         self._required = sorted({name for label in self._labels for name in LABELS[label].required})
         self._has_weights = weights
@@ -107,14 +115,15 @@ class ItemReader:
         self.frames = frames or self._find_shortest_length()
         self.counts: list[int] = []
         """The number of items in each row group of the selections, one folder after the other."""
-        longest, sizes = self._count_usable_clips()
-        self.size: tuple[int, int] = (size[0], size[1]) if size else sizes.most_common(1)[0][0]
+        longest, stored_sizes = self._count_usable_clips()
+        self.sizes = given_sizes or [stored_sizes.most_common(1)[0][0]]
         self._fit_mixtures(shares)
+        self.plan = self._make_plan(shares, batch_size)
 
         resized = ResizeCounter()
-        for stored_size, count in sizes.items():
-            resized.add(stored_size, self.size, count)
-        if sentence := resized.describe("size"):
+        for stored_size, count in stored_sizes.items():
+            resized.add(stored_size, choose_size(stored_size, self.sizes), count)
+        if sentence := resized.describe("size", for_other_shapes="pass a list of sizes and a `batch_size`"):
             warnings.warn(f"{self._name}: {sentence}", stacklevel=3)
         if frames is None and longest > self.frames:
             shortening = f"clips of up to {longest} frames are shortened to {self.frames}, the length of the shortest"
@@ -187,6 +196,15 @@ class ItemReader:
             return row
         return with_columns(row, {"keep": False, "kept_frames": [window._asdict()]})
 
+    def read_pick(self, row: Any, pick: Pick, seed: int, epoch: int) -> Item:
+        """Loads one appearance of a clip in an epoch. Each has the clip's next window, and a part of its weight."""
+        item = self.read(self.choose_window(row, seed, epoch * pick.num_repeats + pick.repeat))
+        return item | {"weight": self.plan.weigh(item["weight"], pick.num_repeats)}
+
+    def collate(self, items: list[Item]) -> Item:
+        """Returns the element that these items form: a batch, or without a `batch_size`, the only item."""
+        return default_collate(items) if self.plan.batch_size else items[0]
+
     def read(self, row: Any) -> Item:
         """Loads the item for a row that `choose_window` has returned."""
         if get_worker_info() is not None:  # fresh memory is slow, but the main process's allocator is the user's
@@ -197,8 +215,9 @@ class ItemReader:
                 folder.path,
                 with_columns(row, {"pixels": folder.pixel_filter.model_dump()}),
                 self._labels,
-                self.size,
+                choose_size((row["height"], row["width"]), self.sizes),
                 has_weights=self._has_weights,
+                normalize=self._normalize,
                 weight=row["sampling_weight"],
             )
         except InputError:
@@ -259,6 +278,12 @@ class ItemReader:
             message = f"{self._name}: some clips are left out of this dataset{examples}"
             warnings.warn("; ".join(filter(None, [message, advice])), stacklevel=4)
         return longest, sizes
+
+    def _make_plan(self, shares: Sequence[float] | None, batch_size: int | None) -> Plan:
+        groups = np.cumsum([0, *(folder.num_row_groups for folder in self._folders)])
+        clips_per_folder = [sum(self.counts[first:stop]) for first, stop in itertools.pairwise(groups)]
+        size_of_clip = np.concatenate([index_sizes(rows, self.sizes) for rows in self.rows()]) if batch_size else None
+        return Plan(clips_per_folder, shares, batch_size, size_of_clip)
 
     def _fit_mixtures(self, shares: Sequence[float] | None) -> None:
         """Finds the factors with which the folders' `shares` and their own mixtures hold over the usable clips."""

@@ -1,5 +1,6 @@
 """The readers mix dataset folders as the trainer does, and `read_clip` finds a clip in them."""
 
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
@@ -172,7 +173,9 @@ def test_weights_give_each_folder_its_share_and_keep_its_own_mixture(make: Calla
     web = write(tmp_path / "web", dict.fromkeys(["a1", "a2", "a3", "b1"], "train"), "mixture={a: 1, b: 2}")
     lab = write(tmp_path / "lab", dict.fromkeys(["c1", "c2"], "train"))
 
-    weights = {item["id"]: item["weight"] for item in make({web: 1, str(lab): 3}, labels=["cameras"])}
+    weights = Counter()
+    for item in make({web: 1, str(lab): 3}, labels=["cameras"]):
+        weights[item["id"]] += item["weight"]
 
     shares = {name: weight / sum(weights.values()) for name, weight in weights.items()}
     expected = dict.fromkeys(["a1", "a2", "a3"], 1 / 36) | {"b1": 1 / 6, "c1": 3 / 8, "c2": 3 / 8}

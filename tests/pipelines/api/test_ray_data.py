@@ -4,7 +4,7 @@ import os
 import runpy
 import shutil
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,10 +13,12 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from torch.utils.data import DataLoader
 
 import worldreel
 from tests.pipelines import test_weights_law
 from tests.pipelines.api import law
+from tests.pipelines.api.test_mixing import BATCHED, LAB, WEB, check_batches, write_shaped
 from tests.pipelines.api.test_windows import write_curated
 from tests.support import command
 from tests.support.servers import ray_cluster
@@ -97,9 +99,7 @@ def test_every_label_of_two_folders_survives_each_way_to_iterate(
     assert_same_items(rows, expected)
     assert_same_items(unbatch(dataset.iter_batches(batch_size=3)), expected)
 
-    texts = [name for name, value in expected[0].items() if isinstance(value, str)]
-    tensors = unbatch(dataset.drop_columns(texts).iter_torch_batches(batch_size=3))
-    assert_same_items((item | {name: row[name] for name in texts} for item, row in zip(tensors, rows)), expected)
+    assert_same_items(unbatch(dataset.iter_torch_batches(batch_size=3)), expected)
 
     with ThreadPoolExecutor() as threads:
         first, second = threads.map(lambda share: list(share.iter_rows()), dataset.streaming_split(2, equal=True))
@@ -132,6 +132,49 @@ def test_iterations_with_a_seed_keep_the_readers_law_even_after_a_preview(out: P
     for epoch, samples in enumerate(epochs, 1):
         stream.set_epoch(epoch)
         assert samples == list_windows(stream)
+
+
+def test_a_long_seeded_epoch_has_short_tasks_in_the_same_order(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each running task reads to its end while the consumer waits for an earlier one."""
+    monkeypatch.setattr("worldreel.pipelines.engine.ray_data._MAX_TASKS", 1)
+    monkeypatch.setattr("worldreel.pipelines.api.ray_data._PIXELS_PER_ORDERED_TASK", 2 * 21 * test_weights_law.SIDE**2)
+    dataset = worldreel.ray_dataset(out, shuffle=True, seed=1, **CAMERAS)
+
+    def add_task(row: dict[str, Any]) -> dict[str, Any]:
+        return row | {"task": sys.modules["ray"].get_runtime_context().get_task_id()}
+
+    rows = dataset.map(add_task).take_all()  # Ray runs it in the reading task
+
+    assert list(Counter(row["task"] for row in rows).values()) == [2] * (NUM_CLIPS // 2)
+    assert list_windows(rows) == list_windows(worldreel.stream_clips(out, shuffle=True, seed=1, **CAMERAS))
+
+
+def test_it_is_counted_without_reading_and_gives_tensors_beside_text(out: Path, tmp_path: Path) -> None:
+    expected = next(iter(DataLoader(read_expected(out, 0, seed=0, **CAMERAS), batch_size=3)))
+    dataset = worldreel.ray_dataset(folder := shutil.copytree(out, tmp_path / "out"), seed=0, epoch=0, **CAMERAS)
+
+    batch = next(iter(dataset.iter_torch_batches(batch_size=3)))
+
+    assert {name: type(value) for name, value in batch.items()} == {name: type(v) for name, v in expected.items()}
+    assert_same_items(unbatch([batch]), unbatch([expected]))
+    shutil.rmtree(folder / "shards")
+    assert dataset.count() == NUM_CLIPS
+
+
+def test_rows_are_the_batches_of_the_other_readers(tmp_path: Path) -> None:
+    folders = {write_shaped(tmp_path / "web", WEB): 2, write_shaped(tmp_path / "lab", LAB): 1}
+    options = BATCHED | {"labels": ["rgb", "overlay"], "batch_size": 8, "shuffle": True}
+    dataset = worldreel.ray_dataset(folders, epoch=0, **options)
+
+    batches = list(map(worldreel.collate, dataset.iter_rows()))
+
+    expected = list(worldreel.stream_clips(folders, **options))
+    assert check_batches(batches) == check_batches(expected)
+    for batch, wanted in zip(batches, expected):
+        del wanted["__key__"]
+        assert_same_items(unbatch([batch]), unbatch([wanted]))
+    with pytest.raises(InputError, match="has a batch in each row"):
+        next(iter(dataset.iter_torch_batches()))
 
 
 def test_a_seeded_run_resumes_at_an_epoch(out: Path) -> None:
@@ -194,7 +237,13 @@ def test_the_example_trains_with_ray_train(out: Path, tmp_path: Path, monkeypatc
     monkeypatch.setattr(sys, "argv", [EXAMPLE, str(out), str(tmp_path)])
     example = runpy.run_path(EXAMPLE, run_name="__main__")
 
-    batch = next(iter(example["dataset"].iter_torch_batches(batch_size=2, collate_fn=example["to_tensors"])))
+    batch = next(
+        iter(
+            example["dataset"].iter_torch_batches(
+                batch_size=2,
+            )
+        )
+    )
     network = torch.nn.Conv3d(3, 1, 1)
     weights = ([1.0, 0.0], [0.0, 1.0], [3.0, 0.5])
     first, second, both = (

@@ -396,13 +396,13 @@ def test_an_incomplete_or_impossible_rank_is_refused(out, options):
         stream(out, **options)
 
 
-def damage(out, folder, names):
+def damage(out, folder, names, label="cameras"):
     shutil.copytree(out, folder, dirs_exist_ok=True)
     for row in read_selection(folder).to_pylist():
         if row["clip_id"] in names:
-            (cameras,) = (part for part in row["parts"] if part["name"].startswith("cameras"))
+            (member,) = (part for part in row["parts"] if part["name"].startswith(label))
             with (folder / row["shard"]).open("r+b") as tar:
-                tar.seek(cameras["offset"])
+                tar.seek(member["offset"])
                 tar.write(bytes(64))
     return folder
 
