@@ -47,11 +47,6 @@ class _Video(NamedTuple):
     num_lines: int = 0
     """How often the list has the entry. If the user writes it once more, it also means what now has that path."""
 
-    @property
-    def is_skipped_copy(self) -> bool:
-        """Whether the entry has named a file that `annotate` skipped. It then means those bytes, and no path."""
-        return bool(self.hashes) and not self.paths
-
 
 class _Meaning(NamedTuple):
     """What the entries of a list mean. Its URI and its paths are kept as digests, because a URL may hold a secret."""
@@ -141,9 +136,9 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
 
     unknown = paths.keys() - videos.keys()
     unknown -= _find_videos(removals.videos(dataset_folder), uri, unknown).keys()
-    videos |= _recognize_copies(dataset_folder, uri, {name: paths[name] for name in unknown})
-    unknown -= videos.keys()
     example = f", such as {url_secrets.redact(min(unknown))[-200:]}" if unknown else ""
+    if unknown and (original := _find_original(dataset_folder, uri, min(unknown))):
+        example += f", which is a copy of {original}"
     count = terminal.number(len(unknown), "name")
     problem = f"{uri}: has {count} of clips or videos that {dataset_folder} does not have{example}"
     advice = (
@@ -153,7 +148,6 @@ def _read_list(dataset_folder: str, option: str, uri: str) -> ClipList:
         f"To stop using the list, add `--set {option}=null`."
     )
     ids = clips.union(*(video.clips for video in videos.values()))
-    ids |= _find_clips(dataset_folder, (video for video in videos.values() if video.is_skipped_copy))
     if option == "drop_list":
         ids |= _find_other_ranges(dataset_folder, videos.values(), ids)
     if not ids and option == "keep_list":
@@ -216,7 +210,7 @@ def _resolve_paths(
                 f"{uri}: {name} still means the video that was last seen at {min(paths)}, and not {matches[0]}. "
                 "Write that path instead. To list the other video too, repeat the line."
             )
-        if paths and (not video.is_skipped_copy or (matches and num_lines > video.num_lines)):
+        if paths:
             paths_by_name[name] = frozenset(paths)
 
     stored = _read_videos(dataset_folder, frozenset().union(*paths_by_name.values()))
@@ -229,27 +223,16 @@ def _resolve_paths(
     return videos
 
 
-def _recognize_copies(dataset_folder: str, uri: str, names: Mapping[str, int]) -> dict[str, _Video]:
-    """Finds the files that have the bytes of a labeled video. `names` says how often the list has each path.
-
-    `annotate` skips such copies. It stops at the first other name, so that a wrong list is refused at once.
-    """
-    stored = {sha256 for _, sha256, _ in _iter_sources(dataset_folder)} if names else set()
-    folder = files.absolute(uri).rpartition("/")[0]
-    copies = {}
-    with suppress(InputError, files.StorageError):
-        for name in sorted(names):
-            path = files.join(folder, name)
-            if files.is_web(path) or (sha256 := hash_content(path)) not in stored:
-                break
-            copies[name] = _Video(hashes=frozenset([sha256]), num_lines=names[name])
-    return copies
-
-
-def _find_clips(dataset_folder: str, videos: Iterable[_Video]) -> set[str]:
-    """Returns the IDs of all clips that were cut from the bytes of these videos."""
-    hashes = {sha256 for video in videos for sha256 in video.hashes}
-    return {clip_id for clip_id, sha256, _ in _iter_sources(dataset_folder) if sha256 in hashes} if hashes else set()
+def _find_original(dataset_folder: str, uri: str, name: str) -> str | None:
+    """Returns the labeled video with the bytes of a file that the list at `uri` names. `annotate` skips such copies."""
+    path = files.join(files.absolute(uri).rpartition("/")[0], name)
+    if files.is_web(path):
+        return None
+    try:
+        sha256 = hash_content(path)
+    except InputError, files.StorageError:
+        return None
+    return next((source for _, other, source in _iter_sources(dataset_folder) if other == sha256), None)
 
 
 def _find_other_ranges(dataset_folder: str, videos: Iterable[_Video], listed: Collection[str]) -> set[str]:

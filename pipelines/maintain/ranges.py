@@ -99,7 +99,7 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
         for entry in file.entries:
             successor = stated.keep_values_of_file(old_entry, entry)
             earlier = updates.changes.successors.get(entry.key, successor)
-            if earlier.licence != successor.licence:
+            if earlier.licence != successor.licence and entry.key in found.unpaired:
                 updates.changes.add(Finding.LOST_VALUES, f"{entry.uri} has no licence")
             updates.changes.successors[entry.key] = _keep_cautious_values(earlier, successor)
 

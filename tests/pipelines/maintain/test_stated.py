@@ -151,25 +151,13 @@ def test_drop_of_either_copy_covers_all_ranges_and_nothing_else(rows: list[str],
     run_annotate(source, out, changed="keep")
 
     (tmp_path / "drop.txt").write_text(f"{listed}/a.mp4\n")
+    if listed == "new" and len(rows) == 2:  # the copy was skipped
+        with pytest.raises(InputError, match=r"such as new/a\.mp4, which is a copy of \S+/old/a\.mp4"):
+            living.curate(out, drop_list=str(tmp_path / "drop.txt"))
+        (tmp_path / "drop.txt").write_text("old/a.mp4\n")
     living.curate(out, drop_list=str(tmp_path / "drop.txt"))
 
     assert {Path(clip.source).name for clip in worldreel.read_clips(out, kept=False)} == {"b.mp4"}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("option", "expected"), [("keep_list", {False}), ("drop_list", {True})])
-def test_skipped_copy_in_a_list_means_no_other_version_of_its_original(
-    option: str, expected: set[bool], tmp_path: Path
-) -> None:
-    for seed in (0, 1):
-        living.put(tmp_path / "in", a=seed)
-        run_annotate(tmp_path / "in", out := tmp_path / "out", changed="keep")
-    living.put(tmp_path / "backup", a=1)
-    (tmp_path / "list.txt").write_text("backup/a.mp4\n")
-
-    for _ in range(2):  # the second time, the entry is recorded
-        living.curate(out, **{option: str(tmp_path / "list.txt")})
-        assert {"~earlier" in clip.source for clip in worldreel.read_clips(out, kept=False)} == expected
 
 
 @pytest.mark.slow
@@ -195,7 +183,7 @@ def test_file_with_other_bytes_is_no_skipped_copy(tmp_path: Path) -> None:
     (other := tmp_path / "a.mkv").write_bytes((tmp_path / "in/a.mp4").read_bytes()[::-1])
     (tmp_path / "drop.txt").write_text("a.mkv\n")
 
-    with pytest.raises(InputError, match=r"does not have, such as a\.mkv"):
+    with pytest.raises(InputError, match=r"does not have, such as a\.mkv\. "):
         living.curate(out, drop_list=str(tmp_path / "drop.txt"))
     with pytest.raises(InputError, match="neither a video nor a clip"):
         remove(str(out), [str(other)])
