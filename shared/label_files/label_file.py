@@ -16,7 +16,7 @@ from ..scale import ScaleSource
 from . import image_geometry
 from .conventions import PoseConvention
 from .image_geometry import Size
-from .maps import FrameMaps, to_instances
+from .maps import MAY_MOVE, FrameMaps, to_instances
 from .stated_origins import StatedOrigins
 
 LabelFormat = Literal["vipe", "megasam", "depth_anything_3", "worldreel", "realestate10k", "tum", "kitti"]
@@ -171,10 +171,12 @@ class LabelFile:
     def read_instances(self, positions: Positions, fit: FitMap | None = None) -> Instances:
         """Reads the instance masks at these integer pose indices, and the pixels of unknown motion."""
         assert self.masks is not None
-        instances = to_instances(self._read_maps(self.masks, positions, fit), self.phrases, self.format)
+        masks = self._read_maps(self.masks, positions, fit)
         if self.unknown and (unknown := self._read_maps(self.unknown, positions, fit) > 0).any():
-            return replace(instances, unknown=unknown)
-        return instances
+            fillers = [number for number, phrase in self.phrases.items() if phrase == MAY_MOVE]
+            masks[unknown & np.isin(masks, fillers)] = 0  # these pixels are no object
+            return replace(to_instances(masks, self.phrases, self.format), unknown=unknown)
+        return to_instances(masks, self.phrases, self.format)
 
     def read_scene_flow(self, positions: Positions, stride: int, fit: FitMap) -> np.ndarray | None:
         """Reads the scene flow between every `stride`-th of these poses, or None if the file lacks those steps."""

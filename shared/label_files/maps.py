@@ -12,6 +12,10 @@ from ..origin import Origin
 
 SKY = "sky"
 """The class name that marks an instance as sky."""
+MAY_MOVE = "dynamic"
+"""The class name under which `worldreel export` writes the dynamic or unknown pixels that belong to no instance."""
+UNNAMED = "object"
+"""The class name under which `worldreel export` writes an instance whose class is not known."""
 
 
 class FrameMaps(ABC):
@@ -60,4 +64,5 @@ def to_instances(masks: Int32[np.ndarray, "T H W"], phrases: Mapping[int, str], 
     new_ids[object_ids] = np.arange(1, len(object_ids) + 1)
     ids = new_ids[masks]
     classes = [phrases.get(file_id, "") for file_id in object_ids]
+    classes = ["" if name in (MAY_MOVE, UNNAMED) else name for name in classes]  # a name means that a detector found it
     return Instances(ids=ids, classes=classes, sky=(masks > 0) & (ids == 0), source=source, origin=Origin.IMPORTED)

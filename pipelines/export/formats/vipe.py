@@ -7,11 +7,12 @@ from pathlib import Path
 import numpy as np
 
 from ....shared.errors import InputError
+from ....shared.label_files.maps import MAY_MOVE, SKY, UNNAMED
 from ....shared.video import exr
 from ..sequence import ExportSequence, Format, Frame
 from . import writers
 
-_FIRST_PHRASES = ("background", "sky", "dynamic")
+_FIRST_PHRASES = ("background", SKY, MAY_MOVE)
 """The names of the mask values 0, 1 and 2. The instances follow; `dynamic` marks other dynamic or unknown pixels."""
 SKY_DEPTH = 1000.0
 """The least depth that is written for the sky, because GEN3C drops pixels without depth."""
@@ -82,7 +83,7 @@ def write(sequence: ExportSequence, root: Path) -> None:
     np.savez(path("intrinsics", ".npz"), data=np.array(intrinsics, np.float32), inds=numbers)
     path("intrinsics", "_camera.txt").write_text("".join(f"{number}: PINHOLE\n" for number in numbers))
     phrases = enumerate((*_FIRST_PHRASES, *classes))
-    path("mask", ".txt").write_text("".join(f"{value}: {phrase or 'object'}\n" for value, phrase in phrases), "utf-8")
+    path("mask", ".txt").write_text("".join(f"{value}: {phrase or UNNAMED}\n" for value, phrase in phrases), "utf-8")
 
 
 def _choose_depth_encoding(sequence: ExportSequence) -> tuple[float, float]:

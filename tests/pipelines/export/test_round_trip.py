@@ -120,6 +120,18 @@ def test_imported_export_keeps_its_frame_times_and_unknown_pixels(tmp_path: Path
         assert again.motion.unknown[unknown].all()
         assert not again.motion.dynamic[unknown].any()
         assert again.motion.unknown.mean() < 0.5
+        assert np.array_equal(again.motion.instances, motion.instances)  # unknown pixels are no further object
+
+
+@pytest.mark.parametrize("has_instances", [False, True])
+def test_moving_object_without_a_class_gets_none_from_a_vipe_export(tmp_path: Path, has_instances: bool) -> None:
+    """With a class, it would count as detected, and so as evidence for the motion masks."""
+    clip = ground_truth()
+    instances = clip.motion.instances if has_instances else None
+    export(clip.with_(motion=replace(clip.motion, instances=instances, classes=[""] * has_instances)), "vipe", tmp_path)
+
+    (path,) = (tmp_path / "to/pose").iterdir()
+    assert open_labels(str(path)).read_instances([0]).classes == [""]
 
 
 @pytest.mark.parametrize("seconds", [[0, 1, 2], [0, 2, 1, 3, 4], [0, 1, np.nan, 3, 4]])
