@@ -145,7 +145,8 @@ class FindDynamic:
 def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote: voting.InstanceMotionVote) -> Masks:
     """Turns per-pixel motion logits into motion masks, without SAM.
 
-    Each instance that the clip already has is dynamic or static as a whole. All other pixels are thresholded.
+    Each instance that the clip already has is dynamic or static as a whole. All other pixels are thresholded, unless
+    imported labels have already judged their motion.
     """
     dynamic = _upsample_and_threshold(logits, DYNAMIC_LOGIT, clip.shape[1:])
     if clip.instances is None:
@@ -154,7 +155,7 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
     ids = clip.instances.ids
     count = clip.instances.count
     moves = vote(warping.resized_mask(ids, logits.shape[1:]), count, _probability(logits))
-    return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic)
+    return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic & (clip.instances.unknown is None))
 
 
 def _find_refuted_regions(

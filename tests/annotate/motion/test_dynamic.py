@@ -49,6 +49,21 @@ def test_a_parked_car_is_not_dynamic_and_keeps_its_class() -> None:
     assert motion.classes == ("person", "car")
 
 
+@pytest.mark.parametrize("has_judged_motion", [False, True])
+def test_region_outside_imported_masks_is_unknown_if_they_have_judged_its_motion(has_judged_motion: bool) -> None:
+    """An export of worldreel has judged all pixels, whereas ViPE's own masks may simply lack an object."""
+    truth = scene.clip("lateral", **SIZE)
+    region, corner = np.zeros((2, *truth.shape), bool)
+    region[:, 70:85, 5:25] = corner[:, :4, :4] = True
+    instances = Instances(ids=truth.motion.instances, source="vipe", unknown=corner if has_judged_motion else None)
+    clip = bare(truth, cameras=truth.cameras, flow=truth.flow, key_flow=truth.key_flow, instances=instances)
+
+    motion = label(clip, until="dynamic", dynamic=telling(truth.motion.dynamic | region, None)).motion
+
+    assert motion.dynamic[truth.motion.dynamic].all()
+    assert (motion.unknown if has_judged_motion else motion.dynamic)[:, 72:83, 7:23].all()
+
+
 def test_dataset_instances_are_classified_as_moving_or_static_by_ground_truth_depth() -> None:
     ground_truth = scene.clip("orbit", **SIZE)
     ids = with_parked_car(ground_truth).ids
