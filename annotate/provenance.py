@@ -17,6 +17,7 @@ ReadEarlier = Callable[[Collection[str]], AnnotatedClip]
 """Reads the named fields of a clip as it was stored before `--redo`."""
 
 _IMPORT = "import"
+_TEXTS = frozenset(fields_of(("caption", "embedding")))
 _STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
 
 
@@ -106,6 +107,16 @@ def record_import(first_pose: np.ndarray, file_id: str | None = None) -> dict[st
 def import_of(clip: AnnotatedClip) -> dict[str, Any]:
     """Returns the part of a clip's provenance that `record_import` made, which labeling must keep."""
     return {name: entry for name, entry in clip.provenance.items() if name == _IMPORT}
+
+
+def has_same_labels(clip: AnnotatedClip, earlier: AnnotatedClip) -> bool:
+    """Tells whether labeling a clip again has changed at most its caption and its embedding."""
+
+    def list_keys(provenance: Mapping[str, Any]) -> dict[str, str | None]:
+        return {name: entry.get("key") for name, entry in provenance.items() if not _TEXTS.issuperset(entry["labels"])}
+
+    keys = list_keys(clip.provenance)
+    return bool(keys) and keys == list_keys(earlier.provenance)
 
 
 def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, StageOutput]:

@@ -159,6 +159,10 @@ class Check(Config):
             return {self.exceptions[score]: None}
         return {}
 
+    @classmethod
+    def is_built_in(cls) -> bool:
+        return cls.__module__.startswith(f"{__package__}.")
+
     @staticmethod
     def measure(view: "View") -> Mapping[str, float | None]:
         """Returns the clip's scores by name, with None for a score that cannot be measured.

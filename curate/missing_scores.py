@@ -97,7 +97,7 @@ class InstalledChecks:
         self._plug_in_scores: dict[str, list[str]] = {}
         for name, check in self._checks.items():
             scores = [score for score, value in check if isinstance(value, Thresholds | None)]
-            if type(check).__module__.startswith(f"{__package__}."):
+            if check.is_built_in():
                 self._built_in_scores += [score for score in scores if score not in _NEVER_EXPECTED]
             else:
                 self._plug_in_scores[name] = scores

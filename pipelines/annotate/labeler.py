@@ -15,7 +15,7 @@ from ...annotate.external.annotators import External, StartedModel
 from ...annotate.external.time_limits import Workload
 from ...annotate.networks import sharing
 from ...annotate.plan import Plan
-from ...annotate.provenance import ReadEarlier
+from ...annotate.provenance import ReadEarlier, has_same_labels
 from ...annotate.runner import Runner
 from ...curate import measure
 from ...shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
@@ -79,7 +79,9 @@ class Labeler:
             clip = calibrate(clip, self._recipe.horizontal_fov_deg)  # the model may use the intrinsics
         clip = self._runner(clip, clock, earlier)
         heartbeat.report_stage("scores")
-        clip = clip.with_(scores=measure.scores(clip))
+        stored = earlier(()) if earlier else None
+        known = stored.scores if stored and has_same_labels(clip, stored) else None
+        clip = clip.with_(scores=measure.scores(clip, known=known))
         clock.lap("scores")
         return clip
 

@@ -4,6 +4,7 @@ The law that it gives the clips of a fresh run is in tests/annotate/test_owners.
 """
 
 import json
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -11,8 +12,12 @@ import pytest
 
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
+from tests.support.networks.text_models import chat_server
 from worldreel.annotate.labels import Labels
 from worldreel.annotate.provenance import StageOutput, record
+from worldreel.curate import measure
+from worldreel.curate.check import Check
+from worldreel.curate.checks import Checks
 from worldreel.pipelines.annotate.redo import find_conflicts, label_keys, text_licences
 from worldreel.pipelines.maintain.options import label_options
 from worldreel.pipelines.recipes import annotate_recipe
@@ -58,6 +63,49 @@ def test_relabeling_with_a_changed_option_writes_the_same_shards_as_a_fresh_run(
     *_, stages_run = (event["cpu"].keys() for event in events if "cpu" in event)
     assert "scene_flow" in stages_run
     assert stages_run.isdisjoint({"flow", "cameras", "dynamic", "alignment"}) == is_kept
+
+
+@pytest.fixture(scope="module")
+def lossy(fresh: Path) -> Path:
+    """A run with the default codec, which rounds the labels."""
+    annotate(fresh.with_name("video.mp4"), fresh.with_name("lossy"))
+    return fresh.with_name("lossy")
+
+
+@pytest.mark.slow
+def test_new_labels_get_new_scores(lossy: Path, tmp_path: Path) -> None:
+    redone = shutil.copytree(lossy, tmp_path / "redone")
+    annotate(lossy.with_name("video.mp4"), redone, "--redo", "--set=flow.descents=2")
+
+    (before,), (after,) = shards.read_clips(lossy), shards.read_clips(redone)
+    assert after.scores["rigid_flow_worst_px"] != before.scores["rigid_flow_worst_px"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["caption", "pointmaps"])
+def test_relabeling_that_keeps_the_labels_keeps_their_scores(lossy: Path, tmp_path: Path, change: str) -> None:
+    redone = shutil.copytree(lossy, tmp_path / "redone")
+    with chat_server() as server:
+        options = server.options if change == "caption" else ["store.pointmaps=dense"]
+        annotate(lossy.with_name("video.mp4"), redone, "--redo", *(f"--set={option}" for option in options))
+
+    (before,), (after,) = shards.read_clips(lossy), shards.read_clips(redone)
+    assert after.caption if change == "caption" else after.points
+    assert after.scores == before.scores
+
+
+def test_a_plug_in_is_measured_again_because_it_may_read_the_caption(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Words(Check):
+        def measure(self, view):
+            return {"words": float(len(view.clip.caption.split()))}
+
+    checks = [*Checks(), ("words", Words())]
+    monkeypatch.setattr(measure, "Checks", lambda: checks)
+    clip = scene.tiny().with_(caption="two words")
+
+    scores = measure.scores(clip, ["flow_cycle", "words"], known={"words": 5.0, "fb_ok": 0.125})
+
+    assert (scores["words"], scores["fb_ok"]) == (2, 0.125)
 
 
 def test_reused_caption_and_embedding_keep_the_licences_of_their_models(tmp_path: Path) -> None:
