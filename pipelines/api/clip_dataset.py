@@ -28,7 +28,8 @@ class ClipDataset(Dataset[Item]):
     * `out` is a curated dataset folder, on a disk or in a bucket, or a list of them. As in `worldreel train`, footage
       that one folder holds out is no training item of another, and dropped or removed footage is no item at all.
       With a dict such as `{"web": 3, "lab": 1}`, each folder gets that share of the items, and of their weights.
-      An epoch then repeats clips, each time with another window, until it has shown every clip.
+      An epoch then repeats clips, each time with another window, until it has shown every clip. Held-out splits have
+      each clip once.
     * `split` is `"train"` by default. Pass `"validation"` or `"test"` for held-out clips, or `"all"` for every split.
     * `frames` is the number of frames per item, by default that of the shortest clip. Shorter clips are left out.
     * `window="random"` makes the epochs go through windows that cover all usable frames of a clip, in a random order.
@@ -37,8 +38,8 @@ class ClipDataset(Dataset[Item]):
     * `seed` determines that order. By default, it is the seed of `torch.manual_seed`.
     * `size` is the height and width of an item, by default the most frequent size. Clips are resized, then cropped
       at the center. Of a list of sizes, each clip gets the nearest in aspect ratio. A list needs a `batch_size`.
-    * `batch_size` makes each element a collated batch of items of one size, for `DataLoader(batch_size=None)`. Each
-      epoch forms other batches, unless the split is held out. One batch of each size may be smaller.
+    * `batch_size` makes each element a collated batch of items of one size, for `DataLoader(batch_size=None)`.
+      `set_epoch` forms other batches, unless the split is held out. One batch of each size may be smaller.
     * `fps` keeps only the clips whose frame rate lies between two values, such as `(7, 11)`.
     * `labels` lists the labels to read. The default is `rgb`, `cameras`, `depth`, `flow`, `dynamic` and `scene_flow`.
       The others are `key_scene_flow`, `key_flow`, `backward_flow`, `key_backward_flow`, `instances`, `attached`, `sky`,
@@ -138,8 +139,9 @@ class ClipDataset(Dataset[Item]):
         epoch = int(self._epoch if self._epoch >= 0 else detect_rank().rank + self._num_reads[element])
         self._num_reads[element] += 1
 
+        # All batches of an epoch need the same division, and the counts of reads differ between them.
+        division = None if self._items.split in HELD_OUT else max(int(self._epoch), 0)
         items = []
-        division = None if self._items.split in HELD_OUT else epoch
         for pick in self._plan.list_picks(self._plan.list_items(element, division)):
             (row,) = self._rows.slice(pick.clip, 1).to_pylist()
             items.append(self._items.read_pick(row, pick, self._seed, epoch))

@@ -62,7 +62,7 @@ class ClipSource:
         self._items = items
         self._first_clips = np.cumsum([0, *items.counts])
         self._plan = items.plan
-        self._num_clips = len(items.plan)
+        self._num_elements = len(items.plan)
         self._checksum = 0
         for rows in items.rows():
             self._checksum = zlib.crc32("".join(rows["clip_id"].to_pylist()).encode(), self._checksum)
@@ -107,13 +107,13 @@ class ClipSource:
 
         noun = self._plan.noun
         is_padded = rank_info.is_in_group or self._ranks is not None or length is not None
-        if num_ranks > self._num_clips and not is_padded:
+        if num_ranks > self._num_elements and not is_padded:
             raise InputError(
-                f"there are more readers than {noun}, {num_ranks} ranks for {self._num_clips} {noun}, "
+                f"there are more readers than {noun}, {num_ranks} ranks for {self._num_elements} {noun}, "
                 "so some ranks would get no data; use `.with_epoch(n)`, which repeats clips, or fewer ranks"
             )
         share = Share(
-            num_clips=self._num_clips,
+            num_clips=self._num_elements,
             shuffle=self._shuffle,
             rank=rank,
             num_ranks=num_ranks,
@@ -137,7 +137,7 @@ class ClipSource:
             needs_equal_steps=rank_info.is_in_group and num_ranks > 1 and not self._ranks,
             split=self._items.split,
             noun=noun,
-            layout=f"{self._num_clips} {noun} (checksum {self._checksum:x}), {num_ranks} ranks, {share.num_workers} "
+            layout=f"{self._num_elements} {noun} (checksum {self._checksum:x}), {num_ranks} ranks, {share.num_workers} "
             f"readers each in turns of {share.block}, {epochs}, shuffle={self._shuffle} and seed={seed}",
         )
 

@@ -47,14 +47,16 @@ def ray_dataset(
     iteration has every item once, so use an item's `weight` in your loss. It needs `pip install 'ray[data,train]'`.
     Ray Train gives its workers equal shares, and drops the few items that remain.
 
-    Its `iter_torch_batches` uses `worldreel.collate`. Pass that as the `collate_fn` of a derived dataset or a shard of
-    Ray Train. With `batch_size`, each row is a whole batch, so use `map(worldreel.collate, dataset.iter_rows())`.
+    Its `iter_torch_batches` uses `worldreel.collate`, and so takes no `dtypes` or `device`. Pass that function as the
+    `collate_fn` of a derived dataset or a shard of Ray Train. With `batch_size`, each row is a whole batch, so use
+    `map(worldreel.collate, dataset.iter_rows())`.
 
     * `shuffle=True` gives each iteration another order. Prefer it to Ray's `random_shuffle`, which holds all items.
     * `seed` determines these orders and the random windows. The iterations are then the epochs 0, 1, 2 and so on.
       Without `seed` and `epoch`, every iteration is random. Ray Train keeps the order only with its `preserve_order`.
     * `epoch` makes every iteration give the items that the other readers give after `set_epoch(epoch)`.
-    * `first_epoch` resumes a run that has a `seed`: the iterations begin at that epoch instead of 0.
+    * `first_epoch` resumes a run that has a `seed`: the iterations begin at that epoch instead of 0. A preview with
+      `take` or `schema` counts as an iteration.
 
     Like Ray's own readers, it starts Ray unless you have called `ray.init`. Every machine needs worldreel, and access
     to the folder. For a bucket, the reading tasks get this process's settings and keys.

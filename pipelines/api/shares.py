@@ -40,6 +40,7 @@ class Segment:
 
     pass_number: int
     division: int
+    """What all ranks agree on about this pass. It decides their clips, and which of them form a batch."""
     positions: range
     clips: Iterator[int]
 

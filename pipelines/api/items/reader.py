@@ -98,8 +98,11 @@ class ItemReader:
         self._copy = ""
         """The path of a temporary file with the usable rows, if `keep_selection` has written one."""
 
-        # The caller may change its working directory.
         paths, shares = list_shares(out)
+        if split in HELD_OUT or len(paths) == 1:  # an evaluation sees each clip once, as in `train`
+            shares = None
+
+        # The caller may change its working directory.
         self.folders = [path if files.is_remote(path) else files.absolute(path) for path in paths]
         self._name = ", ".join(self.folders)
         self._folders = [DatasetFolder.open_curated(path) for path in self.folders]

@@ -2,6 +2,7 @@
 
 import random
 import runpy
+import shutil
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 import pytest
 import torch
 import webdataset
@@ -22,8 +24,9 @@ from tests.support import scene
 from tests.support.command import worldreel as run_command
 from tests.support.processes import forked
 from worldreel.pipelines.api.items.plan import Plan
-from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.clip import AnnotatedClip, Tracks
 from worldreel.shared.errors import InputError
+from worldreel.shared.shards.selection import read_selection, write_selection
 from worldreel.train.data import targets
 
 pytestmark = pytest.mark.slow
@@ -131,10 +134,47 @@ def test_each_epoch_forms_other_batches_of_one_size_from_all_clips(make: Callabl
     assert set(map(frozenset, epochs[0])) != set(map(frozenset, epochs[1]))
 
 
-def test_ranks_with_other_seeds_divide_the_batches(web: Path) -> None:
+def test_a_preview_costs_no_clip_without_set_epoch(web: Path) -> None:
+    dataset = worldreel.ClipDataset(web, **BATCHED)
+    dataset[0]
+
+    assert sorted(chain(*check_batches(dataset))) == sorted(WEB)
+
+
+def test_repeated_clips_go_on_to_their_next_windows_in_the_next_epoch(web: Path, lab: Path) -> None:
+    dataset = worldreel.ClipDataset({web: 11, lab: 6}, frames=5, size=(8, 8), labels=["rgb"], seed=0)
+
+    starts = []
+    for epoch in range(2):
+        dataset.set_epoch(epoch)
+        starts += [int(item["source_frames"][0]) for item in dataset if item["id"] == LAB[0]]
+
+    assert sorted(starts) == [0, 4, 8, 12, 16, 20]
+
+
+def test_a_held_out_split_has_each_clip_once_in_the_same_batches(web: Path, lab: Path, tmp_path: Path) -> None:
+    held_out = shutil.copytree(web, tmp_path / "web")
+    rows = read_selection(held_out)
+    splits = pa.repeat("validation", len(rows))
+    write_selection(held_out, [rows.set_column(rows.column_names.index("split"), "split", splits)])
+    dataset = worldreel.ClipDataset({held_out: 1, lab: 3}, split="validation", **BATCHED)
+
+    epochs = []
+    for epoch in range(2):
+        dataset.set_epoch(epoch)
+        epochs.append(check_batches(dataset))
+
+    assert epochs[0] == epochs[1]
+    assert sorted(chain(*epochs[0])) == sorted(WEB)
+
+
+def test_ranks_divide_the_batches_although_they_have_other_seeds_and_previews(web: Path) -> None:
     options = BATCHED | {"batch_size": 2, "shuffle": True, "world_size": 2}
 
-    first, second = (check_batches(worldreel.stream_clips(web, **options | {"seed": n, "rank": n})) for n in (0, 1))
+    streams = [worldreel.stream_clips(web, **options | {"seed": rank, "rank": rank}) for rank in (0, 1)]
+    next(iter(streams[0]))
+
+    first, second = map(check_batches, streams)
 
     assert len(first) == len(second) == 3
     assert sorted(chain(*first, *second)) == sorted(WEB)
@@ -202,10 +242,12 @@ def test_one_size_warns_of_cropped_clips_and_batches_have_no_weights(web: Path) 
 def test_normalized_lengths_are_those_of_the_trainer_whatever_the_labels(weights: bool, tmp_path: Path) -> None:
     clip = scene.clip("follow", frames=9, height=32, width=48, focal=45.0)
     confidence = np.where(clip.depth.z > np.median(clip.depth.z), 0.25, 1).astype(np.float32)
-    out = write_curated(tmp_path, [clip.with_(depth=replace(clip.depth, confidence=confidence))])
+    points, seen = clip.pointmap()[:, 16, 16:32], np.ones((9, 16), bool)
+    tracks = Tracks(p_world=points, visible=seen, valid=seen, source="test")
+    out = write_curated(tmp_path, [clip.with_(depth=replace(clip.depth, confidence=confidence), tracks=tracks)])
     sample = targets.from_clip(next(worldreel.read_clips(out)), 9, 32, 32)
     run_command("curate", out, "--set=pixels.min_confidence=0.5")
-    lengths = ["depth", "points", "scene_flow", "key_scene_flow"]
+    lengths = ["depth", "points", "scene_flow", "key_scene_flow", "tracks"]
 
     def read(*labels: str, normalize: bool = True) -> dict[str, Any]:
         return worldreel.ClipDataset(out, size=(32, 32), labels=labels, weights=weights, normalize=normalize)[0]
@@ -214,6 +256,8 @@ def test_normalized_lengths_are_those_of_the_trainer_whatever_the_labels(weights
 
     assert item["scale"] == read("scene_flow")["scale"] == pytest.approx(float(sample.scale))
     assert item["scale"] > 2
+    with torch.autocast("cpu"):
+        assert read("depth")["scale"] == item["scale"]
     torch.testing.assert_close(item["world_from_cam"][::4], sample.world_from_cam)
     for name in lengths:
         assert stored[name].any()
