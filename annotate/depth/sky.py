@@ -13,10 +13,10 @@ import numpy as np
 from jaxtyping import Bool
 
 from ...shared.clip import KEY_STRIDE, AnnotatedClip, Flow, RawDepth
+from ...shared.geometry.flow import read
 from ...shared.origin import Origin
 from ..cameras.flags import UNRELIABLE, WITHOUT_PARALLAX
 from ..flow import warping
-from ..flow.fields import read
 from ..instances.segmenter import Segment
 from . import far_masks, sky_regions
 from .areas import Mask, find_plain

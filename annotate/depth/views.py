@@ -12,9 +12,9 @@ from jaxtyping import Float32, Float64, UInt8
 
 from ...shared import camera
 from ...shared.clip import AnnotatedClip
+from ...shared.geometry.flow import read
 from ..cameras.inputs.rough_depth import to_log
 from ..flow import warping
-from ..flow.fields import read
 
 NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points count as not visible."""

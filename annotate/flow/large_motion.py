@@ -11,8 +11,8 @@ import cv2
 import numpy as np
 from jaxtyping import Float64, UInt8
 
+from ...shared.geometry.flow import Field, resized_field
 from . import photometric
-from .fields import Field, resized_field
 from .photometric import Gray
 
 _TEST_SIDE_PX, _MATCH_SIDE_PX = 192, 384

@@ -12,10 +12,11 @@ from jaxtyping import Float, Float32, Int64, UInt8
 from torch import Tensor
 
 from ...shared.clip import KEY_STRIDE, Flow
+from ...shared.geometry.flow import Field, chain, read, read_along, resized_field
+from ...shared.geometry.warp import length
 from ..annotator import FlowModel, PairFlow
 from . import photometric, warping
 from .dis import Dis, DisFlow
-from .fields import Field, length, read, read_along, resized_field
 from .photometric import Map
 from .refine import refine_adjacent, refine_chained
 from .retrying import RetryingFlow
@@ -215,7 +216,7 @@ class PairFlows:
             if uncertainty is not None and step in self._uncertainty:
                 uncertainty = np.maximum(uncertainty, read_along(self._uncertainty[step], total))
                 self._uncertainty[pair] = uncertainty
-            total = total + read_along(field, total)
+            total = chain(total, field)
         return total
 
     def _chain(self, first: int, last: int) -> list[Pair]:
@@ -268,7 +269,7 @@ class PairFlows:
         cache: dict[tuple[Pair, ...], _TrackedPoints] = {
             (): _TrackedPoints(start_uv, np.zeros_like(start_uv), np.ones_like(start_uv[:, 0]))
         }
-        tracked = zip(*(self._track_points(chain, cache) for chain in chains))
+        tracked = zip(*(self._track_points(steps, cache) for steps in chains))
         ends, cycle, trust = (torch.from_numpy(np.stack(values)).to(points) for values in tracked)
 
         flow = ends - points
@@ -299,21 +300,21 @@ class PairFlows:
                 uv = end
         return torch.from_numpy(worst).to(points)
 
-    def _track_points(self, chain: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:
-        """Tracks points by optical flow through a `chain` of frame pairs, such as ((0, 4), (4, 5)).
+    def _track_points(self, steps: tuple[Pair, ...], cache: dict[tuple[Pair, ...], _TrackedPoints]) -> _TrackedPoints:
+        """Tracks points by optical flow through `steps`, a chain of frame pairs, such as ((0, 4), (4, 5)).
 
         Their forward-backward error is summed on the way. The caller puts the start points in `cache[()]`. Intermediate
         results are cached there too, so that chains which begin alike share work.
         """
-        if chain not in cache:
-            uv, cycle, trust = self._track_points(chain[:-1], cache)
-            i, j = chain[-1]
+        if steps not in cache:
+            uv, cycle, trust = self._track_points(steps[:-1], cache)
+            i, j = steps[-1]
             end = uv + _sample(self._field((i, j)), uv)
             back = end + _sample(self._field((j, i)), end)
             # Clips store only the forward uncertainty, so a backward step is judged from its end.
             step_trust = _sample(self._trust(i, j), uv) if i < j else _sample(self._trust(j, i), end)
-            cache[chain] = _TrackedPoints(end, cycle + back - uv, np.minimum(trust, step_trust))
-        return cache[chain]
+            cache[steps] = _TrackedPoints(end, cycle + back - uv, np.minimum(trust, step_trust))
+        return cache[steps]
 
     def _trust(self, first: int, last: int) -> Map:
         """Returns the photometric confidence of each flow vector of a forward pair, from 0 to 1."""

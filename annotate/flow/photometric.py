@@ -7,7 +7,7 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from .fields import Field, read_along
+from ...shared.geometry.flow import Field, read_along
 
 WINDOW_PX = 7
 NOISE = 0.5

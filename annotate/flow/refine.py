@@ -4,10 +4,10 @@ import cv2
 import numpy as np
 from jaxtyping import UInt8
 
+from ...shared.geometry.flow import Field, cycle_error, resized_field
 from ...shared.geometry.warp import CYCLE_TOLERANCE_PX
 from . import photometric, warping
 from .dis import MIN_SIDE_PX, DisFlow
-from .fields import Field, read_along, resized_field
 from .photometric import Gray
 
 MAX_CHANGE = 20
@@ -66,7 +66,7 @@ def _merge(first: Gray, second: Gray, original: BothWays, refined: BothWays, fro
     lost a bending limb. A change that is far larger than the original's forward-backward error is never accepted.
     """
     error_before, error_after = (photometric.error(first, second, flow) for flow, _ in (original, refined))
-    cycle_before, cycle_after = (_cycle_error(*flows) for flows in (original, refined))
+    cycle_before, cycle_after = (cycle_error(*flows) for flows in (original, refined))
 
     is_near = cv2.magnitude(*cv2.split(refined[0] - original[0])) < MAX_CHANGE * cycle_before
     # Within the tolerance the error may rise, because a chain that drifts is often more consistent than the true flow.
@@ -75,7 +75,3 @@ def _merge(first: Gray, second: Gray, original: BothWays, refined: BothWays, fro
     if from_scratch:  # a clearly lower photometric error is then enough
         is_accepted |= is_near & (MAX_ERROR_RATIO * error_after < error_before)
     return np.asarray(cv2.copyTo(refined[0], is_accepted.view(np.uint8), original[0].copy()), np.float32)
-
-
-def _cycle_error(flow: Field, reverse: Field) -> np.ndarray:
-    return cv2.magnitude(*cv2.split(flow + read_along(reverse, flow)))

@@ -15,7 +15,7 @@ import numpy as np
 from jaxtyping import Float32, UInt8
 
 from ...shared.clip import Flow
-from .fields import read, resized_field
+from ...shared.geometry.flow import read, resized_field
 
 Coordinates = tuple[Float32[np.ndarray, "_ _"], Float32[np.ndarray, "_ _"]]
 """Pixel coordinates: an array of columns u, and one of rows v."""

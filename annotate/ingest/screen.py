@@ -373,12 +373,11 @@ def _consistent_share(forward: Float32[np.ndarray, "h w 2"], backward: Float32[n
 
     Pixels that leave the image do not count.
     """
-    import cv2
+    from ...shared.geometry.flow import chain  # it imports OpenCV, which a recipe does not need
 
     height, width = forward.shape[:2]
     ends = np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1).astype(np.float32) + forward
-    no_map = np.zeros(0, np.float32)
-    error = forward + cv2.remap(backward, ends, no_map, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+    error = chain(forward, backward)
     inside = ((ends >= 0) & (ends <= (width - 1, height - 1))).all(-1)
 
     pixel = max(height, width) / 720  # of a clip whose long side has 720

@@ -15,10 +15,10 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
 from ...shared.clip import Clip, Flow
+from ...shared.geometry.flow import read
 from ...shared.geometry.nearest import box_of
 from ...shared.geometry.solver import cauchy_weight
 from ..flow import warping
-from ..flow.fields import read
 from .segmenter import Masks, Prompts, Segment, predict_in_few_calls
 
 NUM_PIXELS = 240 * 384

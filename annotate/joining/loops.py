@@ -11,8 +11,8 @@ from jaxtyping import Float, UInt8
 
 from ...shared import camera
 from ...shared.geometry import metrics, warp
+from ...shared.geometry.flow import read, read_along
 from ..cameras.geometry.keyframes import pick_evenly
-from ..flow import fields
 from .features import FeatureMatcher
 from .graph import KeyframeGraph, ShotEstimate
 from .seams import sample_nearest
@@ -123,9 +123,9 @@ class LoopFinder:
         grid_flow = (projected - points).float().numpy().reshape(*self._graph.problem.grid, 2)
         flow = np.asarray(cv2.resize(grid_flow, self._lens.size[::-1]), np.float32)
         first, second = self._graph.keyframes[source], self._graph.keyframes[target]
-        tracked, is_tracked = _track(first.gray, fields.read_along(second.gray, flow), points.numpy())
+        tracked, is_tracked = _track(first.gray, read_along(second.gray, flow), points.numpy())
 
-        uv = torch.from_numpy(tracked + fields.read(flow, *(tracked - camera.CENTER).T[:, None])[0])
+        uv = torch.from_numpy(tracked + read(flow, *(tracked - camera.CENTER).T[:, None])[0])
         is_tracked &= sample_nearest(second.is_static, uv.numpy())
         weight = first.weight * torch.from_numpy(is_tracked) * warp.in_bounds(uv, *self._lens.size)
         if weight.sum() < MIN_TRACKED_POINTS:
@@ -168,7 +168,7 @@ class LoopFinder:
         """Returns the points at these pixels in the keyframe's camera, with depth interpolated from its grid."""
         cells_per_px = np.divide(self._graph.problem.grid, self._lens.size, dtype=np.float32)[::-1]
         in_grid = uv.numpy() * cells_per_px - camera.CENTER
-        (inverse_depth,) = fields.read(self._inverse_depth[keyframe], *in_grid.T[:, None])
+        (inverse_depth,) = read(self._inverse_depth[keyframe], *in_grid.T[:, None])
         return camera.unproject(self._lens.to_pinhole(uv).double().numpy(), 1 / inverse_depth, self._intrinsics)
 
 
@@ -211,6 +211,6 @@ def _normalize_contrast(gray: UInt8[np.ndarray, "H W"]) -> UInt8[np.ndarray, "H 
 def _unit_patches(image: UInt8[np.ndarray, "H W"], centers: Float[np.ndarray, "N 2"]) -> Float[np.ndarray, "N P"]:
     """Returns the window around each point as a vector of mean 0 and length 1."""
     rows, columns = np.indices((WINDOW_PX, WINDOW_PX), np.float32).reshape(2, -1) - WINDOW_PX // 2
-    patches = fields.read(image, centers[:, :1] + columns, centers[:, 1:] + rows).astype(np.float32)
+    patches = read(image, centers[:, :1] + columns, centers[:, 1:] + rows).astype(np.float32)
     patches -= patches.mean(1, keepdims=True)
     return patches / (np.linalg.norm(patches, axis=1, keepdims=True) + 1e-6)

@@ -14,8 +14,8 @@ from jaxtyping import Float32, Int8, UInt8
 from torch import Tensor
 
 from ...shared.clip import Cameras, Flow
+from ...shared.geometry import filters
 from ..flow import warping
-from . import filters
 from .neighbors import Coordinates, FlowTracker, Maps, NeighborFrames, is_in_bounds, length
 
 GAPS = (1, 3, 8)

@@ -9,9 +9,9 @@ from jaxtyping import Float32, UInt8
 
 from ...shared import camera
 from ...shared.clip import Cameras, Flow
+from ...shared.geometry.flow import read
 from ...shared.process.clock import in_network
 from ..flow import warping
-from ..flow.fields import read
 from ..flow.warping import MIN_TRUST
 from ..networks.inference import Inference
 from ..networks.sharing import shareable

@@ -14,8 +14,7 @@ from torch import Tensor
 
 from ...shared import camera
 from ...shared.clip import Cameras, Flow
-from ..flow import fields
-from . import filters
+from ...shared.geometry import filters, warp
 
 NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points are projected as if they lay on it."""
@@ -142,4 +141,4 @@ def is_in_bounds(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h 
 
 
 def length(vectors: Float32[Tensor, "*batch 2 h w"]) -> Float32[Tensor, "*batch h w"]:
-    return fields.length(vectors.movedim(-3, -1))
+    return warp.length(vectors.movedim(-3, -1))

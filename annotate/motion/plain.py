@@ -7,9 +7,9 @@ from jaxtyping import Bool
 from scipy import ndimage
 
 from ...shared.clip import AnnotatedClip, Flow
+from ...shared.geometry import filters
 from ...shared.geometry.nearest import nearest
 from ..flow import warping
-from . import filters
 from .neighbors import Coordinates, FlowTracker, length
 from .solid import MAX_ERROR_RATIO, MIN_SHIFT_PX, SMEAR_PX
 from .verify import MIN_CONTRAST, measure_contrast

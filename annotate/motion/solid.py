@@ -16,9 +16,9 @@ import torch
 from jaxtyping import Bool, Float, Float32, Int32
 
 from ...shared.clip import AnnotatedClip, Flow
+from ...shared.geometry.flow import read
 from ...shared.geometry.nearest import Mask, nearest
 from ..flow import warping
-from ..flow.fields import read
 from .cues import WINDOW
 from .evidence import CONFIDENT_LOGIT, MotionLogits
 from .neighbors import FlowTracker, NeighborFrames

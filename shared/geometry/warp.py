@@ -82,6 +82,12 @@ def cycle(
     return squared.sqrt(), squared < 0.01 * (_squared(forward) + _squared(back)) + CYCLE_TOLERANCE_PX**2
 
 
+def length(vectors: Float[Tensor, "*any 2"]) -> Float[Tensor, "*any"]:
+    """Returns the vectors' lengths. `norm` over a dimension of size two takes four times as long."""
+    u, v = vectors.unbind(-1)
+    return torch.addcmul(u * u, v, v).sqrt()
+
+
 def _squared(vectors: Float[Tensor, "*points 2"]) -> Float[Tensor, "*points"]:
     """Computes the squared lengths of 2-D vectors, several times faster than a sum over the last dimension."""
     u, v = vectors.unbind(-1)

@@ -13,8 +13,8 @@ from torch import Tensor
 from ....shared import camera
 from ....shared.clip import Cameras
 from ....shared.geometry.solver import cauchy_weight
+from ....shared.geometry.warp import length
 from ...flow import warping
-from ...flow.fields import length
 from ...flow.pairs import PairFlows, certainty
 from . import keyframes
 from .bundle import CONFIDENT, MAX_INVERSE_DEPTH, NEAR_Z, dot, noise_px

@@ -5,9 +5,9 @@ import numpy as np
 from jaxtyping import Float32
 
 from ....shared.clip import Flow, RawDepth
+from ....shared.geometry.flow import read
 from ....shared.geometry.solver import weighted_median
 from ...flow import warping
-from ...flow.fields import read
 from ...flow.warping import MIN_TRUST
 
 

@@ -11,10 +11,10 @@ import numpy as np
 from jaxtyping import Float32, Int32
 
 from ....shared.clip import AnnotatedClip, Flow
+from ....shared.geometry.flow import read
 from ....shared.geometry.nearest import box_of, nearest
 from ....shared.geometry.solver import cauchy_weight
 from ...flow import warping
-from ...flow.fields import read
 
 OUTLIER_SIGMAS = 8.0
 """The Cauchy scale, in standard deviations, beyond which a propagated shape is dropped as that of another part."""

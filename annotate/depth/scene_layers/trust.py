@@ -12,8 +12,8 @@ from jaxtyping import Bool, Float32, Int32
 
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
+from ....shared.geometry.flow import read
 from ...flow import warping
-from ...flow.fields import read
 
 EDGE_STEP = 0.1
 """The change of ln z between nearby pixels above which they lie across a depth edge."""

@@ -9,10 +9,10 @@ from jaxtyping import Float32
 
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
+from ....shared.geometry.flow import read_along
 from ...cameras.geometry.keyframes import pick_evenly
 from ...fixed.masks import apply_morphology
 from ...flow import warping
-from ...flow.fields import read_along
 from .parallax import NOISE_PX, Prediction
 from .spans import Map, Mask, Masks, Span, Vectors, length
 

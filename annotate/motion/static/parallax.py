@@ -9,8 +9,8 @@ import cv2
 import numpy as np
 from jaxtyping import Float32, UInt8
 
+from ....shared.geometry.flow import read
 from ...fixed.masks import apply_morphology, find_components
-from ...flow.fields import read
 from .spans import Map, Mask, Masks, Span, Vectors, length
 
 Frames = UInt8[np.ndarray, "T H W 3"]

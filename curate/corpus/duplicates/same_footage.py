@@ -11,6 +11,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt8
 
+from ....shared.geometry.flow import read_along
 from .alignment import MIN_FRAMES, align_motion, match_frames
 
 SIZE = (96, 64)
@@ -312,9 +313,7 @@ def _stabilized_difference(frame: Float32[np.ndarray, "h w 3"], target: Float32[
     flow = np.zeros((*frame.shape[:2], 2), np.float32)
     options = {"pyr_scale": 0.5, "levels": 2, "iterations": 2, "poly_n": 5, "poly_sigma": 1.1, "flags": 0}
     cv2.calcOpticalFlowFarneback(target[..., 0], frame[..., 0], flow, winsize=_CAMERA_WINDOW_PX, **options)
-    y, x = np.indices(frame.shape[:2], np.float32)
-    moved = cv2.remap(frame, x + flow[..., 0], y + flow[..., 1], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
-    return _local_difference((moved - target)[None])[0]
+    return _local_difference((read_along(frame, flow) - target)[None])[0]
 
 
 def _estimate_compression_noise(differences: Float32[np.ndarray, "..."]) -> float:

@@ -18,6 +18,7 @@ from ....annotate.flow.dis import Dis
 from ....shared import camera
 from ....shared.clip import AnnotatedClip
 from ....shared.geometry import warp
+from ....shared.geometry.flow import chain, read_along
 
 Flow = Float32[np.ndarray, "H W 2"]
 Map = Float32[np.ndarray, "H W"]
@@ -76,7 +77,7 @@ class FramePair:
 
     def color_difference(self, flow: Flow) -> Map:
         """Returns the photometric error of warping the second frame by `flow`, averaged over 5 x 5 pixels."""
-        warped = _warp(self.rgb[self.second], flow)
+        warped = read_along(self.rgb[self.second], flow.clip(-1e4, 1e4))
         return cv2.blur(cv2.transform(cv2.absdiff(warped, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
     def disagreement(self, flow: Flow, *, of_sensor: bool = False) -> Map:
@@ -154,7 +155,7 @@ def measure_flow(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[FramePair]:
 
         # The flow must agree with the backward flow, and with the chained flows of the frames in between.
         step = 1 if first < second else -1
-        chained = reduce(_chain, (flows[t, t + step] for t in range(first, second, step)))
+        chained = reduce(chain, (flows[t, t + step] for t in range(first, second, step)))
         is_consistent = warp.cycle_ok(torch.from_numpy(forward)[None], torch.from_numpy(backward)[None])[0].numpy()
         is_consistent &= _length(forward - chained) < 2 * _tolerance(_length(chained))  # both may be off by a tolerance
         pairs.append(FramePair(first=first, second=second, rgb=colors, flow=forward, is_consistent=is_consistent))
@@ -187,16 +188,6 @@ def _find_edges(image: Float32[np.ndarray, "H W C"], min_step: float) -> Bool[np
     """Marks the pixel differences that exceed both neighboring ones by `min_step`: vertical first, then horizontal."""
     steps = (np.abs(np.diff(view, axis=0)).sum(-1) for view in (image, image.swapaxes(0, 1)))
     return np.concatenate([(step[1:-1] > np.maximum(step[:-2], step[2:]) + min_step).ravel() for step in steps])
-
-
-def _warp(image: Float32[np.ndarray, "H W C"], flow: Flow) -> Float32[np.ndarray, "H W C"]:
-    """Samples the image at the positions that `flow` points to."""
-    ends = _pixel_indices(*flow.shape[:2]) + flow.clip(-1e4, 1e4)
-    return cv2.remap(image, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore[reportAttributeAccessIssue]
-
-
-def _chain(first: Flow, second: Flow) -> Flow:
-    return first + _warp(second, first)
 
 
 def _tolerance(length: Map) -> Map:

@@ -13,9 +13,9 @@ from tests.support.networks.true_masks import TrueMasks, telling
 from worldreel.annotate.datasets.synthetic import worlds
 from worldreel.annotate.datasets.synthetic.raycast import cast, centers
 from worldreel.annotate.flow import warping
-from worldreel.annotate.flow.fields import read
 from worldreel.annotate.instances.tracking import iou
 from worldreel.shared.clip import AnnotatedClip, Instances, RawDepth
+from worldreel.shared.geometry.flow import read
 from worldreel.shared.shards import codecs
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}

@@ -12,8 +12,9 @@ from tests.support import scene
 from worldreel.annotate.datasets.synthetic import rooms
 from worldreel.annotate.flow.dis import Dis
 from worldreel.annotate.flow.stage import compute_flow
-from worldreel.annotate.motion import cues, evidence, filters
+from worldreel.annotate.motion import cues, evidence
 from worldreel.shared.clip import AnnotatedClip
+from worldreel.shared.geometry import filters
 
 SIZE = {"frames": 7, "height": 120, "width": 160}
 

@@ -13,11 +13,11 @@ import pytest
 from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import TrueMasks, telling
-from worldreel.annotate.flow.fields import read
 from worldreel.annotate.instances.tracking import iou
 from worldreel.annotate.motion.limbs import add_limbs
 from worldreel.annotate.motion.solid import find_non_solid_instances
 from worldreel.shared.clip import AnnotatedClip, Instances, Motion
+from worldreel.shared.geometry.flow import read
 
 TIME, V, U = np.mgrid[:9, :72, :96].astype(np.float32)
 TEXTURE = 210 + 70 * cv2.GaussianBlur(np.random.default_rng(0).normal(size=(72, 96)).astype(np.float32), (0, 0), 1.5)

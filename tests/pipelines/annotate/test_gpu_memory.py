@@ -6,13 +6,13 @@ import pytest
 import torch
 
 from tests.support.gpu.card import needs_gpu
-from worldreel.annotate.motion import filters
 from worldreel.annotate.networks import weights
 from worldreel.annotate.networks.sea_raft import Correlation
 from worldreel.pipelines.annotate import gpu_memory, labeler, pools
 from worldreel.pipelines.engine.tasks import Failure
 from worldreel.pipelines.engine.workers import worker_process
 from worldreel.pipelines.recipes import annotate_recipe
+from worldreel.shared.geometry import filters
 from worldreel.shared.process import device
 
 HALVES = [f"{stage}.gpus=0.5" for stage in ("flow", "depth", "motion", "caption")]

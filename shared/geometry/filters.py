@@ -7,8 +7,8 @@ import torch.nn.functional as F
 from jaxtyping import Float32, Int64, UInt8
 from torch import Tensor
 
-from ...shared import camera
-from ...shared.geometry import warp
+from .. import camera
+from . import warp
 
 
 def sample(

@@ -1,10 +1,12 @@
-"""Samples images at pixel coordinates or along a flow field, and resizes flow fields."""
+"""Follows single flow fields on the CPU: samples images along them, chains them, and compares their directions.
+
+Coordinates are array indices, as OpenCV reads them: the first pixel's center is at 0. Importing this module loads no
+torch, so the workers that cut videos can use it.
+"""
 
 import cv2
 import numpy as np
-import torch
-from jaxtyping import Float, Float32, Num
-from torch import Tensor
+from jaxtyping import Float32, Num
 
 Field = Float32[np.ndarray, "H W 2"]
 
@@ -36,6 +38,16 @@ def read_along(image: Num[np.ndarray, "H W *C"], flow: Field) -> Num[np.ndarray,
     return read(image, u + flow[..., 0], v[:, None] + flow[..., 1])
 
 
+def chain(first: Field, second: Field) -> Field:
+    """Returns the flow that follows `first`, and then `second` from where that ends."""
+    return first + read_along(second, first)
+
+
+def cycle_error(forward: Field, backward: Field) -> Float32[np.ndarray, "H W"]:
+    """Returns the forward-backward error |F(x) + B(x + F(x))| in pixels. Beyond the image, B continues its border."""
+    return np.asarray(cv2.magnitude(*cv2.split(chain(forward, backward))), np.float32)
+
+
 def resized_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
     """Resizes an optical flow field to `size`, and scales its vectors to the new resolution."""
     if field.shape[:2] == size:
@@ -45,9 +57,3 @@ def resized_field(field: Field, size: tuple[int, int]) -> Float32[np.ndarray, "h
     resized[..., 0] *= size[1] / field.shape[1]  # broadcasting over a dimension of two takes ten times as long
     resized[..., 1] *= size[0] / field.shape[0]
     return np.asarray(resized, np.float32)
-
-
-def length(vectors: Float[Tensor, "*any 2"]) -> Float[Tensor, "*any"]:
-    """Returns the vectors' lengths. `norm` over a dimension of size two takes four times as long."""
-    u, v = vectors.unbind(-1)
-    return torch.addcmul(u * u, v, v).sqrt()
