@@ -31,7 +31,7 @@ class PosedFrames:
     rgb: UInt8[np.ndarray, "T h w 3"]
     world_from_cam: Float64[np.ndarray, "T 4 4"]
     intrinsics: Float64[np.ndarray, "T 4"]
-    _known_homographies: dict[tuple[int, int], np.ndarray] = field(default_factory=dict, init=False)
+    _known_homographies: dict[int, np.ndarray] = field(default_factory=dict, init=False)
 
     @classmethod
     def from_clip(cls, clip: AnnotatedClip) -> "PosedFrames":
@@ -49,12 +49,12 @@ class PosedFrames:
 
     def _homographies(self, t: int, other: int) -> Float32[np.ndarray, "2 3 3"]:
         """Returns (A, B), such that A + d B maps the pixels of frame t at inverse depth d into frame `other`."""
-        if (t, other) not in self._known_homographies:
-            intrinsics = self.intrinsics[[t, other]] - (0, 0, camera.CENTER, camera.CENTER)
-            other_from_t = camera.invert(self.world_from_cam[[other]]) @ self.world_from_cam[t]
-            (homographies,) = camera.plane_homographies(other_from_t, intrinsics[0], intrinsics[1:])
-            self._known_homographies[t, other] = homographies.astype(np.float32)
-        return self._known_homographies[t, other]
+        if t not in self._known_homographies:  # those of all other frames cost little more than one
+            intrinsics = self.intrinsics - (0, 0, camera.CENTER, camera.CENTER)
+            others_from_t = camera.invert(self.world_from_cam) @ self.world_from_cam[t]
+            homographies = camera.plane_homographies(others_from_t, intrinsics[t], intrinsics)
+            self._known_homographies[t] = homographies.astype(np.float32)
+        return self._known_homographies[t][other]
 
     def resize(self, size: tuple[int, int]) -> "PosedFrames":
         intrinsics = camera.resized(self.intrinsics, self.size, size)

@@ -69,7 +69,7 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
     areas = np.stack([np.bincount(frame.ravel(), minlength=count) for frame in motion.instances])
     moves = np.zeros(count, bool)
     for ids, dynamic in zip(motion.instances, motion.dynamic):
-        moves[np.unique(ids[dynamic])] = True
+        moves[ids[dynamic]] = True
     moves[0] = False
     return {int(instance_id): areas[:, instance_id] for instance_id in np.flatnonzero(moves)}
 

@@ -17,7 +17,7 @@ def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[n
     The result is scaled to a median of 1, and is 0 where the depth is unknown.
     """
     frames = list(range(len(raw.z))) if raw.frames is None else list(raw.frames)
-    z = warping.resized(raw.z[frames], size, cv2.INTER_NEAREST_EXACT)
+    z = warping.resized(raw.z, size, cv2.INTER_NEAREST_EXACT)[frames]
     if raw.inverse:
         z = guess_depth(z)
     inverse = np.nan_to_num(np.exp(-_interpolate_log_depth(to_log(z), frames, warping.reduced(flow, size))))

@@ -93,8 +93,7 @@ def _fit_rigid_motion(
         noise = np.sqrt(np.quantile(squared, RIGID_SHARE)) + MIN_NOISE_PX / focal_px
         weight = cauchy_weight(squared, noise if iteration else np.inf)
 
-        by_translation = (np.eye(2, 3) - projected[..., None] * (0, 0, 1)) / points[:, 2:, None]
-        jacobian = np.concatenate((np.cross(centered[:, None], by_translation), by_translation), -1)
+        jacobian = _differentiate_projection(centered, projected, points[:, 2])
         weighted = (jacobian * (INDEPENDENT_POINTS / noise**2 * weight / weight.sum())[:, None, None]).reshape(-1, 6).T
         hessian = weighted @ jacobian.reshape(-1, 6) + prior
         update = np.linalg.solve(hessian, weighted @ residual.ravel() - prior @ total_update)
@@ -103,3 +102,17 @@ def _fit_rigid_motion(
         total_update = total_update + update
         points[:, 2] = points[:, 2].clip(min=1e-3)
     return points, float(np.sqrt(np.linalg.inv(hessian)[5, 5]) / points[:, 2].mean())
+
+
+def _differentiate_projection(
+    centered: Float64[np.ndarray, "N 3"], projected: Float64[np.ndarray, "N 2"], z: Float64[np.ndarray, " N"]
+) -> Float64[np.ndarray, "N 2 6"]:
+    """Returns the Jacobian of the projected points by a rotation about their center, and by a translation.
+
+    Its first half is the cross product of `centered` with the second, written out to skip the zeros.
+    """
+    right, down, ahead = centered.T
+    across, (u_by_z, v_by_z), zero = 1 / z, -projected.T / z, np.zeros_like(z)
+    of_u = (down * u_by_z, ahead * across - right * u_by_z, -down * across, across, zero, u_by_z)
+    of_v = (down * v_by_z - ahead * across, -right * v_by_z, right * across, zero, across, v_by_z)
+    return np.stack((*of_u, *of_v), -1).reshape(-1, 2, 6)
