@@ -166,8 +166,9 @@ class Instances(ShortRepr):
     sky: Bool[np.ndarray, "T H W"] | None = None
     source: str
     unknown: Bool[np.ndarray, "T H W"] | None = None
-    """The pixels whose motion imported labels mark as unknown. They stay unknown. Such labels have judged the motion
-    of every pixel, so nothing outside `ids` becomes dynamic."""
+    """The pixels whose motion imported labels mark as unknown. They stay unknown."""
+    is_complete: bool | None = None
+    """True if imported labels have judged the motion of every pixel, so that nothing outside `ids` becomes dynamic."""
     origin: Origin = Origin.ESTIMATED
 
     @property

@@ -155,7 +155,7 @@ def _segment_motion_without_sam(clip: AnnotatedClip, logits: MotionLogits, vote:
     ids = clip.instances.ids
     count = clip.instances.count
     moves = vote(warping.resized_mask(ids, logits.shape[1:]), count, _probability(logits))
-    return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic & (clip.instances.unknown is None))
+    return np.where(ids > 0, _mask_moving_instances(moves, ids), dynamic & (not clip.instances.is_complete))
 
 
 def _find_refuted_regions(

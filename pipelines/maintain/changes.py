@@ -39,6 +39,10 @@ class Finding(Enum):
         "{videos} changed, and lost values that this source does not state ({names}). They may not be true of the new "
         "content. If they are, annotate a list that states them."
     )
+    JOINED_SPLITS = (
+        "{videos} had time ranges in several splits ({names}), so the new ranges are in the most held-out one. "
+        "To choose, give each a `split` in your list."
+    )
     MISSING = "{videos} missing ({names}); the clips are kept."
     UNREACHABLE = (
         "{videos} could not be reached ({names}), so changes were not checked. "
@@ -59,7 +63,7 @@ class Finding(Enum):
     )
 
 
-_WARNINGS = (Finding.LOST_VALUES, Finding.MISSING, Finding.UNREACHABLE)
+_WARNINGS = (Finding.LOST_VALUES, Finding.JOINED_SPLITS, Finding.MISSING, Finding.UNREACHABLE)
 _ERRORS = (Finding.BAD_ROW, Finding.UNAPPLIED_CALIBRATION, Finding.LOST_LABELS)
 _OUTDATE_SELECTION = (Finding.CHANGED, Finding.OTHER_RANGES, Finding.OTHER_FRAMES, Finding.CORRECTED)
 

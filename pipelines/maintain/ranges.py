@@ -101,6 +101,8 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
             earlier = updates.changes.successors.get(entry.key, successor)
             if earlier.licence != successor.licence and entry.key in found.unpaired:
                 updates.changes.add(Finding.LOST_VALUES, f"{entry.uri} has no licence")
+            if earlier.split != successor.split and entry.key in found.unpaired:
+                updates.changes.add(Finding.JOINED_SPLITS, entry.uri)
             updates.changes.successors[entry.key] = _keep_cautious_values(earlier, successor)
 
     is_taken = located.key != old_entry.key and hash(located.key) in found.keys

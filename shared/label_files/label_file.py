@@ -16,7 +16,7 @@ from ..scale import ScaleSource
 from . import image_geometry
 from .conventions import PoseConvention
 from .image_geometry import Size
-from .maps import MAY_MOVE, FrameMaps, to_instances
+from .maps import MAY_MOVE, UNNAMED, FrameMaps, to_instances
 from .stated_origins import StatedOrigins
 
 LabelFormat = Literal["vipe", "megasam", "depth_anything_3", "worldreel", "realestate10k", "tum", "kitti"]
@@ -73,6 +73,8 @@ class LabelFile:
     """The scene flow along the axes of the file's world, by the number of frames that each step spans."""
     unknown: FrameMaps | None = None
     """The masks of the pixels whose motion is unknown. They come only together with `masks`."""
+    has_motion_masks: bool = False
+    """Whether `masks` and `unknown` together judge the motion of every pixel, as those of `worldreel export` do."""
     unread: Sequence[str] = ()
     """The names of the file's arrays that cannot be imported."""
 
@@ -172,11 +174,16 @@ class LabelFile:
         """Reads the instance masks at these integer pose indices, and the pixels of unknown motion."""
         assert self.masks is not None
         masks = self._read_maps(self.masks, positions, fit)
-        if self.unknown and (unknown := self._read_maps(self.unknown, positions, fit) > 0).any():
-            fillers = [number for number, phrase in self.phrases.items() if phrase == MAY_MOVE]
-            masks[unknown & np.isin(masks, fillers)] = 0  # these pixels are no object
-            return replace(to_instances(masks, self.phrases, self.format), unknown=unknown)
-        return to_instances(masks, self.phrases, self.format)
+        phrases = self.phrases
+        if self.has_motion_masks:  # a class would mean that a detector has found the object
+            phrases = {number: "" if phrase in (MAY_MOVE, UNNAMED) else phrase for number, phrase in phrases.items()}
+        if not self.unknown or not (unknown := self._read_maps(self.unknown, positions, fit) > 0).any():
+            return to_instances(masks, phrases, self.format)
+
+        fillers = [number for number, phrase in self.phrases.items() if phrase == MAY_MOVE]
+        masks[unknown & np.isin(masks, fillers)] = 0  # these pixels are no object
+        instances = to_instances(masks, phrases, self.format)
+        return replace(instances, unknown=unknown, is_complete=self.has_motion_masks or None)
 
     def read_scene_flow(self, positions: Positions, stride: int, fit: FitMap) -> np.ndarray | None:
         """Reads the scene flow between every `stride`-th of these poses, or None if the file lacks those steps."""

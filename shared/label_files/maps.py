@@ -64,5 +64,4 @@ def to_instances(masks: Int32[np.ndarray, "T H W"], phrases: Mapping[int, str], 
     new_ids[object_ids] = np.arange(1, len(object_ids) + 1)
     ids = new_ids[masks]
     classes = [phrases.get(file_id, "") for file_id in object_ids]
-    classes = ["" if name in (MAY_MOVE, UNNAMED) else name for name in classes]  # a name means that a detector found it
     return Instances(ids=ids, classes=classes, sky=(masks > 0) & (ids == 0), source=source, origin=Origin.IMPORTED)

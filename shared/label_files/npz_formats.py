@@ -176,6 +176,7 @@ def open_export(arrays: NpzFile) -> LabelFile:
         depth=depth,
         masks=masks,
         unknown=unknown,
+        has_motion_masks=unknown is not None and "masks" in arrays.names,
         scene_flow=scene_flow,
         unread=sorted(arrays.names.difference(_KNOWN_ARRAYS, optional_names)),
         phrases={_SKY_ID: SKY},

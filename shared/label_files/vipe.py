@@ -63,6 +63,7 @@ def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
     depth = DepthZip(paths.depth) if with_depth and _exists(paths.depth) else None
     masks = MaskZip(paths.masks) if _exists(paths.masks) else None
 
+    unknown = MaskZip(paths.unknown) if masks and _exists(paths.unknown) else None
     maps = depth or masks
     with blaming(paths.intrinsics):
         size = image_geometry.find_image_size(paths.intrinsics, intrinsics[:, :4], maps.size if maps else None)
@@ -76,7 +77,8 @@ def open_vipe(pose_arrays: NpzFile, *, with_depth: bool) -> LabelFile:
         size=size,
         depth=depth,
         masks=masks,
-        unknown=MaskZip(paths.unknown) if masks and _exists(paths.unknown) else None,
+        unknown=unknown,
+        has_motion_masks=unknown is not None,
         phrases=read_phrases(paths) if masks else {},
         scores=scores,
     )

@@ -55,7 +55,7 @@ def test_region_outside_imported_masks_is_unknown_if_they_have_judged_its_motion
     truth = scene.clip("lateral", **SIZE)
     region, corner = np.zeros((2, *truth.shape), bool)
     region[:, 70:85, 5:25] = corner[:, :4, :4] = True
-    instances = Instances(ids=truth.motion.instances, source="vipe", unknown=corner if has_judged_motion else None)
+    instances = Instances(ids=truth.motion.instances, source="vipe", unknown=corner, is_complete=has_judged_motion)
     clip = bare(truth, cameras=truth.cameras, flow=truth.flow, key_flow=truth.key_flow, instances=instances)
 
     motion = label(clip, until="dynamic", dynamic=telling(truth.motion.dynamic | region, None)).motion

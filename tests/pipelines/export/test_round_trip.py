@@ -1,6 +1,7 @@
 """An export keeps depth in any unit, and importing it again restores its frame times and unknown pixels."""
 
 import json
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -132,6 +133,19 @@ def test_moving_object_without_a_class_gets_none_from_a_vipe_export(tmp_path: Pa
 
     (path,) = (tmp_path / "to/pose").iterdir()
     assert open_labels(str(path)).read_instances([0]).classes == [""]
+
+    shutil.rmtree(tmp_path / "to/unknown")  # ViPE's own prompts may have these names
+    assert open_labels(str(path)).read_instances([0]).classes == ["object" if has_instances else "dynamic"]
+
+
+@pytest.mark.parametrize("name", ["masks", "sky", "instances"])
+def test_only_motion_masks_judge_the_pixels_outside_them(name: str, tmp_path: Path) -> None:
+    corner = np.zeros((2, 8, 8), bool)
+    corner[:, 0, 0] = True
+    cameras = {"poses": np.tile(np.eye(4), (2, 1, 1)), "intrinsics": np.tile([8.0, 8, 4, 4], (2, 1))}
+    np.savez(tmp_path / "a.npz", **cameras, unknown=corner, **{name: corner[:, ::-1].astype(np.uint8)})
+
+    assert bool(open_labels(str(tmp_path / "a.npz")).read_instances([0, 1]).is_complete) == (name == "masks")
 
 
 @pytest.mark.parametrize("seconds", [[0, 1, 2], [0, 2, 1, 3, 4], [0, 1, np.nan, 3, 4]])

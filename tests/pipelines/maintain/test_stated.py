@@ -233,6 +233,7 @@ def test_corrected_range_takes_the_most_held_out_split_and_only_a_common_licence
     run_annotate(listed, out, changed="replace")
 
     assert {(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()} == {("test", licence)}
+    assert "had time ranges in several splits" in caplog.text
     assert ("a.mp4 has no licence" in caplog.text) == (not licence)
 
 
