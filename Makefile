@@ -67,10 +67,11 @@ types-transformers: $(VENV)/dev.stamp
 tests: $(VENV)/dev.stamp
 	$(BIN)/pytest -n 2 --dist loadfile --no-loadscope-reorder --durations=10 -m "not slow and not release"
 
+# These two add torchao, which `dev` lacks because it slows down every import of diffusers.
 test-lowest:  ## the tests with the lowest versions that pyproject.toml allows, in a .venv-lowest of their own
 	$(PYTHON) constraints/install.py venv .venv-lowest
 	.venv-lowest/bin/python constraints/install.py torch "$(TORCH_INDEX)"
-	.venv-lowest/bin/pip install --quiet --constraint constraints/lowest.txt --editable ".[dev]"
+	.venv-lowest/bin/pip install --quiet --constraint constraints/lowest.txt --editable ".[dev,float8]"
 	.venv-lowest/bin/pip install --quiet --no-deps $(FOOTAGE)
 	.venv-lowest/bin/pytest -n 2 --dist loadfile -W default  # newer packages warn about the old ones
 
@@ -78,7 +79,7 @@ test-newest:  ## the tests against the wheel, with the newest dependencies for P
 	rm -rf .venv-newest build/wheel
 	$(PYTHON) constraints/install.py venv .venv-newest
 	.venv-newest/bin/pip wheel --quiet --no-deps --wheel-dir build/wheel .
-	.venv-newest/bin/pip install --quiet --no-compile "$$(echo build/wheel/*.whl)[dev]"
+	.venv-newest/bin/pip install --quiet --no-compile "$$(echo build/wheel/*.whl)[dev,float8]"
 	.venv-newest/bin/pip install --quiet --no-deps $(FOOTAGE)
 	.ci/test-installed .venv-newest -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
 
