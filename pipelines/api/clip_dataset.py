@@ -28,8 +28,8 @@ class ClipDataset(Dataset[Item]):
     * `out` is a curated dataset folder, on a disk or in a bucket, or a list of them. As in `worldreel train`, footage
       that one folder holds out is no training item of another, and dropped or removed footage is no item at all.
       With a dict such as `{"web": 3, "lab": 1}`, each folder gets that share of the items, and of their weights.
-      An epoch then repeats clips, each time with another window, until it has shown every clip. Held-out splits have
-      each clip once.
+      An epoch then repeats clips, each time with another window, until it has shown every clip. The splits
+      `validation` and `test` ignore the shares.
     * `split` is `"train"` by default. Pass `"validation"` or `"test"` for held-out clips, or `"all"` for every split.
     * `frames` is the number of frames per item, by default that of the shortest clip. Shorter clips are left out.
     * `window="random"` makes the epochs go through windows that cover all usable frames of a clip, in a random order.

@@ -9,7 +9,7 @@ from ...shared.shards import undecided
 from ..sources import Entry, Listing, splits
 from ..sources.lists import with_stamps
 from . import stated
-from .changes import Finding
+from .changes import Finding, SourceChanges
 from .comparison import Comparison, is_copy
 from .earlier_footage import is_earlier
 from .stored import DatasetContents, StoredVideo
@@ -99,10 +99,8 @@ def sync_unlisted(updates: Updates, found: Comparison, video: StoredVideo, file:
         for entry in file.entries:
             successor = stated.keep_values_of_file(old_entry, entry)
             earlier = updates.changes.successors.get(entry.key, successor)
-            if earlier.licence != successor.licence and entry.key in found.unpaired:
-                updates.changes.add(Finding.LOST_VALUES, f"{entry.uri} has no licence")
-            if earlier.split != successor.split and entry.key in found.unpaired:
-                updates.changes.add(Finding.JOINED_SPLITS, entry.uri)
+            if entry.key in found.unpaired:
+                _report_differences(updates.changes, earlier, successor)
             updates.changes.successors[entry.key] = _keep_cautious_values(earlier, successor)
 
     is_taken = located.key != old_entry.key and hash(located.key) in found.keys
@@ -125,6 +123,14 @@ def _keep_cautious_values(first: Entry, second: Entry) -> Entry:
     """Joins what a new range has taken over from two earlier ones, because it may show the footage of either."""
     held_out = second if splits.holds_out_more(second.split, first.split) else first
     return held_out if first.licence == second.licence else replace(held_out, licence="")
+
+
+def _report_differences(changes: SourceChanges, first: Entry, second: Entry) -> None:
+    """Warns of what `_keep_cautious_values` has to give up."""
+    if first.licence != second.licence:
+        changes.add(Finding.LOST_VALUES, f"{first.uri} has no licence")
+    if splits.holds_out_more(first.split, second.split) or splits.holds_out_more(second.split, first.split):
+        changes.add(Finding.JOINED_SPLITS, first.uri)
 
 
 def _complete_from_copy(time_range: Entry, copy: Entry) -> Entry:

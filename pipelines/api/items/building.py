@@ -31,7 +31,6 @@ _OPPOSITE_FLOW = {
 """What the weight of each flow needs for its forward-backward check."""
 
 
-@torch.autocast("cpu", enabled=False)  # weights and scales are computed by torch
 def build_item(
     dataset_folder: str,
     row: SelectionRow,

@@ -17,6 +17,7 @@ import numpy as np
 import psutil
 import pyarrow as pa
 import pyarrow.compute as pc
+import torch
 from torch.utils.data import default_collate, get_worker_info
 
 from ....shared import files
@@ -214,15 +215,16 @@ class ItemReader:
             heap.keep()
         folder = self._folders[row["folder"]]
         try:
-            return build_item(
-                folder.path,
-                with_columns(row, {"pixels": folder.pixel_filter.model_dump()}),
-                self._labels,
-                choose_size((row["height"], row["width"]), self.sizes),
-                has_weights=self._has_weights,
-                normalize=self._normalize,
-                weight=row["sampling_weight"],
-            )
+            with torch.autocast("cpu", enabled=False):  # it would round weights and scales
+                return build_item(
+                    folder.path,
+                    with_columns(row, {"pixels": folder.pixel_filter.model_dump()}),
+                    self._labels,
+                    choose_size((row["height"], row["width"]), self.sizes),
+                    has_weights=self._has_weights,
+                    normalize=self._normalize,
+                    weight=row["sampling_weight"],
+                )
         except InputError:
             folder.check_current()  # the shard may have been replaced since the dataset was made
             raise

@@ -219,10 +219,15 @@ def test_corrected_range_of_a_copy_stays_held_out(changed: str, folders: set[str
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("first", "second", "licence"), [("train,MIT", "test,MIT", "MIT"), ("test,MIT", "validation,CC0-1.0", "")]
+    ("first", "second", "split", "licence"),
+    [
+        ("train,MIT", "test,MIT", "test", "MIT"),
+        ("test,MIT", "val,CC0-1.0", "test", ""),
+        ("train,MIT", ",", "train", ""),
+    ],
 )
 def test_corrected_range_takes_the_most_held_out_split_and_only_a_common_licence(
-    first: str, second: str, licence: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    first: str, second: str, split: str, licence: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     living.put(tmp_path, a=0)
     listed = tmp_path / "list.csv"
@@ -232,8 +237,8 @@ def test_corrected_range_takes_the_most_held_out_split_and_only_a_common_licence
     listed.write_text("video,start\na.mp4,0.5\n")
     run_annotate(listed, out, changed="replace")
 
-    assert {(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()} == {("test", licence)}
-    assert "had time ranges in several splits" in caplog.text
+    assert {(row["split"], row["licence"]) for row in shards.read_index(out).to_pylist()} == {(split, licence)}
+    assert ("had time ranges in several splits" in caplog.text) == (split == "test")
     assert ("a.mp4 has no licence" in caplog.text) == (not licence)
 
 
