@@ -79,7 +79,7 @@ test-newest:  ## the tests against the wheel, with the newest dependencies for P
 	rm -rf .venv-newest build/wheel
 	$(PYTHON) constraints/install.py venv .venv-newest
 	.venv-newest/bin/pip wheel --quiet --no-deps --wheel-dir build/wheel .
-	.venv-newest/bin/pip install --quiet --no-compile "$$(echo build/wheel/*.whl)[dev,float8]"
+	.venv-newest/bin/pip install --quiet "$$(echo build/wheel/*.whl)[dev,float8]"
 	.venv-newest/bin/pip install --quiet --no-deps $(FOOTAGE)
 	.ci/test-installed .venv-newest -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
 

@@ -20,6 +20,8 @@ NEAR_Z = 0.05
 """The near plane, as a share of a point's depth in its own camera. Nearer points count as not visible."""
 CRACK_RATIO = 1.05
 """The depth ratio of a pixel to its neighbors on both sides above which it lies in a crack between warped pixels."""
+_CACHED_FRAMES = 64
+"""The number of frames whose homographies are kept. Those of all would grow with the square of a long clip."""
 
 Map = Float32[np.ndarray, "h w"]
 
@@ -50,6 +52,8 @@ class PosedFrames:
     def _homographies(self, t: int, other: int) -> Float32[np.ndarray, "2 3 3"]:
         """Returns (A, B), such that A + d B maps the pixels of frame t at inverse depth d into frame `other`."""
         if t not in self._known_homographies:  # those of all other frames cost little more than one
+            if len(self._known_homographies) == _CACHED_FRAMES:
+                self._known_homographies.clear()
             intrinsics = self.intrinsics - (0, 0, camera.CENTER, camera.CENTER)
             others_from_t = camera.invert(self.world_from_cam) @ self.world_from_cam[t]
             homographies = camera.plane_homographies(others_from_t, intrinsics[t], intrinsics)

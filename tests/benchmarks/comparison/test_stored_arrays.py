@@ -43,7 +43,7 @@ def faulty(tmp_path_factory):
 def test_the_full_clip_has_every_optional_array():
     missing = {name for name, value in list_fields(make_full_clip()) if value is None}
     scalars = {"cameras.degenerate", "cameras.focal_rel_ci", "raw_depth.frames", "raw_depth.focal_px"}
-    scalars.add("raw_depth.assumed_focal_px")
+    scalars |= {"raw_depth.assumed_focal_px", "instances.is_complete"}
     assert {name for name in missing if not name.startswith("source_map.")} == scalars
 
 
